@@ -16,8 +16,8 @@ use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic, Me
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_world::{Rng, World};
 
-use crate::consumer::{EARLIEST, LATEST, list_offsets, listed};
-use crate::link::Link;
+use crate::consumer::{EARLIEST, LATEST, list_offsets, listed_offset};
+use crate::link::{Link, error_of};
 use crate::oracle::{Contract, Oracle, Place};
 
 /// A topic to create.
@@ -60,7 +60,7 @@ pub enum Task {
 
 /// The result of a task that other clients must learn about.
 #[derive(Debug, PartialEq, Eq)]
-pub enum News {
+pub enum AdminResult {
     /// The topic with this index in the oracle has been created.
     Created(usize),
     /// The log end offsets after a power loss.
@@ -73,12 +73,12 @@ pub struct Admin {
     rng: Rng,
     link: Option<Link>,
     tasks: VecDeque<Task>,
-    /// The first task is under way, and this must hold when it is answered.
+    /// Set while the first task is in flight. It holds the offsets to check the response against.
     in_flight: Option<Vec<(Place, i64)>>,
     wake: u64,
     /// Whether the task was sent before.
     is_repeat: bool,
-    /// The process's deaths when the task was sent.
+    /// The number of broker crashes when the task was sent.
     crashes: u32,
 }
 
@@ -108,7 +108,7 @@ impl Admin {
 
     /// Queues a task if the broker supports its API.
     pub fn add(&mut self, oracle: &Oracle, task: Task) {
-        let needs = match task {
+        let api = match task {
             Task::Delete(_) => ApiKey::DeleteTopics,
             Task::DeleteRecords(..) => ApiKey::DeleteRecords,
             Task::Versions
@@ -120,7 +120,8 @@ impl Admin {
             | Task::ListTopics
             | Task::Inspect => ApiKey::ApiVersions,
         };
-        if oracle.apis.contains(&needs.code()) {
+
+        if oracle.apis.contains(&api.code()) {
             self.tasks.push_back(task);
         }
     }
@@ -141,8 +142,9 @@ impl Admin {
             world.client_reset(link.client());
         }
         self.on_disconnected(world);
+
         if !matches!(self.tasks.front(), Some(Task::Inspect)) {
-            // The interrupted task goes on afterwards, as a repetition.
+            // The interrupted task is repeated afterwards.
             self.tasks.push_front(Task::Inspect);
         }
     }
@@ -153,36 +155,43 @@ impl Admin {
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
         }
-        // A topic that is gone has no records; one of the same name is another.
-        let is_moot = |task: &Task| matches!(task, Task::DeleteRecords(place, _) if oracle.topics[place.topic].is_doomed);
-        while self.in_flight.is_none() && self.tasks.front().is_some_and(is_moot) {
+
+        // A deleted topic has no records, and a new topic of the same name must keep its own.
+        let is_obsolete = |task: &Task| matches!(task, Task::DeleteRecords(place, _) if oracle.topics[place.topic].is_being_deleted);
+        while self.in_flight.is_none() && self.tasks.front().is_some_and(is_obsolete) {
             self.tasks.pop_front();
         }
+
         if self.in_flight.is_none()
             && let Some(task) = self.tasks.front().cloned()
         {
-            let due = self.send(world, oracle, &task);
-            self.in_flight = Some(due);
+            let expected = self.send(world, oracle, &task);
+            self.in_flight = Some(expected);
             self.crashes = oracle.crashes;
         }
     }
 
     /// Handles incoming data or a closed connection.
-    pub fn on_news<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) -> Option<News> {
-        let mut news = None;
+    pub fn on_readable<M>(
+        &mut self,
+        world: &mut World<M>,
+        oracle: &mut Oracle,
+    ) -> Option<AdminResult> {
+        let mut outcome = None;
         if let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
             self.wake = world.time() + self.rng.between(1_000, 50_000_000);
             match self.on_response(oracle, &frame) {
-                Ok(reported) => news = reported,
-                Err(wrong) => oracle.fail(format!("admin: {wrong}")),
+                Ok(reported) => outcome = reported,
+                Err(violation) => oracle.fail(format!("admin: {violation}")),
             }
         }
+
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.on_disconnected(world);
         }
-        news
+        outcome
     }
 
     fn on_disconnected<M>(&mut self, world: &World<M>) {
@@ -191,7 +200,7 @@ impl Admin {
         self.wake = world.time() + self.rng.between(5_000_000, 100_000_000);
     }
 
-    /// Sends a task; returns what must hold when the answer comes.
+    /// Sends a task's request. Returns the offsets to check the response against.
     fn send<M>(
         &mut self,
         world: &mut World<M>,
@@ -210,7 +219,7 @@ impl Admin {
             Task::ListTopics => link.send(world, &metadata_request(None), 12),
             Task::Delete(topic) => {
                 let topic = &mut oracle.topics[*topic];
-                topic.is_doomed = true;
+                topic.is_being_deleted = true;
                 let request = DeleteTopicsRequest {
                     topic_names: vec![topic.name.clone()],
                     timeout_ms: 10_000,
@@ -221,22 +230,26 @@ impl Admin {
             Task::DeleteRecords(place, offset) => {
                 oracle.on_delete_requested(*place, *offset);
                 link.send(world, &delete_records_request(oracle, *place, *offset), 2);
-                // Others may write more while the answer is on its way.
+                // Producers may write more while the response is in flight.
                 return vec![(*place, oracle.partition(*place).acked_end())];
             }
             Task::ListEnds => {
                 let places = oracle.places();
-                let due = |&place: &Place| (place, oracle.partition(place).acked_end());
-                let due = places.iter().map(due).collect();
+                let expected = places
+                    .iter()
+                    .map(|&place| (place, oracle.partition(place).acked_end()))
+                    .collect();
                 link.send(world, &list_offsets(oracle, &places, LATEST), 5);
-                return due;
+                return expected;
             }
             Task::ListStarts => {
                 let places = oracle.places();
-                let due = |&place: &Place| (place, oracle.partition(place).log_start());
-                let due = places.iter().map(due).collect();
+                let expected = places
+                    .iter()
+                    .map(|&place| (place, oracle.partition(place).log_start()))
+                    .collect();
                 link.send(world, &list_offsets(oracle, &places, EARLIEST), 5);
-                return due;
+                return expected;
             }
             Task::Inspect => {
                 let places = oracle.places();
@@ -247,17 +260,23 @@ impl Admin {
         Vec::new()
     }
 
-    fn on_response(&mut self, oracle: &mut Oracle, frame: &[u8]) -> Result<Option<News>, String> {
-        let (Some(link), Some(due), Some(task)) =
+    fn on_response(
+        &mut self,
+        oracle: &mut Oracle,
+        frame: &[u8],
+    ) -> Result<Option<AdminResult>, String> {
+        let (Some(link), Some(expected), Some(task)) =
             (&mut self.link, self.in_flight.take(), self.tasks.pop_front())
         else {
             return Err("a response that nobody asked for".to_owned());
         };
+
         // An inspection comes between a task and its repetition.
         let is_repeat = self.is_repeat;
         self.is_repeat &= matches!(task, Task::Inspect);
-        let mut again = None;
-        let mut news = None;
+
+        let mut next_task = None;
+        let mut outcome = None;
         match &task {
             Task::Versions => {
                 let response = link.take::<ApiVersionsRequest>(frame)?;
@@ -267,11 +286,11 @@ impl Admin {
                 let response = link.take::<CreateTopicsRequest>(frame)?;
                 let result = response.topics.first().ok_or("no topic in the answer")?;
                 let error = error_of(result.error_code)?;
-                let is_there = error == ErrorCode::TopicAlreadyExists && is_repeat;
-                if error.is_none() || is_there {
-                    again = Some(Task::Identify(spec.clone()));
-                } else if may_try_again(error) {
-                    again = Some(task.clone());
+                let was_created = error == ErrorCode::TopicAlreadyExists && is_repeat;
+                if error.is_none() || was_created {
+                    next_task = Some(Task::Identify(spec.clone()));
+                } else if is_transient(error) {
+                    next_task = Some(task.clone());
                 } else {
                     let message = &result.error_message;
                     return Err(format!("creating {}: {} {message:?}", spec.name, error.name()));
@@ -279,28 +298,28 @@ impl Admin {
             }
             Task::Identify(spec) => {
                 let response = link.take::<MetadataRequest>(frame)?;
-                match identified(spec, &response, oracle)? {
-                    Some(number) => news = Some(News::Created(number)),
-                    None => again = Some(task.clone()),
+                match register_topic(spec, &response, oracle)? {
+                    Some(number) => outcome = Some(AdminResult::Created(number)),
+                    None => next_task = Some(task.clone()),
                 }
             }
             Task::SeeDeleted(number) => {
                 let response = link.take::<MetadataRequest>(frame)?;
-                see_deleted(oracle, *number, &response)?;
+                check_deleted(oracle, *number, &response)?;
             }
             Task::ListTopics => {
                 let response = link.take::<MetadataRequest>(frame)?;
-                see_topics(oracle, &response)?;
+                check_topics(oracle, &response)?;
             }
             Task::Delete(number) => {
                 let response = link.take::<DeleteTopicsRequest>(frame)?;
                 let result = response.responses.first().ok_or("no topic in the answer")?;
                 let error = error_of(result.error_code)?;
-                let is_gone = error == ErrorCode::UnknownTopicOrPartition && is_repeat;
-                if error.is_none() || is_gone {
-                    again = Some(Task::SeeDeleted(*number));
-                } else if may_try_again(error) {
-                    again = Some(task.clone());
+                let was_deleted = error == ErrorCode::UnknownTopicOrPartition && is_repeat;
+                if error.is_none() || was_deleted {
+                    next_task = Some(Task::SeeDeleted(*number));
+                } else if is_transient(error) {
+                    next_task = Some(task.clone());
                 } else {
                     return Err(format!("deleting topic {number}: {}", error.name()));
                 }
@@ -316,42 +335,39 @@ impl Admin {
                         return Err(format!("{place:?}: deleted to {low}, not {offset}"));
                     }
                     oracle.on_deleted(*place, result.low_watermark, self.crashes);
-                } else if may_try_again(error) {
-                    again = Some(task.clone());
+                } else if is_transient(error) {
+                    next_task = Some(task.clone());
                 } else if error == ErrorCode::OffsetOutOfRange
-                    && due.iter().any(|(_, acked_end)| *offset > *acked_end)
+                    && expected.iter().any(|(_, acked_end)| *offset > *acked_end)
                 {
                     // A power loss took those records meanwhile.
-                } else if !oracle.topics[place.topic].is_doomed {
+                } else if !oracle.topics[place.topic].is_being_deleted {
                     return Err(format!("{place:?}: deleting to {offset}: {}", error.name()));
                 }
             }
             Task::ListEnds | Task::ListStarts => {
                 let response = link.take::<ListOffsetsRequest>(frame)?;
-                see_offsets(oracle, &due, &response)?;
+                check_offsets(oracle, &expected, &response)?;
             }
             Task::Inspect => {
                 let response = link.take::<ListOffsetsRequest>(frame)?;
-                news = inspected(oracle, &due, &response)?;
-                if news.is_none() {
-                    again = Some(Task::Inspect);
+                outcome = apply_inspection(oracle, &expected, &response)?;
+                if outcome.is_none() {
+                    next_task = Some(Task::Inspect);
                 }
             }
         }
-        if let Some(task) = again {
+
+        if let Some(task) = next_task {
             self.is_repeat = is_repeat || matches!(task, Task::Create(_) | Task::Delete(_));
             self.tasks.push_front(task);
         }
-        Ok(news)
+        Ok(outcome)
     }
 }
 
-fn error_of(code: i16) -> Result<ErrorCode, String> {
-    ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
-}
-
 /// Whether the error comes from an injected fault and not from an invalid request.
-fn may_try_again(error: ErrorCode) -> bool {
+fn is_transient(error: ErrorCode) -> bool {
     error.is_retriable()
         || error == ErrorCode::KafkaStorageError
         || error == ErrorCode::UnknownServerError
@@ -393,8 +409,8 @@ fn delete_records_request(oracle: &Oracle, place: Place, offset: i64) -> DeleteR
     DeleteRecordsRequest { topics: vec![topic], timeout_ms: 10_000 }
 }
 
-/// Enters a created topic; `None` if it is not to be seen yet.
-fn identified(
+/// Adds a created topic to the oracle and returns its index, or `None` if it is not visible yet.
+fn register_topic(
     spec: &TopicSpec,
     response: &MetadataResponse,
     oracle: &mut Oracle,
@@ -413,43 +429,51 @@ fn identified(
     if oracle.topics.iter().any(|other| other.id == topic.topic_id) {
         return Err(format!("{} has the id of another topic", spec.name));
     }
+
     let number = oracle.add_topic(&spec.name, topic.topic_id, spec.contract, spec.partitions);
     Ok(Some(number))
 }
 
-fn see_deleted(oracle: &Oracle, number: usize, response: &MetadataResponse) -> Result<(), String> {
-    let gone = &oracle.topics[number];
-    match response.topics.iter().find(|topic| topic.topic_id == gone.id) {
-        Some(topic) if topic.error_code == 0 => Err(format!("{} is still there", gone.name)),
+fn check_deleted(
+    oracle: &Oracle,
+    number: usize,
+    response: &MetadataResponse,
+) -> Result<(), String> {
+    let deleted = &oracle.topics[number];
+    match response.topics.iter().find(|topic| topic.topic_id == deleted.id) {
+        Some(topic) if topic.error_code == 0 => Err(format!("{} is still there", deleted.name)),
         Some(_) | None => Ok(()),
     }
 }
 
-fn see_topics(oracle: &Oracle, response: &MetadataResponse) -> Result<(), String> {
-    for topic in oracle.topics.iter().filter(|topic| !topic.is_doomed) {
-        let found = response.topics.iter().find(|other| other.topic_id == topic.id);
-        let found = found.ok_or_else(|| format!("{} is not there", topic.name))?;
-        if found.name.as_deref() != Some(&topic.name) || found.error_code != 0 {
-            return Err(format!("{} is {:?}, error {}", topic.name, found.name, found.error_code));
+fn check_topics(oracle: &Oracle, response: &MetadataResponse) -> Result<(), String> {
+    for topic in oracle.topics.iter().filter(|topic| !topic.is_being_deleted) {
+        let listed = response.topics.iter().find(|other| other.topic_id == topic.id);
+        let listed = listed.ok_or_else(|| format!("{} is not there", topic.name))?;
+        if listed.name.as_deref() != Some(&topic.name) || listed.error_code != 0 {
+            return Err(format!(
+                "{} is {:?}, error {}",
+                topic.name, listed.name, listed.error_code
+            ));
         }
-        if found.partitions.len() != topic.partitions.len() {
-            return Err(format!("{} has {} partitions", topic.name, found.partitions.len()));
+        if listed.partitions.len() != topic.partitions.len() {
+            return Err(format!("{} has {} partitions", topic.name, listed.partitions.len()));
         }
     }
     Ok(())
 }
 
-/// Every listed offset must be at least what is due.
-fn see_offsets(
+/// Checks that no listed offset is below the expected one.
+fn check_offsets(
     oracle: &Oracle,
-    due: &[(Place, i64)],
+    expected: &[(Place, i64)],
     response: &ListOffsetsResponse,
 ) -> Result<(), String> {
-    for &(place, offset_min) in due {
-        if oracle.topics[place.topic].is_doomed {
+    for &(place, offset_min) in expected {
+        if oracle.topics[place.topic].is_being_deleted {
             continue;
         }
-        if let Some(offset) = listed(response, oracle, place)?
+        if let Some(offset) = listed_offset(response, oracle, place)?
             && offset < offset_min
         {
             return Err(format!("{place:?}: {offset} is listed, at least {offset_min} is due"));
@@ -458,19 +482,20 @@ fn see_offsets(
     Ok(())
 }
 
-/// Compares what a power loss left with the contracts; `None` if not all is to be seen yet.
-fn inspected(
+/// Compares the ends after a power loss with the contracts. Returns `None` if one is not available yet.
+fn apply_inspection(
     oracle: &mut Oracle,
-    due: &[(Place, i64)],
+    expected: &[(Place, i64)],
     response: &ListOffsetsResponse,
-) -> Result<Option<News>, String> {
+) -> Result<Option<AdminResult>, String> {
     let mut ends = Vec::new();
-    for &(place, _) in due {
-        match listed(response, oracle, place)? {
+    for &(place, _) in expected {
+        match listed_offset(response, oracle, place)? {
             Some(end) => ends.push((place, end)),
             None => return Ok(None),
         }
     }
+
     ends.retain(|&(place, end)| match oracle.topics[place.topic].contract {
         Contract::Durable => {
             oracle.on_end(place, end);
@@ -481,5 +506,5 @@ fn inspected(
             true
         }
     });
-    Ok(Some(News::Inspected(ends)))
+    Ok(Some(AdminResult::Inspected(ends)))
 }

@@ -5,7 +5,7 @@
 //! producers with `acks=all`, consumers that read up to the high watermark, an operator and
 //! transactional producers.
 //!
-//! All machines share one clock, which advances from event to event. `troubles.rs` injects faults,
+//! All machines share one clock, which advances from event to event. `faults.rs` injects faults,
 //! and the invariants in `rules.rs` are checked after every turn of every shard. Once the faults
 //! stop, every replica must return to the ISR and every acknowledged record must be read.
 
@@ -17,6 +17,7 @@ pub mod cost;
 pub mod disaster;
 mod disks;
 pub mod exhaustion;
+mod faults;
 pub mod gaps;
 pub mod mirror;
 mod network;
@@ -31,15 +32,15 @@ mod share;
 mod sickness;
 mod terms;
 pub mod tier;
-mod troubles;
 mod watchdog;
 
 use millrace_replication::Image;
 use millrace_world::{Next, Rng};
 
+use crate::link::Socket;
 use crate::outcome::Outcome;
 use crate::plan;
-use crate::transactional::{Habits, Transactional};
+use crate::transactional::{Profile, Transactional};
 use client::Client;
 use controller::Controller;
 use network::Network;
@@ -52,12 +53,14 @@ use share::ShareGroup;
 pub use terms::Terms;
 use terms::{Control, Scenario};
 
-/// Of each partition.
+/// The number of replicas of each partition.
 const REPLICAS: usize = 3;
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MS;
-/// How long all may take to be well, at first and in the end, ns.
+/// How long the cluster may take to become healthy, at the start and after the faults.
 const HEALING_NS: u64 = 90 * SECOND;
+/// The transactional producers act at most this often, or they would be most of a run's work.
+const TRANSACTIONS_PACE_NS: u64 = 5 * MS;
 
 struct Cluster {
     terms: Terms,
@@ -67,16 +70,16 @@ struct Cluster {
     controller: Controller,
     client: Client,
     transactional: Option<Transactional>,
-    /// They wait until then, ns: a new leader's high watermark lags until its followers have fetched, and
-    /// whoever reads everything would take it for the end.
+    /// The transactional clients wait until this time, in ns. A new leader's high watermark lags until
+    /// its followers have fetched, and a reader would mistake it for the end of the log.
     transactions_from: u64,
     share_group: Option<ShareGroup>,
     overload: Option<Overload>,
     /// The connection whose responses a scripted client reads itself.
-    scripted: Option<network::Link>,
+    scripted: Option<Socket>,
     /// It changes the responses of a mirror's source.
     source_proxy: Option<boundaries::source::SourceProxy>,
-    /// Whether a trouble has moved a node's wall clock by an hour.
+    /// Whether a fault has moved a node's wall clock by an hour.
     has_clock_jump: bool,
     rules: Rules,
     rng: Rng,
@@ -91,9 +94,9 @@ pub fn play(terms: Terms, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
 }
 
 impl Cluster {
-    fn new(terms: Terms, reports: bool) -> Self {
+    fn new(terms: Terms, is_traced: bool) -> Self {
         let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
-        let node = |index| Node::new(index, terms, rng.word(), reports);
+        let node = |index| Node::new(index, terms, rng.word(), is_traced);
         Self {
             nodes: (0..terms.nodes).map(node).collect(),
             terms,
@@ -119,7 +122,9 @@ impl Cluster {
         report: Option<&mut dyn FnMut(&str)>,
     ) -> Outcome {
         let terms = self.terms;
-        let violation = violation.map(|what| format!("{what}; at {} ns of {terms:?}", self.now));
+        let violation =
+            violation.map(|violation| format!("{violation}; at {} ns of {terms:?}", self.now));
+
         if let Some(report) = report {
             for (node, number) in self.nodes.iter_mut().zip(1..) {
                 for line in node.world.trace_mut().take_story() {
@@ -127,53 +132,62 @@ impl Cluster {
                 }
             }
         }
+
         self.outcome(violation)
     }
 
     fn play(&mut self) -> Result<(), String> {
         if self.terms.scenario != Scenario::TroubledStart {
-            self.become_whole()?;
+            self.await_health()?;
         }
+
         if self.terms.has_overload() {
             self.begin_overload()?;
         }
         if self.terms.has_transactions {
-            let habits = Habits::of_cluster(&mut self.rng, i16::try_from(REPLICAS).expect("few"));
+            let profile = Profile::of_cluster(&mut self.rng, i16::try_from(REPLICAS).expect("few"));
             self.transactional =
-                Some(Transactional::new(habits, plan::Plant::None, self.rng.fork()));
+                Some(Transactional::new(profile, plan::Plant::None, self.rng.fork()));
         }
         if self.terms.has_share_group {
             self.share_group = Some(ShareGroup::new(self.terms, self.rules.image(), &mut self.rng));
-            self.become_whole()?;
+            self.await_health()?;
         }
+
         self.client.begin_writing();
-        self.suffer()?;
+        self.inject_faults()?;
+
         self.nodes.iter_mut().for_each(Node::heal);
         self.controller.isr_delay = 0;
         self.client.stop_writing();
         self.transactions_from = self.now + 2 * SECOND;
         self.with_transactional(|clients, nodes| clients.drain(nodes.now))?;
-        self.become_whole()?;
+        self.await_health()?;
+
         if let Some(group) = &mut self.share_group {
             group.drain(self.client.ends());
-            self.become_whole()?;
+            self.await_health()?;
         }
+
         self.end_overload()?;
-        self.client.judge(self.rules.image())
+        self.client.check_created_topics(self.rules.image())
     }
 
-    /// The cluster as far as it is committed.
+    /// Returns the committed metadata.
     fn image(&self) -> &Image {
         self.rules.image()
     }
 
-    fn become_whole(&mut self) -> Result<(), String> {
+    fn await_health(&mut self) -> Result<(), String> {
         let end = self.now + HEALING_NS;
-        while let Some(lack) = self.lack() {
+        while let Some(problem) = self.health_problem() {
             if self.now > end {
-                return Err(format!("not whole: {lack}: {}", controller::describe(self.image())));
+                return Err(format!(
+                    "not whole: {problem}: {}",
+                    controller::describe(self.image())
+                ));
             }
-            if !controller::is_whole(self.image()) {
+            if !controller::is_fully_replicated(self.image()) {
                 self.transactions_from = self.now + 2 * SECOND;
             }
             self.run(50 * MS)?;
@@ -181,54 +195,68 @@ impl Cluster {
         Ok(())
     }
 
-    /// What is not well yet.
-    fn lack(&self) -> Option<&'static str> {
+    /// Returns why the cluster is not healthy yet.
+    fn health_problem(&self) -> Option<&'static str> {
         let has_voters = |node: &Node| {
-            node.quorum().is_some_and(|it| it.voters().all.len() == self.terms.voters())
+            node.quorum().is_some_and(|quorum| quorum.voters().all.len() == self.terms.voters())
         };
+
         if !self.nodes.iter().all(Node::is_serving) {
             Some("a node does not serve")
         } else if self.terms.control == Control::Joined && !self.nodes.iter().all(has_voters) {
             Some("voters are missing")
-        } else if !controller::is_whole(self.image()) {
+        } else if !controller::is_fully_replicated(self.image()) {
             Some("replicas are missing")
         } else if !self.client.has_read_all() {
             Some("clients are not done")
-        } else if self.transactional.as_ref().is_some_and(|it| !it.is_done()) {
+        } else if self.transactional.as_ref().is_some_and(|clients| !clients.is_done()) {
             Some("transactions are not done")
-        } else if self.share_group.as_ref().is_some_and(|it| !it.is_settled()) {
+        } else if self.share_group.as_ref().is_some_and(|group| !group.is_settled()) {
             Some("the share group is not done")
+        } else if !rules::are_replicas_equal(self.image(), &self.nodes) {
+            Some("replicas differ")
         } else {
-            (!rules::are_equal(self.image(), &self.nodes)).then_some("replicas differ")
+            None
         }
     }
 
-    /// Lets so much time pass, ns.
+    /// Lets `span` nanoseconds pass.
     fn run(&mut self, span: u64) -> Result<(), String> {
         let end = self.now + span;
         while self.now < end {
-            let others = [
-                self.network.wake(),
-                self.controller.wake(),
-                self.client.wake(),
-                self.transactions_wake(),
-                self.share_group.as_ref().map_or(u64::MAX, ShareGroup::wake),
-                self.overload.as_ref().map_or(u64::MAX, Overload::wake),
-            ];
-            // A machine goes on until anybody else has something to do.
-            let (mut first, mut second) = ((others.into_iter().fold(end, u64::min), None), end);
+            // The earliest node runs until anything else is due. The models win a tie.
+            let mut earliest_node = None;
+            let mut earliest_wake = self.models_wake().min(end);
+            let mut second_wake = end;
             for (index, node) in self.nodes.iter().enumerate() {
                 let wake = node.wake();
-                second = second.min(wake.max(first.0));
-                first = first.min((wake, Some(index)));
+                second_wake = second_wake.min(wake.max(earliest_wake));
+                if wake < earliest_wake {
+                    earliest_node = Some(index);
+                    earliest_wake = wake;
+                }
             }
-            self.set_time(first.0);
-            match first.1 {
-                Some(index) => self.move_node(index, second.max(self.now))?,
-                None => self.act()?,
+
+            self.set_time(earliest_wake);
+            match earliest_node {
+                Some(index) => self.run_node(index, second_wake.max(self.now))?,
+                None => self.run_models()?,
             }
         }
         Ok(())
+    }
+
+    /// Returns when the network, the model controller or a client is next due.
+    fn models_wake(&self) -> u64 {
+        let wakes = [
+            self.network.wake(),
+            self.controller.wake(),
+            self.client.wake(),
+            self.transactions_wake(),
+            self.share_group.as_ref().map_or(u64::MAX, ShareGroup::wake),
+            self.overload.as_ref().map_or(u64::MAX, Overload::wake),
+        ];
+        wakes.into_iter().fold(u64::MAX, u64::min)
     }
 
     fn set_time(&mut self, time: u64) {
@@ -238,10 +266,11 @@ impl Cluster {
         }
     }
 
-    fn move_node(&mut self, index: usize, until: u64) -> Result<(), String> {
+    fn run_node(&mut self, index: usize, until: u64) -> Result<(), String> {
         let next = self.nodes[index].advance(until);
         self.set_time(self.nodes[index].world.time());
         self.connect_dialled(index);
+
         match next {
             Next::Shard(id) => {
                 self.nodes[index].step(id);
@@ -254,21 +283,22 @@ impl Cluster {
                 }
                 self.nodes[index].maybe_end()
             }
-            Next::Client(client) => self.carry((index, client)),
+            Next::Client(client) => self.on_socket_ready(Socket { node: index, client }),
             Next::Nobody => Ok(()),
         }
     }
 
-    /// What the network, the played controller and the clients do by themselves.
-    fn act(&mut self) -> Result<(), String> {
+    /// Runs the network, the model controller and the clients, as far as they are due.
+    fn run_models(&mut self) -> Result<(), String> {
         self.deliver();
         if self.terms.control == Control::Played {
             self.controller.on_time(self.now);
             self.rules.on_image(self.controller.image())?;
-            self.send_controllers_responses();
+            self.send_controller_responses();
         }
+
         if self.client.wake() <= self.now {
-            self.send_clients_requests();
+            self.send_client_requests();
         }
         self.with_share_group(ShareGroup::on_wake);
         self.step_overload()?;
@@ -288,7 +318,9 @@ impl Cluster {
     }
 
     fn transactions_wake(&self) -> u64 {
-        self.transactional.as_ref().map_or(u64::MAX, |it| it.wake().max(self.transactions_from))
+        self.transactional
+            .as_ref()
+            .map_or(u64::MAX, |clients| clients.wake().max(self.transactions_from))
     }
 
     fn with_transactional(
@@ -297,7 +329,7 @@ impl Cluster {
     ) -> Result<(), String> {
         let Some(clients) = &mut self.transactional else { return Ok(()) };
         act(clients, &mut Nodes { all: &mut self.nodes, image: self.rules.image(), now: self.now });
-        clients.violation().map_or(Ok(()), |what| Err(what.to_owned()))
+        clients.violation().map_or(Ok(()), |violation| Err(violation.to_owned()))
     }
 
     fn outcome(self, violation: Option<String>) -> Outcome {
@@ -306,19 +338,10 @@ impl Cluster {
             violation,
             acked_count: self.client.acknowledged(),
             turns: self.nodes.iter().map(|node| node.turns).sum(),
-            trace: traces.fold(0, |all: u64, one| all.rotate_left(7) ^ one),
+            trace: traces.fold(0, |combined: u64, hash| combined.rotate_left(7) ^ hash),
             read_count: self.share_group.as_ref().map_or(0, ShareGroup::confirmed),
-            compacted_count: 0,
-            commit_count: 0,
-            fenced_count: 0,
             transaction_count: self.transactional.as_ref().map_or(0, Transactional::committed),
-            forgotten_count: 0,
-            offsets_removed: 0,
-            states_compared: 0,
-            snapshots_compared: 0,
+            ..Outcome::default()
         }
     }
 }
-
-/// Producers of transactions move no oftener, or they would be most of a run's work.
-const TRANSACTIONS_PACE_NS: u64 = 5 * MS;

@@ -10,7 +10,7 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_world::{Rng, World};
 
-use crate::link::Link;
+use crate::link::{Link, error_of};
 use crate::oracle::{Oracle, Place};
 use crate::record;
 
@@ -18,6 +18,14 @@ use crate::record;
 pub const EARLIEST: i64 = -2;
 /// The ListOffsets timestamp that selects the high watermark.
 pub const LATEST: i64 = -1;
+/// The ListOffsets timestamp that selects the record with the largest timestamp.
+pub const MAX_TIMESTAMP: i64 = -3;
+/// The ListOffsets timestamp that selects the first offset on the leader's disk.
+pub const EARLIEST_LOCAL: i64 = -4;
+/// The ListOffsets timestamp that selects the last uploaded offset.
+pub const LATEST_TIERED: i64 = -5;
+/// The ListOffsets timestamp that selects the first offset that is not uploaded.
+pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// The first version of Fetch that has sessions.
 const SESSIONS_FROM: i16 = 7;
 /// The first version of Fetch that names topics by id.
@@ -25,7 +33,7 @@ const IDS_FROM: i16 = 13;
 
 /// The settings of a model consumer.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
+pub struct Profile {
     /// The Fetch version that the consumer uses.
     pub version: i16,
     /// Whether the consumer uses a fetch session, if its version supports them.
@@ -53,55 +61,57 @@ pub enum Session {
 #[derive(Debug)]
 pub struct Consumer {
     name: String,
-    habits: Habits,
+    profile: Profile,
     rng: Rng,
     link: Option<Link>,
-    lanes: Vec<Lane>,
+    cursors: Vec<Cursor>,
+    /// The id and the next epoch of the fetch session.
     session: Option<(i32, i32)>,
     in_flight: Option<InFlight>,
     wake: u64,
 }
 
+/// The consumer's progress in one partition.
 #[derive(Debug)]
-struct Lane {
+struct Cursor {
     place: Place,
     position: i64,
-    /// The position the session knows.
+    /// The position that was last sent in the fetch session.
     reported: Option<i64>,
-    /// What the broker must have when the fetch that is under way is answered.
+    /// The acknowledged end when the current fetch was sent. The response must cover it.
     acked_end: i64,
-    /// Where to go on is to be asked.
-    is_lost: bool,
+    /// Whether the position is below the log's start, and must be reset with ListOffsets.
+    needs_reset: bool,
     high_watermark: i64,
-    /// The topic is gone.
-    is_over: bool,
+    /// Whether the topic is being deleted.
+    is_deleted: bool,
 }
 
 #[derive(Debug)]
 enum InFlight {
     Fetch,
-    /// Asks where the lane of this index starts.
+    /// A ListOffsets request for the start of the partition with this cursor index.
     Earliest(usize),
 }
 
 impl Consumer {
     /// Creates a consumer for the partitions in `places`.
-    pub fn new(name: String, habits: Habits, places: &[Place], rng: Rng) -> Self {
-        let lane = |&place: &Place| Lane {
+    pub fn new(name: String, profile: Profile, places: &[Place], rng: Rng) -> Self {
+        let cursor = |&place: &Place| Cursor {
             place,
             position: 0,
             reported: None,
             acked_end: 0,
-            is_lost: false,
+            needs_reset: false,
             high_watermark: 0,
-            is_over: false,
+            is_deleted: false,
         };
         Self {
             name,
-            habits,
+            profile,
             rng,
             link: None,
-            lanes: places.iter().map(lane).collect(),
+            cursors: places.iter().map(cursor).collect(),
             session: None,
             in_flight: None,
             wake: 0,
@@ -120,14 +130,15 @@ impl Consumer {
 
     /// Whether the consumer has read all acknowledged records.
     pub fn is_done(&self, oracle: &Oracle) -> bool {
-        let at_end =
-            |lane: &Lane| lane.is_over || lane.position >= oracle.partition(lane.place).known_end();
-        self.lanes.iter().all(at_end)
+        let at_end = |cursor: &Cursor| {
+            cursor.is_deleted || cursor.position >= oracle.partition(cursor.place).known_end()
+        };
+        self.cursors.iter().all(at_end)
     }
 
     /// Returns the consumer's position in each partition, for diagnostics.
     pub fn positions(&self) -> Vec<(Place, i64)> {
-        self.lanes.iter().map(|lane| (lane.place, lane.position)).collect()
+        self.cursors.iter().map(|cursor| (cursor.place, cursor.position)).collect()
     }
 
     /// Handles a power loss by abandoning the request in flight. Records may have been lost.
@@ -140,15 +151,15 @@ impl Consumer {
 
     /// Rewinds the consumer after records from `end` onwards were lost, as the contract allows.
     pub fn on_loss(&mut self, place: Place, end: i64) {
-        for lane in self.lanes.iter_mut().filter(|lane| lane.place == place) {
-            lane.position = lane.position.min(end);
-            lane.high_watermark = 0;
+        for cursor in self.cursors.iter_mut().filter(|cursor| cursor.place == place) {
+            cursor.position = cursor.position.min(end);
+            cursor.high_watermark = 0;
         }
     }
 
     /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
-        // Until an answer comes; then it is set again.
+        // The response sets an earlier time.
         self.wake = world.time() + 1_000_000_000;
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
@@ -156,25 +167,27 @@ impl Consumer {
         if self.in_flight.is_some() {
             return;
         }
-        for lane in &mut self.lanes {
-            lane.is_over |= oracle.topics[lane.place.topic].is_doomed;
+
+        for cursor in &mut self.cursors {
+            cursor.is_deleted |= oracle.topics[cursor.place.topic].is_being_deleted;
         }
-        match self.lanes.iter().position(|lane| lane.is_lost && !lane.is_over) {
+        match self.cursors.iter().position(|cursor| cursor.needs_reset && !cursor.is_deleted) {
             Some(index) => self.request_earliest(world, oracle, index),
             None => self.fetch(world, oracle),
         }
     }
 
     /// Handles incoming data or a closed connection.
-    pub fn on_news<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
+    pub fn on_readable<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
-            if let Err(wrong) = self.on_response(world, oracle, &frame) {
-                oracle.fail(format!("{}: {wrong}", self.name));
+            if let Err(violation) = self.on_response(world, oracle, &frame) {
+                oracle.fail(format!("{}: {violation}", self.name));
                 return;
             }
         }
+
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.on_disconnected(world);
         }
@@ -187,27 +200,29 @@ impl Consumer {
 
     fn fetch<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
         let in_session =
-            self.habits.session == Session::Incremental && self.habits.version >= SESSIONS_FROM;
-        let session = self.session.filter(|_| in_session);
+            self.profile.session == Session::Incremental && self.profile.version >= SESSIONS_FROM;
+        let session = if in_session { self.session } else { None };
         let mut request = FetchRequest {
-            max_wait_ms: if self.is_probing() { 0 } else { self.habits.wait_ms },
-            min_bytes: self.habits.bytes_min,
+            max_wait_ms: if self.is_probing() { 0 } else { self.profile.wait_ms },
+            min_bytes: self.profile.bytes_min,
             max_bytes: 1 << 20,
             session_id: session.map_or(0, |(id, _)| id),
             session_epoch: session.map_or(if in_session { 0 } else { -1 }, |(_, epoch)| epoch),
             ..FetchRequest::default()
         };
-        for lane in self.lanes.iter_mut().filter(|lane| !lane.is_over) {
-            lane.acked_end = oracle.partition(lane.place).acked_end();
-            if session.is_some() && lane.reported == Some(lane.position) {
+
+        for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.is_deleted) {
+            cursor.acked_end = oracle.partition(cursor.place).acked_end();
+            if session.is_some() && cursor.reported == Some(cursor.position) {
                 continue;
             }
-            lane.reported = Some(lane.position);
-            let topic = &oracle.topics[lane.place.topic];
+            cursor.reported = Some(cursor.position);
+
+            let topic = &oracle.topics[cursor.place.topic];
             let part = FetchPartition {
-                partition: i32::try_from(lane.place.partition).expect("few partitions"),
-                fetch_offset: lane.position,
-                partition_max_bytes: self.habits.partition_bytes_max,
+                partition: i32::try_from(cursor.place.partition).expect("few partitions"),
+                fetch_offset: cursor.position,
+                partition_max_bytes: self.profile.partition_bytes_max,
                 ..FetchPartition::default()
             };
             match request.topics.iter_mut().find(|data| data.topic_id == topic.id) {
@@ -219,13 +234,14 @@ impl Consumer {
                 }),
             }
         }
+
         let Some(link) = &mut self.link else { return };
-        link.send(world, &request, self.habits.version);
+        link.send(world, &request, self.profile.version);
         self.in_flight = Some(InFlight::Fetch);
     }
 
     fn request_earliest<M>(&mut self, world: &mut World<M>, oracle: &Oracle, index: usize) {
-        let request = list_offsets(oracle, &[self.lanes[index].place], EARLIEST);
+        let request = list_offsets(oracle, &[self.cursors[index].place], EARLIEST);
         let Some(link) = &mut self.link else { return };
         link.send(world, &request, 5);
         self.in_flight = Some(InFlight::Earliest(index));
@@ -238,19 +254,21 @@ impl Consumer {
         frame: &[u8],
     ) -> Result<(), String> {
         let Some(link) = &mut self.link else { return Ok(()) };
-        self.wake = world.time() + self.rng.below(self.habits.pause_max.max(1));
+        self.wake = world.time() + self.rng.below(self.profile.pause_max.max(1));
+
         match self.in_flight.take() {
             None => Err("a response that nobody asked for".to_owned()),
             Some(InFlight::Earliest(index)) => {
                 let response = link.take::<ListOffsetsRequest>(frame)?;
-                let lane = &mut self.lanes[index];
-                if let Some(offset) = listed(&response, oracle, lane.place)? {
-                    let deletable_end = oracle.partition(lane.place).deletable_end();
-                    if offset > deletable_end && !oracle.topics[lane.place.topic].is_doomed {
-                        return Err(format!("{:?} starts at {offset}", lane.place));
+                let cursor = &mut self.cursors[index];
+                if let Some(offset) = listed_offset(&response, oracle, cursor.place)? {
+                    let deletable_end = oracle.partition(cursor.place).deletable_end();
+                    if offset > deletable_end && !oracle.topics[cursor.place.topic].is_being_deleted
+                    {
+                        return Err(format!("{:?} starts at {offset}", cursor.place));
                     }
-                    lane.position = offset;
-                    lane.is_lost = false;
+                    cursor.position = offset;
+                    cursor.needs_reset = false;
                 }
                 Ok(())
             }
@@ -269,7 +287,7 @@ impl Consumer {
     ) -> Result<(), String> {
         if response.error_code != 0 {
             let error = ErrorCode::from_code(response.error_code);
-            let is_session_trouble = matches!(
+            let is_session_error = matches!(
                 error,
                 Some(
                     ErrorCode::FetchSessionIdNotFound
@@ -277,39 +295,49 @@ impl Consumer {
                         | ErrorCode::FetchSessionTopicIdError
                 )
             );
-            if self.session.is_none() || !is_session_trouble {
+            if self.session.is_none() || !is_session_error {
                 return Err(format!("fetch failed: {error:?}"));
             }
             self.forget_session();
             return Ok(());
         }
+
         let is_complete = self.is_probing() && response.throttle_time_ms == 0;
         self.session = match self.session {
             _ if response.session_id == 0 => None,
             Some((id, epoch)) if id == response.session_id => Some((id, epoch + 1)),
             Some(_) | None => Some((response.session_id, 1)),
         };
+
         for data in &response.responses {
             for part in &data.partitions {
                 let name = &data.topic;
-                let by_name = self.habits.version < IDS_FROM;
-                let lane = self.lanes.iter_mut().find(|lane| {
-                    let topic = &oracle.topics[lane.place.topic];
-                    let same =
+                let by_name = self.profile.version < IDS_FROM;
+                let cursor = self.cursors.iter_mut().find(|cursor| {
+                    let topic = &oracle.topics[cursor.place.topic];
+                    let is_same_topic =
                         if by_name { topic.name == *name } else { topic.id == data.topic_id };
-                    same && usize::try_from(part.partition_index) == Ok(lane.place.partition)
+                    is_same_topic
+                        && usize::try_from(part.partition_index) == Ok(cursor.place.partition)
                 });
-                let lane =
-                    lane.ok_or_else(|| format!("unasked: {name} {}", part.partition_index))?;
-                lane.on_data(oracle, part)?;
-                lane.acked_end = 0;
+                let cursor =
+                    cursor.ok_or_else(|| format!("unasked: {name} {}", part.partition_index))?;
+                cursor.on_data(oracle, part)?;
+                cursor.acked_end = 0;
             }
         }
-        let mut live = self.lanes.iter().filter(|it| !oracle.topics[it.place.topic].is_doomed);
-        if is_complete && let Some(lane) = live.find(|it| it.high_watermark < it.acked_end) {
-            return Err(format!("{:?}: the session omits acknowledged records", lane.place));
+
+        let mut live = self
+            .cursors
+            .iter()
+            .filter(|cursor| !oracle.topics[cursor.place.topic].is_being_deleted);
+        if is_complete
+            && let Some(cursor) = live.find(|cursor| cursor.high_watermark < cursor.acked_end)
+        {
+            return Err(format!("{:?}: the session omits acknowledged records", cursor.place));
         }
-        if self.lanes.iter().any(|lane| lane.is_lost) {
+
+        if self.cursors.iter().any(|cursor| cursor.needs_reset) {
             self.wake = world.time() + self.rng.below(50_000_000);
         }
         Ok(())
@@ -318,67 +346,73 @@ impl Consumer {
     fn on_disconnected<M>(&mut self, world: &World<M>) {
         self.link = None;
         self.in_flight = None;
-        // Sessions belong to the broker, not to the connection: sometimes the old one is tried.
-        // What it was told on the way may not have arrived, so all partitions are named again.
-        let session = self.session.filter(|_| self.rng.chance(300));
+
+        // A session outlives its connection, so the consumer sometimes tries the old one. The last
+        // request may not have arrived, so the next one lists all partitions.
+        let session = self.session;
         self.forget_session();
-        self.session = session;
+        if session.is_some() && self.rng.chance(300) {
+            self.session = session;
+        }
         self.wake = world.time() + self.rng.between(5_000_000, 200_000_000);
     }
 
     fn forget_session(&mut self) {
         self.session = None;
-        for lane in &mut self.lanes {
-            lane.reported = None;
+        for cursor in &mut self.cursors {
+            cursor.reported = None;
         }
     }
 }
 
-impl Lane {
+impl Cursor {
     fn on_data(&mut self, oracle: &mut Oracle, part: &PartitionData) -> Result<(), String> {
         let place = self.place;
-        let error = ErrorCode::from_code(part.error_code)
-            .ok_or_else(|| format!("error code {}", part.error_code))?;
+        let error = error_of(part.error_code)?;
         let partition = oracle.partition(place);
-        let is_doomed = oracle.topics[place.topic].is_doomed;
-        // By its name the answer may be that of a topic that took the place of this one.
-        if error == ErrorCode::OffsetOutOfRange && !is_doomed {
+        let is_being_deleted = oracle.topics[place.topic].is_being_deleted;
+
+        // If topics are fetched by name, the response may be about a new topic of the same name.
+        if error == ErrorCode::OffsetOutOfRange && !is_being_deleted {
             if self.position >= partition.deletable_end() {
                 return Err(format!("{place:?}: {} is said to be out of range", self.position));
             }
-            self.is_lost = true;
+            self.needs_reset = true;
             return Ok(());
         }
         if !error.is_none() {
-            let is_trouble = error.is_retriable() || error == ErrorCode::KafkaStorageError;
-            if is_trouble || is_doomed {
+            let is_transient = error.is_retriable() || error == ErrorCode::KafkaStorageError;
+            if is_transient || is_being_deleted {
                 return Ok(());
             }
             return Err(format!("{place:?}: {}", error.name()));
         }
-        if is_doomed {
+        if is_being_deleted {
             return Ok(());
         }
-        let high = part.high_watermark;
-        let log_start = if part.log_start_offset < 0 { 0 } else { part.log_start_offset };
-        oracle.on_bounds(place, log_start, part.last_stable_offset, high);
-        if high < self.acked_end {
+
+        let high_watermark = part.high_watermark;
+        let log_start = part.log_start_offset.max(0);
+        oracle.on_bounds(place, log_start, part.last_stable_offset, high_watermark);
+        if high_watermark < self.acked_end {
             return Err(format!(
-                "{place:?}: high watermark {high}, acknowledged up to {}",
+                "{place:?}: high watermark {high_watermark}, acknowledged up to {}",
                 self.acked_end
             ));
         }
-        if high < self.high_watermark {
+        if high_watermark < self.high_watermark {
             let before = self.high_watermark;
-            return Err(format!("{place:?}: high watermark {high}, {before} before"));
+            return Err(format!("{place:?}: high watermark {high_watermark}, {before} before"));
         }
-        self.high_watermark = high;
+        self.high_watermark = high_watermark;
+
         let records = record::read(part.records.as_deref().unwrap_or_default());
         if records.is_err() && oracle.is_suspect(place) {
             return Ok(());
         }
-        let records =
-            records.map_err(|wrong| format!("{place:?} from {}: {wrong}", self.position))?;
+        let records = records
+            .map_err(|violation| format!("{place:?} from {}: {violation}", self.position))?;
+
         for (offset, id) in records {
             if offset.0 < self.position {
                 continue;
@@ -386,9 +420,10 @@ impl Lane {
             if offset.0 != self.position {
                 return Err(format!("{place:?}: {} follows {}", offset.0, self.position - 1));
             }
-            if offset.0 >= high {
-                return Err(format!("{place:?}: {} is not below {high}", offset.0));
+            if offset.0 >= high_watermark {
+                return Err(format!("{place:?}: {} is not below {high_watermark}", offset.0));
             }
+
             oracle.on_read(place, offset.0, id);
             self.position += 1;
         }
@@ -418,7 +453,7 @@ pub fn list_offsets(oracle: &Oracle, places: &[Place], timestamp: i64) -> ListOf
 }
 
 /// Returns a partition's offset from a ListOffsets response, or `None` after a retriable error.
-pub fn listed(
+pub fn listed_offset(
     response: &ListOffsetsResponse,
     oracle: &Oracle,
     place: Place,
@@ -429,6 +464,7 @@ pub fn listed(
     let part = parts
         .find(|part| usize::try_from(part.partition_index) == Ok(place.partition))
         .ok_or_else(|| format!("no answer for {place:?}"))?;
+
     match ErrorCode::from_code(part.error_code) {
         Some(ErrorCode::None) => Ok(Some(part.offset)),
         Some(error) if error.is_retriable() || error == ErrorCode::KafkaStorageError => Ok(None),

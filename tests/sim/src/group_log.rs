@@ -18,22 +18,22 @@ use millrace_world::{Disk, World};
 
 use crate::held::Appended;
 
-/// Most bytes that a batch unpacks to.
+/// The largest decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Values by key, as a log without history would have them.
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What a folder's log tells below an offset, and where it begins; none while compaction exchanges
-/// its files, or if a record cannot be read.
+/// Replays a directory's log below the offset `until`, and returns the state and the log's start.
+/// Returns `None` while compaction swaps the files, or if a record cannot be read.
 ///
-/// - `held`: batches at its end that the files may not have yet.
-fn reported(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(Records, i64)> {
+/// `held` has the batches at the log's end that the files may not have yet.
+fn replay(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(Records, i64)> {
     let mut batches: BTreeMap<_, _> =
         BatchIter::new(held).map(|batch| (batch.header.base_offset, batch.bytes)).collect();
     for entry in disk.list(directory).unwrap_or_default() {
         let path = &directory.join(entry.name);
-        match path.extension().and_then(|it| it.to_str()) {
+        match path.extension().and_then(|extension| extension.to_str()) {
             Some("cleaned" | "swap") => return None,
             Some("log") => {
                 let content = disk.content(path).unwrap_or_default();
@@ -45,26 +45,30 @@ fn reported(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(R
         }
     }
     let start = batches.first_key_value().map_or(0, |(base, _)| base.0);
+
     let mut coordinator = GroupCoordinator::new(GroupConfig::default(), 0);
     for bytes in batches.values() {
         for batch in BatchIter::new(bytes) {
             let header = &batch.header;
             let producer_id = header.producer_id.0;
             if header.is_control() {
-                let marker = end_txn_of(&batch).ok()?.filter(|_| header.base_offset.0 < until);
-                if let Some(marker) = marker {
+                if let Some(marker) = end_txn_of(&batch).ok()?
+                    && header.base_offset.0 < until
+                {
                     let is_committed = marker.outcome == TxnOutcome::Committed;
                     coordinator.on_transaction_ended(Now::default(), producer_id, is_committed);
                 }
                 continue;
             }
+
             let open = OpenBatch::open(&batch, BODY_BYTES_MAX).ok()?;
             for record in open.records() {
                 let record = record.ok()?;
                 if record.offset.0 >= until {
                     break;
                 }
-                let (key, value) = (record.record.key.unwrap_or_default(), record.record.value);
+                let key = record.record.key.unwrap_or_default();
+                let value = record.record.value;
                 if header.is_transactional() {
                     coordinator.replay_undecided(producer_id, key, value).ok()?;
                 } else {
@@ -73,6 +77,7 @@ fn reported(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(R
             }
         }
     }
+
     let mut records = Records::new();
     coordinator.snapshot_piece(&mut SnapshotWalk::default(), usize::MAX, |key, value| {
         records.insert(key.to_vec(), value.to_vec());
@@ -83,19 +88,22 @@ fn reported(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(R
 /// Compares a coordinator's state with the result of replaying its whole log. Returns `false` if
 /// that is not possible now. An error describes the difference.
 pub fn compare(disk: &Disk, held: &[u8], state: &GroupState) -> Result<bool, String> {
-    let Some((reported, _)) = reported(disk, &state.directory, held, state.next_offset) else {
+    let Some((replayed, _)) = replay(disk, &state.directory, held, state.next_offset) else {
         return Ok(false);
     };
+
     let directory = state.directory.display();
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
-    for key in reported.keys().chain(state.records.keys()) {
-        let (log, known) = (reported.get(key), state.records.get(key));
-        if log != known {
-            let [log, known] = [log, known].map(|it| it.map(|it| text(it)));
+    for key in replayed.keys().chain(state.records.keys()) {
+        let log = replayed.get(key);
+        let loaded = state.records.get(key);
+        if log != loaded {
+            let log = log.map(|value| text(value));
+            let loaded = loaded.map(|value| text(value));
             let key = text(key);
             let end = state.next_offset;
             return Err(format!(
-                "{directory} below {end}: of {key} the log tells {log:?}, its coordinator {known:?}"
+                "{directory} below {end}: of {key} the log tells {log:?}, its coordinator {loaded:?}"
             ));
         }
     }
@@ -104,7 +112,7 @@ pub fn compare(disk: &Disk, held: &[u8], state: &GroupState) -> Result<bool, Str
 
 /// The deletion of a group. The next member to join recreates it with the first epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct End {
+pub struct DeletedGroup {
     /// The group id.
     pub group: String,
     /// Whether it was a consumer group, which no member can have joined since the deletion was
@@ -112,46 +120,52 @@ pub struct End {
     pub was_consumer: bool,
 }
 
-/// What every key of the groups' offsets topic has behind its type and the name's length.
-const NAME_BEGINS: &[u8] = b"group-";
+/// The prefix of every group id in the workload, and so a part of each key in the offsets topic.
+const GROUP_ID_PREFIX: &[u8] = b"group-";
 
 /// Returns the groups that a shard's pending appends delete.
-pub fn ended<M>(ops: &[Op<M>], held: &[Appended]) -> Vec<End> {
-    let held = held.iter().filter(|it| it.topic == "__consumer_offsets");
-    let batches = held.flat_map(|it| BatchIter::new(&it.bytes));
-    let mut ends: Vec<End> = batches.filter_map(|batch| ended_by(&batch)).collect();
+pub fn deleted_groups<M>(ops: &[Op<M>], held: &[Appended]) -> Vec<DeletedGroup> {
+    let held = held.iter().filter(|append| append.topic == "__consumer_offsets");
+    let batches = held.flat_map(|append| BatchIter::new(&append.bytes));
+    let mut deleted: Vec<DeletedGroup> =
+        batches.filter_map(|batch| group_deleted_by(&batch)).collect();
+
     for op in ops {
         let Op::Write { chunks, .. } = op else { continue };
-        // The front of a batch that is appended is a piece of its own. What a start writes once more is
-        // one piece, and old.
+        // An append has its batch header in a chunk of its own. A write with a single chunk repeats
+        // old batches during startup.
         let is_append = chunks.len() > 1;
-        let is_it = |chunk: &Bytes| chunk.windows(NAME_BEGINS.len()).any(|at| at == NAME_BEGINS);
-        if is_append && chunks.iter().any(is_it) {
+        let names_group = |chunk: &Bytes| {
+            chunk.windows(GROUP_ID_PREFIX.len()).any(|window| window == GROUP_ID_PREFIX)
+        };
+        if is_append && chunks.iter().any(names_group) {
             let bytes = chunks.concat();
-            ends.extend(BatchIter::new(&bytes).filter_map(|batch| ended_by(&batch)));
+            deleted.extend(BatchIter::new(&bytes).filter_map(|batch| group_deleted_by(&batch)));
         }
     }
-    ends
+    deleted
 }
 
-/// The group that ends with a batch: a coordinator puts a group's change in one. A group that changes
-/// its protocol while it has members ends as one and goes on as the other, in the same batch.
-fn ended_by(batch: &BatchView<'_>) -> Option<End> {
+/// Returns the group that a batch deletes. A group with members that changes its protocol is deleted
+/// and created again within one batch, which does not count.
+fn group_deleted_by(batch: &BatchView<'_>) -> Option<DeletedGroup> {
     let open = OpenBatch::open(batch, BODY_BYTES_MAX).ok()?;
-    let (mut end, mut goes_on) = (None, false);
+
+    let mut end = None;
+    let mut continues = false;
     for record in open.records() {
         let record = record.ok()?.record;
-        let read = GroupRecord::decode(record.key.unwrap_or_default(), record.value).ok()?;
-        match read {
+        let decoded = GroupRecord::decode(record.key.unwrap_or_default(), record.value).ok()?;
+        match decoded {
             Some(GroupRecord::Group(group, None)) => {
-                end = Some(End { group, was_consumer: false });
+                end = Some(DeletedGroup { group, was_consumer: false });
             }
             Some(GroupRecord::Consumer(group, ConsumerRecord::Epoch(None))) => {
-                end = Some(End { group, was_consumer: true });
+                end = Some(DeletedGroup { group, was_consumer: true });
             }
-            Some(GroupRecord::Group(_, Some(_))) => goes_on = true,
+            Some(GroupRecord::Group(_, Some(_))) => continues = true,
             Some(GroupRecord::Consumer(_, ConsumerRecord::Member(_, Some(member)))) => {
-                goes_on |= member.classic_member_metadata.is_some();
+                continues |= member.classic_member_metadata.is_some();
             }
             Some(
                 GroupRecord::Offset(..)
@@ -162,7 +176,8 @@ fn ended_by(batch: &BatchView<'_>) -> Option<End> {
             | None => {}
         }
     }
-    end.filter(|_| !goes_on)
+
+    if continues { None } else { end }
 }
 
 /// Builds a snapshot of each log's current state that falsely claims to be from the log's start.
@@ -174,21 +189,27 @@ pub fn snapshots<M>(world: &World<M>) -> Vec<(PathBuf, Vec<u8>)> {
         .filter_map(|(name, _)| Path::new(&name).parent().map(Path::to_path_buf))
         .filter(|directory| directory.to_string_lossy().contains("__consumer_offsets-"))
         .collect();
+
     let at_ms = world.wall_beyond_ms() + i64::try_from(world.time() / 1_000_000).unwrap_or(0);
     let snapshot = |directory: PathBuf| {
-        let (records, start) = reported(disk, &directory, &[], i64::MAX)?;
+        let (records, start) = replay(disk, &directory, &[], i64::MAX)?;
         Some((directory.join("coordinator.state"), encode(&records, start, at_ms)?))
     };
     directories.into_iter().filter_map(snapshot).collect()
 }
 
-/// A snapshot as docs/FORMAT.md has it, of a log that goes on at its start.
+/// Encodes a snapshot in the format of docs/FORMAT.md, after which the replay begins at `log_start`.
 fn encode(records: &Records, log_start: i64, at_ms: i64) -> Option<Vec<u8>> {
+    if records.is_empty() {
+        return None;
+    }
+
     let mut builder = BatchBuilder::new(BatchSpec::default());
     for (key, value) in records {
         builder.append(at_ms, Some(key), Some(value), &[]);
     }
-    let batch: Bytes = if records.is_empty() { return None } else { builder.build().ok()? };
+    let batch = builder.build().ok()?;
+
     let count = i64::try_from(records.len()).ok()?;
     let mut trailer = b"MILLRGRP".to_vec();
     trailer.extend(1_u64.wrapping_shl(32).to_be_bytes());
@@ -197,5 +218,6 @@ fn encode(records: &Records, log_start: i64, at_ms: i64) -> Option<Vec<u8>> {
     }
     trailer.extend([0; 4]);
     trailer.extend(crc32c(&trailer).to_be_bytes());
+
     Some([&batch[..], &trailer].concat())
 }

@@ -24,17 +24,18 @@ pub struct InFlight(BTreeMap<ShardId, Vec<Appended>>);
 
 impl InFlight {
     /// Returns the batches that the shard started in its latest turn.
-    pub fn news(&mut self, id: ShardId, shard: &Shard) -> Vec<Appended> {
-        let now = shard.logs().flat_map(|(topic, index, log)| {
+    pub fn newly_started(&mut self, id: ShardId, shard: &Shard) -> Vec<Appended> {
+        let current = shard.logs().flat_map(|(topic, index, log)| {
             let batches = BatchIter::new(log.held().map_or(&[][..], |held| held.in_flight));
-            batches.map(move |it| Appended {
+            batches.map(move |batch| Appended {
                 topic: topic.to_owned(),
                 index,
-                bytes: it.bytes.to_vec(),
+                bytes: batch.bytes.to_vec(),
             })
         });
-        let now: Vec<Appended> = now.collect();
-        let before = self.0.insert(id, now.clone()).unwrap_or_default();
-        now.into_iter().filter(|it| !before.contains(it)).collect()
+        let current: Vec<Appended> = current.collect();
+
+        let before = self.0.insert(id, current.clone()).unwrap_or_default();
+        current.into_iter().filter(|batch| !before.contains(batch)).collect()
     }
 }

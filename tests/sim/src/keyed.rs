@@ -26,26 +26,36 @@ use millrace_net::messages::produce::{
 };
 use millrace_world::{Rng, World};
 
-use crate::link::Link;
+use crate::link::{Link, error_of};
 use crate::plan::MS;
 
 /// The topic's name.
 const TOPIC: &str = "keyed";
-/// Timestamp of the first record: before the world begins, whatever its clock does.
+/// The first timestamp. It is in the past even after the wall clock is set back.
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;
-/// Bytes of a fetch.
+/// The most bytes to fetch at once.
 const FETCH_BYTES: i32 = 1 << 20;
-/// Most bytes that a batch unpacks to.
+/// The largest decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Offset, key, value.
-type Entry = (i64, String, Option<String>);
+#[derive(Debug, PartialEq, Eq)]
+struct Record {
+    key: String,
+    /// A tombstone has no value.
+    value: Option<String>,
+}
+
+#[derive(Debug)]
+struct FetchedRecord {
+    offset: i64,
+    record: Record,
+}
 
 /// The compacted topic's configuration and the client's settings.
 #[derive(Clone, Debug)]
-pub struct Habits {
+pub struct Profile {
     configs: Vec<(String, String)>,
-    /// Whether tombstones may go with the second compaction that meets them, or stay for a day.
+    /// Whether the second compaction may remove a tombstone. Otherwise it stays for a day.
     are_tombstones_brief: bool,
     keys: u64,
     codec: Codec,
@@ -53,13 +63,14 @@ pub struct Habits {
     pause_max: u64,
 }
 
-impl Habits {
+impl Profile {
     /// Returns the seed's settings, or `None` for the minority of seeds without this client.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6B65_7965_6431);
         if rng.chance(300) {
             return None;
         }
+
         let are_tombstones_brief = rng.chance(500);
         let retention = if are_tombstones_brief { 0 } else { 86_400_000 };
         let config = |name: &str, value: String| (name.to_owned(), value);
@@ -75,6 +86,7 @@ impl Habits {
         if rng.chance(300) {
             configs.push(config("max.compaction.lag.ms", "1000".to_owned()));
         }
+
         Some(Self {
             configs,
             are_tombstones_brief,
@@ -84,9 +96,7 @@ impl Habits {
             pause_max: rng.between(1, 30) * MS,
         })
     }
-}
 
-impl Habits {
     /// Makes the broker delete tombstones immediately without the client knowing, which imitates a
     /// broker that ignores `delete.retention.ms`.
     #[must_use]
@@ -101,7 +111,7 @@ impl Habits {
 /// The producer and checker of the compacted topic.
 #[derive(Debug)]
 pub struct Keyed {
-    habits: Habits,
+    profile: Profile,
     rng: Rng,
     link: Option<Link>,
     in_flight: Option<Call>,
@@ -110,31 +120,31 @@ pub struct Keyed {
     has_topic: bool,
     identity: Option<(ProducerId, i16)>,
     next_sequence: i32,
-    /// What every offset got.
-    known: BTreeMap<i64, (String, Option<String>)>,
+    /// The acknowledged record at each offset.
+    acknowledged: BTreeMap<i64, Record>,
     /// The batch that is not acknowledged.
     current: Option<Batch>,
     reading: Option<Reading>,
     batches: u32,
     is_draining: bool,
-    /// Full readings since it drains.
-    last_readings: u32,
-    /// Records that compaction had removed when all was read last.
+    /// The number of complete reads since the client stopped producing.
+    final_reads: u32,
+    /// The number of records that compaction had removed at the last complete read.
     removed: u64,
     violation: Option<String>,
 }
 
 #[derive(Debug)]
 struct Batch {
-    records: Vec<(String, Option<String>)>,
+    records: Vec<Record>,
     bytes: Bytes,
 }
 
-/// All that is there is being read.
+/// A read of the whole topic that is in progress.
 #[derive(Debug, Default)]
 struct Reading {
     next: i64,
-    found: Vec<Entry>,
+    fetched: Vec<FetchedRecord>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -147,9 +157,9 @@ enum Call {
 
 impl Keyed {
     /// Creates a client that has not connected yet.
-    pub fn new(habits: Habits, rng: Rng) -> Self {
+    pub fn new(profile: Profile, rng: Rng) -> Self {
         Self {
-            habits,
+            profile,
             rng,
             link: None,
             in_flight: None,
@@ -157,12 +167,12 @@ impl Keyed {
             has_topic: false,
             identity: None,
             next_sequence: 0,
-            known: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
             current: None,
             reading: None,
             batches: 0,
             is_draining: false,
-            last_readings: 0,
+            final_reads: 0,
             removed: 0,
             violation: None,
         }
@@ -191,12 +201,12 @@ impl Keyed {
     /// Stops producing. The client finishes its pending batch and reads the whole topic once more.
     pub const fn drain(&mut self) {
         self.is_draining = true;
-        self.last_readings = 0;
+        self.final_reads = 0;
     }
 
     /// Whether all work is finished.
     pub const fn is_done(&self) -> bool {
-        let has_read = self.last_readings > 0 || !self.has_topic;
+        let has_read = self.final_reads > 0 || !self.has_topic;
         self.is_draining && self.in_flight.is_none() && self.current.is_none() && has_read
     }
 
@@ -210,11 +220,12 @@ impl Keyed {
 
     /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>) {
-        let pause = self.rng.below(self.habits.pause_max.max(1));
+        let pause = self.rng.below(self.profile.pause_max.max(1));
         self.wake = world.time() + 1 + pause;
         if self.in_flight.is_some() || self.is_done() {
             return;
         }
+
         let mut link = self.link.take().unwrap_or_else(|| Link::connect(world));
         self.in_flight = Some(self.request(world, &mut link));
         self.link = Some(link);
@@ -230,7 +241,7 @@ impl Keyed {
                 name: TOPIC.to_owned(),
                 num_partitions: 1,
                 replication_factor: 1,
-                configs: self.habits.configs.iter().map(config).collect(),
+                configs: self.profile.configs.iter().map(config).collect(),
                 ..CreatableTopic::default()
             };
             let topics = vec![topic];
@@ -238,6 +249,7 @@ impl Keyed {
             link.send(world, &request, 5);
             return Call::Create;
         }
+
         if self.identity.is_none() {
             let request = InitProducerIdRequest {
                 transactional_id: None,
@@ -247,6 +259,7 @@ impl Keyed {
             link.send(world, &request, 4);
             return Call::Identity;
         }
+
         let wants_reading = self.current.is_none() && (self.is_draining || self.rng.chance(60));
         if self.reading.is_some() || wants_reading {
             let reading = self.reading.get_or_insert_default();
@@ -267,6 +280,7 @@ impl Keyed {
             link.send(world, &request, 11);
             return Call::Fetch;
         }
+
         let bytes = self.batch();
         let partition_data = vec![PartitionProduceData { index: 0, records: Some(bytes) }];
         let name = TOPIC.to_owned();
@@ -281,32 +295,37 @@ impl Keyed {
         Call::Produce
     }
 
-    /// The batch that was not acknowledged, or a new one.
+    /// Returns the batch that was not acknowledged, or a new one.
     fn batch(&mut self) -> Bytes {
         if let Some(batch) = &self.current {
             return batch.bytes.clone();
         }
+
         let rng = &mut self.rng;
-        let (keys, bytes_max) = (self.habits.keys, self.habits.value_bytes_max);
+        let keys = self.profile.keys;
+        let bytes_max = self.profile.value_bytes_max;
         let count = rng.between(1, 6);
-        let records: Vec<(String, Option<String>)> = (0..count)
+        let records: Vec<Record> = (0..count)
             .map(|_| {
                 let key = format!("key-{}", rng.below(keys));
                 let length = usize::try_from(rng.between(1, bytes_max)).expect("small");
                 let value = format!("{:x}", rng.word()).repeat(length / 16 + 1);
-                (key, (!rng.chance(150)).then_some(value))
+                let is_tombstone = rng.chance(150);
+                Record { key, value: if is_tombstone { None } else { Some(value) } }
             })
             .collect();
+
         let (id, epoch) = self.identity.unwrap_or((ProducerId::NONE, -1));
         let stamp = ProducerStamp { id, epoch, base_sequence: self.next_sequence };
-        let spec = BatchSpec { codec: self.habits.codec, producer: stamp, ..BatchSpec::default() };
+        let spec = BatchSpec { codec: self.profile.codec, producer: stamp, ..BatchSpec::default() };
         let mut builder = BatchBuilder::new(spec);
         self.batches += 1;
         let timestamp = TIMESTAMP_MS + i64::from(self.batches) * 100;
-        for (key, value) in &records {
+        for Record { key, value } in &records {
             let value = value.as_ref().map(String::as_bytes);
             builder.append(timestamp, Some(key.as_bytes()), value, &[]);
         }
+
         self.next_sequence += i32::try_from(count).expect("few");
         let bytes = builder.build().expect("all codecs are in");
         self.current = Some(Batch { records, bytes: bytes.clone() });
@@ -314,15 +333,16 @@ impl Keyed {
     }
 
     /// Handles incoming data or a closed connection.
-    pub fn on_news<M>(&mut self, world: &mut World<M>) {
+    pub fn on_readable<M>(&mut self, world: &mut World<M>) {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
-            if let Err(wrong) = self.on_response(world, &frame) {
-                self.violation.get_or_insert(format!("keyed client: {wrong}"));
+            if let Err(violation) = self.on_response(world, &frame) {
+                self.violation.get_or_insert(format!("keyed client: {violation}"));
                 return;
             }
         }
+
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.on_disconnected(world);
         }
@@ -346,9 +366,9 @@ impl Keyed {
                 let response = link.take::<CreateTopicsRequest>(frame)?;
                 let result = response.topics.first().ok_or("no topic in the answer")?;
                 let error = error_of(result.error_code)?;
-                // It may have been made by a request whose answer was lost.
+                // A request whose response was lost may have created the topic.
                 self.has_topic = matches!(error, ErrorCode::None | ErrorCode::TopicAlreadyExists);
-                if !self.has_topic && !is_trouble(error) {
+                if !self.has_topic && !is_transient(error) {
                     return Err(format!("creating: {} {:?}", error.name(), result.error_message));
                 }
                 Ok(())
@@ -384,16 +404,17 @@ impl Keyed {
         part: &PartitionProduceResponse,
     ) -> Result<(), String> {
         let error = error_of(part.error_code)?;
-        if is_trouble(error) || error == ErrorCode::UnknownTopicOrPartition {
+        if is_transient(error) || error == ErrorCode::UnknownTopicOrPartition {
             self.back_off(world);
             return Ok(());
         }
         if !error.is_none() && error != ErrorCode::DuplicateSequenceNumber {
             return Err(format!("{} for the next batch in order", error.name()));
         }
+
         let batch = self.current.take().ok_or("nothing was sent")?;
         for (offset, record) in (part.base_offset..).zip(batch.records) {
-            if self.known.insert(offset, record).is_some() {
+            if self.acknowledged.insert(offset, record).is_some() {
                 return Err(format!("{offset} was given out twice"));
             }
         }
@@ -403,19 +424,21 @@ impl Keyed {
     fn on_fetched<M>(&mut self, world: &World<M>, part: &PartitionData) -> Result<(), String> {
         let error = error_of(part.error_code)?;
         if !error.is_none() {
-            if is_trouble(error) || error == ErrorCode::UnknownTopicOrPartition {
+            if is_transient(error) || error == ErrorCode::UnknownTopicOrPartition {
                 self.back_off(world);
                 return Ok(());
             }
             return Err(format!("fetch: {}", error.name()));
         }
-        let known_end = self.known.last_key_value().map_or(0, |(offset, _)| offset + 1);
+
+        let known_end = self.acknowledged.last_key_value().map_or(0, |(offset, _)| offset + 1);
         if part.high_watermark < known_end {
             return Err(format!("ends at {}, known to {known_end}", part.high_watermark));
         }
         if part.log_start_offset > 0 {
             return Err(format!("starts at {}", part.log_start_offset));
         }
+
         let mut reading = self.reading.take().ok_or("nothing was being read")?;
         let before = reading.next;
         let bytes = part.records.clone().unwrap_or_default();
@@ -428,72 +451,74 @@ impl Keyed {
                 return Err(format!("a batch that ends at {after} behind {}", reading.next));
             }
             reading.next = after;
-            read_batch(&batch, &mut reading.found)?;
+            read_batch(&batch, &mut reading.fetched)?;
         }
+
         if reading.next > before && reading.next < part.high_watermark {
             self.reading = Some(reading);
             return Ok(());
         }
-        self.last_readings += u32::from(self.is_draining && self.current.is_none());
-        self.check(&reading.found)
+
+        self.final_reads += u32::from(self.is_draining && self.current.is_none());
+        self.check(&reading.fetched)
     }
 
-    /// Everything that must hold of what is there.
-    fn check(&mut self, found: &[Entry]) -> Result<(), String> {
-        if !found.is_sorted_by(|a, b| a.0 < b.0) {
+    /// Checks the result of a complete read.
+    fn check(&mut self, fetched: &[FetchedRecord]) -> Result<(), String> {
+        if !fetched.is_sorted_by(|earlier, later| earlier.offset < later.offset) {
             return Err("offsets do not grow".to_owned());
         }
-        for (offset, key, value) in found {
-            let is_it = |record: &(String, Option<String>)| record.0 == *key && record.1 == *value;
-            let may_be = match (self.known.get(offset), &self.current) {
-                (Some(record), _) => is_it(record),
-                (None, Some(batch)) => batch.records.iter().any(is_it),
+
+        for FetchedRecord { offset, record } in fetched {
+            let was_written = match (self.acknowledged.get(offset), &self.current) {
+                (Some(expected), _) => expected == record,
+                (None, Some(batch)) => batch.records.contains(record),
                 (None, None) => false,
             };
-            if !may_be {
-                return Err(format!("{key} at {offset} was never written there"));
+            if !was_written {
+                return Err(format!("{} at {offset} was never written there", record.key));
             }
         }
+
         let mut last: BTreeMap<&str, (i64, bool)> = BTreeMap::new();
-        for (offset, (key, value)) in &self.known {
+        for (offset, Record { key, value }) in &self.acknowledged {
             last.insert(key, (*offset, value.is_none()));
         }
         for (key, (offset, is_tombstone)) in last {
-            let is_there = found.binary_search_by_key(&offset, |entry| entry.0).is_ok();
-            let is_superseded = found.last().is_some_and(|last| last.0 > offset)
-                && found.iter().any(|entry| entry.1 == key && entry.0 > offset);
-            let may_be_gone = is_tombstone && self.habits.are_tombstones_brief;
-            if !is_there && !is_superseded && !may_be_gone {
+            let is_present = fetched.binary_search_by_key(&offset, |entry| entry.offset).is_ok();
+            let is_superseded =
+                fetched.iter().any(|entry| entry.offset > offset && entry.record.key == key);
+            let may_be_gone = is_tombstone && self.profile.are_tombstones_brief;
+            if !is_present && !is_superseded && !may_be_gone {
                 return Err(format!("the last value of {key}, at {offset}, is lost"));
             }
         }
-        self.removed = (self.known.len() as u64).saturating_sub(found.len() as u64);
+
+        self.removed = (self.acknowledged.len() as u64).saturating_sub(fetched.len() as u64);
         Ok(())
     }
 }
 
 fn read_batch(
     batch: &millrace_engine::BatchView<'_>,
-    found: &mut Vec<Entry>,
+    fetched: &mut Vec<FetchedRecord>,
 ) -> Result<(), String> {
-    let at = batch.header.base_offset;
+    let base_offset = batch.header.base_offset;
     let open = OpenBatch::open(batch, BODY_BYTES_MAX);
-    let open = open.map_err(|error| format!("the batch at {at:?}: {error:?}"))?;
+    let open = open.map_err(|error| format!("the batch at {base_offset:?}: {error:?}"))?;
+
     for record in open.records() {
-        let record = record.map_err(|error| format!("the batch at {at:?}: {error}"))?;
+        let record = record.map_err(|error| format!("the batch at {base_offset:?}: {error}"))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let key = record.record.key.map(text).ok_or("a record without a key")?;
-        found.push((record.offset.0, key, record.record.value.map(text)));
+        let value = record.record.value.map(text);
+        fetched.push(FetchedRecord { offset: record.offset.0, record: Record { key, value } });
     }
     Ok(())
 }
 
-fn error_of(code: i16) -> Result<ErrorCode, String> {
-    ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
-}
-
 /// Whether the error comes from an injected fault and not from an invalid request.
-fn is_trouble(error: ErrorCode) -> bool {
+fn is_transient(error: ErrorCode) -> bool {
     let is_corrupt = error == ErrorCode::CorruptMessage;
     !is_corrupt && error.is_retriable()
         || matches!(error, ErrorCode::KafkaStorageError | ErrorCode::UnknownServerError)

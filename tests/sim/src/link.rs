@@ -8,12 +8,21 @@ use bytes::{Buf, Bytes, BytesMut};
 use millrace_io::{ListenerId, WallMs};
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
 use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
-use millrace_net::{Request, header};
+use millrace_net::{ErrorCode, Request, header};
 use millrace_tls::keystore::{Passwords, read_trusted};
 use millrace_tls::{ClientConnection, Clock, Connector, HostCheck, Settings};
 use millrace_world::{ClientId, World};
 
 use crate::setup::AUTHORITY;
+
+/// One end of a connection: a machine, and the connection's id in that machine's world.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Socket {
+    /// The machine's index.
+    pub node: usize,
+    /// The connection's id.
+    pub client: ClientId,
+}
 
 /// One connection of a model client.
 #[derive(Debug)]
@@ -22,7 +31,7 @@ pub struct Link {
     tls: Option<Box<ClientConnection>>,
     arrived: BytesMut,
     next_correlation: i32,
-    /// Answers to its login that have yet to come, before all others.
+    /// The number of login responses that are still to arrive. They precede all others.
     login_responses: u8,
     /// Requests that wait for a response, oldest first.
     waiting: VecDeque<Waiting>,
@@ -40,7 +49,7 @@ impl Link {
     /// Connects to the broker's shared address or to a shard's own, and authenticates in a run with
     /// TLS.
     pub fn connect<M>(world: &mut World<M>) -> Self {
-        let mut link = Self::silent(world);
+        let mut link = Self::connect_without_login(world);
         if link.tls.is_some() {
             link.log_in(world);
         }
@@ -48,7 +57,7 @@ impl Link {
     }
 
     /// Like `connect`, but does not authenticate.
-    pub fn silent<M>(world: &mut World<M>) -> Self {
+    pub fn connect_without_login<M>(world: &mut World<M>) -> Self {
         let addresses = u64::from(world.shard_count()) + 1;
         let address = ListenerId(u16::try_from(world.time() % addresses).unwrap_or(0));
         Self::to(world, address)
@@ -66,13 +75,14 @@ impl Link {
             login_responses: 0,
             waiting: VecDeque::new(),
         };
+
         if let Some(tls) = &mut link.tls {
             send_records(world, client, tls);
         }
         link
     }
 
-    /// Sends all of a login at once; what follows may be sent, too.
+    /// Sends both requests of a login. Other requests may follow without waiting for the responses.
     pub(crate) fn log_in<M>(&mut self, world: &mut World<M>) {
         let handshake = SaslHandshakeRequest { mechanism: "PLAIN".to_owned() };
         self.send_only(world, &handshake, 1);
@@ -101,6 +111,7 @@ impl Link {
     ) -> i32 {
         let correlation = self.next_correlation;
         self.next_correlation += 1;
+
         let frame = header::request_frame(request, version, correlation, Some("sim"));
         match &mut self.tls {
             None => world.client_send(self.client, &frame),
@@ -123,13 +134,14 @@ impl Link {
                 while !records.is_empty() {
                     tls.read_tls(&mut records).expect("a slice can be read");
                     tls.process_new_packets().expect("the broker's records are good");
-                    // It says that it would wait once there is no more.
+                    // This ends with `WouldBlock` once the plaintext is consumed.
                     let _ = tls.reader().read_to_end(&mut plain);
                 }
                 send_records(world, self.client, tls);
                 self.arrived.extend_from_slice(&plain);
             }
         }
+
         let length = self.arrived.get(..4)?.try_into().map(i32::from_be_bytes).ok()?;
         let length = usize::try_from(length).ok()?;
         if self.arrived.len() < 4 + length {
@@ -137,9 +149,11 @@ impl Link {
         }
         self.arrived.advance(4);
         let frame = self.arrived.split_to(length).freeze();
+
         if self.login_responses == 0 {
             return Some(frame);
         }
+
         self.login_responses -= 1;
         assert_eq!(frame.get(4..6), Some(&[0, 0][..]), "a login is refused: {frame:?}");
         self.receive(world)
@@ -150,6 +164,7 @@ impl Link {
         let Some(waiting) = self.waiting.pop_front() else {
             return Err("a response that nobody asked for".to_owned());
         };
+
         let (correlation, response) = header::read_response::<R>(frame, waiting.version)
             .map_err(|error| format!("{:?} v{}: {error}", R::KEY, waiting.version))?;
         if correlation != waiting.correlation {
@@ -175,13 +190,19 @@ impl Link {
     }
 }
 
-/// A client's TLS that trusts the broker's authority.
+/// Decodes the error code of a response. An unknown code is a violation.
+pub(crate) fn error_of(code: i16) -> Result<ErrorCode, String> {
+    ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
+}
+
+/// Starts a TLS client that trusts the broker's certificate authority.
 fn begin_tls() -> ClientConnection {
-    // In 2027: the certificate began later than the world does.
+    // This time is in 2027, because the certificate is not valid yet when the simulation starts.
     let clock = Clock::at(WallMs(1_811_808_000_000));
     let trusted = read_trusted(AUTHORITY, Passwords::default()).expect("a truststore");
     let settings = Settings::new(&["TLSv1.3"], &[]).expect("it is served");
     let connector = Connector::new(&trusted, None, HostCheck::Https, &settings, &clock);
+
     let mut tls = connector.expect("a connector").connect("localhost").expect("a client");
     tls.set_buffer_limit(None);
     tls

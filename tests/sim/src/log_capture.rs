@@ -32,6 +32,7 @@ pub(crate) fn capture(step: impl FnOnce()) -> Vec<Record> {
         let subscriber = tracing_subscriber::registry().with(LevelFilter::INFO).with(Capture);
         tracing::subscriber::set_global_default(subscriber).expect("no other subscriber is set");
     });
+
     CAPTURED.set(Some(Vec::new()));
     step();
     CAPTURED.take().unwrap_or_default()
@@ -44,9 +45,11 @@ mod tests {
     #[test]
     fn only_the_events_of_the_step_are_returned() {
         assert_eq!(capture(|| tracing::debug!("too detailed")), []);
+
         tracing::warn!("outside a step");
         let records =
             capture(|| tracing::warn!(target: "t", partition = "a-0", offset = 3, "lost"));
+
         let lines: Vec<_> = records.iter().map(Record::to_string).collect();
         assert_eq!(lines, ["WARN  t: a-0: lost offset=3"]);
     }

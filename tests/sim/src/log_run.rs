@@ -24,12 +24,12 @@ use crate::record::{self, RecordId};
 const PLACE: Place = Place { topic: 0, partition: 0 };
 const SHARD: ShardId = ShardId(0);
 const LOG_OWNER: u32 = 1;
-/// Owner of the operations by which the run itself reads; the sequence is the offset it starts at.
+/// The owner of the run's own read operations. Their sequence is the number of the read.
 const READ_OWNER: u32 = 2;
-/// Batches of a writer under way: a log remembers five, and clients send no more.
+/// The most batches that a writer has in flight. A log remembers five, and clients send no more.
 const IN_FLIGHT_MAX: usize = 5;
-/// Turns for what was begun to end once it is calm.
-const CALM_TURNS_MAX: u32 = 20_000;
+/// The most turns to wait for pending work to complete.
+const WAIT_TURNS_MAX: u32 = 20_000;
 
 /// What would be in the broker's checkpoint files, which survive everything.
 #[derive(Clone, Debug, Default)]
@@ -41,15 +41,23 @@ struct Checkpoints {
     high_watermark: Offset,
 }
 
-/// A producer with a sequence.
+/// An idempotent producer.
 #[derive(Debug)]
 struct Writer {
     number: u32,
     id: ProducerId,
     next_number: u32,
     next_sequence: i32,
-    /// Not acknowledged, oldest first, with the ticket if it is under way.
-    queue: VecDeque<(Option<u64>, Vec<RecordId>, i32)>,
+    /// The batches that are not acknowledged, oldest first.
+    queue: VecDeque<PendingBatch>,
+}
+
+#[derive(Debug)]
+struct PendingBatch {
+    /// The ticket of the append, while that is in flight.
+    ticket: Option<u64>,
+    ids: Vec<RecordId>,
+    sequence: i32,
 }
 
 struct LogRun {
@@ -66,19 +74,19 @@ struct LogRun {
     events: Vec<LogEvent>,
     next_ticket: u64,
     next_producer_id: i64,
-    /// Reads under way: where they start and where they must end.
+    /// The first offset and the limit of each read in flight.
     reads: BTreeMap<u32, (i64, i64)>,
     next_read: u32,
     is_ready: bool,
-    /// It was asked to close.
+    /// Whether the log was asked to close.
     is_closing: bool,
     is_closed: bool,
     has_failed: bool,
-    /// It failed, and what it does on that is still to be done.
+    /// Whether the run waits for a failed log to write its marker file.
     is_ending: bool,
-    /// A power loss took what the contract does not cover; where the log ends is not known yet.
+    /// Whether records outside the contract may be lost, and the log's new end is not known yet.
     is_inspecting: bool,
-    /// Syncs that had failed when the log was opened.
+    /// The number of fsyncs that had failed when the log was opened.
     sync_failures_before: u64,
     plant: Plant,
     turns: u64,
@@ -90,6 +98,7 @@ pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)
     if report.is_some() {
         run.world.trace_mut().report();
     }
+
     let steps = run.rng.between(20, 600);
     for _ in 0..steps {
         if run.oracle.violation().is_some() {
@@ -101,24 +110,19 @@ pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)
             run.world.trace_mut().take_story().iter().for_each(|line| report(line));
         }
     }
+
     run.audit();
     if let Some(report) = &mut report {
         run.world.trace_mut().take_story().iter().for_each(|line| report(line));
     }
+
     Outcome {
-        violation: run.oracle.violation().map(|what| format!("log: {what}")),
+        violation: run.oracle.violation().map(|violation| format!("log: {violation}")),
         trace: run.world.trace().hash(),
         acked_count: run.oracle.acked_count,
         read_count: run.oracle.read_count,
-        compacted_count: 0,
-        transaction_count: 0,
-        commit_count: 0,
-        fenced_count: 0,
-        forgotten_count: 0,
-        states_compared: 0,
-        snapshots_compared: 0,
-        offsets_removed: 0,
         turns: run.turns,
+        ..Outcome::default()
     }
 }
 
@@ -146,13 +150,16 @@ impl LogRun {
         if rng.chance(200) {
             faults.sync_error = 20;
         }
-        // Not drawn: other seeds keep their runs.
+        // This takes no random number, so that the other draws of existing seeds stay the same.
         faults.open_exhausted = [0, 0, 0, 5, 0, 0, 0, 100][usize::try_from(seed % 8).unwrap_or(0)];
+
         let mut world = World::new(WorldConfig { faults, ..WorldConfig::new(seed) });
         world.disk_mut().put("/data/x", Vec::new());
+
         let mut oracle = Oracle::default();
         let contract = if is_durable { Contract::Durable } else { Contract::PageCache };
         oracle.add_topic("t", Uuid(1), contract, 1);
+
         let mut ops = Vec::new();
         let log = Log::create(spec(&config), world.now(), &mut ops);
         let mut run = Self {
@@ -181,6 +188,7 @@ impl LogRun {
             plant,
             turns: 0,
         };
+
         for _ in 0..=run.rng.index(3) {
             run.add_writer();
         }
@@ -195,7 +203,7 @@ impl LogRun {
         self.writers.push(Writer { number, id, next_number: 0, next_sequence: 0, queue });
     }
 
-    /// One thing that somebody does.
+    /// Performs one random action or fault.
     fn act(&mut self) {
         match self.rng.below(1000) {
             0..=8 => self.kill(),
@@ -220,45 +228,49 @@ impl LogRun {
 
     fn append(&mut self) {
         for _ in 0..=self.rng.index(3) {
-            let at = self.rng.index(self.writers.len());
-            let queue = &self.writers[at].queue;
-            let all_sent = queue.iter().all(|(ticket, ..)| ticket.is_some());
+            let index = self.rng.index(self.writers.len());
+            let queue = &self.writers[index].queue;
+            let all_sent = queue.iter().all(|batch| batch.ticket.is_some());
             if all_sent && queue.len() < IN_FLIGHT_MAX {
-                self.make_batch(at);
+                self.make_batch(index);
             }
-            self.append_next(at);
+            self.append_next(index);
         }
     }
 
-    fn make_batch(&mut self, at: usize) {
+    fn make_batch(&mut self, index: usize) {
         let count = self.rng.between(1, 6);
-        let writer = &mut self.writers[at];
+        let writer = &mut self.writers[index];
         let count = u32::try_from(count).expect("at most 6");
         let numbers = writer.next_number..writer.next_number + count;
         let ids: Vec<_> =
             numbers.map(|number| RecordId { producer: writer.number, number }).collect();
+
         let sequence = writer.next_sequence;
         writer.next_number += count;
         writer.next_sequence += count.cast_signed();
-        writer.queue.push_back((None, ids, sequence));
+        writer.queue.push_back(PendingBatch { ticket: None, ids, sequence });
     }
 
-    /// Appends the writer's first batch that is not under way, unless an earlier one waits again.
-    fn append_next(&mut self, at: usize) {
+    /// Appends the writer's first batch that is not in flight.
+    fn append_next(&mut self, index: usize) {
         let length_max = [50, 300, 1200][self.rng.index(3)];
         let length = self.rng.between(8, length_max);
         let length = usize::try_from(length).expect("small");
+
         let now = self.world.now();
-        let writer = &mut self.writers[at];
-        let Some((ticket, ids, sequence)) =
-            writer.queue.iter_mut().find(|(ticket, ..)| ticket.is_none())
+        let writer = &mut self.writers[index];
+        let Some(PendingBatch { ticket, ids, sequence }) =
+            writer.queue.iter_mut().find(|batch| batch.ticket.is_none())
         else {
             return;
         };
+
         let stamp = ProducerStamp { id: writer.id, epoch: 0, base_sequence: *sequence };
         let codec = if ids.len() > 3 { Codec::Lz4 } else { Codec::None };
         let bytes = record::build(ids, stamp, codec, length, now.wall.0);
         let batch = validated(&bytes, now.wall);
+
         self.next_ticket += 1;
         match self.log.append(now, &batch, self.next_ticket) {
             Ok(AppendOutcome::Queued { .. }) => *ticket = Some(self.next_ticket),
@@ -267,11 +279,11 @@ impl LogRun {
                 let trace = self.world.trace_mut();
                 trace.line(format_args!("acked again at {base_offset}: {ids:?}"));
                 self.oracle.on_acked(PLACE, base_offset.0, &ids);
-                writer.queue.retain(|(_, other, _)| *other != ids);
+                writer.queue.retain(|pending| pending.ids != ids);
             }
             Err(AppendError::Producer(error)) => {
-                let first = writer.queue.front().is_some_and(|(ticket, ..)| ticket.is_none());
-                if first {
+                let is_oldest = writer.queue.front().is_some_and(|oldest| oldest.ticket.is_none());
+                if is_oldest {
                     self.oracle.fail(format!("{error:?} for the next batch in order"));
                 }
             }
@@ -295,7 +307,9 @@ impl LogRun {
         if !self.is_ready || self.is_inspecting {
             return;
         }
-        let (start, high) = (self.log.log_start_offset().0, self.log.high_watermark().0);
+
+        let start = self.log.log_start_offset().0;
+        let high = self.log.high_watermark().0;
         let offset = self.rng.between(start.unsigned_abs(), high.unsigned_abs()).cast_signed();
         let bytes_max = [1, 200, 3000, 1 << 20][self.rng.index(4)];
         self.request_read(offset, bytes_max);
@@ -305,6 +319,7 @@ impl LogRun {
         self.next_read += 1;
         let limit = self.log.high_watermark();
         self.reads.insert(self.next_read, (offset, limit.0));
+
         let request = ReadRequest {
             offset: Offset(offset),
             limit,
@@ -343,13 +358,13 @@ impl LogRun {
             ReadOutcome::Failed(error) => {
                 self.reads.remove(&read);
                 let may_fail = self.has_failed || self.is_closing || !self.is_ready;
-                // A failed sync may have dropped bytes before anybody is told of it.
+                // A failed fsync may have dropped bytes before the log learns of it.
                 let may_fail = may_fail || self.has_sync_failed();
                 let is_busy = matches!(error, ReadError::Busy);
-                // Descriptors are short: whoever reads comes again.
-                let is_short = matches!(error, ReadError::Io(error)
+                // A client retries if the broker is out of file descriptors.
+                let lacks_descriptors = matches!(error, ReadError::Io(error)
                     if error.kind == IoErrorKind::Exhausted && self.world.faults().open_exhausted > 0);
-                if !may_fail && !is_busy && !is_short {
+                if !may_fail && !is_busy && !lacks_descriptors {
                     self.oracle.fail(format!("reading {offset}: {error:?}"));
                 }
             }
@@ -361,19 +376,20 @@ impl LogRun {
         if self.has_failed {
             return;
         }
+
         match record::read(bytes) {
-            // The same.
+            // A failed fsync may have dropped the bytes.
             Err(_) if self.has_sync_failed() => {}
-            Err(wrong) => self.oracle.fail(format!("read at {offset}: {wrong}")),
+            Err(violation) => self.oracle.fail(format!("read at {offset}: {violation}")),
             Ok(records) => {
                 let mut next = offset;
-                for (at, id) in records {
-                    if at.0 >= offset && at.0 < limit {
-                        if at.0 != next {
-                            self.oracle.fail(format!("{at:?} where {next} is due"));
+                for (record_offset, id) in records {
+                    if record_offset.0 >= offset && record_offset.0 < limit {
+                        if record_offset.0 != next {
+                            self.oracle.fail(format!("{record_offset:?} where {next} is due"));
                         }
-                        next = at.0 + 1;
-                        self.oracle.on_read(PLACE, at.0, id);
+                        next = record_offset.0 + 1;
+                        self.oracle.on_read(PLACE, record_offset.0, id);
                     }
                 }
                 if next == offset && offset < limit && !self.has_sync_failed() {
@@ -387,9 +403,11 @@ impl LogRun {
         if !self.is_ready || self.is_inspecting {
             return;
         }
+
         let high = self.log.high_watermark().0.unsigned_abs();
         let offset = self.rng.between(0, high).cast_signed();
         self.oracle.on_delete_requested(PLACE, offset);
+
         let now = self.world.now();
         if let Ok(start) = self.log.advance_log_start(now, Offset(offset), &mut self.ops) {
             self.oracle.on_deleted(PLACE, start.0, self.oracle.crashes);
@@ -397,11 +415,12 @@ impl LogRun {
         }
     }
 
-    /// Notes what the broker's checkpoint files would say from now on.
+    /// Updates the contents of the broker's checkpoint files.
     fn checkpoint(&mut self) {
         if !self.is_ready || self.has_failed {
             return;
         }
+
         self.checkpoints.recovery_point = self.log.recovery_point();
         self.checkpoints.high_watermark = self.log.high_watermark();
         self.checkpoints.log_start = self.log.log_start_offset();
@@ -412,19 +431,20 @@ impl LogRun {
     }
 
     fn kill(&mut self) {
-        // The log may not have heard of it yet.
+        // The log may not have received the failure yet.
         let has_sync_failed = self.has_sync_failed();
         self.ops.clear();
         self.world.kill();
         plant::corrupt(self.plant, &mut self.world, &mut self.rng);
+
         self.open(false);
         if has_sync_failed {
             self.on_loss();
         }
     }
 
-    /// A sync failed since the log was opened. The page cache may have dropped what was to be synced,
-    /// which no contract covers that stands on the page cache alone.
+    /// Whether an fsync has failed since the log was opened. The page cache may then have dropped the
+    /// data, which the `page-cache` contract permits.
     fn has_sync_failed(&self) -> bool {
         self.world.sync_failures() > self.sync_failures_before
     }
@@ -433,23 +453,25 @@ impl LogRun {
         self.ops.clear();
         self.world.lose_power();
         plant::corrupt(self.plant, &mut self.world, &mut self.rng);
+
         self.boot += 1;
         self.open(false);
         self.on_loss();
     }
 
-    /// A sync failed, and the process ends, once the log has left a word of it. Half of the time the machine goes on: its page cache
-    /// may show what the disk does not have, or may have forgotten it.
+    /// Ends the process after a failed fsync, once the log has written its marker. Half of the time
+    /// the machine keeps running, with a page cache that may differ from the disk.
     fn end_failed(&mut self) {
         self.is_ending = true;
         let marker = "/data/t-0/sync-pending";
-        for _ in 0..CALM_TURNS_MAX {
+        for _ in 0..WAIT_TURNS_MAX {
             if self.world.disk().content(marker).is_some() || self.world.in_flight() == 0 {
                 break;
             }
             self.turn();
         }
         self.is_ending = false;
+
         if self.rng.chance(500) {
             self.lose_power();
         } else {
@@ -457,26 +479,27 @@ impl LogRun {
         }
     }
 
-    /// What the page-cache contract does not cover may be gone.
+    /// Prepares for the loss of whatever the `page-cache` contract does not cover.
     fn on_loss(&mut self) {
         self.is_inspecting = true;
         if self.config.contract() == Durability::PageCache {
-            // What the log knows of them may be gone.
+            // The log may have lost the producers' state, so they start again with new ids.
             let count = self.writers.len();
             self.writers.clear();
             (0..count).for_each(|_| self.add_writer());
         }
     }
 
-    /// A clean stop and a new start.
+    /// Closes the log cleanly and opens it again.
     fn stop(&mut self) {
         if !self.is_ready || self.has_failed {
             return;
         }
+
         self.is_closing = true;
         let now = self.world.now();
         self.log.close(now, &mut self.ops);
-        for _ in 0..CALM_TURNS_MAX {
+        for _ in 0..WAIT_TURNS_MAX {
             self.turn();
             if !self.is_closing {
                 // It failed meanwhile and was started again.
@@ -489,9 +512,11 @@ impl LogRun {
         if !self.is_closed {
             self.oracle.fail("a log that is closed does not end");
         }
+
         self.checkpoint();
         self.checkpoints.checkpoint = Some(self.log.checkpoint());
         self.checkpoints.boot = self.boot;
+
         self.ops.clear();
         self.world.kill();
         self.open(true);
@@ -506,9 +531,10 @@ impl LogRun {
         self.is_closing = false;
         self.is_closed = false;
         self.has_failed = false;
-        for (ticket, ..) in self.writers.iter_mut().flat_map(|writer| &mut writer.queue) {
-            *ticket = None;
+        for batch in self.writers.iter_mut().flat_map(|writer| &mut writer.queue) {
+            batch.ticket = None;
         }
+
         let saved = self.checkpoints.clone();
         let opening = Opening {
             is_clean,
@@ -529,10 +555,12 @@ impl LogRun {
         self.log.end_turn(now, &mut self.ops);
         self.log.take_events(&mut self.events);
         self.on_events();
-        plant::pervert(self.plant, &mut self.world, SHARD, &mut self.ops);
+
+        plant::complete_early(self.plant, &mut self.world, SHARD, &mut self.ops);
         let soon = now.mono.plus_ms(20);
-        let deadline = self.log.next_deadline().map_or(soon, |at| at.min(soon));
+        let deadline = self.log.next_deadline().map_or(soon, |due| due.min(soon));
         let now = self.world.turn(SHARD, &mut self.ops, Some(deadline), &mut self.completions);
+
         for completion in std::mem::take(&mut self.completions) {
             if let Completion::Read { token, result } = &completion
                 && token.owner == READ_OWNER
@@ -548,7 +576,8 @@ impl LogRun {
             self.log.on_completion(now, completion, &mut self.ops, &mut self.events);
             self.log.verify();
         }
-        if self.log.next_deadline().is_some_and(|at| at <= now.mono) {
+
+        if self.log.next_deadline().is_some_and(|due| due <= now.mono) {
             self.log.on_timer(now, &mut self.ops);
         }
         self.log.take_events(&mut self.events);
@@ -561,10 +590,10 @@ impl LogRun {
             match event {
                 LogEvent::Ready(_) => self.on_ready(),
                 LogEvent::Appended { ticket, base_offset, .. } => {
-                    let is_it = |(other, ..): &(Option<u64>, _, _)| *other == Some(ticket);
                     for writer in &mut self.writers {
-                        if let Some(at) = writer.queue.iter().position(is_it)
-                            && let Some((_, ids, _)) = writer.queue.remove(at)
+                        if let Some(index) =
+                            writer.queue.iter().position(|batch| batch.ticket == Some(ticket))
+                            && let Some(PendingBatch { ids, .. }) = writer.queue.remove(index)
                         {
                             let trace = self.world.trace_mut();
                             trace.line(format_args!("acked at {base_offset}: {ids:?}"));
@@ -573,10 +602,9 @@ impl LogRun {
                     }
                 }
                 LogEvent::AppendFailed { ticket, .. } => {
-                    let all = self.writers.iter_mut().flat_map(|writer| &mut writer.queue);
-                    for (other, ..) in all {
-                        if *other == Some(ticket) {
-                            *other = None;
+                    for batch in self.writers.iter_mut().flat_map(|writer| &mut writer.queue) {
+                        if batch.ticket == Some(ticket) {
+                            batch.ticket = None;
                         }
                     }
                 }
@@ -611,6 +639,7 @@ impl LogRun {
                 | LogEvent::Deleted => {}
             }
         }
+
         if self.is_ready {
             self.log.set_high_watermark(self.log.committed_offset());
         }
@@ -623,15 +652,17 @@ impl LogRun {
         self.is_ready = true;
         let trace = self.world.trace_mut();
         trace.line(format_args!("ready, ends at {}", self.log.log_end_offset()));
+
         let end = self.log.log_end_offset().0;
         if std::mem::take(&mut self.is_inspecting)
             && self.config.contract() == Durability::PageCache
         {
             self.oracle.on_loss(PLACE, end);
-            // The front may be lost and what follows not: then the log starts there.
+            // If only the first segments are lost, the log starts after them.
             self.oracle.on_delete_requested(PLACE, self.log.log_start_offset().0);
         }
         self.oracle.on_end(PLACE, end);
+
         let start = self.log.log_start_offset().0;
         if start == end {
             // An empty log may start anywhere from the acknowledged end on: the records before it
@@ -639,18 +670,20 @@ impl LogRun {
             self.oracle.on_delete_requested(PLACE, start);
         }
         self.oracle.on_bounds(PLACE, start, end, end);
-        // What recovery cut off must not stay in checkpoints once something else takes its offsets:
-        // a broker replaces them before it takes the first append.
+
+        // Checkpoints must not describe truncated records once their offsets are reused, so a broker
+        // replaces them before it accepts the first append.
         self.checkpoint();
         self.checkpoints.checkpoint = Some(self.log.checkpoint());
         self.checkpoints.boot = self.boot;
     }
 
-    /// It becomes calm; everything is finished, and read from the beginning by another process.
+    /// Ends the faults, restarts the log, lets the writers finish, and reads all records.
     fn audit(&mut self) {
         if self.oracle.violation().is_some() {
             return;
         }
+
         let torn_page = self.world.faults().torn_page;
         self.world.set_faults(Faults { torn_page, ..Faults::none() });
         match self.rng.below(3) {
@@ -661,18 +694,20 @@ impl LogRun {
         if !self.finish() {
             return;
         }
+
         let end = self.log.high_watermark().0;
         self.oracle.on_end(PLACE, end);
         let mut next = self.log.log_start_offset().0;
         while next < end && self.oracle.violation().is_none() {
             let before = self.oracle.read_count;
             self.request_read(next, 3000);
-            for _ in 0..CALM_TURNS_MAX {
+            for _ in 0..WAIT_TURNS_MAX {
                 if self.reads.is_empty() {
                     break;
                 }
                 self.turn();
             }
+
             let read = self.oracle.read_count - before;
             if read == 0 {
                 self.oracle.fail(format!("the audit does not get beyond {next} of {end}"));
@@ -681,9 +716,9 @@ impl LogRun {
         }
     }
 
-    /// Lets every writer finish; says whether all could.
+    /// Lets every writer finish. Returns whether all could.
     fn finish(&mut self) -> bool {
-        for _ in 0..CALM_TURNS_MAX {
+        for _ in 0..WAIT_TURNS_MAX {
             if self.oracle.violation().is_some() {
                 return false;
             }
@@ -691,13 +726,26 @@ impl LogRun {
             if is_done && self.is_ready && self.reads.is_empty() {
                 return true;
             }
-            for at in 0..self.writers.len() {
-                self.append_next(at);
+
+            for index in 0..self.writers.len() {
+                self.append_next(index);
             }
             self.turn();
         }
-        let waiting: Vec<_> = self.writers.iter().map(|writer| &writer.queue).collect();
-        let (is_ready, reads) = (self.is_ready, &self.reads);
+
+        let waiting: Vec<Vec<_>> = self
+            .writers
+            .iter()
+            .map(|writer| {
+                writer
+                    .queue
+                    .iter()
+                    .map(|batch| (batch.ticket, &batch.ids, batch.sequence))
+                    .collect()
+            })
+            .collect();
+        let is_ready = self.is_ready;
+        let reads = &self.reads;
         self.oracle.fail(format!(
             "no progress once it was calm: ready {is_ready}, reads {reads:?}, batches {waiting:?}"
         ));

@@ -18,9 +18,17 @@ use crate::plant;
 use crate::setup;
 use crate::transactional::History;
 
-/// Coordinators that had something on its way when they were to be compared are looked at again after
-/// so many turns.
+/// A comparison that found a coordinator busy is repeated after this many turns.
 const COMPARED_EVERY: u64 = 16;
+
+/// Identifies a broker process and the boot of the machine that it runs in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incarnation {
+    /// The number of processes that have been started.
+    pub process: u32,
+    /// It changes on a reboot, but not when the process is killed.
+    pub boot_id: u128,
+}
 
 /// A simulated world and the broker's shards that run in it.
 pub struct Machine {
@@ -30,13 +38,12 @@ pub struct Machine {
     pub history: Option<History>,
     shards: Vec<Shard>,
     shard_count: u16,
-    /// Seeds of the processes.
+    /// The source of each process's seed.
     rng: Rng,
-    /// The machine's boots; a kill is none.
     boot_id: u128,
     plant: Plant,
     /// See [`plant::skip_crcs`].
-    disguises: BTreeMap<u32, u32>,
+    original_crcs: BTreeMap<u32, u32>,
     /// `log.dirs`.
     log_dirs: Vec<&'static str>,
     /// What the run sets in the broker's configuration.
@@ -44,12 +51,12 @@ pub struct Machine {
     snapshot_bytes: u64,
     wal_bytes: u64,
     in_flight: InFlight,
-    /// Coordinators of groups, by shard, that were loaded at the last look.
-    loaded: Vec<usize>,
-    /// Shards of which some are to be compared with their logs.
-    compares: Vec<bool>,
-    /// Groups whose ends were written since somebody asked.
-    ended: Vec<group_log::End>,
+    /// The number of loaded group coordinators on each shard after its last turn.
+    loaded_coordinators: Vec<usize>,
+    /// Whether each shard has coordinators that must still be compared with their logs.
+    needs_comparison: Vec<bool>,
+    /// The groups whose deletion was written since [`Self::take_deleted_groups`] was last called.
+    deleted_groups: Vec<group_log::DeletedGroup>,
     /// See [`Self::violation`].
     violation: Option<String>,
     /// The number of times that a group coordinator was compared with its log.
@@ -64,7 +71,7 @@ pub struct Machine {
     pub is_promoting: bool,
     /// The number of broker processes that have been started.
     pub incarnations: u32,
-    /// Syncs that had failed when this process began.
+    /// The number of fsyncs that had failed when this process started.
     sync_failures_before: u64,
 }
 
@@ -74,7 +81,7 @@ impl Machine {
         let config = WorldConfig {
             shards: plan.shards,
             faults: plan.faults.clone(),
-            is_veiled: plan.is_secured,
+            is_veiled: plan.uses_tls,
             ..WorldConfig::new(plan.seed)
         };
         let mut machine = Self {
@@ -85,15 +92,15 @@ impl Machine {
             rng: Rng::new(plan.seed ^ 0x6D61_6368_696E_6531),
             boot_id: 1,
             plant: plan.plant,
-            disguises: BTreeMap::new(),
+            original_crcs: BTreeMap::new(),
             log_dirs: vec![setup::LOG_DIR],
             settings: plan.settings.clone(),
             snapshot_bytes: plan.snapshot_bytes,
             wal_bytes: plan.wal_bytes,
             in_flight: InFlight::default(),
-            loaded: Vec::new(),
-            compares: Vec::new(),
-            ended: Vec::new(),
+            loaded_coordinators: Vec::new(),
+            needs_comparison: Vec::new(),
+            deleted_groups: Vec::new(),
             violation: None,
             compared: 0,
             compared_snapshots: 0,
@@ -104,6 +111,7 @@ impl Machine {
             incarnations: 0,
             sync_failures_before: 0,
         };
+
         setup::prepare_disk(machine.world.disk_mut());
         if plan.has_moves() {
             setup::mount_second_disk(machine.world.disk_mut());
@@ -116,13 +124,14 @@ impl Machine {
     fn boot(&mut self) {
         self.incarnations += 1;
         self.sync_failures_before = self.world.sync_failures();
+        self.in_flight = InFlight::default();
+
         let mut setup =
             setup::setup(self.shard_count, self.boot_id, &self.settings, self.snapshot_bytes);
-        // So that logs that hold writes and logs that never do start on each other's files.
+        // This varies, so that logs that hold writes and logs that never do open each other's files.
         let keeps_reservations = !self.incarnations.is_multiple_of(4);
         let dir = |path| LogDir { keeps_reservations, ..LogDir::at(path, self.boot_id) };
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
-        self.in_flight = InFlight::default();
         setup.wal_bytes = self.wal_bytes;
         // Tiny budgets send batches to the worker thread, and a batch on which it panics is refused.
         if self.incarnations % 3 == 2 && self.world.faults().work_dies == 0 {
@@ -132,14 +141,16 @@ impl Machine {
             setup::secure(&mut setup);
             setup.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);
         }
+
         let setup: Arc<Setup> = Arc::new(setup);
         let seed = self.rng.word();
         self.shards = (0..self.shard_count)
             .map(|id| Shard::new(ShardId(id), Arc::clone(&setup), seed))
             .collect();
-        self.loaded = vec![0; self.shards.len()];
-        self.compares = vec![false; self.shards.len()];
-        // The first turn of each starts it.
+        self.loaded_coordinators = vec![0; self.shards.len()];
+        self.needs_comparison = vec![false; self.shards.len()];
+
+        // A shard starts with its first turn.
         for id in 0..self.shard_count {
             self.step(ShardId(id));
         }
@@ -157,16 +168,36 @@ impl Machine {
         let now = self.world.deliver(id, &mut self.completions);
         let shard = &mut self.shards[usize::from(id.0)];
         shard.step(now, &mut self.completions, &mut self.ops);
+
         plant::split_appends(shard, &mut self.ops);
-        let held = self.in_flight.news(id, shard);
+        let held = self.in_flight.newly_started(id, shard);
         assert!(self.completions.is_empty(), "a shard takes all its completions");
         if !self.settings.is_empty() {
-            // Only groups set anything.
-            self.ended.extend(group_log::ended(&self.ops, &held));
+            // Only a run with groups has settings.
+            self.deleted_groups.extend(group_log::deleted_groups(&self.ops, &held));
         }
-        plant::pervert(self.plant, &mut self.world, id, &mut self.ops);
-        if !self.disguises.is_empty() {
-            plant::skip_crcs(&self.disguises, &mut self.ops);
+
+        plant::complete_early(self.plant, &mut self.world, id, &mut self.ops);
+        self.alter_writes();
+
+        if let Some(history) = &mut self.history {
+            history.record_appends(&self.world, &self.ops, &held);
+            let mut logs = self.shards[usize::from(id.0)].logs();
+            let violation = logs.find_map(|(topic, index, log)| {
+                history.compare(self.world.disk(), topic, index, log).err()
+            });
+            self.violation = self.violation.take().or(violation);
+        }
+
+        self.is_promoting |= self.ops.iter().any(moves::is_promotion);
+        self.world.submit(id, &mut self.ops);
+        self.compare_groups_if_due(id);
+    }
+
+    /// Applies a planted bug that changes the bytes of the pending writes.
+    fn alter_writes(&mut self) {
+        if !self.original_crcs.is_empty() {
+            plant::skip_crcs(&self.original_crcs, &mut self.ops);
         }
         if self.plant == Plant::LostDeletion {
             plant::lose_deletions(&mut self.ops);
@@ -175,21 +206,21 @@ impl Machine {
             plant::turn_markers(&self.world, &mut self.ops);
         }
         if matches!(self.plant, Plant::HastyHead | Plant::TornGroup) {
-            plant::pervert_wal(self.plant, &mut self.ops);
+            plant::alter_wal(self.plant, &mut self.ops);
         }
-        if let Some(history) = &mut self.history {
-            history.see(&self.world, &self.ops, &held);
-            let wrong = shard.logs().find_map(|log| history.compare(self.world.disk(), log).err());
-            self.violation = self.violation.take().or(wrong);
-        }
-        self.is_promoting |= self.ops.iter().any(moves::is_promotion);
-        self.world.submit(id, &mut self.ops);
-        let at = usize::from(id.0);
-        let loaded = self.shards[at].loaded_groups();
-        let before = std::mem::replace(&mut self.loaded[at], loaded);
-        self.compares[at] |= loaded > before;
-        if self.compares[at] && (loaded > before || self.turns.is_multiple_of(COMPARED_EVERY)) {
-            self.compares[at] = !self.compare_groups(id);
+    }
+
+    /// Compares a shard's coordinators with their logs if one has just loaded, or if a retry is due.
+    fn compare_groups_if_due(&mut self, id: ShardId) {
+        let index = usize::from(id.0);
+        let loaded_coordinators = self.shards[index].loaded_groups();
+        let has_new_coordinator = loaded_coordinators > self.loaded_coordinators[index];
+        self.loaded_coordinators[index] = loaded_coordinators;
+
+        let is_retry_due =
+            self.needs_comparison[index] && self.turns.is_multiple_of(COMPARED_EVERY);
+        if has_new_coordinator || is_retry_due {
+            self.needs_comparison[index] = !self.compare_groups(id);
         }
     }
 
@@ -202,14 +233,17 @@ impl Machine {
         if self.world.sync_failures() > self.sync_failures_before {
             return true;
         }
+
         let Some(shard) = self.shards.get(usize::from(id.0)) else { return true };
         let states = shard.group_states();
-        let is_all = states.len() == shard.loaded_groups();
+        let is_complete = states.len() == shard.loaded_groups();
+
         for state in states {
             if self.world.disk().list(&state.directory).is_none() {
                 // A move is renaming it.
                 continue;
             }
+
             let log = shard.logs().find(|(_, _, log)| log.spec().dir == state.directory);
             let held = log.and_then(|(_, _, log)| log.held()).map_or(&[][..], |held| held.written);
             match group_log::compare(self.world.disk(), held, &state) {
@@ -217,10 +251,10 @@ impl Machine {
                     self.compared += u64::from(was_compared);
                     self.compared_snapshots += u64::from(was_compared && state.had_snapshot);
                 }
-                Err(wrong) => self.violation = self.violation.take().or(Some(wrong)),
+                Err(violation) => self.violation = self.violation.take().or(Some(violation)),
             }
         }
-        is_all
+        is_complete
     }
 
     /// Runs `compare_groups` on all shards.
@@ -236,14 +270,14 @@ impl Machine {
     }
 
     /// Returns the groups whose deletion was written since the last call.
-    pub fn take_ended(&mut self) -> Vec<group_log::End> {
-        std::mem::take(&mut self.ended)
+    pub fn take_deleted_groups(&mut self) -> Vec<group_log::DeletedGroup> {
+        std::mem::take(&mut self.deleted_groups)
     }
 
     /// Registers pairs of a repaired CRC and the original CRC, which is restored when the batch is
     /// written.
-    pub fn disguise(&mut self, crcs: Vec<(u32, u32)>) {
-        self.disguises.extend(crcs);
+    pub fn add_original_crcs(&mut self, crcs: Vec<(u32, u32)>) {
+        self.original_crcs.extend(crcs);
     }
 
     /// Kills the process and starts another.
@@ -255,7 +289,7 @@ impl Machine {
     }
 
     /// Kills the process, writes a file and starts another process.
-    pub fn kill_and_leave(&mut self, path: &Path, content: Vec<u8>) {
+    pub fn kill_and_write_file(&mut self, path: &Path, content: Vec<u8>) {
         self.shards.clear();
         self.world.kill();
         self.world.disk_mut().put(path, content);
@@ -265,23 +299,25 @@ impl Machine {
     /// Simulates a power loss and a reboot.
     pub fn lose_power(&mut self) {
         self.shards.clear();
-        let known = if self.plant == Plant::NewerSnapshot {
+        let snapshots = if self.plant == Plant::NewerSnapshot {
             group_log::snapshots(&self.world)
         } else {
             Vec::new()
         };
+
         self.world.lose_power();
         plant::corrupt(self.plant, &mut self.world, &mut self.rng);
-        for (path, snapshot) in known {
+        for (path, snapshot) in snapshots {
             self.world.disk_mut().put(&path, snapshot);
         }
+
         self.boot_id += 1;
         self.boot();
     }
 
-    /// Returns the boot id, which changes on a reboot but not when the process is killed.
-    pub const fn boot_id(&self) -> u128 {
-        self.boot_id
+    /// Returns the identity of the current process.
+    pub const fn incarnation(&self) -> Incarnation {
+        Incarnation { process: self.incarnations, boot_id: self.boot_id }
     }
 
     /// Sets `log.dirs` for the next process.

@@ -37,7 +37,7 @@ use millrace_sim::{cluster, log_run, run};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Of so many seeds one is played twice, to see whether its trace is the same.
+/// One seed in this many runs twice, to check that its trace is the same.
 const TWICE_EVERY: u64 = 32;
 
 /// The seed being played, for the message of a panic.
@@ -49,13 +49,13 @@ struct Options {
     start: Option<u64>,
     seconds: Option<u64>,
     kind: Kind,
-    reports: bool,
-    plays_all: bool,
+    is_traced: bool,
+    keeps_going: bool,
     plant: Plant,
     cluster_plant: cluster::Plant,
 }
 
-/// What is played.
+/// The kind of simulation.
 #[derive(Clone, Copy, Debug, Default)]
 enum Kind {
     #[default]
@@ -78,18 +78,20 @@ enum Kind {
 fn main() -> ExitCode {
     let options = match options(std::env::args().skip(1)) {
         Ok(options) => options,
-        Err(wrong) => {
-            eprintln!("{wrong}");
+        Err(message) => {
+            eprintln!("{message}");
             return ExitCode::from(2);
         }
     };
+
     let kind = options.kind();
-    let before = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        before(info);
-        say_replay(SEED.load(Ordering::Relaxed), kind);
+        default_hook(info);
+        print_replay(SEED.load(Ordering::Relaxed), kind);
         std::process::exit(1);
     }));
+
     match play_all(&options) {
         0 => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
@@ -102,17 +104,20 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
         if arg == "--plant" {
             let name = args.next().unwrap_or_default();
             let plant = Plant::ALL.iter().find(|plant| format!("{plant:?}") == name);
-            let of_cluster = cluster::Plant::ALL.iter().find(|it| format!("{it:?}") == name);
+            let of_cluster = cluster::Plant::ALL.iter().find(|plant| format!("{plant:?}") == name);
             if plant.is_none() && of_cluster.is_none() {
-                let (ones, others) = (Plant::ALL, cluster::Plant::ALL);
                 return Err(format!(
-                    "{name:?} is none of {ones:?}, nor with --cluster of {others:?}"
+                    "{name:?} is none of {:?}, nor with --cluster of {:?}",
+                    Plant::ALL,
+                    cluster::Plant::ALL
                 ));
             }
+
             options.plant = plant.copied().unwrap_or_default();
             options.cluster_plant = of_cluster.copied().unwrap_or_default();
             continue;
         }
+
         let mut number = || -> Result<u64, String> {
             let text = args.next().ok_or_else(|| format!("{arg} wants a number"))?;
             text.parse().map_err(|error| format!("{arg} {text}: {error}"))
@@ -135,13 +140,13 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--bad-store" => options.kind = Kind::BadStore,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
-            "--tell" => options.reports = true,
-            "--all" => options.plays_all = true,
+            "--tell" => options.is_traced = true,
+            "--all" => options.keeps_going = true,
             other => {
-                let known = "--seeds --start --time --broker --log --cluster --quorum --power \
+                let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
                              --disaster --bad-source --bad-store --tell --all --plant";
-                return Err(format!("{other} is none of {known}"));
+                return Err(format!("{other} is none of {flags}"));
             }
         }
     }
@@ -149,7 +154,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
 }
 
 impl Options {
-    /// What is played, as an argument.
+    /// Returns the argument that selects the kind of simulation, with a leading space.
     const fn kind(&self) -> &'static str {
         match self.kind {
             Kind::Log => " --log",
@@ -170,52 +175,60 @@ impl Options {
     }
 }
 
-fn say_replay(seed: u64, kind: &str) {
+fn print_replay(seed: u64, kind: &str) {
     println!(
         "replay: cargo run -p millrace-sim --release -- --seeds 1 --start {seed}{kind} --tell"
     );
 }
 
-/// Plays the seeds; returns how many found something.
+/// Runs the seeds, and returns how many found a violation.
 fn play_all(options: &Options) -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let fresh = u64::try_from(clock & u128::from(u64::MAX >> 1)).unwrap_or_default();
     let first = options.start.unwrap_or(if options.seeds.is_some() { 0 } else { fresh });
     let count = options.seeds.unwrap_or(u64::MAX);
-    let until = options.seconds.map_or(Duration::MAX, Duration::from_secs);
+    let time_limit = options.seconds.map_or(Duration::MAX, Duration::from_secs);
+
     let begin = Instant::now();
-    let (mut done, mut found, mut acked, mut turns) = (0, 0, 0, 0);
-    let mut said = Instant::now();
-    while done < count && begin.elapsed() < until && (found == 0 || options.plays_all) {
+    let mut done = 0;
+    let mut failed = 0;
+    let mut acked = 0;
+    let mut turns = 0;
+    let mut last_progress = Instant::now();
+
+    while done < count && begin.elapsed() < time_limit && (failed == 0 || options.keeps_going) {
         let seed = first.wrapping_add(done);
         SEED.store(seed, Ordering::Relaxed);
         let mut outcome = play(options, seed);
+
         let plays_twice =
-            !options.reports && outcome.violation.is_none() && done % TWICE_EVERY == 0;
+            !options.is_traced && outcome.violation.is_none() && done % TWICE_EVERY == 0;
         if plays_twice && play(options, seed).trace != outcome.trace {
             outcome.violation = Some("the same seed gave another trace".to_owned());
         }
         if let Some(violation) = outcome.violation {
             println!("\nseed {seed}: {violation}");
-            say_replay(seed, options.kind());
-            found += 1;
+            print_replay(seed, options.kind());
+            failed += 1;
         }
+
         done += 1;
         acked += outcome.acked_count + outcome.transaction_count;
         turns += outcome.turns;
-        if said.elapsed() > Duration::from_secs(5) {
-            said = Instant::now();
+        if last_progress.elapsed() > Duration::from_secs(5) {
+            last_progress = Instant::now();
             progress(done, acked, turns, begin);
         }
     }
+
     progress(done, acked, turns, begin);
-    found
+    failed
 }
 
 fn play(options: &Options, seed: u64) -> Outcome {
     let mut print = |line: &str| println!("{line}");
     let report: Option<&mut dyn FnMut(&str)> =
-        if options.reports { Some(&mut print) } else { None };
+        if options.is_traced { Some(&mut print) } else { None };
     let plant = options.plant;
     match options.kind {
         Kind::Moves => millrace_sim::moves::play(seed, report),
@@ -229,11 +242,11 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
         Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),
         Kind::Share => cluster::play(Terms::of_share_group(seed), report),
-        Kind::Broker => run::run_telling(Plan { plant, ..Plan::of_seed(seed) }, report),
+        Kind::Broker => run::run_traced(Plan { plant, ..Plan::of_seed(seed) }, report),
         Kind::Transactions => {
-            run::run_telling(Plan { plant, ..Plan::of_transactions(seed) }, report)
+            run::run_traced(Plan { plant, ..Plan::of_transactions(seed) }, report)
         }
-        Kind::Power => run::run_telling(Plan { plant, ..Plan::of_power_losses(seed) }, report),
+        Kind::Power => run::run_traced(Plan { plant, ..Plan::of_power_losses(seed) }, report),
     }
 }
 
@@ -243,6 +256,6 @@ fn progress(done: u64, acked: u64, turns: u64, begin: Instant) {
     println!(
         "{done} seeds, {rate} a second, {acked} records and commits acknowledged, {turns} turns"
     );
-    // A progress line nobody can see is no reason to stop.
+    // The run continues even if its output is closed.
     let _ = std::io::stdout().flush();
 }

@@ -19,19 +19,21 @@ pub const LOG_DIRS: [&str; 2] = [setup::LOG_DIR, "/disk2"];
 /// Runs a seed of one of the other modes with moves.
 pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let rng = &mut Rng::new(seed ^ 0x6D_6F76_6573);
-    let (inner, plant) = (rng.word(), cluster::Plant::default());
+    let inner_seed = rng.word();
+    let plant = cluster::Plant::default();
     let mut plan = match seed % 16 {
-        0 => Plan { is_secured: false, ..Plan::of_seed(inner) },
-        1..=3 => return cluster::play(Terms::of_brokers(inner, plant).with_moves(), report),
-        4 => return cluster::play(Terms::of_quorum(inner, plant).with_moves(), report),
-        5..=9 => Plan::of_transactions(inner),
-        _ => Plan::of_power_losses(inner),
+        0 => Plan { uses_tls: false, ..Plan::of_seed(inner_seed) },
+        1..=3 => return cluster::play(Terms::of_brokers(inner_seed, plant).with_moves(), report),
+        4 => return cluster::play(Terms::of_quorum(inner_seed, plant).with_moves(), report),
+        5..=9 => Plan::of_transactions(inner_seed),
+        _ => Plan::of_power_losses(inner_seed),
     };
+
     for _ in 0..rng.between(4, 12) {
-        plan.events.push((rng.below(plan.calm_from), Event::Move));
+        plan.events.push((rng.below(plan.faults_end), Event::Move));
     }
     plan.events.sort_by_key(|&(at, _)| at);
-    run::run_telling(plan, report)
+    run::run_traced(plan, report)
 }
 
 /// Returns the request that moves these partitions to a log directory.
@@ -54,16 +56,19 @@ pub fn is_promotion<M>(op: &Op<M>) -> bool {
 
 /// Returns the entries of both log directories whose names satisfy `is_wanted`.
 pub fn entries(disk: &Disk, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let of = |dir| {
-        let all = disk.list(dir).unwrap_or_default().into_iter().filter(|it| is_wanted(&it.name));
-        all.map(move |it| Path::new(dir).join(it.name))
+    let entries_of = |dir| {
+        let wanted =
+            disk.list(dir).unwrap_or_default().into_iter().filter(|entry| is_wanted(&entry.name));
+        wanted.map(move |entry| Path::new(dir).join(entry.name))
     };
-    LOG_DIRS.into_iter().flat_map(of).collect()
+    LOG_DIRS.into_iter().flat_map(entries_of).collect()
 }
 
 /// Returns the directory that holds a partition, also between the two renames of a move.
 pub fn directory(disk: &Disk, name: &str) -> PathBuf {
-    let is_copy = |it: &str| it.starts_with(&format!("{name}.")) && it.ends_with("-future");
-    let found = entries(disk, |it| it == name).pop().or_else(|| entries(disk, is_copy).pop());
-    found.unwrap_or_else(|| Path::new(setup::LOG_DIR).join(name))
+    let is_copy =
+        |entry: &str| entry.starts_with(&format!("{name}.")) && entry.ends_with("-future");
+    let existing =
+        entries(disk, |entry| entry == name).pop().or_else(|| entries(disk, is_copy).pop());
+    existing.unwrap_or_else(|| Path::new(setup::LOG_DIR).join(name))
 }

@@ -38,7 +38,7 @@ pub struct Topic {
     /// The topic's durability contract.
     pub contract: Contract,
     /// Whether the topic's deletion has been requested.
-    pub is_doomed: bool,
+    pub is_being_deleted: bool,
     /// The known state of each partition.
     pub partitions: Vec<Partition>,
 }
@@ -47,12 +47,12 @@ pub struct Topic {
 #[derive(Clone, Debug, Default)]
 pub struct Partition {
     /// Records by offset.
-    known: BTreeMap<i64, RecordId>,
-    /// Offsets by record, of those producers that never repeat themselves.
-    places: BTreeMap<RecordId, i64>,
+    records: BTreeMap<i64, RecordId>,
+    /// The offset of each record whose producer never duplicates records.
+    offsets: BTreeMap<RecordId, i64>,
     /// One above the last acknowledged offset.
     acked_end: i64,
-    /// The highest log start offset that anybody asked for or saw.
+    /// The highest log start offset that a client has requested or seen.
     deletable_end: i64,
     /// The highest log start offset that was promised.
     log_start: i64,
@@ -89,15 +89,15 @@ pub struct Oracle {
     pub read_count: u64,
     /// The number of times that the broker process has died.
     pub crashes: u32,
-    /// Where a sync has failed since it was last known what is there: the page cache may show what it
-    /// likes, and what stands on it alone may be gone.
+    /// The partitions with a failed fsync since the last inspection. Their page cache is unreliable,
+    /// and records that were only there may be lost.
     suspects: BTreeSet<Place>,
 }
 
 impl Oracle {
     /// Records a violation. Only the first one is kept.
-    pub fn fail(&mut self, what: impl Into<String>) {
-        self.violation.get_or_insert(what.into());
+    pub fn fail(&mut self, violation: impl Into<String>) {
+        self.violation.get_or_insert(violation.into());
     }
 
     /// Returns the first violation that was found, if any.
@@ -122,7 +122,7 @@ impl Oracle {
     pub fn add_topic(&mut self, name: &str, id: Uuid, contract: Contract, count: usize) -> usize {
         let partitions = vec![Partition::default(); count];
         let name = name.to_owned();
-        self.topics.push(Topic { name, id, contract, is_doomed: false, partitions });
+        self.topics.push(Topic { name, id, contract, is_being_deleted: false, partitions });
         self.topics.len() - 1
     }
 
@@ -146,29 +146,30 @@ impl Oracle {
 
     /// Returns the partitions of all topics that are not being deleted.
     pub fn places(&self) -> Vec<Place> {
-        let topics = self.topics.iter().enumerate().filter(|(_, topic)| !topic.is_doomed);
+        let topics = self.topics.iter().enumerate().filter(|(_, topic)| !topic.is_being_deleted);
         topics
             .flat_map(|(number, topic)| {
-                let all = 0..topic.partitions.len();
-                all.map(move |partition| Place { topic: number, partition })
+                let indexes = 0..topic.partitions.len();
+                indexes.map(move |partition| Place { topic: number, partition })
             })
             .collect()
     }
 
-    /// The broker acknowledged a batch at `base_offset`.
+    /// Records that the broker acknowledged a batch at `base_offset`.
     pub fn on_acked(&mut self, place: Place, base_offset: i64, ids: &[RecordId]) {
         self.acked_count += ids.len() as u64;
         for (offset, &id) in (base_offset..).zip(ids) {
-            self.learn(place, offset, id);
+            self.observe(place, offset, id);
         }
+
         let partition = self.partition_mut(place);
         partition.acked_end = partition.acked_end.max(base_offset + ids.len() as i64);
     }
 
-    /// A consumer read a record.
+    /// Records that a consumer read a record.
     pub fn on_read(&mut self, place: Place, offset: i64, id: RecordId) {
         self.read_count += 1;
-        self.learn(place, offset, id);
+        self.observe(place, offset, id);
     }
 
     /// Checks the offsets that a Fetch or ListOffsets response reported for a partition.
@@ -184,7 +185,7 @@ impl Oracle {
         }
     }
 
-    /// A client is about to ask for the records below `offset` to be deleted.
+    /// Permits the deletion of the records below `offset`, which a client is about to request.
     pub fn on_delete_requested(&mut self, place: Place, offset: i64) {
         let partition = self.partition_mut(place);
         partition.deletable_end = partition.deletable_end.max(offset);
@@ -198,6 +199,7 @@ impl Oracle {
         if is_of_this_incarnation {
             partition.log_start = partition.log_start.max(log_start);
         }
+
         if log_start > partition.deletable_end {
             let end = partition.deletable_end;
             self.fail(format!("{place:?}: deleted to {log_start}, asked for at most {end}"));
@@ -218,8 +220,8 @@ impl Oracle {
     /// Forgets the records from `end` onwards after a failure that the contract does not cover.
     pub fn on_loss(&mut self, place: Place, end: i64) {
         let partition = self.partition_mut(place);
-        let lost = partition.known.split_off(&end);
-        partition.places.retain(|_, offset| *offset < end);
+        let lost = partition.records.split_off(&end);
+        partition.offsets.retain(|_, offset| *offset < end);
         partition.acked_end = partition.acked_end.min(end);
         partition.log_start = partition.log_start.min(end);
         partition.losses += u32::from(!lost.is_empty());
@@ -256,27 +258,28 @@ impl Oracle {
         }
     }
 
-    /// Reads the offset's record into what is known.
-    fn learn(&mut self, place: Place, offset: i64, id: RecordId) {
+    /// Records the record at an offset, and checks it against earlier observations.
+    fn observe(&mut self, place: Place, offset: i64, id: RecordId) {
         let guarantee = self.guarantees.get(id.producer as usize).copied();
         let Some(guarantee) = guarantee else {
             self.fail(format!("{place:?} at {offset}: {id:?} of no producer"));
             return;
         };
+
         let partition = self.partition_mut(place);
-        match partition.known.insert(offset, id) {
+        match partition.records.insert(offset, id) {
             Some(before) if before != id => {
-                let what = format!("{place:?} at {offset}: {id:?}, and {before:?} before");
-                self.fail(what);
+                self.fail(format!("{place:?} at {offset}: {id:?}, and {before:?} before"));
                 return;
             }
             Some(_) => return,
             None => {}
         }
+
         if guarantee == Guarantee::Any {
             return;
         }
-        if let Some(other) = partition.places.insert(id, offset) {
+        if let Some(other) = partition.offsets.insert(id, offset) {
             self.fail(format!("{place:?}: {id:?} at {other} and at {offset}"));
             return;
         }
@@ -285,18 +288,18 @@ impl Oracle {
         }
     }
 
-    /// The neighbours of a record by number must be its neighbours by offset.
+    /// Checks that the producer's previous record has a lower offset, and its next one a higher offset.
     fn check_order(&mut self, place: Place, offset: i64, id: RecordId) {
         let partition = self.partition(place);
-        let same = |other: &(&RecordId, &i64)| other.0.producer == id.producer;
-        let before = partition.places.range(..id).next_back().filter(same);
-        let later_number = RecordId { number: id.number + 1, ..id };
-        let after = partition.places.range(later_number..).next().filter(same);
-        let wrong =
-            before.filter(|&(_, &at)| at > offset).or(after.filter(|&(_, &at)| at < offset));
-        if let Some((other, at)) = wrong {
-            let what = format!("{place:?}: {id:?} at {offset}, but {other:?} at {at}");
-            self.fail(what);
+        let is_same_producer = |(other, _): &(&RecordId, &i64)| other.producer == id.producer;
+        let previous = partition.offsets.range(..id).next_back().filter(is_same_producer);
+        let next_id = RecordId { number: id.number + 1, ..id };
+        let next = partition.offsets.range(next_id..).next().filter(is_same_producer);
+
+        let too_late = previous.filter(|&(_, &other_offset)| other_offset > offset);
+        let too_early = next.filter(|&(_, &other_offset)| other_offset < offset);
+        if let Some((other, other_offset)) = too_late.or(too_early) {
+            self.fail(format!("{place:?}: {id:?} at {offset}, but {other:?} at {other_offset}"));
         }
     }
 }
@@ -309,7 +312,7 @@ impl Partition {
 
     /// Returns the offset after the last known record.
     pub fn known_end(&self) -> i64 {
-        self.known.last_key_value().map_or(0, |(offset, _)| offset + 1)
+        self.records.last_key_value().map_or(0, |(offset, _)| offset + 1)
     }
 
     /// Returns the highest log start offset that the broker may report.
@@ -352,6 +355,7 @@ mod tests {
         oracle.on_acked(PLACE, 5, &ids(0, 0..3));
         oracle.on_read(PLACE, 6, ids(0, 1..2)[0]);
         assert_eq!(oracle.violation(), None);
+
         oracle.on_read(PLACE, 7, ids(1, 2..3)[0]);
         assert!(oracle.violation().is_some());
     }
@@ -362,10 +366,12 @@ mod tests {
         doubled.on_acked(PLACE, 0, &ids(0, 0..2));
         doubled.on_read(PLACE, 9, ids(0, 1..2)[0]);
         assert!(doubled.violation().is_some());
+
         let mut misplaced = oracle();
         misplaced.on_acked(PLACE, 4, &ids(0, 3..5));
         misplaced.on_acked(PLACE, 6, &ids(0, 1..2));
         assert!(misplaced.violation().is_some());
+
         let mut plain = oracle();
         plain.on_acked(PLACE, 0, &ids(1, 0..2));
         plain.on_acked(PLACE, 2, &ids(1, 0..2));
@@ -380,17 +386,19 @@ mod tests {
         oracle.on_end(PLACE, 6);
         oracle.on_read(PLACE, 6, ids(1, 0..1)[0]);
         assert_eq!(oracle.violation(), None);
+
         oracle.on_end(PLACE, 5);
         assert!(oracle.violation().is_some());
     }
 
     #[test]
-    fn a_log_that_starts_higher_than_anybody_asked_is_a_violation() {
+    fn a_log_start_beyond_the_requested_deletion_is_a_violation() {
         let mut oracle = oracle();
         oracle.on_acked(PLACE, 0, &ids(0, 0..10));
         oracle.on_delete_requested(PLACE, 4);
         oracle.on_bounds(PLACE, 4, 10, 10);
         assert_eq!(oracle.violation(), None);
+
         oracle.on_bounds(PLACE, 5, 10, 10);
         assert!(oracle.violation().is_some());
     }

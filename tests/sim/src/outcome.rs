@@ -1,7 +1,7 @@
 //! The result of a simulation run.
 
 /// The first violation and the statistics of a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// The first violation, if there was one.
     pub violation: Option<String>,

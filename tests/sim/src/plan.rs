@@ -131,18 +131,18 @@ pub struct Plan {
     pub seed: u64,
     /// The number of broker shards.
     pub shards: u16,
-    /// The machine's fault rates until `calm_from`.
+    /// The machine's fault rates until `faults_end`.
     pub faults: Faults,
     /// The topics that exist for the whole run.
     pub topics: Vec<TopicSpec>,
     /// The producers, each of which writes to all those topics.
-    pub producers: Vec<producer::Habits>,
+    pub producers: Vec<producer::Profile>,
     /// The consumers, each of which reads all those topics.
-    pub consumers: Vec<consumer::Habits>,
+    pub consumers: Vec<consumer::Profile>,
     /// The scheduled events in time order.
     pub events: Vec<(u64, Event)>,
     /// When fault injection stops, in ns of simulated time.
-    pub calm_from: u64,
+    pub faults_end: u64,
     /// The broker settings for the group workload, if the run has one.
     pub settings: Vec<(&'static str, String)>,
     /// The number of bytes by which a group coordinator's log grows between snapshots.
@@ -150,11 +150,11 @@ pub struct Plan {
     /// The size of each write-ahead log in bytes, or 0 to disable it.
     pub wal_bytes: u64,
     /// The settings of the transactional producers, if the run has any.
-    pub transactions: Option<transactional::Habits>,
+    pub transactions: Option<transactional::Profile>,
     /// Whether the run omits groups and the compacted topic.
     pub is_plain: bool,
     /// Whether clients use TLS.
-    pub is_secured: bool,
+    pub uses_tls: bool,
     /// The planted bug, if any.
     pub plant: Plant,
 }
@@ -162,36 +162,35 @@ pub struct Plan {
 impl Plan {
     /// Returns the default plan for a seed.
     pub fn of_seed(seed: u64) -> Self {
-        let mut rng = Rng::new(seed);
-        let rng = &mut rng;
+        let rng = &mut Rng::new(seed);
         let shards = [1, 1, 2, 3][rng.index(4)];
         let count = 1 + rng.index(3);
         let topics = (0..count).map(|number| topic(rng, &format!("topic-{number}"))).collect();
-        let producers = (0..=rng.index(4)).map(|_| producer_habits(rng)).collect();
-        let consumers = (0..=rng.index(3)).map(|_| consumer_habits(rng)).collect();
-        let calm_from = rng.between(500, 6_000) * MS;
-        let groups = groups::Habits::of_seed(seed);
+        let producers = (0..=rng.index(4)).map(|_| producer_profile(rng)).collect();
+        let consumers = (0..=rng.index(3)).map(|_| consumer_profile(rng)).collect();
+        let faults_end = rng.between(500, 6_000) * MS;
+        let groups = groups::Profile::of_seed(seed);
+
         Self {
             seed,
             shards,
-            // Not drawn: other seeds keep their runs.
+            // This takes no random number, so that the other draws of existing seeds stay the same.
             faults: Faults { work_dies: if seed % 16 == 9 { 10 } else { 0 }, ..faults(rng) },
             topics,
             producers,
             consumers,
-            events: events(rng, calm_from, groups.is_some()),
-            calm_from,
-            snapshot_bytes: match (&groups, transactional::Habits::of_seed(seed)) {
+            events: events(rng, faults_end, groups.is_some()),
+            faults_end,
+            snapshot_bytes: match (&groups, transactional::Profile::of_seed(seed)) {
                 (Some(groups), _) => groups.snapshot_bytes,
                 (None, Some(transactional)) => transactional.snapshot_bytes,
                 (None, None) => u64::MAX,
             },
-            settings: groups.map(|it| it.settings).unwrap_or_default(),
-            // Not drawn, either.
-            is_secured: seed % 16 == 11,
-            // Small ones are full most of the time.
+            settings: groups.map(|groups| groups.settings).unwrap_or_default(),
+            uses_tls: seed % 16 == 11,
+            // A small write-ahead log is full most of the time.
             wal_bytes: [0, 4 << 10, 16 << 10, 64 << 10, 256 << 10][rng.index(5)],
-            transactions: transactional::Habits::of_seed(seed),
+            transactions: transactional::Profile::of_seed(seed),
             is_plain: false,
             plant: Plant::None,
         }
@@ -206,27 +205,29 @@ impl Plan {
     /// `group-commit` topic and one `page-cache` topic.
     pub fn of_power_losses(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x70_6F77_6572);
-        let calm_from = rng.between(200, 900) * MS;
+        let faults_end = rng.between(200, 900) * MS;
         let mut plan = Self {
-            events: events(rng, calm_from, false),
-            calm_from,
+            events: events(rng, faults_end, false),
+            faults_end,
             settings: Vec::new(),
             wal_bytes: rng.between(2, 128) << 10,
             transactions: None,
             is_plain: true,
-            is_secured: false,
+            uses_tls: false,
             ..Self::of_seed(seed)
         };
         plan.faults.spike_ms_max = plan.faults.spike_ms_max.div_ceil(30);
         plan.faults.stall_ms_max = plan.faults.stall_ms_max.div_ceil(10);
+
         plan.topics.truncate(1);
-        plan.topics.push(topic_under(rng, "synced", Some("group-commit")));
-        plan.topics.push(topic_under(rng, "cached", None));
+        plan.topics.push(topic_with_durability(rng, "synced", Some("group-commit")));
+        plan.topics.push(topic_with_durability(rng, "cached", None));
         for producer in &mut plan.producers {
             producer.pause_max /= 3;
         }
+
         for _ in 0..rng.between(1, 3) {
-            plan.events.push((rng.between(calm_from / 3, calm_from), Event::LosePower));
+            plan.events.push((rng.between(faults_end / 3, faults_end), Event::LosePower));
         }
         plan.events.sort_by_key(|&(at, _)| at);
         plan
@@ -236,21 +237,23 @@ impl Plan {
     pub fn of_transactions(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x74_786E);
         let wants_offsets = rng.chance(700);
-        let (seed, habits) = loop {
+        // The workloads are derived from a seed, so this searches for one that has both.
+        let (seed, profile) = loop {
             let seed = rng.word();
-            let habits = transactional::Habits::of_seed(seed);
-            if let Some(habits) = habits.filter(|it| it.has_offsets() == wants_offsets)
-                && groups::Habits::of_seed(seed).is_some()
+            let profile = transactional::Profile::of_seed(seed);
+            if let Some(profile) = profile.filter(|profile| profile.has_offsets() == wants_offsets)
+                && groups::Profile::of_seed(seed).is_some()
             {
-                break (seed, habits);
+                break (seed, profile);
             }
         };
-        let calm_from = rng.between(150, 600) * MS;
+
+        let faults_end = rng.between(150, 600) * MS;
         let mut plan = Self {
-            events: events(rng, calm_from, true),
-            calm_from,
-            transactions: Some(habits.hurried(rng)),
-            is_secured: false,
+            events: events(rng, faults_end, true),
+            faults_end,
+            transactions: Some(profile.with_short_timeouts(rng)),
+            uses_tls: false,
             producers: Vec::new(),
             consumers: Vec::new(),
             ..Self::of_seed(seed)
@@ -260,14 +263,15 @@ impl Plan {
         plan.faults.open_exhausted = if rng.chance(100) { 5 } else { 0 };
         plan.topics.truncate(1);
         plan.wal_bytes = plan.wal_bytes.min(32 << 10);
-        let look = "transaction.abort.timed.out.transaction.cleanup.interval.ms";
-        plan.settings.push((look, rng.between(5, 100).to_string()));
+
+        let cleanup_interval = "transaction.abort.timed.out.transaction.cleanup.interval.ms";
+        plan.settings.push((cleanup_interval, rng.between(5, 100).to_string()));
         plan
     }
 }
 
-/// Troubles of the machine. The wall clock wanders but stays within a day, beyond which the broker
-/// would rightly refuse timestamps and retire segments.
+/// Draws the machine's fault rates. The wall clock stays within a day of the true time, beyond which
+/// the broker would rightly reject timestamps and delete segments.
 fn faults(rng: &mut Rng) -> Faults {
     let mut faults = Faults::swarm(rng);
     faults.clock_jump_ms_max = faults.clock_jump_ms_max.min(60_000);
@@ -277,22 +281,23 @@ fn faults(rng: &mut Rng) -> Faults {
 /// Returns a topic with a random partition count and contract.
 pub fn topic(rng: &mut Rng, name: &str) -> TopicSpec {
     let durable = [Some("group-commit"), Some("every-batch"), None, None][rng.index(4)];
-    topic_under(rng, name, durable)
+    topic_with_durability(rng, name, durable)
 }
 
-fn topic_under(rng: &mut Rng, name: &str, durable: Option<&str>) -> TopicSpec {
+fn topic_with_durability(rng: &mut Rng, name: &str, durable: Option<&str>) -> TopicSpec {
     let mut configs = Vec::new();
     if let Some(durability) = durable {
         configs.push(("millrace.durability".to_owned(), durability.to_owned()));
     }
     if rng.chance(700) {
-        // The smallest that is allowed: rolls are where most bugs of a log live.
+        // This is the minimum. Most bugs of a log occur when it rolls a segment.
         configs.push(("segment.bytes".to_owned(), (1 << 20).to_string()));
     }
     if rng.chance(500) {
         let bytes = rng.between(0, 2048).to_string();
         configs.push(("index.interval.bytes".to_owned(), bytes));
     }
+
     TopicSpec {
         name: name.to_owned(),
         partitions: 1 + rng.index(3),
@@ -302,7 +307,7 @@ fn topic_under(rng: &mut Rng, name: &str, durable: Option<&str>) -> TopicSpec {
 }
 
 /// Returns random producer settings.
-pub fn producer_habits(rng: &mut Rng) -> producer::Habits {
+pub fn producer_profile(rng: &mut Rng) -> producer::Profile {
     let guarantee = match rng.below(4) {
         0 | 1 => Guarantee::OnceInOrder,
         2 => Guarantee::Once,
@@ -318,7 +323,8 @@ pub fn producer_habits(rng: &mut Rng) -> producer::Habits {
         1 | 2 => 6_000,
         _ => 300,
     };
-    producer::Habits {
+
+    producer::Profile {
         guarantee,
         acks,
         version: i16::try_from(rng.between(3, 13)).expect("small"),
@@ -327,35 +333,35 @@ pub fn producer_habits(rng: &mut Rng) -> producer::Habits {
         record_bytes_max,
         codec: if rng.chance(200) { Codec::Lz4 } else { Codec::None },
         pause_max: rng.between(1, 60) * MS,
-        spoilt: if rng.chance(300) { 30 } else { 0 },
+        corruption_rate: if rng.chance(300) { 30 } else { 0 },
     }
 }
 
 /// Returns random consumer settings.
-pub fn consumer_habits(rng: &mut Rng) -> consumer::Habits {
+pub fn consumer_profile(rng: &mut Rng) -> consumer::Profile {
     let session = [consumer::Session::No, consumer::Session::Incremental][rng.index(2)];
     let partition_bytes_max = match rng.below(3) {
         0 => rng.between(1, 1000),
         1 => rng.between(1000, 100_000),
         _ => 1 << 20,
     };
-    consumer::Habits {
+
+    consumer::Profile {
         version: i16::try_from(rng.between(4, 18)).expect("small"),
         session,
         wait_ms: i32::try_from(rng.between(0, 500)).expect("small"),
-        // Not more than a fetch may bring, or each takes its whole wait.
+        // If this exceeded what a fetch may return, each fetch would wait for its whole timeout.
         bytes_min: i32::try_from(rng.between(0, 2000).min(partition_bytes_max)).expect("small"),
         partition_bytes_max: i32::try_from(partition_bytes_max).expect("at most a million"),
         pause_max: rng.between(1, 50) * MS,
     }
 }
 
-/// What happens before it becomes calm.
-///
-/// - `has_groups`: offsets are to expire.
-fn events(rng: &mut Rng, calm_from: u64, has_groups: bool) -> Vec<(u64, Event)> {
+/// Schedules the events before `faults_end`. A run with groups may get clock jumps that expire offsets.
+fn events(rng: &mut Rng, faults_end: u64, has_groups: bool) -> Vec<(u64, Event)> {
     let mut events = Vec::new();
-    // Each kind in some runs only.
+
+    // Each kind occurs in half of the runs, at most this often.
     let kinds: [(Event, u64); 8] = [
         (Event::Kill, 3),
         (Event::Stop, 2),
@@ -371,14 +377,14 @@ fn events(rng: &mut Rng, calm_from: u64, has_groups: bool) -> Vec<(u64, Event)> 
             continue;
         }
         for _ in 0..rng.between(1, count_max) {
-            let at = rng.below(calm_from);
+            let at = rng.below(faults_end);
             let event = match kind {
                 Event::JumpClock(_) => {
                     Event::JumpClock(rng.between(0, 7_200_000) as i64 - 3_600_000)
                 }
                 Event::CreateTopic => {
                     let later = at + rng.between(1, 2000) * MS;
-                    if later < calm_from {
+                    if later < faults_end {
                         events.push((later, Event::DeleteTopic));
                     }
                     kind
@@ -399,23 +405,31 @@ fn events(rng: &mut Rng, calm_from: u64, has_groups: bool) -> Vec<(u64, Event)> 
             events.push((at, event));
         }
     }
+
     if rng.chance(250) {
-        let at = rng.below(calm_from);
+        let at = rng.below(faults_end);
         events.push((at, Event::FillDisk(rng.between(0, 100_000))));
         events.push((at + rng.between(10, 2000) * MS, Event::FreeDisk));
     }
+
     if has_groups && rng.chance(400) {
         for _ in 0..rng.between(1, 3) {
             let ms = rng.between(60_000, 3_600_000) as i64;
-            events.push((rng.below(calm_from), Event::JumpClock(ms)));
+            events.push((rng.below(faults_end), Event::JumpClock(ms)));
         }
     }
+
     if rng.chance(250) {
         for _ in 0..rng.between(1, 3) {
-            let all = [Broken::Read, Broken::Write, Broken::Sync, Broken::Open, Broken::Name];
-            events.push((rng.below(calm_from), Event::Break(all[rng.index(all.len())])));
+            let operations =
+                [Broken::Read, Broken::Write, Broken::Sync, Broken::Open, Broken::Name];
+            events.push((
+                rng.below(faults_end),
+                Event::Break(operations[rng.index(operations.len())]),
+            ));
         }
     }
+
     events.sort_by_key(|&(at, _)| at);
     events
 }

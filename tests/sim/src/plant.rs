@@ -14,14 +14,14 @@ use millrace_world::{Rng, World};
 
 use crate::plan::Plant;
 
-/// Applies the planted bug to a shard's operations.
-pub fn pervert<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut Vec<Op<M>>) {
+/// Reports some of a shard's operations as complete before they are, if that is the planted bug.
+pub fn complete_early<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut Vec<Op<M>>) {
     let is_hit = |op: &Op<M>| match plant {
         Plant::AckBeforeWrite => matches!(op, Op::Write { .. }),
         Plant::LazySync => matches!(op, Op::Sync { .. }),
         Plant::EarlyCommit => matches!(op, Op::Write { chunks, .. } if has_commit(chunks)),
         Plant::AckBeforeWalSync => matches!(op, Op::Sync { token, .. } if token.owner == WAL_OWNER),
-        // These are not at this place.
+        // These bugs are planted elsewhere.
         Plant::None
         | Plant::CorruptedByte
         | Plant::ShortRecovery
@@ -44,6 +44,7 @@ pub fn pervert<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut 
     if !ops.iter().any(is_hit) {
         return;
     }
+
     for op in std::mem::take(ops) {
         if is_hit(&op) {
             world.submit_lying(shard, op);
@@ -54,14 +55,16 @@ pub fn pervert<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops: &mut 
 }
 
 /// Alters write-ahead log headers or groups as they are written, and recomputes their CRCs.
-pub fn pervert_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
+pub fn alter_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
     for op in ops {
         let Op::Write { token, chunks, .. } = op else { continue };
         if token.owner != WAL_OWNER || chunks[0].iter().all(|byte| *byte == 0) {
             continue;
         }
+
         let mut bytes = chunks[0].to_vec();
-        let (end, is_head) = (bytes.len(), bytes.starts_with(b"MILLRWAL"));
+        let end = bytes.len();
+        let is_head = bytes.starts_with(b"MILLRWAL");
         if is_head && plant == Plant::HastyHead {
             bytes[end - 5] = bytes[end - 5].saturating_add(1);
             let crc = crc32c(&bytes[..end - 4]);
@@ -75,7 +78,7 @@ pub fn pervert_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
     }
 }
 
-/// Where the rest of a batch begins, behind the stamped front of which a log makes a piece of its own.
+/// The length of a batch's front, which a log stamps and writes as a chunk of its own.
 const REST_AT: usize = 16;
 
 /// Splits each batch of a small append into its front and its rest, as a log does for large ones.
@@ -86,8 +89,8 @@ pub fn split_appends<M>(shard: &Shard, ops: &mut [Op<M>]) {
             && let [whole] = &chunks[..]
             && shard.logs().any(|(_, _, log)| log.is_append(*token))
         {
-            let parts =
-                BatchIter::new(whole).flat_map(|it| [&it.bytes[..REST_AT], &it.bytes[REST_AT..]]);
+            let parts = BatchIter::new(whole)
+                .flat_map(|batch| [&batch.bytes[..REST_AT], &batch.bytes[REST_AT..]]);
             let parts: Vec<Bytes> = parts.map(|part| whole.slice_ref(part)).collect();
             assert_eq!(
                 parts.iter().map(Bytes::len).sum::<usize>(),
@@ -102,16 +105,17 @@ pub fn split_appends<M>(shard: &Shard, ops: &mut [Op<M>]) {
 /// Writes corrupt batches with their original CRCs, as a broker without CRC checks would; see
 /// [`crate::producer::Producer::plant`].
 ///
-/// `disguises` maps the CRC that a corrupt batch was sent with to its original CRC.
-pub fn skip_crcs<M>(disguises: &BTreeMap<u32, u32>, ops: &mut [Op<M>]) {
+/// `original_crcs` maps the CRC that a corrupt batch was sent with to its original CRC.
+pub fn skip_crcs<M>(original_crcs: &BTreeMap<u32, u32>, ops: &mut [Op<M>]) {
     for op in ops {
         let Op::Write { chunks, .. } = op else { continue };
         for chunk in chunks {
-            let at = CRC_AT - REST_AT..ATTRIBUTES_AT - REST_AT;
-            let crc = chunk.get(at.clone()).and_then(|crc| crc.try_into().ok());
-            if let Some(before) = crc.and_then(|crc| disguises.get(&u32::from_be_bytes(crc))) {
+            let crc_range = CRC_AT - REST_AT..ATTRIBUTES_AT - REST_AT;
+            let crc = chunk.get(crc_range.clone()).and_then(|crc| crc.try_into().ok());
+            if let Some(original) = crc.and_then(|crc| original_crcs.get(&u32::from_be_bytes(crc)))
+            {
                 let mut bytes = chunk.to_vec();
-                bytes[at].copy_from_slice(&before.to_be_bytes());
+                bytes[crc_range].copy_from_slice(&original.to_be_bytes());
                 *chunk = Bytes::from(bytes);
             }
         }
@@ -120,43 +124,53 @@ pub fn skip_crcs<M>(disguises: &BTreeMap<u32, u32>, ops: &mut [Op<M>]) {
 
 /// Changes the keys of offset tombstones, so that they delete nothing.
 pub fn lose_deletions<M>(ops: &mut [Op<M>]) {
-    // A key, then the partition and a value's length of -1.
-    const BEHIND_KEY: usize = 6;
+    // The rest of the key ends with the partition. The last byte is the value's length, -1 as a varint.
+    const BYTES_AFTER_KEY: usize = 6;
+
     for op in ops {
         let Op::Write { chunks, .. } = op else { continue };
         for chunk in chunks {
-            let end = chunk.len().saturating_sub(OFFSET_KEY.len() + BEHIND_KEY - 1);
-            let is_tombstone = |at: &usize| {
-                is_offset_key(&chunk[*at..]) && chunk[at + OFFSET_KEY.len() + BEHIND_KEY - 1] == 1
+            let end = chunk.len().saturating_sub(OFFSET_KEY.len() + BYTES_AFTER_KEY - 1);
+            let is_tombstone = |position: &usize| {
+                is_offset_key(&chunk[*position..])
+                    && chunk[position + OFFSET_KEY.len() + BYTES_AFTER_KEY - 1] == 1
             };
-            let found: Vec<usize> = (0..end).filter(is_tombstone).collect();
-            let Some(checked) = ATTRIBUTES_AT.checked_sub(REST_AT).filter(|_| !found.is_empty())
-            else {
+            let tombstones: Vec<usize> = (0..end).filter(is_tombstone).collect();
+            if tombstones.is_empty() {
                 continue;
-            };
-            let mut bytes = chunk.to_vec();
-            for at in found {
-                bytes[at] = b'G';
             }
-            let crc = crc32c(&bytes[checked..]);
-            bytes[CRC_AT - REST_AT..checked].copy_from_slice(&crc.to_be_bytes());
-            *chunk = Bytes::from(bytes);
+
+            let mut bytes = chunk.to_vec();
+            for position in tombstones {
+                bytes[position] = b'G';
+            }
+            *chunk = with_new_crc(bytes);
         }
     }
+}
+
+/// Recomputes the CRC in the rest of a batch.
+fn with_new_crc(mut rest: Vec<u8>) -> Bytes {
+    let attributes_at = ATTRIBUTES_AT - REST_AT;
+    let crc = crc32c(&rest[attributes_at..]);
+    rest[CRC_AT - REST_AT..attributes_at].copy_from_slice(&crc.to_be_bytes());
+    rest.into()
 }
 
 /// Turns abort markers into commit markers as they are written to the offsets topic.
 pub fn turn_markers<M>(world: &World<M>, ops: &mut [Op<M>]) {
     /// The length of a marker's key, the key of an abort, and the length of its value.
     const ABORT: [u8; 6] = [8, 0, 0, 0, 0, 12];
+
     for op in ops {
         let Op::Write { file, chunks, .. } = op else { continue };
         if !world
             .path_of(file)
-            .is_some_and(|it| it.to_string_lossy().contains("__consumer_offsets"))
+            .is_some_and(|path| path.to_string_lossy().contains("__consumer_offsets"))
         {
             continue;
         }
+
         let bytes = Bytes::from(chunks.concat());
         let is_abort = BatchIter::new(&bytes).any(|batch| {
             let marker = if batch.header.is_control() { end_txn_of(&batch) } else { Ok(None) };
@@ -165,27 +179,31 @@ pub fn turn_markers<M>(world: &World<M>, ops: &mut [Op<M>]) {
         if !is_abort {
             continue;
         }
+
         for chunk in chunks {
-            let Some(at) = chunk.windows(ABORT.len()).position(|it| it == ABORT) else { continue };
-            let checked = ATTRIBUTES_AT - REST_AT;
+            let Some(position) = chunk.windows(ABORT.len()).position(|window| window == ABORT)
+            else {
+                continue;
+            };
             let mut bytes = chunk.to_vec();
-            bytes[at + 4] = 1;
-            let crc = crc32c(&bytes[checked..]);
-            bytes[CRC_AT - REST_AT..checked].copy_from_slice(&crc.to_be_bytes());
-            *chunk = Bytes::from(bytes);
+            bytes[position + 4] = 1;
+            *chunk = with_new_crc(bytes);
         }
     }
 }
 
-/// The key of a group's offset: the group's name and the beginning of a topic's behind it.
+/// A part of the key of a group's offset: the group id and the start of the topic. `?` is any byte.
 const OFFSET_KEY: &[u8] = b"group-?\0\x0Dgroup-topic-";
 
 fn is_offset_key(bytes: &[u8]) -> bool {
     bytes.len() >= OFFSET_KEY.len()
-        && bytes.iter().zip(OFFSET_KEY).all(|(a, b)| a == b || *b == b'?')
+        && bytes
+            .iter()
+            .zip(OFFSET_KEY)
+            .all(|(actual, expected)| actual == expected || *expected == b'?')
 }
 
-/// Whether something is written that has the key of a group's offset.
+/// Whether a write contains the key of a group's offset.
 fn has_commit(chunks: &[Bytes]) -> bool {
     chunks.iter().any(|chunk| chunk.windows(OFFSET_KEY.len()).any(is_offset_key))
 }
@@ -198,6 +216,7 @@ pub fn corrupt<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
     if !matches!(plant, Plant::CorruptedByte | Plant::ShortRecovery) {
         return;
     }
+
     let logs = world.disk().files().into_iter().filter(|(path, length)| {
         let is_log = Path::new(path).extension().is_some_and(|extension| extension == "log");
         is_log && !path.contains("__cluster_metadata") && *length > 200
@@ -206,13 +225,15 @@ pub fn corrupt<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
     if logs.is_empty() {
         return;
     }
+
     let (path, _) = &logs[rng.index(logs.len())];
     let mut content = world.disk().content(path).unwrap_or_default().to_vec();
     // Segments are reserved ahead, so the end of the records is not the end of the file.
-    let end = content.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1);
+    let end = content.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     if end < 100 {
         return;
     }
+
     if plant == Plant::CorruptedByte {
         content[end - 1] ^= 0x20;
     } else {
@@ -231,6 +252,7 @@ fn drop_batches<M>(world: &mut World<M>) {
         .collect();
     logs.sort();
     logs.pop();
+
     for path in logs {
         let content = world.disk().content(&path).unwrap_or_default().to_vec();
         let ends: Vec<usize> = BatchIter::new(&content)

@@ -1,6 +1,6 @@
 //! A model producer that pipelines batches and retries across reconnects and broker restarts.
 //!
-//! It keeps a queue (a `Lane`) per partition. An idempotent producer resends unacknowledged batches
+//! It keeps a queue per partition. An idempotent producer resends unacknowledged batches
 //! in order with the same sequence numbers, as real clients do. Other producers drop or duplicate
 //! them, depending on their guarantee.
 
@@ -18,18 +18,18 @@ use millrace_net::messages::produce::{
 };
 use millrace_world::{Rng, World};
 
-use crate::link::Link;
+use crate::link::{Link, error_of};
 use crate::oracle::{Contract, Guarantee, Oracle, Place};
 use crate::plan::Plant;
 use crate::record::{self, RecordId};
 
-/// Timestamp of all records: a day before the world begins, so that no jump of the clock puts it too
+/// The timestamp of all records is a day before the run starts, so that no clock jump puts it too
 /// far into the future.
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;
 
 /// The settings of a model producer.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
+pub struct Profile {
     /// The delivery guarantee, which determines how the producer retries.
     pub guarantee: Guarantee,
     /// The `acks` setting: -1, 0 or 1.
@@ -47,18 +47,18 @@ pub struct Habits {
     /// The maximum pause between requests, in ns.
     pub pause_max: u64,
     /// The share of batches that are corrupted in transit, per mille.
-    pub spoilt: u32,
+    pub corruption_rate: u32,
 }
 
 /// A model producer that reports its acknowledgements to the oracle.
 #[derive(Debug)]
 pub struct Producer {
     number: u32,
-    habits: Habits,
+    profile: Profile,
     rng: Rng,
     link: Option<Link>,
     identity: Option<(ProducerId, i16)>,
-    lanes: Vec<Lane>,
+    queues: Vec<PartitionQueue>,
     in_flight: VecDeque<InFlight>,
     /// When it next does something, ns of the world's time.
     wake: u64,
@@ -66,37 +66,37 @@ pub struct Producer {
     skipped_crc: SkippedCrc,
 }
 
-/// A bug put in on purpose: the broker does not check CRCs.
+/// The planted bug in which the broker does not check CRCs.
 #[derive(Debug)]
 enum SkippedCrc {
-    /// It is not put in.
+    /// The bug is not planted.
     No,
-    /// It is. What is spoiled goes out with a CRC that fits, which the broker rightly takes, and gets
-    /// back what it would have had when it is written.
+    /// A corrupt batch is sent with a matching CRC, so that the broker accepts it. It gets its
+    /// original CRC back when it is written.
     Planted {
-        /// The CRCs that fit and those that were right before, until somebody takes them.
-        disguises: Vec<(u32, u32)>,
-        /// Whether it matters to the producer that a spoiled batch is taken.
-        minds: bool,
+        /// The pairs of the matching and the original CRC that the machine has not taken yet.
+        original_crcs: Vec<(u32, u32)>,
+        /// Whether the producer reports the acceptance of a corrupt batch as a violation.
+        reports_acceptance: bool,
     },
 }
 
-/// What a producer has for one partition.
+/// A producer's state for one partition.
 #[derive(Debug)]
-struct Lane {
+struct PartitionQueue {
     place: Place,
     next_number: u32,
     next_sequence: i32,
-    /// Not acknowledged, oldest first.
-    queue: VecDeque<Batch>,
-    /// How many of the queue's front are in flight.
+    /// The batches that are not acknowledged, oldest first.
+    batches: VecDeque<Batch>,
+    /// The number of batches in flight. They follow the refused ones in the queue.
     sent: usize,
     /// How many of the queue's front were refused. They are sent again once nothing is in flight.
     refused: usize,
-    /// The broker knows the producer's sequence.
-    is_known: bool,
-    /// The topic is gone.
-    is_over: bool,
+    /// Whether the broker has accepted a batch, and so knows the producer's sequence.
+    has_accepted_batch: bool,
+    /// Whether the topic was deleted.
+    is_deleted: bool,
 }
 
 #[derive(Debug)]
@@ -105,39 +105,39 @@ struct Batch {
     bytes: Bytes,
     /// How often it was sent.
     sends: u32,
-    /// The last time it was spoiled on its way.
-    is_spoilt: bool,
-    /// It was sent and never answered: it may be in the log.
-    may_be_taken: bool,
+    /// Whether it was corrupted when it was last sent.
+    is_corrupt: bool,
+    /// Whether an attempt got no response, so that the batch may be in the log.
+    may_be_stored: bool,
 }
 
 #[derive(Debug)]
 enum InFlight {
     InitProducerId,
-    /// The lanes that have a batch in it, in order.
+    /// The indexes of the partitions that have a batch in the request, in order.
     Produce(Vec<usize>),
 }
 
 impl Producer {
     /// Creates a producer for the partitions in `places`.
-    pub fn new(oracle: &mut Oracle, habits: Habits, places: &[Place], rng: Rng) -> Self {
-        let lane = |&place: &Place| Lane {
+    pub fn new(oracle: &mut Oracle, profile: Profile, places: &[Place], rng: Rng) -> Self {
+        let queue = |&place: &Place| PartitionQueue {
             place,
             next_number: 0,
             next_sequence: 0,
-            queue: VecDeque::new(),
+            batches: VecDeque::new(),
             sent: 0,
             refused: 0,
-            is_known: false,
-            is_over: false,
+            has_accepted_batch: false,
+            is_deleted: false,
         };
         Self {
-            number: oracle.add_producer(habits.guarantee),
-            habits,
+            number: oracle.add_producer(profile.guarantee),
+            profile,
             rng,
             link: None,
             identity: None,
-            lanes: places.iter().map(lane).collect(),
+            queues: places.iter().map(queue).collect(),
             in_flight: VecDeque::new(),
             wake: 0,
             is_draining: false,
@@ -148,17 +148,18 @@ impl Producer {
     /// Imitates a broker that does not check CRCs, if that is the planted bug.
     pub fn plant(&mut self, plant: Plant) {
         if matches!(plant, Plant::SkippedCrc | Plant::SkippedCrcUnminded) {
-            let minds = plant == Plant::SkippedCrc;
-            self.skipped_crc = SkippedCrc::Planted { disguises: Vec::new(), minds };
+            let reports_acceptance = plant == Plant::SkippedCrc;
+            self.skipped_crc =
+                SkippedCrc::Planted { original_crcs: Vec::new(), reports_acceptance };
         }
     }
 
     /// Returns and clears the pairs of the CRC that a corrupt batch was sent with and its original
     /// CRC.
-    pub fn take_disguises(&mut self) -> Vec<(u32, u32)> {
+    pub fn take_original_crcs(&mut self) -> Vec<(u32, u32)> {
         match &mut self.skipped_crc {
             SkippedCrc::No => Vec::new(),
-            SkippedCrc::Planted { disguises, .. } => std::mem::take(disguises),
+            SkippedCrc::Planted { original_crcs, .. } => std::mem::take(original_crcs),
         }
     }
 
@@ -179,7 +180,7 @@ impl Producer {
 
     /// Whether no request or batch is pending.
     pub fn is_done(&self) -> bool {
-        self.in_flight.is_empty() && self.lanes.iter().all(|lane| lane.queue.is_empty())
+        self.in_flight.is_empty() && self.queues.iter().all(|queue| queue.batches.is_empty())
     }
 
     /// Handles a power loss. If acknowledged records and the broker's producer state may be lost,
@@ -189,53 +190,57 @@ impl Producer {
             world.client_reset(link.client());
         }
         self.on_disconnected(world);
-        let may_lose =
-            |lane: &Lane| oracle.topics[lane.place.topic].contract == Contract::PageCache;
-        if self.lanes.iter().any(may_lose) {
+
+        let may_lose = |queue: &PartitionQueue| {
+            oracle.topics[queue.place.topic].contract == Contract::PageCache
+        };
+        if self.queues.iter().any(may_lose) {
             self.restart();
         }
     }
 
-    /// Its batches under way are given up; their fate is unknown.
+    /// Drops the producer id and all pending batches, whose outcome stays unknown.
     fn restart(&mut self) {
         self.identity = None;
-        for lane in &mut self.lanes {
-            lane.queue.clear();
-            lane.sent = 0;
-            lane.refused = 0;
-            lane.is_known = false;
-            lane.next_sequence = 0;
+        for queue in &mut self.queues {
+            queue.batches.clear();
+            queue.sent = 0;
+            queue.refused = 0;
+            queue.has_accepted_batch = false;
+            queue.next_sequence = 0;
         }
     }
 
     /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
-        let pause = self.rng.below(self.habits.pause_max.max(1));
+        let pause = self.rng.below(self.profile.pause_max.max(1));
         self.wake = world.time() + 1 + pause;
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
         }
-        if self.habits.guarantee == Guarantee::OnceInOrder && self.identity.is_none() {
+
+        if self.profile.guarantee == Guarantee::OnceInOrder && self.identity.is_none() {
             if self.in_flight.is_empty() {
                 self.request_identity(world);
             }
             return;
         }
-        if self.in_flight.len() < self.habits.in_flight_max {
+        if self.in_flight.len() < self.profile.in_flight_max {
             self.produce(world, oracle);
         }
     }
 
     /// Handles incoming data or a closed connection.
-    pub fn on_news<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
+    pub fn on_readable<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
-            if let Err(wrong) = self.on_response(world, oracle, &frame) {
-                oracle.fail(format!("producer {}: {wrong}", self.number));
+            if let Err(violation) = self.on_response(world, oracle, &frame) {
+                oracle.fail(format!("producer {}: {violation}", self.number));
                 return;
             }
         }
+
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.on_disconnected(world);
         }
@@ -253,11 +258,11 @@ impl Producer {
     }
 
     fn produce<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
-        let first = self.rng.index(self.lanes.len());
-        let count = 1 + self.rng.index(self.lanes.len());
+        let first = self.rng.index(self.queues.len());
+        let count = 1 + self.rng.index(self.queues.len());
         let mut chosen = Vec::new();
         for step in 0..count {
-            let index = (first + step) % self.lanes.len();
+            let index = (first + step) % self.queues.len();
             if self.prepare(index) {
                 chosen.push(index);
             }
@@ -265,20 +270,21 @@ impl Producer {
         if chosen.is_empty() {
             return;
         }
+
         let mut request = ProduceRequest {
-            acks: self.habits.acks,
+            acks: self.profile.acks,
             timeout_ms: 30_000,
             ..ProduceRequest::default()
         };
         for &index in &chosen {
             let records = self.send_next(index);
-            let lane = &mut self.lanes[index];
-            let topic = &oracle.topics[lane.place.topic];
+            let queue = &mut self.queues[index];
+            let topic = &oracle.topics[queue.place.topic];
             let part = PartitionProduceData {
-                index: i32::try_from(lane.place.partition).expect("few partitions"),
+                index: i32::try_from(queue.place.partition).expect("few partitions"),
                 records: Some(records),
             };
-            lane.sent += 1;
+            queue.sent += 1;
             match request.topic_data.iter_mut().find(|data| data.name == topic.name) {
                 Some(data) => data.partition_data.push(part),
                 None => request.topic_data.push(TopicProduceData {
@@ -288,79 +294,90 @@ impl Producer {
                 }),
             }
         }
+
         let Some(link) = &mut self.link else { return };
-        if self.habits.acks == 0 {
-            link.send_only(world, &request, self.habits.version);
+        if self.profile.acks == 0 {
+            link.send_only(world, &request, self.profile.version);
             for index in chosen {
-                let lane = &mut self.lanes[index];
-                lane.queue.pop_front();
-                lane.sent -= 1;
+                let queue = &mut self.queues[index];
+                queue.batches.pop_front();
+                queue.sent -= 1;
             }
         } else {
-            link.send(world, &request, self.habits.version);
+            link.send(world, &request, self.profile.version);
             self.in_flight.push_back(InFlight::Produce(chosen));
         }
     }
 
-    /// The lane's next batch as it arrives: some are spoiled on their way.
+    /// Returns the bytes of a partition's next batch, which are sometimes corrupted in transit.
     ///
-    /// Not while the broker has nothing of an idempotent producer: it takes any sequence then, and so
-    /// the batch behind the one whose CRC is wrong, as Kafka does. By that CRC nobody can say whose
-    /// batch it was. And not when a batch is sent again: the first time may have worked, and those
-    /// behind it would rightly be taken.
+    /// An idempotent producer's batches stay intact until the broker knows its sequence. Like Kafka,
+    /// the broker would otherwise accept the batch after the corrupt one. A retry also stays intact,
+    /// because its first attempt may have succeeded, and later batches would rightly be accepted.
     fn send_next(&mut self, index: usize) -> Bytes {
-        let lane = &mut self.lanes[index];
-        let batch = &mut lane.queue[lane.sent];
+        let queue = &mut self.queues[index];
+        let batch = &mut queue.batches[queue.sent];
         batch.sends += 1;
-        let may_be = lane.is_known || self.habits.guarantee != Guarantee::OnceInOrder;
-        let may_be = may_be && !self.is_draining;
-        let is_spoilt = may_be && self.rng.chance(self.habits.spoilt);
-        batch.is_spoilt = is_spoilt && batch.sends == 1;
-        if !batch.is_spoilt {
+
+        let is_order_safe =
+            queue.has_accepted_batch || self.profile.guarantee != Guarantee::OnceInOrder;
+        batch.is_corrupt = is_order_safe
+            && !self.is_draining
+            && self.rng.chance(self.profile.corruption_rate)
+            && batch.sends == 1;
+        if !batch.is_corrupt {
             return batch.bytes.clone();
         }
+
         let mut bytes = batch.bytes.to_vec();
-        let at = HEADER_BYTES + self.rng.index(bytes.len() - HEADER_BYTES);
-        bytes[at] ^= 1 << self.rng.index(8);
-        if let SkippedCrc::Planted { disguises, .. } = &mut self.skipped_crc {
+        let position = HEADER_BYTES + self.rng.index(bytes.len() - HEADER_BYTES);
+        bytes[position] ^= 1 << self.rng.index(8);
+        if let SkippedCrc::Planted { original_crcs, .. } = &mut self.skipped_crc {
             let crc = &mut bytes[CRC_AT..ATTRIBUTES_AT];
-            let before = u32::from_be_bytes(crc.try_into().expect("four bytes"));
-            let fitting = crc32c(&bytes[ATTRIBUTES_AT..]);
-            bytes[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&fitting.to_be_bytes());
-            disguises.push((fitting, before));
+            let original = u32::from_be_bytes(crc.try_into().expect("four bytes"));
+            let matching = crc32c(&bytes[ATTRIBUTES_AT..]);
+            bytes[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&matching.to_be_bytes());
+            original_crcs.push((matching, original));
         }
         bytes.into()
     }
 
-    /// Makes sure that the lane has a batch that may be sent now.
+    /// Builds a new batch for a partition if necessary. Returns whether one may be sent now.
     fn prepare(&mut self, index: usize) -> bool {
-        let (producer_id, epoch) = self.identity.unwrap_or((ProducerId::NONE, -1));
-        let lane = &mut self.lanes[index];
-        if lane.is_over || lane.refused > 0 {
+        let queue = &mut self.queues[index];
+        if queue.is_deleted || queue.refused > 0 {
             return false;
         }
-        if lane.sent < lane.queue.len() {
+        if queue.sent < queue.batches.len() {
             return true;
         }
         if self.is_draining {
             return false;
         }
-        let count = self.rng.between(1, self.habits.records_max);
+
+        let count = self.rng.between(1, self.profile.records_max);
         let count = u32::try_from(count).expect("few records in a batch");
-        let ids: Vec<_> = (lane.next_number..lane.next_number + count)
+        let ids: Vec<_> = (queue.next_number..queue.next_number + count)
             .map(|number| RecordId { producer: self.number, number })
             .collect();
-        lane.next_number += count;
-        let sequence = lane.next_sequence;
+        queue.next_number += count;
+
         let mut stamp = ProducerStamp::default();
-        if self.identity.is_some() {
-            stamp = ProducerStamp { id: producer_id, epoch, base_sequence: sequence };
-            lane.next_sequence += count.cast_signed();
+        if let Some((id, epoch)) = self.identity {
+            stamp = ProducerStamp { id, epoch, base_sequence: queue.next_sequence };
+            queue.next_sequence += count.cast_signed();
         }
-        let length = self.rng.between(8, self.habits.record_bytes_max);
+
+        let length = self.rng.between(8, self.profile.record_bytes_max);
         let length = usize::try_from(length).expect("a small value");
-        let bytes = record::build(&ids, stamp, self.habits.codec, length, TIMESTAMP_MS);
-        lane.queue.push_back(Batch { ids, bytes, sends: 0, is_spoilt: false, may_be_taken: false });
+        let bytes = record::build(&ids, stamp, self.profile.codec, length, TIMESTAMP_MS);
+        queue.batches.push_back(Batch {
+            ids,
+            bytes,
+            sends: 0,
+            is_corrupt: false,
+            may_be_stored: false,
+        });
         true
     }
 
@@ -378,9 +395,9 @@ impl Producer {
                 self.on_identity(world, oracle, &response);
                 Ok(())
             }
-            Some(InFlight::Produce(lanes)) => {
+            Some(InFlight::Produce(queues)) => {
                 let response = link.take::<ProduceRequest>(frame)?;
-                self.on_produced(world, oracle, &lanes, &response)
+                self.on_produced(world, oracle, &queues, &response)
             }
         }
     }
@@ -405,14 +422,14 @@ impl Producer {
         &mut self,
         world: &World<M>,
         oracle: &mut Oracle,
-        lanes: &[usize],
+        queues: &[usize],
         response: &ProduceResponse,
     ) -> Result<(), String> {
-        for &index in lanes {
-            let place = self.lanes[index].place;
+        for &index in queues {
+            let place = self.queues[index].place;
             let topic = &oracle.topics[place.topic];
             let responses = response.responses.iter().filter(|data| {
-                if self.habits.version >= 13 {
+                if self.profile.version >= 13 {
                     data.topic_id == topic.id
                 } else {
                     data.name == topic.name
@@ -421,77 +438,83 @@ impl Producer {
             let mut parts = responses.flat_map(|data| &data.partition_responses);
             let part = parts.find(|part| usize::try_from(part.index) == Ok(place.partition));
             let part = part.ok_or_else(|| format!("no answer for {place:?}"))?;
-            self.on_part(world, oracle, index, part)?;
+
+            self.on_partition_response(world, oracle, index, part)?;
         }
         Ok(())
     }
 
-    fn on_part<M>(
+    fn on_partition_response<M>(
         &mut self,
         world: &World<M>,
         oracle: &mut Oracle,
         index: usize,
         part: &PartitionProduceResponse,
     ) -> Result<(), String> {
-        let lane = &mut self.lanes[index];
-        let error = ErrorCode::from_code(part.error_code)
-            .ok_or_else(|| format!("error code {}", part.error_code))?;
-        let is_once_in_order = self.habits.guarantee == Guarantee::OnceInOrder;
-        if lane.sent == 0 {
-            // Given up meanwhile: the topic is gone.
+        let queue = &mut self.queues[index];
+        let error = error_of(part.error_code)?;
+        let is_once_in_order = self.profile.guarantee == Guarantee::OnceInOrder;
+        if queue.sent == 0 {
+            // The batches were dropped meanwhile, because the topic was deleted.
             return Ok(());
         }
-        lane.sent -= 1;
-        let at = lane.refused;
-        let is_spoilt = lane.queue.get(at).is_some_and(|batch| batch.is_spoilt);
-        let minds = !matches!(self.skipped_crc, SkippedCrc::Planted { minds: false, .. });
-        let is_over = match outcome_of(error) {
-            // By its name it may have gone into a topic that took the place of this one.
-            Outcome::Taken | Outcome::OutOfOrder if oracle.topics[lane.place.topic].is_doomed => {
+
+        queue.sent -= 1;
+        let position = queue.refused;
+        let is_corrupt = queue.batches.get(position).is_some_and(|batch| batch.is_corrupt);
+        let reports_acceptance =
+            !matches!(self.skipped_crc, SkippedCrc::Planted { reports_acceptance: false, .. });
+        let is_deleted = match outcome_of(error) {
+            // The batch may have gone to a new topic of the same name.
+            Outcome::Accepted | Outcome::OutOfOrder
+                if oracle.topics[queue.place.topic].is_being_deleted =>
+            {
                 true
             }
-            Outcome::Taken if is_spoilt && minds => {
-                return Err(format!("{:?}: a spoiled batch was taken", lane.place));
+            Outcome::Accepted if is_corrupt && reports_acceptance => {
+                return Err(format!("{:?}: a spoiled batch was taken", queue.place));
             }
-            Outcome::Taken => {
-                let mut refused = lane.queue.iter().take(lane.refused);
-                if is_once_in_order && refused.any(|batch| !batch.may_be_taken) {
-                    let place = lane.place;
+            Outcome::Accepted => {
+                let mut refused = queue.batches.iter().take(queue.refused);
+                if is_once_in_order && refused.any(|batch| !batch.may_be_stored) {
+                    let place = queue.place;
                     return Err(format!("{place:?}: a batch was taken behind a refused one"));
                 }
-                lane.is_known = true;
-                let batch = lane.queue.remove(at).expect("it was in flight");
+
+                queue.has_accepted_batch = true;
+                let batch = queue.batches.remove(position).expect("it was in flight");
                 if part.base_offset >= 0 {
-                    oracle.on_acked(lane.place, part.base_offset, &batch.ids);
+                    oracle.on_acked(queue.place, part.base_offset, &batch.ids);
                 } else if batch.sends == 1 {
-                    return Err(format!("{:?}: no offset for a batch sent once", lane.place));
+                    return Err(format!("{:?}: no offset for a batch sent once", queue.place));
                 }
                 false
             }
-            Outcome::NoTopic if oracle.topics[lane.place.topic].is_doomed => true,
-            Outcome::OutOfOrder if is_once_in_order && lane.refused == 0 => {
-                let place = lane.place;
+            Outcome::NoTopic if oracle.topics[queue.place.topic].is_being_deleted => true,
+            Outcome::OutOfOrder if is_once_in_order && queue.refused == 0 => {
+                let place = queue.place;
                 return Err(format!("{place:?}: {} for the next batch in order", error.name()));
             }
-            Outcome::Wrong if !is_spoilt || error != ErrorCode::CorruptMessage => {
-                return Err(format!("{:?}: {} for a good batch", lane.place, error.name()));
+            Outcome::Invalid if !is_corrupt || error != ErrorCode::CorruptMessage => {
+                return Err(format!("{:?}: {} for a good batch", queue.place, error.name()));
             }
-            Outcome::NoTopic | Outcome::OutOfOrder | Outcome::Retry | Outcome::Wrong => {
-                if self.habits.guarantee == Guarantee::Once {
-                    lane.queue.remove(at);
+            Outcome::NoTopic | Outcome::OutOfOrder | Outcome::Retry | Outcome::Invalid => {
+                if self.profile.guarantee == Guarantee::Once {
+                    queue.batches.remove(position);
                 } else {
-                    lane.refused += 1;
+                    queue.refused += 1;
                 }
                 false
             }
         };
-        if is_over {
-            lane.is_over = true;
-            lane.queue.clear();
-            lane.sent = 0;
+
+        if is_deleted {
+            queue.is_deleted = true;
+            queue.batches.clear();
+            queue.sent = 0;
         }
-        if lane.sent == 0 {
-            lane.refused = 0;
+        if queue.sent == 0 {
+            queue.refused = 0;
         }
         if error != ErrorCode::None {
             self.back_off(world);
@@ -502,16 +525,17 @@ impl Producer {
     fn on_disconnected<M>(&mut self, world: &World<M>) {
         self.link = None;
         self.in_flight.clear();
-        for lane in &mut self.lanes {
-            if self.habits.guarantee == Guarantee::Once {
-                lane.queue.drain(..lane.sent);
+
+        for queue in &mut self.queues {
+            if self.profile.guarantee == Guarantee::Once {
+                queue.batches.drain(..queue.sent);
             } else {
-                for batch in lane.queue.iter_mut().take(lane.sent) {
-                    batch.may_be_taken = true;
+                for batch in queue.batches.iter_mut().take(queue.sent) {
+                    batch.may_be_stored = true;
                 }
             }
-            lane.sent = 0;
-            lane.refused = 0;
+            queue.sent = 0;
+            queue.refused = 0;
         }
         self.back_off(world);
     }
@@ -521,23 +545,23 @@ impl Producer {
     }
 }
 
-/// What an error code says of a batch.
+/// The meaning of an error code for a batch.
 enum Outcome {
     /// It is in the log.
-    Taken,
-    /// The machine is in trouble, or not ready; the batch may be sent again.
+    Accepted,
+    /// The error is transient, and the batch may be sent again.
     Retry,
     /// There is no such topic, or not any more.
     NoTopic,
     /// It does not follow what the broker knows of the producer.
     OutOfOrder,
-    /// Something is said to be wrong with it.
-    Wrong,
+    /// The broker considers the batch invalid.
+    Invalid,
 }
 
 fn outcome_of(error: ErrorCode) -> Outcome {
     if matches!(error, ErrorCode::None | ErrorCode::DuplicateSequenceNumber) {
-        Outcome::Taken
+        Outcome::Accepted
     } else if matches!(error, ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId) {
         Outcome::NoTopic
     } else if matches!(
@@ -552,6 +576,6 @@ fn outcome_of(error: ErrorCode) -> Outcome {
     {
         Outcome::Retry
     } else {
-        Outcome::Wrong
+        Outcome::Invalid
     }
 }

@@ -7,10 +7,10 @@ use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, Codec, Offset, ProducerStamp, compression,
 };
 
-/// Bytes that a batch of the simulation unpacks to, at most.
+/// The largest decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// A value is made and checked so many bytes at a time.
+/// A value is generated and checked this many bytes at a time.
 const WORD_BYTES: usize = 8;
 
 /// Identifies a record by its producer and its sequence number.
@@ -30,6 +30,7 @@ impl RecordId {
         let mut value = Vec::with_capacity(length + WORD_BYTES);
         value.extend_from_slice(&self.producer.to_be_bytes());
         value.extend_from_slice(&self.number.to_be_bytes());
+
         while value.len() < length {
             value.extend_from_slice(&self.filler(value.len()));
         }
@@ -39,33 +40,42 @@ impl RecordId {
 
     /// Parses and verifies a value. The error describes the corruption.
     pub fn of_value(value: &[u8]) -> Result<Self, String> {
-        let word = |at: usize| {
-            let bytes = value.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
+        let word = |position: usize| {
+            let bytes = value.get(position..position + 4).and_then(|bytes| bytes.try_into().ok());
             bytes.map(u32::from_be_bytes).ok_or_else(|| format!("a value of {} bytes", value.len()))
         };
         let id = Self { producer: word(0)?, number: word(4)? };
+
         let mut words =
             value[WORD_BYTES..].chunks(WORD_BYTES).zip((WORD_BYTES..).step_by(WORD_BYTES));
-        match words.find(|(word, at)| **word != id.filler(*at)[..word.len()]) {
+        match words.find(|(word, position)| **word != id.filler(*position)[..word.len()]) {
             None => Ok(id),
-            Some((_, at)) => Err(format!("{id:?} is spoiled from byte {at} of {} on", value.len())),
+            Some((_, position)) => {
+                Err(format!("{id:?} is spoiled from byte {position} of {} on", value.len()))
+            }
         }
     }
 
-    /// The bytes of a value at a place.
-    fn filler(self, at: usize) -> [u8; WORD_BYTES] {
+    /// Returns the filler word at a position of the value.
+    fn filler(self, position: usize) -> [u8; WORD_BYTES] {
         let id = u64::from(self.number ^ self.producer.rotate_left(16));
-        let mixed = id.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(at as u64);
+        let mixed = id.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(position as u64);
         mixed.wrapping_mul(0xD6E8_FEB8_6659_FD93).to_be_bytes()
     }
 }
 
-/// A batch as a client builds it.
-pub fn build(ids: &[RecordId], stamp: ProducerStamp, codec: Codec, bytes: usize, ms: i64) -> Bytes {
+/// Builds a batch as a client does.
+pub fn build(
+    ids: &[RecordId],
+    stamp: ProducerStamp,
+    codec: Codec,
+    value_bytes: usize,
+    timestamp_ms: i64,
+) -> Bytes {
     let spec = BatchSpec { codec, producer: stamp, ..BatchSpec::default() };
     let mut builder = BatchBuilder::new(spec);
     for id in ids {
-        builder.append(ms, None, Some(&id.value(bytes)), &[]);
+        builder.append(timestamp_ms, None, Some(&id.value(value_bytes)), &[]);
     }
     builder.build().expect("all codecs are in")
 }
@@ -78,6 +88,7 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(Offset, RecordId)>, String> {
     for batch in &mut batches {
         read_batch(&batch, &mut records)?;
     }
+
     if let Some(millrace_engine::BatchEnd::Corrupt { position, error }) = batches.end() {
         return Err(format!("no batch at byte {position} of {}: {error:?}", bytes.len()));
     }
@@ -90,6 +101,7 @@ fn read_batch(batch: &BatchView<'_>, records: &mut Vec<(Offset, RecordId)>) -> R
     if !batch.is_crc_right() {
         return Err(format!("the CRC of the batch at {base:?} is wrong"));
     }
+
     let codec = header.codec().map_err(|id| format!("codec {id} at {base:?}"))?;
     let body = match codec {
         Codec::None => Bytes::copy_from_slice(batch.records()),
@@ -98,6 +110,7 @@ fn read_batch(batch: &BatchView<'_>, records: &mut Vec<(Offset, RecordId)>) -> R
             body.map_err(|error| format!("the batch at {base:?}: {error:?}"))?.into()
         }
     };
+
     for record in RecordIter::new(&body, header.record_count) {
         let record = record.map_err(|error| format!("the batch at {base:?}: {error}"))?;
         let id = RecordId::of_value(record.value.unwrap_or_default())?;
@@ -111,17 +124,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_reads_back_and_a_spoiled_byte_is_noticed() {
+    fn a_batch_reads_back_and_a_corrupt_byte_is_detected() {
         let ids = [0, 1, 2].map(|number| RecordId { producer: 3, number });
         for codec in [Codec::None, Codec::Lz4] {
             let batch = build(&ids, ProducerStamp::default(), codec, 50, 1000);
             let records = read(&batch).expect("readable");
             let expected: Vec<_> = (0..).map(Offset).zip(ids).collect();
             assert_eq!(records, expected);
+
             let mut corrupted = batch.to_vec();
             corrupted[80] ^= 1;
             assert!(read(&corrupted).is_err());
         }
+
         let mut value = ids[1].value(50);
         assert_eq!(RecordId::of_value(&value), Ok(ids[1]));
         value[30] ^= 1;

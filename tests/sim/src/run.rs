@@ -2,10 +2,11 @@
 
 use millrace_world::{Broken, ClientId, Faults, Next, Rng};
 
-use crate::admin::{Admin, News, Task};
+use crate::admin::{Admin, AdminResult, Task};
 use crate::consumer::{self, Consumer, Session};
-use crate::groups::{self, Groups, Habits as GroupHabits};
-use crate::keyed::{Habits as KeyedHabits, Keyed};
+use crate::groups::{self, Groups, Profile as GroupProfile};
+use crate::keyed::{Keyed, Profile as KeyedProfile};
+use crate::link::{Link, Socket};
 use crate::machine::Machine;
 use crate::moves;
 use crate::oracle::{Oracle, Place};
@@ -14,9 +15,9 @@ use crate::plan::{self, Event, MS, Plan, Plant};
 use crate::producer::Producer;
 use crate::transactional::{History, Transactional};
 
-/// How long, once it is calm, everything may take that was begun before.
+/// How long the clients may go without progress after the faults have ended.
 const SETTLE_MS_MAX: u64 = 180_000;
-/// Turns and arrivals after which a run that does not end is called endless.
+/// The number of steps after which a run counts as endless.
 const STEPS_MAX: u64 = 5_000_000;
 /// How long a process that was asked to stop may take.
 const STOP_MS_MAX: u64 = 120_000;
@@ -24,14 +25,13 @@ const STOP_MS_MAX: u64 = 120_000;
 /// How far a run has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Troubles and load.
-    Storm,
-    /// No more troubles; what was begun is finished.
+    /// The clients work while faults are injected.
+    Faulty,
+    /// The faults have ended, and the clients finish their work.
     Settling,
     /// A last reader reads everything from the beginning.
     Audit,
-    /// The end.
-    Over,
+    Done,
 }
 
 struct Run {
@@ -46,26 +46,26 @@ struct Run {
     groups: Option<Groups>,
     transactional: Option<Transactional>,
     phase: Phase,
-    /// Topics of the plan that are there.
+    /// The number of the plan's topics that have been created.
     stable_count: usize,
-    /// Topics that are to go again: their numbers.
-    passing: Vec<usize>,
+    /// The oracle's indexes of the temporary topics that are still to be deleted.
+    temporary_topics: Vec<usize>,
     created: u32,
     next_event: usize,
     /// Since when the process has been asked to stop.
     stopping_since: Option<u64>,
-    /// The disk was full when it was asked to; there may be room before it ends.
+    /// Whether the disk was full when the stop was requested. It may have space before the stop ends.
     stops_on_full_disk: bool,
-    /// When settling or auditing must be over, or have got on since the last look.
+    /// When the progress of settling or auditing is next checked.
     timeout_until: u64,
-    /// What was left to do at the last look.
-    left: String,
+    /// The unfinished work at the last such check.
+    last_unfinished: String,
     steps: u64,
     /// Clients wait until it is known what a power loss left.
     is_inspecting: bool,
-    /// Something has failed with EIO in this life of the process.
-    has_broken: bool,
-    /// When somebody restarts it for that.
+    /// Whether an operation of the current process has failed with EIO.
+    has_io_error: bool,
+    /// When the operator restarts the broker because of that.
     repair_at: Option<u64>,
     /// The step at which the machine crashes because a move is ending.
     crash_step: Option<u64>,
@@ -78,33 +78,33 @@ pub fn run_seed(seed: u64) -> Outcome {
 
 /// Runs a plan.
 pub fn run(plan: Plan) -> Outcome {
-    run_telling(plan, None)
+    run_traced(plan, None)
 }
 
 /// Runs a plan. If `report` is given, it receives the event log line by line.
-pub fn run_telling(plan: Plan, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
+pub fn run_traced(plan: Plan, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = Run::new(plan);
     if report.is_some() {
         run.machine.world.trace_mut().report();
     }
-    while run.phase != Phase::Over && run.oracle.violation().is_none() {
+
+    while run.phase != Phase::Done && run.oracle.violation().is_none() {
         run.step();
         if let Some(report) = &mut report {
             run.machine.world.trace_mut().take_story().iter().for_each(|line| report(line));
         }
     }
-    let (commit_count, fenced_count) = run.groups.as_ref().map_or((0, 0), Groups::commits);
-    let forgotten_count = run.groups.as_ref().map_or(0, Groups::forgotten);
+
     Outcome {
         violation: run.oracle.violation().map(str::to_owned),
         trace: run.machine.world.trace().hash(),
         acked_count: run.oracle.acked_count,
         read_count: run.oracle.read_count,
         compacted_count: run.keyed.as_ref().map_or(0, Keyed::removed),
-        commit_count,
+        commit_count: run.groups.as_ref().map_or(0, Groups::commit_count),
         transaction_count: run.transactional.as_ref().map_or(0, Transactional::committed),
-        fenced_count,
-        forgotten_count,
+        fenced_count: run.groups.as_ref().map_or(0, Groups::fenced_count),
+        forgotten_count: run.groups.as_ref().map_or(0, Groups::forgotten),
         offsets_removed: groups::offsets_removed(run.machine.world.disk()),
         states_compared: run.machine.compared,
         snapshots_compared: run.machine.compared_snapshots,
@@ -118,22 +118,26 @@ impl Run {
         let creations = plan.topics.iter().cloned().map(Task::Create);
         let tasks = [Task::Versions].into_iter().chain(creations).collect();
         let admin = Admin::new(tasks, rng.fork());
-        let keyed =
-            KeyedHabits::of_seed(plan.seed)
-                .filter(|_| !plan.is_plain)
-                .map(|it| {
-                    if plan.plant == Plant::HastyTombstones {
-                        it.with_hasty_tombstones()
-                    } else {
-                        it
-                    }
-                })
-                .map(|habits| Keyed::new(habits, Rng::new(plan.seed ^ 0x6B65_7965_6432)));
         let machine = Machine::new(&plan);
-        let incarnations = (machine.incarnations, machine.boot_id());
-        let groups = GroupHabits::of_seed(plan.seed).filter(|_| !plan.is_plain).map(|habits| {
-            Groups::new(habits, incarnations, plan.plant, Rng::new(plan.seed ^ 0x6772_6F75_7032))
-        });
+
+        let mut keyed = None;
+        if !plan.is_plain
+            && let Some(mut profile) = KeyedProfile::of_seed(plan.seed)
+        {
+            if plan.plant == Plant::HastyTombstones {
+                profile = profile.with_hasty_tombstones();
+            }
+            keyed = Some(Keyed::new(profile, Rng::new(plan.seed ^ 0x6B65_7965_6432)));
+        }
+
+        let mut groups = None;
+        if !plan.is_plain
+            && let Some(profile) = GroupProfile::of_seed(plan.seed)
+        {
+            let groups_rng = Rng::new(plan.seed ^ 0x6772_6F75_7032);
+            groups = Some(Groups::new(profile, machine.incarnation(), plan.plant, groups_rng));
+        }
+
         Self {
             machine,
             oracle: Oracle::default(),
@@ -142,21 +146,21 @@ impl Run {
             admin,
             keyed,
             groups,
-            transactional: plan.transactions.map(|habits| {
-                Transactional::new(habits, plan.plant, Rng::new(plan.seed ^ 0x6C65_6467_6532))
+            transactional: plan.transactions.map(|profile| {
+                Transactional::new(profile, plan.plant, Rng::new(plan.seed ^ 0x6C65_6467_6532))
             }),
-            phase: Phase::Storm,
+            phase: Phase::Faulty,
             stable_count: 0,
-            passing: Vec::new(),
+            temporary_topics: Vec::new(),
             created: 0,
             next_event: 0,
             stopping_since: None,
             stops_on_full_disk: false,
             timeout_until: u64::MAX,
-            left: String::new(),
+            last_unfinished: String::new(),
             steps: 0,
             is_inspecting: false,
-            has_broken: false,
+            has_io_error: false,
             repair_at: None,
             crash_step: None,
             rng,
@@ -172,106 +176,124 @@ impl Run {
             Next::Client(client) => self.on_client(client),
             Next::Nobody => {}
         }
-        self.see_broken();
+
+        self.observe_io_errors();
         if let Some(groups) = &mut self.groups {
-            let ended = self.machine.take_ended();
+            let deleted = self.machine.take_deleted_groups();
             let world = &self.machine.world;
-            groups.see_wall(world.time(), world.wall_beyond_ms());
-            groups.see_ended(&ended, world.time());
+            groups.observe_wall_clock(world.time(), world.wall_beyond_ms());
+            groups.on_groups_deleted(&deleted, world.time());
         }
-        self.wake();
-        if let Some(wrong) = self.machine.violation() {
-            self.oracle.fail(wrong);
-        }
-        if let Some(wrong) = self.keyed.as_ref().and_then(Keyed::violation) {
-            self.oracle.fail(wrong);
-        }
-        if let Some(wrong) = self.groups.as_ref().and_then(Groups::violation) {
-            self.oracle.fail(wrong);
-        }
-        if let Some(wrong) = self.transactional.as_ref().and_then(Transactional::violation) {
-            self.oracle.fail(wrong);
-        }
-        self.happen();
-        self.upset_transactions();
-        self.upset_moves();
+
+        self.wake_clients();
+        self.collect_violations();
+
+        self.apply_due_events();
+        self.disrupt_transactions();
+        self.disrupt_moves();
         self.maybe_restart();
-        self.maybe_go_on();
+        self.advance_phase();
         if let Some(groups) = &mut self.groups {
-            let incarnations = (self.machine.incarnations, self.machine.boot_id());
-            groups.observe_incarnations(&mut self.machine.world, incarnations);
+            let incarnation = self.machine.incarnation();
+            groups.observe_incarnation(&mut self.machine.world, incarnation);
         }
+
         if self.steps > STEPS_MAX {
             self.oracle.fail(format!("no end after {STEPS_MAX} steps"));
         }
     }
 
-    /// When something happens that the world does not know of.
+    /// Passes the first violation that another checker has found to the oracle.
+    fn collect_violations(&mut self) {
+        let violations = [
+            self.machine.violation(),
+            self.keyed.as_ref().and_then(Keyed::violation),
+            self.groups.as_ref().and_then(Groups::violation),
+            self.transactional.as_ref().and_then(Transactional::violation),
+        ];
+        if let Some(violation) = violations.into_iter().flatten().next() {
+            self.oracle.fail(violation);
+        }
+    }
+
+    /// Returns when a client, an event or a timeout is next due.
     fn next_time(&self) -> u64 {
         let event = self.plan.events.get(self.next_event).map(|&(at, _)| at);
-        let may_calm = self.phase == Phase::Storm && self.stopping_since.is_none();
-        let storm_end = may_calm.then_some(self.plan.calm_from);
-        let clients = self.producers.iter().map(Producer::wake);
-        let clients = clients.chain(self.consumers.iter().map(Consumer::wake));
-        let clients = clients.filter(|_| !self.is_inspecting);
-        let keyed = self.keyed.as_ref().filter(|keyed| !keyed.is_done()).map(Keyed::wake);
-        let groups = self.groups.as_ref().map(Groups::wake);
-        let transactional = self.transactional.as_ref().filter(|it| !it.is_done());
-        let transactional = transactional.map(Transactional::wake);
-        let clients = clients.chain(keyed).chain(groups).chain(transactional).min();
-        let timeout = Some(self.timeout_until);
-        let all = [event, storm_end, clients, Some(self.admin.wake()), timeout, self.repair_at];
-        let time = self.machine.world.time();
-        all.into_iter().flatten().min().unwrap_or(u64::MAX).max(time)
+        let may_end_faults = self.phase == Phase::Faulty && self.stopping_since.is_none();
+        let faults_end = may_end_faults.then_some(self.plan.faults_end);
+
+        let producers = self.producers.iter().map(Producer::wake);
+        let consumers = self.consumers.iter().map(Consumer::wake);
+        let clients = if self.is_inspecting { None } else { producers.chain(consumers).min() };
+
+        let times = [
+            event,
+            faults_end,
+            self.repair_at,
+            clients,
+            Some(self.admin.wake()),
+            self.keyed.as_ref().filter(|keyed| !keyed.is_done()).map(Keyed::wake),
+            self.groups.as_ref().map(Groups::wake),
+            self.transactional
+                .as_ref()
+                .filter(|workload| !workload.is_done())
+                .map(Transactional::wake),
+        ];
+        let earliest = times.into_iter().flatten().fold(self.timeout_until, u64::min);
+        earliest.max(self.machine.world.time())
     }
 
     fn on_client(&mut self, client: ClientId) {
         let world = &mut self.machine.world;
         let oracle = &mut self.oracle;
-        let is_it =
-            |link: Option<&crate::link::Link>| link.map(crate::link::Link::client) == Some(client);
-        if is_it(self.admin.link()) {
-            let news = self.admin.on_news(world, oracle);
-            if let Some(news) = news {
-                self.on_news(news);
+        let is_client = |link: Option<&Link>| link.map(Link::client) == Some(client);
+
+        if is_client(self.admin.link()) {
+            let result = self.admin.on_readable(world, oracle);
+            if let Some(result) = result {
+                self.on_admin_result(result);
             }
             return;
         }
+
         for producer in &mut self.producers {
-            if is_it(producer.link()) {
-                producer.on_news(world, oracle);
+            if is_client(producer.link()) {
+                producer.on_readable(world, oracle);
                 return;
             }
         }
         for consumer in &mut self.consumers {
-            if is_it(consumer.link()) {
-                consumer.on_news(world, oracle);
+            if is_client(consumer.link()) {
+                consumer.on_readable(world, oracle);
                 return;
             }
         }
         if let Some(keyed) = &mut self.keyed
-            && is_it(keyed.link())
+            && is_client(keyed.link())
         {
-            keyed.on_news(world);
+            keyed.on_readable(world);
             return;
         }
+
+        let socket = Socket { node: 0, client };
         if let Some(transactional) = &mut self.transactional
-            && transactional.has((0, client))
+            && transactional.has(socket)
         {
-            transactional.on_news(world, (0, client), self.machine.history.as_ref());
+            transactional.on_readable(world, socket, self.machine.history.as_ref());
             return;
         }
         if let Some(groups) = &mut self.groups
             && groups.has(client)
         {
-            groups.on_news(world, client);
+            groups.on_readable(world, client);
             return;
         }
-        // Nobody's any more: a connection that was given up.
+
+        // A client has abandoned this connection.
         world.client_close(client);
     }
 
-    fn wake(&mut self) {
+    fn wake_clients(&mut self) {
         let world = &mut self.machine.world;
         if self.admin.wake() <= world.time() {
             self.admin.on_wake(world, &mut self.oracle);
@@ -291,6 +313,7 @@ impl Run {
         {
             groups.on_wake(world);
         }
+
         if self.is_inspecting {
             return;
         }
@@ -299,8 +322,10 @@ impl Run {
                 producer.on_wake(world, &self.oracle);
             }
         }
-        let disguises = self.producers.iter_mut().flat_map(Producer::take_disguises).collect();
-        self.machine.disguise(disguises);
+        let original_crcs =
+            self.producers.iter_mut().flat_map(Producer::take_original_crcs).collect();
+        self.machine.add_original_crcs(original_crcs);
+
         let world = &mut self.machine.world;
         for consumer in &mut self.consumers {
             if consumer.wake() <= world.time() {
@@ -309,10 +334,10 @@ impl Run {
         }
     }
 
-    fn on_news(&mut self, news: News) {
-        match news {
-            News::Created(number) => self.on_created(number),
-            News::Inspected(ends) => {
+    fn on_admin_result(&mut self, result: AdminResult) {
+        match result {
+            AdminResult::Created(number) => self.on_created(number),
+            AdminResult::Inspected(ends) => {
                 self.is_inspecting = false;
                 self.oracle.clear_suspects();
                 for (place, end) in ends {
@@ -325,117 +350,126 @@ impl Run {
     }
 
     fn on_created(&mut self, number: usize) {
-        let places = |oracle: &Oracle, topic: usize| -> Vec<Place> {
-            let all = 0..oracle.topics[topic].partitions.len();
-            all.map(|partition| Place { topic, partition }).collect()
-        };
-        let is_stable = self.stable_count < self.plan.topics.len();
-        if !is_stable {
-            self.passing.push(number);
-            let habits = plan::producer_habits(&mut self.rng);
-            let places = places(&self.oracle, number);
-            self.add_clients(&[habits], &[plan::consumer_habits(&mut self.rng.clone())], &places);
+        // The plan's topics are created first. Each later one gets clients of its own.
+        if self.stable_count >= self.plan.topics.len() {
+            self.temporary_topics.push(number);
+            let profile = plan::producer_profile(&mut self.rng);
+            let partitions = 0..self.oracle.topics[number].partitions.len();
+            let places: Vec<_> =
+                partitions.map(|partition| Place { topic: number, partition }).collect();
+            self.add_clients(&[profile], &[plan::consumer_profile(&mut self.rng.clone())], &places);
             return;
         }
+
         self.stable_count += 1;
         if self.stable_count == self.plan.topics.len() {
-            let all = self.oracle.places();
-            let (producers, consumers) = (self.plan.producers.clone(), self.plan.consumers.clone());
-            self.add_clients(&producers, &consumers, &all);
+            let places = self.oracle.places();
+            let producers = self.plan.producers.clone();
+            let consumers = self.plan.consumers.clone();
+            self.add_clients(&producers, &consumers, &places);
         }
     }
 
     fn add_clients(
         &mut self,
-        producers: &[crate::producer::Habits],
-        consumers: &[consumer::Habits],
+        producers: &[crate::producer::Profile],
+        consumers: &[consumer::Profile],
         places: &[Place],
     ) {
-        for &habits in producers {
+        for &profile in producers {
             let rng = self.rng.fork();
-            let mut producer = Producer::new(&mut self.oracle, habits, places, rng);
+            let mut producer = Producer::new(&mut self.oracle, profile, places, rng);
             producer.plant(self.plan.plant);
-            if self.phase != Phase::Storm {
+            if self.phase != Phase::Faulty {
                 producer.drain();
             }
             self.producers.push(producer);
         }
-        for &habits in consumers {
+
+        for &profile in consumers {
             let name = format!("consumer {}", self.consumers.len());
             let rng = self.rng.fork();
-            self.consumers.push(Consumer::new(name, habits, places, rng));
+            self.consumers.push(Consumer::new(name, profile, places, rng));
         }
     }
 
-    /// Lets happen what is due.
-    fn happen(&mut self) {
+    /// Applies the scheduled events that are due.
+    fn apply_due_events(&mut self) {
         while let Some(&(at, event)) = self.plan.events.get(self.next_event)
             && at <= self.machine.world.time()
         {
             self.next_event += 1;
-            self.let_happen(event);
+            self.apply_event(event);
         }
+
         if self.repair_at.is_some_and(|at| at <= self.machine.world.time()) {
             self.repair_at = None;
-            self.let_happen(Event::Repair);
+            self.apply_event(Event::Repair);
         }
     }
 
-    /// Lets happen what has its moment in the life of transactions.
-    fn upset_transactions(&mut self) {
-        let heritage = self.transactional.as_mut().and_then(Transactional::take_heritage);
-        if self.phase != Phase::Storm {
+    /// Restarts the broker with a nearly exhausted producer epoch, or kills it while a transaction ends.
+    fn disrupt_transactions(&mut self) {
+        let initial_epoch =
+            self.transactional.as_mut().and_then(Transactional::take_initial_segment);
+        if self.phase != Phase::Faulty {
             return;
         }
-        if let Some((path, content)) = heritage.filter(|_| !self.plan.has_moves()) {
+
+        if !self.plan.has_moves()
+            && let Some((path, content)) = initial_epoch
+        {
             self.free_disk();
             self.stopping_since = None;
-            self.machine.kill_and_leave(&path, content);
+            self.machine.kill_and_write_file(&path, content);
             self.on_kill();
         }
-        let kills = self.plan.transactions.map_or(0, |habits| habits.kills);
+
+        let kills = self.plan.transactions.map_or(0, |profile| profile.kills);
         if self.machine.history.as_mut().is_some_and(History::take_ending) && self.rng.chance(kills)
         {
-            self.let_happen(Event::Kill);
+            self.apply_event(Event::Kill);
         }
     }
 
     /// Crashes the machine during or shortly after the renames of some moves.
-    fn upset_moves(&mut self) {
+    fn disrupt_moves(&mut self) {
         if std::mem::take(&mut self.machine.is_promoting) && self.rng.chance(200) {
             self.crash_step = Some(self.steps + self.rng.below(8).pow(2));
         }
-        if self.crash_step == Some(self.steps) && self.phase == Phase::Storm {
+
+        if self.crash_step == Some(self.steps) && self.phase == Phase::Faulty {
             let event = [Event::Kill, Event::LosePower][self.rng.index(2)];
-            self.let_happen(event);
+            self.apply_event(event);
         }
     }
 
-    fn let_happen(&mut self, event: Event) {
+    fn apply_event(&mut self, event: Event) {
         let time = self.machine.world.time();
         self.machine.world.trace_mut().line(format_args!("{time} event {event:?}"));
         self.on_event(event);
     }
 
-    /// Notes what has failed with EIO. An operator restarts the broker some time later; meanwhile
-    /// all other logs are to be served.
-    fn see_broken(&mut self) {
-        for (what, path) in self.machine.world.take_broken() {
+    /// Records the operations that have failed with EIO. An operator restarts the broker later, and
+    /// all other logs must be served meanwhile.
+    fn observe_io_errors(&mut self) {
+        for (operation, path) in self.machine.world.take_broken() {
             let directory = path.parent().and_then(std::path::Path::file_name);
-            if let (Broken::Sync, Some(directory)) = (what, directory) {
+            if let (Broken::Sync, Some(directory)) = (operation, directory) {
                 self.oracle.on_sync_failed(&directory.to_string_lossy());
                 if let Some(groups) = &mut self.groups {
                     groups.on_sync_failed(&directory.to_string_lossy());
                 }
             }
-            self.has_broken = true;
+
+            self.has_io_error = true;
             let later = self.machine.world.time() + self.rng.between(10, 1_500) * MS;
             self.repair_at.get_or_insert(later);
         }
     }
 
-    /// Something on the disk will fail: in a log, mostly.
-    fn break_something(&mut self, what: Broken) {
+    /// Makes one operation fail with EIO, in most cases in a partition's directory.
+    fn inject_io_error(&mut self, operation: Broken) {
         let places = self.oracle.places();
         let of_groups = self.groups.as_ref().map(Groups::directories).unwrap_or_default();
         let directory = match self.rng.below(10) {
@@ -451,50 +485,52 @@ impl Run {
                 format!("/data/{}-{}", self.oracle.topics[place.topic].name, place.partition)
             }
         };
+
         let is_second = self.plan.has_moves() && self.rng.chance(500);
         let directory = directory.replace("/data", moves::LOG_DIRS[usize::from(is_second)]);
-        self.machine.world.break_once(what, directory);
+        self.machine.world.break_once(operation, directory);
     }
 
-    /// The process was killed and started again.
+    /// Kills the process, even during a stop, and starts another.
+    fn kill(&mut self) {
+        self.stopping_since = None;
+        self.machine.kill();
+        self.on_kill();
+    }
+
+    /// Updates the checkers and the clients after an unclean restart.
     fn on_kill(&mut self) {
         if self.oracle.has_suspects() {
-            // What stood on the page cache may be gone with it, as after a power loss.
+            // After a failed fsync, records in the page cache may be lost as in a power loss.
             self.on_power_loss();
         } else {
             self.oracle.on_crash();
         }
-        self.has_broken = false;
+
+        self.has_io_error = false;
         self.repair_at = None;
     }
 
     fn on_event(&mut self, event: Event) {
-        // A new broker needs room to begin with; one that has begun starts on a full disk as well.
+        // A new broker needs free space for its first start. Later starts work on a full disk.
         let restarts =
             matches!(event, Event::Kill | Event::LosePower | Event::Stop | Event::Repair);
         let is_new = self.stable_count == 0;
         if (restarts && is_new) || self.stopping_since.is_some() {
             self.free_disk();
         }
+
         match event {
-            Event::Kill => {
-                self.stopping_since = None;
-                self.machine.kill();
-                self.on_kill();
-            }
-            Event::Repair if self.rng.chance(500) => {
-                self.stopping_since = None;
-                self.machine.kill();
-                self.on_kill();
-            }
+            Event::Kill => self.kill(),
+            Event::Repair if self.rng.chance(500) => self.kill(),
             Event::LosePower => {
                 self.stopping_since = None;
                 self.machine.lose_power();
                 self.on_power_loss();
-                self.has_broken = false;
+                self.has_io_error = false;
                 self.repair_at = None;
             }
-            Event::Break(what) => self.break_something(what),
+            Event::Break(operation) => self.inject_io_error(operation),
             Event::Stop | Event::Repair => {
                 let time = self.machine.world.time();
                 if self.stopping_since.is_none() {
@@ -511,32 +547,36 @@ impl Run {
             }
             Event::FreeDisk => self.free_disk(),
             Event::JumpClock(ms) => self.machine.world.jump_wall(ms),
-            Event::Reset => self.reset_one(),
+            Event::Reset => self.reset_random_connection(),
             Event::Move => self.move_partitions(),
             Event::DeleteRecords => self.delete_records(),
-            Event::List => {
-                for task in [Task::ListEnds, Task::ListStarts, Task::ListTopics] {
-                    self.admin.add(&self.oracle, task);
-                }
-            }
-            Event::CreateTopic => {
-                self.created += 1;
-                // Two names only, so that they come again.
-                let name = format!("passing-{}", self.created % 2);
-                let is_free = self
-                    .oracle
-                    .find(&name, millrace_wire::Uuid::ZERO)
-                    .is_none_or(|at| self.oracle.topics[at].is_doomed);
-                if is_free && self.stable_count == self.plan.topics.len() && self.admin.is_done() {
-                    let spec = plan::topic(&mut self.rng, &name);
-                    self.admin.add(&self.oracle, Task::Create(spec));
-                }
-            }
+            Event::List => self.queue_listings(),
+            Event::CreateTopic => self.create_temporary_topic(),
             Event::DeleteTopic => {
-                if let Some(number) = self.passing.pop() {
+                if let Some(number) = self.temporary_topics.pop() {
                     self.admin.add(&self.oracle, Task::Delete(number));
                 }
             }
+        }
+    }
+
+    /// Lets the administrator check all offsets and topics.
+    fn queue_listings(&mut self) {
+        for task in [Task::ListEnds, Task::ListStarts, Task::ListTopics] {
+            self.admin.add(&self.oracle, task);
+        }
+    }
+
+    fn create_temporary_topic(&mut self) {
+        // There are only two names, so that they are reused.
+        self.created += 1;
+        let name = format!("passing-{}", self.created % 2);
+
+        let previous = self.oracle.find(&name, millrace_wire::Uuid::ZERO);
+        let is_free = previous.is_none_or(|topic| self.oracle.topics[topic].is_being_deleted);
+        if is_free && self.stable_count == self.plan.topics.len() && self.admin.is_done() {
+            let spec = plan::topic(&mut self.rng, &name);
+            self.admin.add(&self.oracle, Task::Create(spec));
         }
     }
 
@@ -547,6 +587,7 @@ impl Run {
 
     fn on_power_loss(&mut self) {
         self.oracle.on_crash();
+
         let world = &mut self.machine.world;
         for producer in &mut self.producers {
             producer.on_power_loss(world, &self.oracle);
@@ -561,6 +602,7 @@ impl Run {
         if let Some(transactional) = &mut self.transactional {
             transactional.on_power_loss(world);
         }
+
         self.is_inspecting = true;
     }
 
@@ -569,13 +611,13 @@ impl Run {
         let request =
             moves::request(path, self.machine.partitions().filter(|_| self.rng.chance(400)));
         let world = &mut self.machine.world;
-        crate::link::Link::connect(world).send(world, &request, 2);
+        Link::connect(world).send(world, &request, 2);
     }
 
-    fn reset_one(&mut self) {
+    fn reset_random_connection(&mut self) {
         let links = self.producers.iter().map(Producer::link);
         let links = links.chain(self.consumers.iter().map(Consumer::link));
-        let links: Vec<_> = links.flatten().map(crate::link::Link::client).collect();
+        let links: Vec<_> = links.flatten().map(Link::client).collect();
         if !links.is_empty() {
             let client = links[self.rng.index(links.len())];
             self.machine.world.break_connection(client);
@@ -587,35 +629,36 @@ impl Run {
         if places.is_empty() {
             return;
         }
+
         let place = places[self.rng.index(places.len())];
         let acked_end = self.oracle.partition(place).acked_end();
         let offset = self.rng.between(0, acked_end.unsigned_abs()).cast_signed();
         self.admin.add(&self.oracle, Task::DeleteRecords(place, offset));
     }
 
-    /// A process that was asked to stop ends, in time, and another starts.
+    /// Restarts a process that has failed or stopped, and checks that a stop does not take too long.
     fn maybe_restart(&mut self) {
         if let Some(reason) = self.machine.failure().map(str::to_owned) {
-            // What must be written at a start finds no room: it says so, and somebody makes some.
-            // The same where something cannot be read or written that all depends on.
+            // The broker may end for lack of space or descriptors if it reports that, or after an EIO.
+            // The operator then frees the disk and restarts it.
             let is_full = self.is_disk_full() && reason.contains("free space on its disk");
-            let is_short = self.plan.faults.open_exhausted > 0 && reason.contains("LimitNOFILE");
-            if is_full || is_short || self.has_broken {
-                self.stopping_since = None;
+            let lacks_descriptors =
+                self.plan.faults.open_exhausted > 0 && reason.contains("LimitNOFILE");
+            if is_full || lacks_descriptors || self.has_io_error {
                 self.free_disk();
-                self.machine.kill();
-                self.on_kill();
+                self.kill();
             } else {
                 self.oracle.fail(format!("the broker gave up: {reason}"));
             }
             return;
         }
+
         let Some(since) = self.stopping_since else { return };
         if self.machine.has_finished() {
             self.stopping_since = None;
             self.machine.restart();
-            if self.stops_on_full_disk || self.has_broken {
-                // Not everything could be written down: it is as good as a kill.
+            if self.stops_on_full_disk || self.has_io_error {
+                // The process could not write everything, so the stop counts as a kill.
                 self.on_kill();
             }
         } else if self.machine.world.time() > since + STOP_MS_MAX * MS {
@@ -627,12 +670,12 @@ impl Run {
         self.machine.world.faults().disk_bytes_max < Faults::none().disk_bytes_max
     }
 
-    /// From storm to calm, from there to the audit, from there to the end.
-    fn maybe_go_on(&mut self) {
+    /// Enters the next phase if the current one is complete.
+    fn advance_phase(&mut self) {
         let time = self.machine.world.time();
         match self.phase {
-            Phase::Storm if time >= self.plan.calm_from && self.stopping_since.is_none() => {
-                self.become_calm();
+            Phase::Faulty if time >= self.plan.faults_end && self.stopping_since.is_none() => {
+                self.end_faults();
             }
             Phase::Settling if self.is_settled() => {
                 self.machine.compare_all_groups();
@@ -640,50 +683,50 @@ impl Run {
             }
             Phase::Audit if self.is_settled() => {
                 self.machine.compare_all_groups();
-                if let Some((clients, history)) =
-                    self.transactional.as_ref().zip(self.machine.history.as_ref())
-                    && let Err(wrong) = clients.check(history, self.machine.world.disk())
+                if let Some(clients) = &self.transactional
+                    && let Some(history) = &self.machine.history
+                    && let Err(violation) = clients.check(history, self.machine.world.disk())
                 {
-                    self.oracle.fail(wrong);
+                    self.oracle.fail(violation);
                 }
-                self.phase = Phase::Over;
+                self.phase = Phase::Done;
             }
             Phase::Settling | Phase::Audit if time >= self.timeout_until => {
-                // A consumer of small pieces that pauses between them takes its time.
-                let what = self.unfinished();
-                if what == self.left {
-                    self.oracle.fail(format!("no progress once it was calm: {what}"));
+                // A consumer with small fetches and long pauses is slow, so any progress is enough.
+                let unfinished = self.unfinished();
+                if unfinished == self.last_unfinished {
+                    self.oracle.fail(format!("no progress once it was calm: {unfinished}"));
                 }
-                self.left = what;
+                self.last_unfinished = unfinished;
                 self.timeout_until = time + SETTLE_MS_MAX * MS;
             }
-            Phase::Storm | Phase::Settling | Phase::Audit | Phase::Over => {}
+            Phase::Faulty | Phase::Settling | Phase::Audit | Phase::Done => {}
         }
     }
 
-    fn become_calm(&mut self) {
+    fn end_faults(&mut self) {
         self.phase = Phase::Settling;
         self.next_event = self.plan.events.len();
         let torn_page = self.plan.faults.torn_page;
         self.machine.world.set_faults(Faults { torn_page, ..Faults::none() });
         self.machine.world.repair();
-        self.see_broken();
-        if self.has_broken {
+
+        self.observe_io_errors();
+        if self.has_io_error {
             self.machine.kill();
             self.on_kill();
         }
+
         for producer in &mut self.producers {
             producer.drain();
         }
-        self.drain_keyed();
-        for task in [Task::ListEnds, Task::ListStarts, Task::ListTopics] {
-            self.admin.add(&self.oracle, task);
-        }
+        self.drain_workloads();
+        self.queue_listings();
         self.timeout_until = self.machine.world.time() + SETTLE_MS_MAX * MS;
     }
 
-    /// The client of the compacted topic finishes, and reads all of it once more; groups settle.
-    fn drain_keyed(&mut self) {
+    /// Lets the compacted topic's client, the transactions and the groups finish their work.
+    fn drain_workloads(&mut self) {
         if let Some(keyed) = &mut self.keyed {
             keyed.drain();
         }
@@ -695,10 +738,11 @@ impl Run {
         }
     }
 
-    /// Most audits read what another process left.
+    /// Adds a consumer that reads everything, in most runs after another restart.
     fn begin_audit(&mut self) {
         self.phase = Phase::Audit;
         self.timeout_until = self.machine.world.time() + SETTLE_MS_MAX * MS;
+
         match self.rng.below(4) {
             0 => {}
             1 => {
@@ -710,8 +754,9 @@ impl Run {
                 self.oracle.on_crash();
             }
         }
-        self.drain_keyed();
-        let habits = consumer::Habits {
+        self.drain_workloads();
+
+        let profile = consumer::Profile {
             version: 12,
             session: Session::No,
             wait_ms: 10,
@@ -722,11 +767,9 @@ impl Run {
         let places = self.oracle.places();
         if !places.is_empty() {
             let rng = self.rng.fork();
-            self.consumers.push(Consumer::new("auditor".to_owned(), habits, &places, rng));
+            self.consumers.push(Consumer::new("auditor".to_owned(), profile, &places, rng));
         }
-        for task in [Task::ListEnds, Task::ListStarts, Task::ListTopics] {
-            self.admin.add(&self.oracle, task);
-        }
+        self.queue_listings();
     }
 
     fn is_settled(&self) -> bool {
@@ -738,7 +781,8 @@ impl Run {
             && self.transactional.as_ref().is_none_or(Transactional::is_done)
             && self.groups.as_ref().is_none_or(Groups::is_done)
             && self.consumers.iter().all(|consumer| consumer.is_done(&self.oracle))
-            && moves::entries(self.machine.world.disk(), |it| it.ends_with("-future")).is_empty()
+            && moves::entries(self.machine.world.disk(), |name| name.ends_with("-future"))
+                .is_empty()
     }
 
     fn unfinished(&self) -> String {
@@ -746,6 +790,7 @@ impl Run {
         let consumers = self.consumers.iter().filter(|consumer| !consumer.is_done(&self.oracle));
         let positions: Vec<_> = consumers.map(Consumer::positions).collect();
         let groups = self.groups.as_ref().filter(|groups| !groups.is_done());
+
         format!(
             "admin at {:?}, keyed client {:?}, transactions {:?}, groups {:?}, producers {producers}, consumers at {positions:?}, ends {:?}",
             self.admin.task(),

@@ -25,21 +25,21 @@ pub fn mount_second_disk(disk: &mut Disk) {
     disk.put(format!("{}/lost+found/here", crate::moves::LOG_DIRS[1]), Vec::new());
 }
 
-/// One address for all, and one for each shard.
+/// Returns one listener that all shards share, and one for each shard.
 fn listeners(shards: u16) -> Vec<BoundListener> {
-    let of = |shard: Option<ShardId>| BoundListener {
+    let listener = |shard: Option<ShardId>| BoundListener {
         name: "PLAINTEXT".to_owned(),
         is_derived: true,
         shard,
         port: 9092 + shard.map_or(0, |shard| shard.0 + 100),
         security: ListenerSecurity::PLAINTEXT,
     };
-    let own = (0..shards).map(|shard| of(Some(ShardId(shard))));
-    std::iter::once(of(None)).chain(own).collect()
+    let per_shard = (0..shards).map(|shard| listener(Some(ShardId(shard))));
+    std::iter::once(listener(None)).chain(per_shard).collect()
 }
 
-/// Key and certificates of the secured broker, and who signed them. An RSA key: its signatures are all of one
-/// length, and so are the handshakes of two runs.
+/// The broker's key and certificate chain. All RSA signatures have the same length, so the handshakes
+/// of two runs do too.
 const KEYSTORE: &str = include_str!("../../../net/tls/testdata/all.pem");
 /// The certificate of the authority that signed the broker's certificate.
 pub const AUTHORITY: &[u8] = include_bytes!("../../../net/tls/testdata/root.pem");
@@ -54,11 +54,13 @@ pub fn secure(setup: &mut Setup) {
         ("ssl.keystore.key", KEYSTORE),
         ("ssl.keystore.certificate.chain", KEYSTORE),
     ]);
+
     let protocol = SecurityProtocol::SaslSsl;
     let security = ListenerSecurity::resolve(&View::of(&statics), "PLAINTEXT", protocol);
     let security = security.expect("settings as they should be");
     let tls = security.tls.clone().expect("the protocol has it");
     let secured = Arc::new(ListenerTls::new(tls, Files::default()).expect("a good keystore"));
+
     for listener in &mut setup.listeners {
         listener.security = security.clone();
         setup.secured.push(Some(Arc::clone(&secured)));
@@ -86,9 +88,10 @@ pub fn setup(
     settings: &[(&'static str, String)],
     group_snapshot_bytes: u64,
 ) -> Setup {
-    // Compaction is always at it.
-    let own = [("log.cleaner.backoff.ms", "20"), ("log.cleaner.io.buffer.size", "8192")];
+    // Compaction runs almost constantly.
+    let defaults = [("log.cleaner.backoff.ms", "20"), ("log.cleaner.io.buffer.size", "8192")];
     let settings = settings.iter().map(|(name, value)| (*name, value.as_str()));
+
     Setup {
         node_id: 1,
         shards,
@@ -132,7 +135,7 @@ pub fn setup(
         shard_counters: Vec::new(),
         log_levels: Arc::default(),
         tables: TABLES,
-        statics: Statics::of(own.into_iter().chain(settings)),
+        statics: Statics::of(defaults.into_iter().chain(settings)),
         partitions_default: 1,
         replication_factor_default: 1,
         auto_create_topics: false,

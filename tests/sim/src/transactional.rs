@@ -12,9 +12,9 @@
 //! end, no transaction may be open.
 
 mod auditor;
-mod books;
+mod connection;
 mod history;
-mod line;
+mod outcomes;
 mod process;
 mod step;
 mod wire;
@@ -22,32 +22,33 @@ mod witness;
 
 use std::path::PathBuf;
 
-use millrace_world::{ClientId, Disk, Rng};
+use millrace_world::{Disk, Rng};
 
 use crate::groups;
+use crate::link::Socket;
 use crate::plan::{MS, Plant};
 use crate::transactional::auditor::Auditor;
-use crate::transactional::books::Books;
+pub use crate::transactional::connection::Machines;
 pub use crate::transactional::history::History;
-pub use crate::transactional::line::Machines;
+use crate::transactional::outcomes::Outcomes;
 use crate::transactional::process::Process;
 use crate::transactional::step::Dialect;
 use crate::transactional::witness::Witness;
 
-/// What it may take beyond its time-out until nothing is open, once troubles are over, ms: the coordinator's
-/// 10 s between two looks, and a start.
+/// How long a transaction may outlast its timeout once the faults have ended. This covers the
+/// coordinator's check interval of 10 s and a restart.
 const REPAIR_MS: u64 = 30_000;
 
 /// The settings of the transactional producers.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
-    /// None: any in each life of a process. Unless it is KIP-890, `transaction.version` changes meanwhile.
+pub struct Profile {
+    /// With `None`, each initialization picks one. `transaction.version` changes unless it is KIP-890.
     dialect: Option<Dialect>,
-    /// The epoch to which the id has come before the run, if it is near their end.
-    heritage: Option<i16>,
-    /// Of the ledger.
+    /// The epoch that the transactional id has before the run, if that is near the maximum.
+    initial_epoch: Option<i16>,
+    /// Whether the workload's topic is compacted.
     is_compacted: bool,
-    /// Whether the coordinator's topic is told to be durable, as the others are.
+    /// Whether the coordinator's topic is configured as durable, as the others are.
     are_states_synced: bool,
     replicas: i16,
     /// How often the broker is killed between a transaction's decision and its completion, per
@@ -56,29 +57,33 @@ pub struct Habits {
     timeout_ms: i32,
     pause_max: u64,
     processes: usize,
-    /// Partitions of the offsets topic, if a group's offset is committed.
+    /// The partition count of the offsets topic, if a group's offset is committed.
     offsets: Option<i32>,
     /// The number of bytes by which a group coordinator's log grows between snapshots, unless the
     /// group workload sets it.
     pub snapshot_bytes: u64,
 }
 
-impl Habits {
+impl Profile {
     /// Returns the seed's settings. About half of the seeds have transactional producers.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6C65_6467_6572);
-        let groups = groups::Habits::of_seed(seed);
-        // Where offsets may expire or be lost, nothing could be said of this one.
-        let keeps_offsets = groups.as_ref().is_none_or(groups::Habits::keeps_offsets);
-        let partitions = groups.as_ref().map_or(1, groups::Habits::offsets_partitions);
-        let any = rng.chance(500).then(|| Self::any(&mut rng, keeps_offsets.then_some(partitions)));
-        any.map(|any| Self { are_states_synced: seed.is_multiple_of(2), ..any })
+        if !rng.chance(500) {
+            return None;
+        }
+
+        let groups = groups::Profile::of_seed(seed);
+        // The group's offset can be checked only if offsets can neither expire nor be lost.
+        let keeps_offsets = groups.as_ref().is_none_or(groups::Profile::keeps_offsets);
+        let partitions = groups.as_ref().map_or(1, groups::Profile::offsets_partitions);
+        let profile = Self::random(&mut rng, keeps_offsets.then_some(partitions));
+        Some(Self { are_states_synced: seed.is_multiple_of(2), ..profile })
     }
 
-    fn any(rng: &mut Rng, offsets: Option<i32>) -> Self {
+    fn random(rng: &mut Rng, offsets: Option<i32>) -> Self {
         Self {
             dialect: [Some(Dialect::V1), Some(Dialect::V2), None][rng.index(3)],
-            heritage: [None, None, Some(32_761), Some(32_764), Some(32_765)][rng.index(5)],
+            initial_epoch: [None, None, Some(32_761), Some(32_764), Some(32_765)][rng.index(5)],
             is_compacted: rng.chance(400),
             are_states_synced: true,
             replicas: 1,
@@ -93,14 +98,15 @@ impl Habits {
 
     /// Shortens the pauses and timeouts, so that timeouts race with commits.
     #[must_use]
-    pub fn hurried(self, rng: &mut Rng) -> Self {
-        let (timeout_ms, kills) = ([15, 60, 200][rng.index(3)], [0, 20, 100][rng.index(3)]);
+    pub fn with_short_timeouts(self, rng: &mut Rng) -> Self {
+        let timeout_ms = [15, 60, 200][rng.index(3)];
+        let kills = [0, 20, 100][rng.index(3)];
         Self { timeout_ms, kills, pause_max: rng.between(MS / 2, 4 * MS), ..self }
     }
 
     /// Returns settings for a cluster run with the given replication factor.
     pub fn of_cluster(rng: &mut Rng, replicas: i16) -> Self {
-        Self { replicas, heritage: None, timeout_ms: 2_000, ..Self::any(rng, Some(1)) }
+        Self { replicas, initial_epoch: None, timeout_ms: 2_000, ..Self::random(rng, Some(1)) }
     }
 
     /// Whether a group's offset is committed in transactions.
@@ -112,55 +118,62 @@ impl Habits {
 /// All clients and checkers of the transactional workload.
 #[derive(Debug)]
 pub struct Transactional {
-    habits: Habits,
-    books: Books,
+    profile: Profile,
+    outcomes: Outcomes,
     processes: Vec<Process>,
     auditor: Auditor,
-    /// Where there is one [`History`] to go by.
+    /// It exists only with a single broker, which has a single [`History`].
     witness: Option<Witness>,
-    /// When all has to be over, ns.
+    /// When all transactions must have ended, in ns.
     due: u64,
     violation: Option<String>,
 }
 
 impl Transactional {
     /// Creates the workload. No producer has connected yet.
-    pub fn new(habits: Habits, plant: Plant, mut rng: Rng) -> Self {
-        let process = |index| Process::new(index, habits, plant, rng.fork());
+    pub fn new(profile: Profile, plant: Plant, mut rng: Rng) -> Self {
+        let process = |index| Process::new(index, profile, plant, rng.fork());
         Self {
-            processes: (0..habits.processes).map(process).collect(),
-            witness: (habits.replicas == 1).then(|| Witness::new(rng.fork())),
-            auditor: Auditor::new(habits.offsets, rng),
-            habits,
+            processes: (0..profile.processes).map(process).collect(),
+            witness: if profile.replicas == 1 { Some(Witness::new(rng.fork())) } else { None },
+            auditor: Auditor::new(profile.offsets, rng),
+            profile,
             due: u64::MAX,
-            books: Books::default(),
+            outcomes: Outcomes::default(),
             violation: None,
         }
     }
 
     /// Returns when the next client is due to act.
     pub fn wake(&self) -> u64 {
-        let busy = self.processes.iter().filter(|it| !it.is_done()).map(|it| it.line().wake);
-        let witness = self.witness.as_ref().map_or(u64::MAX, |it| it.line.wake);
-        busy.min().unwrap_or(self.auditor.line().wake).min(witness)
+        let busy = self
+            .processes
+            .iter()
+            .filter(|process| !process.is_done())
+            .map(|process| process.connection().wake);
+        let witness = self.witness.as_ref().map_or(u64::MAX, |witness| witness.connection.wake);
+        busy.min().unwrap_or(self.auditor.connection().wake).min(witness)
     }
 
     /// Returns a file with which the broker must be restarted, so that the producer epoch is near
     /// its maximum. It is returned once, after the topics exist.
-    pub fn take_heritage(&mut self) -> Option<(PathBuf, Vec<u8>)> {
-        self.habits.heritage.take_if(|_| self.books.has_topics).map(wire::heritage)
+    pub fn take_initial_segment(&mut self) -> Option<(PathBuf, Vec<u8>)> {
+        if !self.outcomes.has_topics {
+            return None;
+        }
+        self.profile.initial_epoch.take().map(wire::initial_segment)
     }
 
     /// Checks all appended records against the transaction rules at the end of the run.
     pub fn check(&self, history: &History, disk: &Disk) -> Result<(), String> {
-        history.check(disk, self.books.given())
+        history.check(disk, self.outcomes.issued())
     }
 
     /// Whether a connection belongs to one of these clients.
-    pub fn has(&self, client: (usize, ClientId)) -> bool {
-        self.witness.as_ref().is_some_and(|it| it.line.has(client))
-            || self.auditor.line().has(client)
-            || self.processes.iter().any(|it| it.line().has(client))
+    pub fn has(&self, socket: Socket) -> bool {
+        self.witness.as_ref().is_some_and(|witness| witness.connection.has(socket))
+            || self.auditor.connection().has(socket)
+            || self.processes.iter().any(|process| process.connection().has(socket))
     }
 
     /// Returns the first violation that was found, if any.
@@ -170,26 +183,26 @@ impl Transactional {
 
     /// Returns the number of transactions whose commit was acknowledged.
     pub fn committed(&self) -> u64 {
-        self.books.committed()
+        self.outcomes.committed()
     }
 
     /// Stops starting transactions. The producers finish their open ones, and then all records are
     /// read.
     pub fn drain(&mut self, time: u64) {
-        self.due = time + (u64::from(self.habits.timeout_ms.unsigned_abs()) + REPAIR_MS) * MS;
+        self.due = time + (u64::from(self.profile.timeout_ms.unsigned_abs()) + REPAIR_MS) * MS;
         self.processes.iter_mut().for_each(Process::drain);
         self.auditor.begin();
     }
 
     /// Whether all work is finished.
     pub fn is_done(&self) -> bool {
-        let has_read = self.auditor.is_done() || !self.books.has_topics;
+        let has_read = self.auditor.is_done() || !self.outcomes.has_topics;
         self.processes.iter().all(Process::is_done) && has_read
     }
 
     /// Describes the unfinished work, for diagnostics.
     pub fn unfinished(&self) -> String {
-        let busy = self.processes.iter().filter(|it| !it.is_done());
+        let busy = self.processes.iter().filter(|process| !process.is_done());
         let busy: Vec<String> = busy.map(Process::unfinished).collect();
         format!("{busy:?}, read to {:?}", self.auditor.position())
     }
@@ -210,39 +223,44 @@ impl Transactional {
         if self.is_done() {
             return;
         }
+
         let time = machines.time();
         if time > self.due && self.violation.is_none() {
             self.violation = Some(format!("a transaction does not end: {}", self.unfinished()));
         }
-        if let Some(witness) = self.witness.as_mut().filter(|it| it.line.wake <= time) {
+
+        if let Some(witness) =
+            self.witness.as_mut().filter(|witness| witness.connection.wake <= time)
+        {
             witness.on_wake(machines);
         }
         for process in &mut self.processes {
-            if process.line().wake <= time && !process.is_done() {
-                process.on_wake(machines, &mut self.books);
+            if process.connection().wake <= time && !process.is_done() {
+                process.on_wake(machines, &mut self.outcomes);
             }
         }
-        if self.processes.iter().all(Process::is_done) && self.auditor.line().wake <= time {
+        if self.processes.iter().all(Process::is_done) && self.auditor.connection().wake <= time {
             self.auditor.on_wake(machines);
         }
     }
 
     /// Handles incoming data or a closed connection.
-    pub fn on_news(
+    pub fn on_readable(
         &mut self,
         machines: &mut dyn Machines,
-        client: (usize, ClientId),
+        socket: Socket,
         history: Option<&History>,
     ) {
-        let process = self.processes.iter_mut().find(|it| it.line().has(client));
-        let witness = self.witness.as_mut().filter(|it| it.line.has(client));
+        let process = self.processes.iter_mut().find(|process| process.connection().has(socket));
+        let witness = self.witness.as_mut().filter(|witness| witness.connection.has(socket));
         let result = match (process, witness.zip(history)) {
-            (Some(process), _) => process.on_news(machines, &mut self.books),
-            (None, Some((witness, history))) => witness.on_news(machines, history),
-            (None, None) => self.auditor.on_news(machines, &self.books, history),
+            (Some(process), _) => process.on_readable(machines, &mut self.outcomes),
+            (None, Some((witness, history))) => witness.on_readable(machines, history),
+            (None, None) => self.auditor.on_readable(machines, &self.outcomes, history),
         };
-        if let Err(wrong) = result {
-            self.violation.get_or_insert(format!("transactional client: {wrong}"));
+
+        if let Err(violation) = result {
+            self.violation.get_or_insert(format!("transactional client: {violation}"));
         }
     }
 }

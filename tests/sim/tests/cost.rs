@@ -57,6 +57,7 @@ fn create_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
         configs: vec![config.clone()],
         ..Default::default()
     });
+
     let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
     assert!(cluster.call(&request, 4).topics.iter().all(|topic| topic.error_code == 0));
 }
@@ -72,6 +73,7 @@ fn alter_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
         resource_name: name(number),
         configs: vec![config.clone()],
     });
+
     let request =
         IncrementalAlterConfigsRequest { resources: resources.collect(), validate_only: false };
     assert!(cluster.call(&request, 1).responses.iter().all(|result| result.error_code == 0));
@@ -103,6 +105,7 @@ fn create_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
         operation: 3,
         permission_type: 3,
     });
+
     let request = CreateAclsRequest { creations: creations.collect() };
     assert!(cluster.call(&request, 2).results.iter().all(|result| result.error_code == 0));
 }
@@ -117,6 +120,7 @@ fn delete_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
         operation: 1,
         permission_type: 1,
     });
+
     let response = cluster.call(&DeleteAclsRequest { filters: filters.collect() }, 2);
     assert!(response.filter_results.iter().all(|result| result.matching_acls.len() == 1));
 }
@@ -129,6 +133,7 @@ fn set_quotas(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
         }],
         ops: vec![OpData { key: "producer_byte_rate".to_owned(), value: 1e6, remove: false }],
     });
+
     let request = AlterClientQuotasRequest { entries: entries.collect(), validate_only: false };
     assert!(cluster.call(&request, 1).entries.iter().all(|result| result.error_code == 0));
 }
@@ -153,6 +158,7 @@ fn median_work(cluster: &mut MeasuredCluster, change: Change, first: usize) -> u
         cluster.pause(10);
         TURNS.take().iter().sum()
     });
+
     samples.sort_unstable();
     samples[samples.len() / 2]
 }

@@ -105,8 +105,12 @@ pub fn play(seed: u64, plant: Plant, report: Option<&mut dyn FnMut(&str)>) -> (O
     (Outcome { acked_count: run.accepted_count, ..outcome }, run.coverage)
 }
 
-/// A version of an API, and the field that gets a boundary value. Some versions have no fields.
-type Target = (Layout, Option<&'static Field>);
+/// A version of an API, and the field that gets a boundary value.
+struct Target {
+    layout: Layout,
+    /// This is `None` for a valid request, and for a version without fields.
+    field: Option<&'static Field>,
+}
 
 struct Run {
     cluster: Cluster,
@@ -159,7 +163,7 @@ impl Run {
         let mut targets: BTreeMap<ApiKey, Vec<Target>> =
             script.iter().map(|step| (step.key, targets(&mut self.rng, step.key))).collect();
 
-        while targets.values().any(|left| !left.is_empty()) {
+        while targets.values().any(|remaining| !remaining.is_empty()) {
             self.begin_session();
             self.session.take_boundary_names();
             // Some clients disappear, so that their state is there at the restart.
@@ -167,10 +171,10 @@ impl Run {
                 if self.rng.chance(250) { self.rng.index(script.len()) } else { usize::MAX };
 
             for step in script.iter().take(length) {
-                let left = targets.entry(step.key).or_default();
+                let remaining = targets.entry(step.key).or_default();
                 let mut has_succeeded = false;
-                for _ in 0..self.rng.index(3 + left.len() / 3).min(left.len()) {
-                    let target = left.swap_remove(self.rng.index(left.len()));
+                for _ in 0..self.rng.index(3 + remaining.len() / 3).min(remaining.len()) {
+                    let target = remaining.swap_remove(self.rng.index(remaining.len()));
                     has_succeeded = self.send(step, target)? == Some(0);
                     self.accepted_count += u64::from(has_succeeded);
                 }
@@ -248,7 +252,7 @@ impl Run {
     fn retry(&mut self, step: &Step, layout: Layout) -> Checked {
         let deadline = self.cluster.now + HEALING_NS;
         loop {
-            let code = self.send(step, (layout, None))?;
+            let code = self.send(step, Target { layout, field: None })?;
             if code == Some(0) || code == Some(ErrorCode::TopicAlreadyExists.code()) {
                 return Ok(());
             }
@@ -261,18 +265,18 @@ impl Run {
 
     fn send_valid(&mut self, step: &Step) -> Checked<Option<i16>> {
         let layout = pick(&mut self.rng, &layouts(step.key).collect::<Vec<_>>());
-        self.send(step, (layout, None))
+        self.send(step, Target { layout, field: None })
     }
 
     /// Sends one request. Returns the error code of its response, if there is a response.
     fn send(&mut self, step: &Step, target: Target) -> Checked<Option<i16>> {
-        let (layout, target) = target;
+        let Target { layout, field: target } = target;
         let image = self.cluster.image();
         let mut request = self.session.request(Template { step, layout, image, target });
         if let Some(target) = target {
-            let others = pick(&mut self.rng, &[0, 0, 0, 150]);
+            let other_fields_rate = pick(&mut self.rng, &[0, 0, 0, 150]);
             request.visit(&mut |field, value| {
-                if std::ptr::eq(field, target) || self.rng.chance(others) {
+                if std::ptr::eq(field, target) || self.rng.chance(other_fields_rate) {
                     mutate(&mut self.rng, layout, field, value);
                 }
             });
@@ -281,6 +285,7 @@ impl Run {
         let client_id = self.session.text("client_id");
         let mut response = self.connections.call(&mut self.cluster, layout, client_id, &request)?;
         let code = response.as_mut().map(Value::error_code);
+
         let field = target.map_or("nothing", |field| &field.name);
         let summary = format!("{:?} {} with a boundary in {field}", step.key, layout.version);
         let now = self.cluster.now;
@@ -302,7 +307,9 @@ impl Run {
 /// Returns the versions of an API that the broker serves.
 fn layouts(key: ApiKey) -> impl DoubleEndedIterator<Item = Layout> {
     let row = advertised(key).expect("a script has only advertised APIs");
-    (row.min..=row.max).filter(|version| row.serves(*version)).map(move |it| Layout::new(key, it))
+    (row.min..=row.max)
+        .filter(|version| row.serves(*version))
+        .map(move |version| Layout::new(key, version))
 }
 
 /// Returns each version of an API with one of its fields, and each field with one of its versions.
@@ -311,9 +318,11 @@ fn targets(rng: &mut Rng, key: ApiKey) -> Vec<Target> {
     let mut by_field: Vec<(&Field, Vec<Layout>)> = Vec::new();
     for layout in layouts(key) {
         let fields = layout.nested_fields(&layout.request());
-        targets.push((layout, (!fields.is_empty()).then(|| pick(rng, &fields))));
+        let field = if fields.is_empty() { None } else { Some(pick(rng, &fields)) };
+        targets.push(Target { layout, field });
+
         for field in fields {
-            match by_field.iter_mut().find(|(known, _)| std::ptr::eq(*known, field)) {
+            match by_field.iter_mut().find(|(other, _)| std::ptr::eq(*other, field)) {
                 Some((_, versions)) => versions.push(layout),
                 None => by_field.push((field, vec![layout])),
             }
@@ -323,7 +332,9 @@ fn targets(rng: &mut Rng, key: ApiKey) -> Vec<Target> {
     for (field, versions) in by_field {
         // A record batch has about ten fields of its own.
         let count = if field.name == "records" { 10 } else { 1 };
-        targets.extend((0..count).map(|_| (pick(rng, &versions), Some(field))));
+        targets.extend(
+            (0..count).map(|_| Target { layout: pick(rng, &versions), field: Some(field) }),
+        );
     }
     targets
 }
@@ -331,7 +342,8 @@ fn targets(rng: &mut Rng, key: ApiKey) -> Vec<Target> {
 impl Cluster {
     /// Checks that no node has dropped a message or a record because it could not encode it.
     fn check_encoding(&self) -> Checked {
-        let has_failed = |node: &&Node| node.counters().any(|it| it.encoding_failures.get() > 0);
+        let has_failed =
+            |node: &&Node| node.counters().any(|shard| shard.encoding_failures.get() > 0);
         match self.nodes.iter().find(has_failed) {
             Some(node) => Err(format!("node {} cannot encode a value", id_of(node.index))),
             None => Ok(()),

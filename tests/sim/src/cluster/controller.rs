@@ -11,7 +11,7 @@ use millrace_engine::{BatchBuilder, BatchSpec, LeaderEpoch, Offset};
 use millrace_net::header::{RequestHeader, response_frame};
 use millrace_net::messages::allocate_producer_ids::AllocateProducerIdsResponse;
 use millrace_net::messages::alter_partition::{
-    AlterPartitionRequest, AlterPartitionResponse, ResponsePartitionData, ResponseTopicData,
+    self, AlterPartitionRequest, AlterPartitionResponse, ResponsePartitionData, ResponseTopicData,
 };
 use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsResponse};
 use millrace_net::messages::assign_replicas_to_dirs::AssignReplicasToDirsResponse;
@@ -32,15 +32,15 @@ use millrace_replication::record::{
 use millrace_replication::{BrokerId, ImageDraft, directory};
 use millrace_wire::{Reader, Uuid};
 
-use super::network::Link;
 use super::node::id_of;
 use super::{MS, Plant, REPLICAS, SECOND, Terms};
+use crate::link::Socket;
 
-/// The topic that all write to.
+/// The topic that the clients write to.
 pub(super) const TOPIC: &str = "t";
 const TOPIC_ID: Uuid = Uuid(0x7007);
 pub(super) const PARTITIONS: i32 = 2;
-/// Its segments roll within a run.
+/// The topic's settings, with which its segments roll within a run.
 pub(super) const CONFIGS: [(&str, &str); 2] =
     [("min.insync.replicas", "2"), ("segment.ms", "1500")];
 const METADATA_VERSION: i16 = 30;
@@ -48,35 +48,61 @@ pub(super) const SESSION_MS: u64 = 600;
 /// How long a fetch of the metadata waits for more, ns.
 const WAIT_NS: u64 = SECOND / 2;
 
-/// Those of [`TOPIC`].
+/// Returns the partitions of [`TOPIC`].
 pub(super) fn partitions_of(image: &Image) -> impl Iterator<Item = &Partition> {
     image.topic(TOPIC).into_iter().flat_map(|topic| topic.partitions())
 }
 
-/// All replicas of all topics are in sync, and none is on its way.
-pub(super) fn is_whole(image: &Image) -> bool {
-    let is_whole = |it: &Partition| {
-        let is_moving = !it.adding_replicas.is_empty() || !it.removing_replicas.is_empty();
-        it.isr.len() == it.replicas.len() && !is_moving && it.leader != BrokerId::NONE
+/// Whether all replicas of all topics are in sync, and none is being reassigned.
+pub(super) fn is_fully_replicated(image: &Image) -> bool {
+    let is_fully_replicated = |partition: &Partition| {
+        let is_moving =
+            !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty();
+        partition.isr.len() == partition.replicas.len()
+            && !is_moving
+            && partition.leader != BrokerId::NONE
     };
-    image.topic(TOPIC).is_some() && image.topics().all(|topic| topic.partitions().all(is_whole))
+    image.topic(TOPIC).is_some()
+        && image.topics().all(|topic| topic.partitions().all(is_fully_replicated))
 }
 
 pub(super) fn describe(image: &Image) -> String {
-    let one = |it: &Partition| format!("leader {}, {:?} of {:?}", it.leader, it.isr, it.replicas);
-    let live: Vec<BrokerId> = image.live_brokers().map(|it| it.id).collect();
+    let summary = |partition: &Partition| {
+        format!("leader {}, {:?} of {:?}", partition.leader, partition.isr, partition.replicas)
+    };
+    let live: Vec<BrokerId> = image.live_brokers().map(|broker| broker.id).collect();
     format!(
         "{:?}, live {live:?}",
-        image.topics().flat_map(|it| it.partitions()).map(one).collect::<Vec<_>>()
+        image.topics().flat_map(|topic| topic.partitions()).map(summary).collect::<Vec<_>>()
     )
 }
 
-struct Parked {
-    link: Link,
+/// Where a response goes, and how it is framed.
+#[derive(Clone, Copy)]
+struct Caller {
+    socket: Socket,
     correlation_id: i32,
     version: i16,
+}
+
+/// A fetch that waits for new metadata.
+struct ParkedFetch {
+    caller: Caller,
     offset: i64,
     since: u64,
+}
+
+struct DelayedIsrChange {
+    due: u64,
+    caller: Caller,
+    request: AlterPartitionRequest,
+}
+
+#[derive(Clone, Copy)]
+enum RegistrationChange {
+    Fence,
+    Unfence,
+    BeginShutdown,
 }
 
 pub(super) struct Controller {
@@ -84,14 +110,14 @@ pub(super) struct Controller {
     log: Vec<(i64, Bytes)>,
     draft: ImageDraft,
     end: i64,
-    heard: BTreeMap<BrokerId, u64>,
-    parked: Vec<Parked>,
-    responses: Vec<(Link, Vec<u8>)>,
+    last_heartbeats: BTreeMap<BrokerId, u64>,
+    parked: Vec<ParkedFetch>,
+    responses: Vec<(Socket, Vec<u8>)>,
     next_producer_id: i64,
     terms: Terms,
-    /// How long changes of ISRs take to be decided, ns, and those that wait.
+    /// How long the controller takes to decide an ISR change, in ns.
     pub(super) isr_delay: u64,
-    delayed: Vec<(u64, Link, (i16, i32), AlterPartitionRequest)>,
+    delayed: Vec<DelayedIsrChange>,
     wake: u64,
 }
 
@@ -101,7 +127,7 @@ impl Controller {
             log: Vec::new(),
             draft: ImageDraft::new(&Image::empty()),
             end: 0,
-            heard: BTreeMap::new(),
+            last_heartbeats: BTreeMap::new(),
             parked: Vec::new(),
             responses: Vec::new(),
             next_producer_id: 0,
@@ -110,10 +136,12 @@ impl Controller {
             delayed: Vec::new(),
             wake: u64::MAX,
         };
-        let level = |name: &str, feature_level| {
-            Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
+
+        let level = FeatureLevelRecord {
+            name: "metadata.version".to_owned(),
+            feature_level: METADATA_VERSION,
         };
-        controller.append(vec![level("metadata.version", METADATA_VERSION)]);
+        controller.append(vec![Record::FeatureLevel(level)]);
         controller
     }
 
@@ -126,6 +154,7 @@ impl Controller {
         if records.is_empty() {
             return;
         }
+
         let base_offset = Offset(self.end);
         let leader_epoch = LeaderEpoch(1);
         let mut builder =
@@ -138,62 +167,66 @@ impl Controller {
         self.log.push((self.end, builder.build().expect("not packed")));
     }
 
-    /// Sessions end, and fetches have waited long enough.
+    /// Expires sessions, decides delayed ISR changes and completes parked fetches.
     pub(super) fn on_time(&mut self, now: u64) {
-        let late: Vec<BrokerId> = self
+        let expired: Vec<BrokerId> = self
             .image()
             .brokers()
             .filter(|broker| !broker.fenced)
-            .filter(|broker| self.heard.get(&broker.id).is_none_or(|at| at + SESSION_MS * MS < now))
+            .filter(|broker| {
+                self.last_heartbeats.get(&broker.id).is_none_or(|at| at + SESSION_MS * MS < now)
+            })
             .map(|broker| broker.id)
             .collect();
-        for id in late {
+        for id in expired {
             self.fence(id);
         }
-        for (_, link, to, request) in
-            self.delayed.extract_if(.., |it| it.0 <= now).collect::<Vec<_>>()
-        {
-            let response = self.alter(&request);
-            self.response(link, &response, to);
+
+        for change in self.delayed.extract_if(.., |change| change.due <= now).collect::<Vec<_>>() {
+            let response = self.alter_partitions(&change.request);
+            self.respond(change.caller, &response);
         }
+
         self.wake = now + 50 * MS;
         let end = self.end;
-        let is_due = |it: &mut Parked| it.offset < end || it.since + WAIT_NS < now;
+        let is_due = |fetch: &mut ParkedFetch| fetch.offset < end || fetch.since + WAIT_NS < now;
         for parked in self.parked.extract_if(.., is_due).collect::<Vec<_>>() {
             self.respond_to_fetch(&parked);
         }
     }
 
-    /// When it wants to be told the time.
+    /// Returns when [`Self::on_time`] is next due.
     pub(super) const fn wake(&self) -> u64 {
         self.wake
     }
 
-    pub(super) fn take_responses(&mut self) -> Vec<(Link, Vec<u8>)> {
+    pub(super) fn take_responses(&mut self) -> Vec<(Socket, Vec<u8>)> {
         std::mem::take(&mut self.responses)
     }
 
-    pub(super) fn on_lost(&mut self, link: Link) {
-        self.parked.retain(|parked| parked.link != link);
+    pub(super) fn on_lost(&mut self, socket: Socket) {
+        self.parked.retain(|parked| parked.caller.socket != socket);
     }
 
     fn epoch_of(&self, id: BrokerId) -> i64 {
         self.image().broker(id).map_or(-1, |broker| broker.epoch)
     }
 
-    /// A broker serves no more: it leaves the ISRs that others are in, and leads nothing.
+    /// Fences a broker, which loses its partitions.
     fn fence(&mut self, id: BrokerId) {
-        let mut records = self.without(id);
-        records.push(change(id, self.epoch_of(id), 1, 0));
+        let mut records = self.removal_records(id);
+        records.push(change_record(id, self.epoch_of(id), RegistrationChange::Fence));
         self.append(records);
     }
 
-    fn without(&self, id: BrokerId) -> Vec<Record> {
+    /// Returns the records that end a broker's leaderships and remove it from each ISR with other members.
+    fn removal_records(&self, id: BrokerId) -> Vec<Record> {
         let mut records = Vec::new();
         for partition in partitions_of(self.image()) {
             if !partition.isr.contains(&id) {
                 continue;
             }
+
             let others: Vec<BrokerId> =
                 partition.isr.iter().copied().filter(|other| *other != id).collect();
             let mut record = PartitionChangeRecord::none(TOPIC_ID, partition.index);
@@ -213,32 +246,33 @@ impl Controller {
         self.image().live_brokers().any(|broker| broker.id == id)
     }
 
-    fn response<M: Message>(&mut self, link: Link, message: &M, (version, id): (i16, i32)) {
-        self.responses.push((link, response_frame(message, version, id)));
+    fn respond<M: Message>(&mut self, caller: Caller, message: &M) {
+        let frame = response_frame(message, caller.version, caller.correlation_id);
+        self.responses.push((caller.socket, frame));
     }
 
-    pub(super) fn on_request(&mut self, link: Link, frame: &Bytes, now: u64) {
-        let mut reader = Reader::new(frame);
-        let reader = &mut reader;
+    pub(super) fn on_request(&mut self, socket: Socket, frame: &Bytes, now: u64) {
+        let reader = &mut Reader::new(frame);
         let Ok(header) = RequestHeader::decode(reader) else { return };
-        let (version, to) = (header.version, (header.version, header.correlation_id));
+        let version = header.version;
+        let caller = Caller { socket, correlation_id: header.correlation_id, version };
+
         #[expect(clippy::wildcard_enum_match_arm, reason = "brokers ask nothing else of it here")]
         match header.key {
             ApiKey::ApiVersions => {
                 let api_keys: Vec<ApiVersion> = api_versions::list(|_| true);
                 let response = ApiVersionsResponse { api_keys, ..ApiVersionsResponse::default() };
-                self.response(link, &response, to);
+                self.respond(caller, &response);
             }
             ApiKey::DescribeCluster => {
                 let cluster_id = "simulated".to_owned();
                 let response = DescribeClusterResponse { cluster_id, ..Default::default() };
-                self.response(link, &response, to);
+                self.respond(caller, &response);
             }
             ApiKey::Fetch => {
                 let Ok(request) = FetchRequest::decode(reader, version) else { return };
                 let offset = request.topics[0].partitions[0].fetch_offset;
-                let correlation_id = header.correlation_id;
-                let parked = Parked { link, correlation_id, version, offset, since: now };
+                let parked = ParkedFetch { caller, offset, since: now };
                 if offset < self.end {
                     self.respond_to_fetch(&parked);
                 } else {
@@ -250,19 +284,19 @@ impl Controller {
                     return;
                 };
                 let response = self.register(&request, now);
-                self.response(link, &response, to);
+                self.respond(caller, &response);
             }
             ApiKey::BrokerHeartbeat => {
                 let Ok(request) = BrokerHeartbeatRequest::decode(reader, version) else { return };
-                let response = self.hear(&request, now);
-                self.response(link, &response, to);
+                let response = self.on_heartbeat(&request, now);
+                self.respond(caller, &response);
             }
             ApiKey::AlterPartition => {
                 let Ok(request) = AlterPartitionRequest::decode(reader, version) else { return };
-                self.delayed.push((now + self.isr_delay, link, to, request));
+                self.delayed.push(DelayedIsrChange { due: now + self.isr_delay, caller, request });
             }
             ApiKey::AssignReplicasToDirs => {
-                self.response(link, &AssignReplicasToDirsResponse::default(), to);
+                self.respond(caller, &AssignReplicasToDirsResponse::default());
             }
             ApiKey::AllocateProducerIds => {
                 let producer_id_start = self.next_producer_id;
@@ -272,15 +306,16 @@ impl Controller {
                     producer_id_len: 1_000,
                     ..Default::default()
                 };
-                self.response(link, &response, to);
+                self.respond(caller, &response);
             }
             other => panic!("a broker asks the controller for {other:?}"),
         }
     }
 
-    fn respond_to_fetch(&mut self, parked: &Parked) {
-        let behind = self.log.iter().filter(|(end, _)| *end > parked.offset);
-        let records: Vec<u8> = behind.flat_map(|(_, batch)| batch.to_vec()).collect();
+    fn respond_to_fetch(&mut self, parked: &ParkedFetch) {
+        let batches = self.log.iter().filter(|(end, _)| *end > parked.offset);
+        let records: Vec<u8> = batches.flat_map(|(_, batch)| batch.to_vec()).collect();
+
         let data = PartitionData {
             high_watermark: self.end,
             current_leader: LeaderIdAndEpoch { leader_id: 100, leader_epoch: 1 },
@@ -293,7 +328,7 @@ impl Controller {
             partitions: vec![data],
         };
         let response = FetchResponse { responses: vec![topic], ..FetchResponse::default() };
-        self.response(parked.link, &response, (parked.version, parked.correlation_id));
+        self.respond(parked.caller, &response);
     }
 
     fn register(
@@ -302,14 +337,17 @@ impl Controller {
         now: u64,
     ) -> BrokerRegistrationResponse {
         let id = BrokerId(request.broker_id);
-        let is_same =
-            self.image().broker(id).is_some_and(|it| it.incarnation_id == request.incarnation_id);
+        let is_same_process = self
+            .image()
+            .broker(id)
+            .is_some_and(|broker| broker.incarnation_id == request.incarnation_id);
         let has_session = self.image().broker(id).is_some_and(|broker| !broker.fenced);
-        if has_session && !is_same {
+        if has_session && !is_same_process {
             let error_code = ErrorCode::DuplicateBrokerRegistration.code();
             return BrokerRegistrationResponse { error_code, ..Default::default() };
         }
-        let mut records = self.without(id);
+
+        let mut records = self.removal_records(id);
         let broker_epoch = self.end + i64::try_from(records.len()).unwrap_or(0);
         records.push(Record::RegisterBroker(RegisterBrokerRecord {
             broker_id: id,
@@ -319,20 +357,20 @@ impl Controller {
             end_points: request
                 .listeners
                 .iter()
-                .map(|it| Endpoint {
-                    name: it.name.clone(),
-                    host: it.host.clone(),
-                    port: it.port,
-                    security_protocol: it.security_protocol,
+                .map(|listener| Endpoint {
+                    name: listener.name.clone(),
+                    host: listener.host.clone(),
+                    port: listener.port,
+                    security_protocol: listener.security_protocol,
                 })
                 .collect(),
             features: request
                 .features
                 .iter()
-                .map(|it| FeatureRange {
-                    name: it.name.clone(),
-                    min_supported_version: it.min_supported_version,
-                    max_supported_version: it.max_supported_version,
+                .map(|feature| FeatureRange {
+                    name: feature.name.clone(),
+                    min_supported_version: feature.min_supported_version,
+                    max_supported_version: feature.max_supported_version,
                 })
                 .collect(),
             rack: None,
@@ -342,33 +380,43 @@ impl Controller {
             cordoned_log_dirs: None,
         }));
         self.append(records);
-        self.heard.insert(id, now);
+
+        self.last_heartbeats.insert(id, now);
         BrokerRegistrationResponse { broker_epoch, ..Default::default() }
     }
 
-    fn hear(&mut self, request: &BrokerHeartbeatRequest, now: u64) -> BrokerHeartbeatResponse {
+    fn on_heartbeat(
+        &mut self,
+        request: &BrokerHeartbeatRequest,
+        now: u64,
+    ) -> BrokerHeartbeatResponse {
         let id = BrokerId(request.broker_id);
-        let Some(broker) = self.image().broker(id).filter(|it| it.epoch == request.broker_epoch)
+        let Some(broker) =
+            self.image().broker(id).filter(|broker| broker.epoch == request.broker_epoch)
         else {
             let error_code = ErrorCode::StaleBrokerEpoch.code();
             return BrokerHeartbeatResponse { error_code, ..Default::default() };
         };
-        let (is_fenced, is_leaving) = (broker.fenced, broker.in_controlled_shutdown);
+        let is_fenced = broker.fenced;
+        let is_leaving = broker.in_controlled_shutdown;
         let epoch = broker.epoch;
-        self.heard.insert(id, now);
+        self.last_heartbeats.insert(id, now);
+
         if request.want_shut_down && is_fenced {
             return BrokerHeartbeatResponse { should_shut_down: true, ..Default::default() };
         }
         if request.want_shut_down {
             if !is_leaving {
-                let mut records = vec![change(id, epoch, 0, 1)];
-                records.extend(self.without(id));
+                let mut records = vec![change_record(id, epoch, RegistrationChange::BeginShutdown)];
+                records.extend(self.removal_records(id));
                 self.append(records);
             }
-            // The others must know who leads before this one goes.
-            let should_shut_down = partitions_of(self.image()).all(|it| it.leader != id);
+
+            // The broker may stop only when it leads nothing.
+            let should_shut_down =
+                partitions_of(self.image()).all(|partition| partition.leader != id);
             if should_shut_down {
-                self.append(vec![change(id, epoch, 1, 0)]);
+                self.append(vec![change_record(id, epoch, RegistrationChange::Fence)]);
             }
             return BrokerHeartbeatResponse {
                 is_caught_up: true,
@@ -377,19 +425,21 @@ impl Controller {
                 ..Default::default()
             };
         }
+
         let is_caught_up = request.current_metadata_offset >= epoch;
         if is_fenced && is_caught_up && !request.want_fence {
-            self.unfenced(id, epoch);
+            self.unfence(id, epoch);
         } else if !is_fenced && request.want_fence {
             self.fence(id);
         }
+
         let is_fenced = self.image().broker(id).is_some_and(|broker| broker.fenced);
         BrokerHeartbeatResponse { is_caught_up, is_fenced, ..Default::default() }
     }
 
-    /// A broker serves: it leads what has no leader, where it may. The last to come brings the topic.
-    fn unfenced(&mut self, id: BrokerId, epoch: i64) {
-        let mut records = vec![change(id, epoch, -1, 0)];
+    /// Unfences a broker, and elects it where there is no leader. The topic is created after the last one.
+    fn unfence(&mut self, id: BrokerId, epoch: i64) {
+        let mut records = vec![change_record(id, epoch, RegistrationChange::Unfence)];
         for partition in partitions_of(self.image()) {
             if partition.leader == BrokerId::NONE && partition.isr.contains(&id) {
                 let mut record = PartitionChangeRecord::none(TOPIC_ID, partition.index);
@@ -398,6 +448,7 @@ impl Controller {
             }
         }
         self.append(records);
+
         if self.image().topic(TOPIC).is_none()
             && self.image().live_brokers().count() == self.terms.nodes
         {
@@ -408,6 +459,7 @@ impl Controller {
     fn create_topic(&mut self) {
         let mut records =
             vec![Record::Topic(TopicRecord { name: TOPIC.to_owned(), topic_id: TOPIC_ID })];
+
         records.extend(CONFIGS.map(|(name, value)| {
             Record::Config(ConfigRecord {
                 resource_type: 2,
@@ -416,9 +468,10 @@ impl Controller {
                 value: Some(value.to_owned()),
             })
         }));
+
         records.extend((0..PARTITIONS).zip((0..).step_by(2)).map(|(index, first)| {
             let replicas: Vec<BrokerId> =
-                (first..first + REPLICAS).map(|place| id_of(place % self.terms.nodes)).collect();
+                (first..first + REPLICAS).map(|node| id_of(node % self.terms.nodes)).collect();
             Record::Partition(PartitionRecord {
                 partition_id: index,
                 topic_id: TOPIC_ID,
@@ -435,77 +488,99 @@ impl Controller {
                 last_known_elr: None,
             })
         }));
+
         self.append(records);
     }
 
     fn partition(&self, index: i32) -> Option<Partition> {
-        partitions_of(self.image()).find(|it| it.index == index).cloned()
+        partitions_of(self.image()).find(|partition| partition.index == index).cloned()
     }
 
-    fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
+    fn alter_partitions(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
         let id = BrokerId(request.broker_id);
         if self.epoch_of(id) != request.broker_epoch {
             let error_code = ErrorCode::StaleBrokerEpoch.code();
             return AlterPartitionResponse { error_code, ..Default::default() };
         }
+
         let mut topics = Vec::new();
         for topic in &request.topics {
-            let mut partitions = Vec::new();
-            for requested in &topic.partitions {
-                let Some(known) = self.partition(requested.partition_index) else { continue };
-                let isr: Vec<BrokerId> =
-                    requested.new_isr_with_epochs.iter().map(|it| BrokerId(it.broker_id)).collect();
-                let is_eligible = requested.new_isr_with_epochs.iter().all(|it| {
-                    let id = BrokerId(it.broker_id);
-                    let is_known = it.broker_epoch < 0
-                        || it.broker_epoch == self.epoch_of(id)
-                        || self.terms.plant == Plant::AnyBrokerEpoch;
-                    self.may_lead(id) && is_known
-                });
-                let error = if requested.leader_epoch < known.leader_epoch {
-                    ErrorCode::FencedLeaderEpoch
-                } else if known.leader != id || requested.leader_epoch > known.leader_epoch {
-                    ErrorCode::InvalidRequest
-                } else if requested.partition_epoch < known.partition_epoch {
-                    ErrorCode::InvalidUpdateVersion
-                } else if !is_eligible {
-                    ErrorCode::IneligibleReplica
-                } else if self.terms.plant == Plant::HastyShrink && isr.len() < known.isr.len() {
-                    // The leader is told that it is so, and nobody else.
-                    partitions.push(ResponsePartitionData {
-                        partition_index: requested.partition_index,
-                        error_code: 0,
-                        leader_id: known.leader.0,
-                        leader_epoch: known.leader_epoch,
-                        isr: isr.iter().map(|id| id.0).collect(),
-                        leader_recovery_state: 0,
-                        partition_epoch: known.partition_epoch + 1,
-                    });
-                    continue;
-                } else {
-                    let mut record = PartitionChangeRecord::none(TOPIC_ID, known.index);
-                    record.isr = Some(isr);
-                    self.append(vec![Record::PartitionChange(record)]);
-                    ErrorCode::None
-                };
-                let known = self.partition(known.index).unwrap_or(known);
-                partitions.push(ResponsePartitionData {
-                    partition_index: requested.partition_index,
-                    error_code: error.code(),
-                    leader_id: known.leader.0,
-                    leader_epoch: known.leader_epoch,
-                    isr: known.isr.iter().map(|id| id.0).collect(),
-                    leader_recovery_state: 0,
-                    partition_epoch: known.partition_epoch,
-                });
-            }
+            let partitions = topic
+                .partitions
+                .iter()
+                .filter_map(|requested| self.alter_partition(id, requested))
+                .collect();
             topics.push(ResponseTopicData { topic_id: topic.topic_id, partitions });
         }
         AlterPartitionResponse { topics, ..AlterPartitionResponse::default() }
     }
+
+    /// Decides one ISR change. Returns `None` if the partition does not exist.
+    fn alter_partition(
+        &mut self,
+        sender: BrokerId,
+        requested: &alter_partition::PartitionData,
+    ) -> Option<ResponsePartitionData> {
+        let current = self.partition(requested.partition_index)?;
+        let members = &requested.new_isr_with_epochs;
+        let isr: Vec<BrokerId> = members.iter().map(|member| BrokerId(member.broker_id)).collect();
+        let is_eligible = members.iter().all(|member| {
+            let id = BrokerId(member.broker_id);
+            let has_valid_epoch = member.broker_epoch < 0
+                || member.broker_epoch == self.epoch_of(id)
+                || self.terms.plant == Plant::AnyBrokerEpoch;
+            self.may_lead(id) && has_valid_epoch
+        });
+
+        let error = if requested.leader_epoch < current.leader_epoch {
+            ErrorCode::FencedLeaderEpoch
+        } else if current.leader != sender || requested.leader_epoch > current.leader_epoch {
+            ErrorCode::InvalidRequest
+        } else if requested.partition_epoch < current.partition_epoch {
+            ErrorCode::InvalidUpdateVersion
+        } else if !is_eligible {
+            ErrorCode::IneligibleReplica
+        } else {
+            ErrorCode::None
+        };
+        if error != ErrorCode::None {
+            return Some(partition_response(&current, error));
+        }
+
+        if self.terms.plant == Plant::HastyShrink && isr.len() < current.isr.len() {
+            // The leader gets a success, but the change is never committed.
+            return Some(ResponsePartitionData {
+                isr: isr.iter().map(|id| id.0).collect(),
+                partition_epoch: current.partition_epoch + 1,
+                ..partition_response(&current, error)
+            });
+        }
+
+        let mut record = PartitionChangeRecord::none(TOPIC_ID, current.index);
+        record.isr = Some(isr);
+        self.append(vec![Record::PartitionChange(record)]);
+        Some(partition_response(&self.partition(current.index)?, error))
+    }
 }
 
-fn change(broker_id: BrokerId, epoch: i64, fenced: i8, in_controlled_shutdown: i8) -> Record {
+fn partition_response(partition: &Partition, error: ErrorCode) -> ResponsePartitionData {
+    ResponsePartitionData {
+        partition_index: partition.index,
+        error_code: error.code(),
+        leader_id: partition.leader.0,
+        leader_epoch: partition.leader_epoch,
+        isr: partition.isr.iter().map(|id| id.0).collect(),
+        leader_recovery_state: 0,
+        partition_epoch: partition.partition_epoch,
+    }
+}
+
+fn change_record(broker_id: BrokerId, epoch: i64, change: RegistrationChange) -> Record {
+    let (fenced, in_controlled_shutdown) = match change {
+        RegistrationChange::Fence => (1, 0),
+        RegistrationChange::Unfence => (-1, 0),
+        RegistrationChange::BeginShutdown => (0, 1),
+    };
     Record::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
         broker_id,
         broker_epoch: epoch,

@@ -27,7 +27,9 @@ impl Meter {
             turn(shard);
 
             let new_image = shard.committed_image().filter(|image| Some(image.offset()) != offset);
-            if let Some(image) = new_image.filter(|_| self.has_planted_walk) {
+            if self.has_planted_walk
+                && let Some(image) = new_image
+            {
                 image.topics().for_each(drop);
             }
         });

@@ -136,7 +136,8 @@ struct Run {
 pub fn play(seed: u64, plant: Plant, report: Option<&mut dyn FnMut(&str)>) -> (Outcome, Coverage) {
     let mut run = Run::new(seed, plant, report.is_some());
     let result = run.play();
-    let violation = result.err().map(|what| format!("{what}; after {:?}", run.coverage.steps));
+    let violation =
+        result.err().map(|violation| format!("{violation}; after {:?}", run.coverage.steps));
 
     let outcome = Outcome {
         acked_count: run.ledger.acknowledged_count(),
@@ -150,11 +151,11 @@ pub fn play(seed: u64, plant: Plant, report: Option<&mut dyn FnMut(&str)>) -> (O
 }
 
 impl Run {
-    fn new(seed: u64, plant: Plant, reports: bool) -> Self {
+    fn new(seed: u64, plant: Plant, is_traced: bool) -> Self {
         let mut rng = Rng::new(seed);
         let nodes = if rng.chance(300) { 1 } else { 3 };
-        let mut site = Site::new(seed, nodes, plant, reports);
-        let source = rng.chance(600).then(|| Source::new(&mut site));
+        let mut site = Site::new(seed, nodes, plant, is_traced);
+        let source = if rng.chance(600) { Some(Source::new(&mut site)) } else { None };
 
         Self {
             site,

@@ -11,7 +11,7 @@ use super::script::Script;
 use super::terms::Control;
 use super::{Cluster, MS, SECOND};
 
-/// Long enough for followers to learn the high watermark and for every node to checkpoint it, ns.
+/// The time in which followers learn the high watermark and every node checkpoints it.
 const CHECKPOINTED_NS: u64 = 3 * SECOND;
 
 impl Cluster {
@@ -21,15 +21,18 @@ impl Cluster {
         let copy = if is_wiped { Vec::new() } else { self.nodes[index].copy_disk() };
         self.client.hurry(self.now + 20 * MS);
         self.run(100 * MS)?;
+
         let until = self.now + SECOND;
         self.nodes[index].kill(until);
         self.run(SECOND - MS)?;
+
         let id = id_of(index);
-        let is_needed = |it: &Partition| {
-            let is_complete = it.isr.contains(&id) || it.eligible_leader_replicas.contains(&id);
-            is_complete || it.replicas.contains(&id) && it.isr.len() < 2
+        let is_needed = |partition: &Partition| {
+            let is_complete =
+                partition.isr.contains(&id) || partition.eligible_leader_replicas.contains(&id);
+            is_complete || partition.replicas.contains(&id) && partition.isr.len() < 2
         };
-        let is_spare = !self.image().topics().flat_map(|it| it.partitions()).any(is_needed);
+        let is_spare = !self.image().topics().flat_map(|topic| topic.partitions()).any(is_needed);
         if is_spare && !self.nodes[index].is_up() && self.can_lose_disk(index) {
             // An ISR expansion from before the kill may not be committed yet.
             self.rules.excuse(index);
@@ -42,12 +45,14 @@ impl Cluster {
     pub(super) fn restore_after_crash(&mut self) -> Result<(), String> {
         let index = self.rng.index(self.terms.brokers());
         let copy = if self.rng.chance(300) { Vec::new() } else { self.nodes[index].copy_disk() };
+
         self.client.hurry(self.now + 50 * MS);
         self.run(SECOND / 2)?;
         self.client.stop_writing();
-        self.become_whole()?;
+        self.await_health()?;
         self.run(CHECKPOINTED_NS)?;
-        self.become_whole()?;
+        self.await_health()?;
+
         for node in &mut self.nodes {
             node.kill(self.now + self.rng.below(SECOND));
         }
@@ -55,13 +60,15 @@ impl Cluster {
             self.nodes[index].restore_disk(&copy);
         }
         self.rules.set_stale(Some(index));
+
         self.client.begin_writing();
         self.run(3 * SECOND)?;
         if copy.is_empty() {
             self.replace_last_isr_member(index)?;
         }
+
         self.client.stop_writing();
-        self.become_whole()?;
+        self.await_health()?;
         self.rules.set_stale(None);
         Ok(())
     }
@@ -69,8 +76,10 @@ impl Cluster {
     /// Without eligible leader replicas, a partition whose last ISR member is wiped stays offline.
     /// The operator elects another replica and restarts the node.
     fn replace_last_isr_member(&mut self, index: usize) -> Result<(), String> {
-        let is_offline = |it: &Partition| it.leader == BrokerId::NONE && it.isr == [id_of(index)];
-        if self.image().topics().flat_map(|it| it.partitions()).any(is_offline) {
+        let is_offline = |partition: &Partition| {
+            partition.leader == BrokerId::NONE && partition.isr == [id_of(index)]
+        };
+        if self.image().topics().flat_map(|topic| topic.partitions()).any(is_offline) {
             let request =
                 ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
             self.call_node(0, &request, 2)?;

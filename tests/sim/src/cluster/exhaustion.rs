@@ -27,7 +27,7 @@ pub fn play(seed: u64, plant: Plant) -> Result<(), String> {
     for node in &mut cluster.nodes {
         node.descriptors_max = (plant != Plant::UncountedFiles).then_some(DESCRIPTORS);
     }
-    cluster.become_whole()?;
+    cluster.await_health()?;
 
     let index = cluster.rng.index(terms.nodes);
     create_topic(&mut cluster, index)?;
@@ -53,6 +53,7 @@ fn create_topic(cluster: &mut Cluster, leader: usize) -> Result<(), String> {
         assignments: assignments.collect(),
         ..CreatableTopic::default()
     };
+
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
     cluster.call_node(leader, &request, 5)?;
@@ -93,7 +94,9 @@ fn restart_among_idle_clients(cluster: &mut Cluster, restarted: usize) -> Result
     cluster.run(6 * SECOND)?;
 
     let deadline = cluster.now + 20 * SECOND;
-    while !cluster.nodes[restarted].is_serving() || !controller::is_whole(cluster.image()) {
+    while !cluster.nodes[restarted].is_serving()
+        || !controller::is_fully_replicated(cluster.image())
+    {
         if cluster.now > deadline {
             return Err(format!("node {} does not rejoin", id_of(restarted)));
         }

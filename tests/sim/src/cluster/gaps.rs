@@ -14,7 +14,7 @@ use millrace_net::messages::create_topics::{
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use super::node::{Node, id_of};
+use super::node::{Node, id_of, leader_index};
 use super::script::Script as _;
 use super::terms::Scenario;
 use super::{Cluster, Plant, REPLICAS, SECOND, Terms};
@@ -74,7 +74,7 @@ pub fn play(
     terms.is_synced &= fault != Fault::LostEverywhere;
     let mut run =
         Run { cluster: Cluster::new(terms, report.is_some()), expected: Table::new(), end: 0 };
-    run.cluster.become_whole()?;
+    run.cluster.await_health()?;
 
     let is_compacted = match fault {
         Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance(500),
@@ -87,6 +87,7 @@ pub fn play(
 
     let injected = run.inject(fault, is_compacted);
     let result = injected.and_then(|()| run.until("all replicas are complete", Run::is_complete));
+
     let counters = run.cluster.nodes.iter().flat_map(Node::counters);
     let rebuilds = counters.map(|counters| counters.replica_rebuilds.get()).sum();
     run.cluster.finish(result.err(), report).violation.map_or(Ok(rebuilds), Err)
@@ -110,8 +111,7 @@ impl Run {
     }
 
     fn leader(&self) -> usize {
-        let partition = self.cluster.image().partition(TOPIC, 0);
-        partition.and_then(|known| usize::try_from(known.leader.0 - 1).ok()).unwrap_or(0)
+        leader_index(self.cluster.image(), TOPIC, 0).unwrap_or(0)
     }
 
     fn create_topic(&mut self, is_compacted: bool) -> Result<(), String> {
@@ -178,6 +178,7 @@ impl Run {
                         self.cluster.pause(1)?;
                     }
                 }
+
                 let index = self.cluster.rng.index(count - 1);
                 self.lose_segment(leader, index, !(is_crash && is_compacted));
             }
@@ -240,8 +241,9 @@ impl Run {
         if self.cluster.rng.chance(500) {
             self.cluster.nodes[node].kill(until);
         } else {
-            self.cluster.nodes[node].pause(until);
+            self.cluster.nodes[node].pause_until(until);
         }
+
         if self.cluster.terms.plant == Plant::ForgottenAbsence {
             self.cluster.nodes[node].world.jump_wall(-60_000);
         }
@@ -269,7 +271,8 @@ impl Run {
             let topic = FetchTopic { topic: TOPIC.to_owned(), partitions, ..FetchTopic::default() };
             let request = FetchRequest { topics: vec![topic], ..FetchRequest::default() };
             let response = self.cluster.call_node(node, &request, 12)?;
-            let records = response.and_then(|mut it| it.responses.pop()?.partitions.pop()?.records);
+            let records = response
+                .and_then(|mut response| response.responses.pop()?.partitions.pop()?.records);
 
             let before = offset;
             for batch in
@@ -298,7 +301,7 @@ impl Run {
         for node in 0..REPLICAS {
             let id = id_of(node);
             let partition = self.cluster.image().partition(TOPIC, 0);
-            if !partition.is_some_and(|known| known.isr.contains(&id)) {
+            if !partition.is_some_and(|partition| partition.isr.contains(&id)) {
                 return Ok(false);
             }
 

@@ -9,6 +9,7 @@ mod checks;
 mod client;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use bytes::Bytes;
 use millrace_mirror::protocol::{Action, Stage};
@@ -23,13 +24,22 @@ use super::tier::Checked;
 use super::{Cluster, HEALING_NS, MS, SECOND, Terms};
 use crate::outcome::Outcome;
 
-/// A topic's name and a partition's index.
-type Place = (&'static str, i32);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TopicPartition {
+    topic: &'static str,
+    index: i32,
+}
+
+impl fmt::Debug for TopicPartition {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (self.topic, self.index).fmt(formatter)
+    }
+}
 
 /// The topic with transactions, which may get a second partition.
-const EVENTS: Place = ("events", 0);
+const EVENTS: TopicPartition = TopicPartition { topic: "events", index: 0 };
 /// The compacted topic, which may be created at any time.
-const KEYED: Place = ("keyed", 0);
+const KEYED: TopicPartition = TopicPartition { topic: "keyed", index: 0 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
@@ -50,14 +60,14 @@ struct Model {
     open: BTreeSet<i64>,
     /// The group's offset at the source, and the one that it has committed at the destination.
     committed: Option<i64>,
-    committed_here: Option<i64>,
+    committed_at_destination: Option<i64>,
     /// Each offset that the group has committed at the source, with all partitions' ends before it.
-    commits: Vec<(i64, BTreeMap<Place, i64>)>,
+    commits: Vec<(i64, BTreeMap<TopicPartition, i64>)>,
 }
 
 struct Run {
     cluster: Cluster,
-    models: BTreeMap<Place, Model>,
+    models: BTreeMap<TopicPartition, Model>,
     /// The newest image of the source.
     source_image: Image,
     settings: Settings,
@@ -69,7 +79,7 @@ struct Run {
 pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = Run::new(seed, report.is_some());
     let violation = run.play().err();
-    let acked_count = run.models.values().map(|it| it.end.unsigned_abs()).sum();
+    let acked_count = run.models.values().map(|model| model.end.unsigned_abs()).sum();
     Outcome { acked_count, ..run.cluster.finish(violation, report) }
 }
 
@@ -84,36 +94,48 @@ impl Script for Run {
 }
 
 impl Run {
-    fn new(seed: u64, reports: bool) -> Self {
+    fn new(seed: u64, is_traced: bool) -> Self {
         let nodes = [1, 3, 3][Rng::new(seed).index(3)];
         let terms = Terms { has_moves: false, ..Terms::scripted(seed, nodes, Scenario::Mirrored) };
-        let mut cluster = Cluster::new(terms, reports);
+        let mut cluster = Cluster::new(terms, is_traced);
+
         let sources = nodes..=nodes + cluster.rng.index(2);
-        let of_source = Terms { control: Control::First, ..terms };
+        let source_terms = Terms { control: Control::First, ..terms };
         for index in sources.clone() {
-            cluster.nodes.push(Node::new(index, of_source, cluster.rng.word(), reports));
+            cluster.nodes.push(Node::new(index, source_terms, cluster.rng.word(), is_traced));
         }
-        let from = sources.map(|index| format!("{}:9092", cluster.nodes[index].host)).collect();
-        let settings = Settings { sync_interval_ms: 400, ..Settings::new(from, ".*".to_owned()) };
-        let (models, source_image) = (BTreeMap::new(), Image::empty());
-        Self { cluster, models, source_image, settings, heals_at: u64::MAX }
+
+        let bootstrap_servers =
+            sources.map(|index| format!("{}:9092", cluster.nodes[index].host)).collect();
+        let settings =
+            Settings { sync_interval_ms: 400, ..Settings::new(bootstrap_servers, ".*".to_owned()) };
+        Self {
+            cluster,
+            models: BTreeMap::new(),
+            source_image: Image::empty(),
+            settings,
+            heals_at: u64::MAX,
+        }
     }
 
     fn play(&mut self) -> Checked {
         self.begin()?;
         // An id from before the mirror is also in use at the source.
-        let early_id = self.rng().chance(400).then(|| self.producer_id()).transpose()?;
+        let early_id = if self.rng().chance(400) { Some(self.producer_id()?) } else { None };
         for _ in 0..self.rng().below(5) {
             self.change_source()?;
         }
+
         self.request(Action::Create(self.settings.clone(), SourceSecurity::default()))?;
-        self.wait("the topic is created", |run| run.cluster.image().topic(EVENTS.0).is_some())?;
+        self.wait("the topic is created", |run| run.cluster.image().topic(EVENTS.topic).is_some())?;
         // Some of the source's batches exceed this size.
         self.set_segment_bytes(Side::Destination, 400)?;
+
         for _ in 0..self.rng().between(6, 20) {
             self.step()?;
             self.check_replicas()?;
         }
+
         let is_planned = self.rng().chance(500);
         if is_planned {
             self.promote()?;
@@ -127,21 +149,26 @@ impl Run {
             self.fail_over(has_diverged)?;
         }
         self.wait("the mirror is promoted", |run| run.state() == Some(State::Promoted))?;
-        self.maybe_trouble(300);
-        let id = early_id.map_or_else(|| self.producer_id(), Ok)?;
+
+        self.maybe_inject_fault(300);
+        let id = match early_id {
+            Some(id) => id,
+            None => self.producer_id()?,
+        };
         self.check_promoted(is_planned, id)
     }
 
     fn step(&mut self) -> Checked {
         match self.rng().below(20) {
             0..=10 => return self.change_source(),
-            11..=13 => self.maybe_trouble(1_000),
-            14 | 15 => self.trouble_source(),
+            11..=13 => self.maybe_inject_fault(1_000),
+            14 | 15 => self.inject_source_fault(),
             16 => {
                 let is_paused = self.state() == Some(State::Paused);
                 self.request(if is_paused { Action::Resume } else { Action::Pause })?;
             }
             17 => {
+                // This switches the throttle on or off.
                 self.settings.throttle = 1_000 - self.settings.throttle;
                 self.request(Action::Alter(self.settings.clone(), None))?;
             }
@@ -149,41 +176,43 @@ impl Run {
             _ if self.rng().chance(300) => self.commit(Side::Destination, EVENTS, 0)?,
             _ => self.pass(1_000)?,
         }
+
         let pause_ms = self.rng().below(400);
         self.pass(pause_ms)
     }
 
     fn change_source(&mut self) -> Checked {
-        let at = self.cluster.rng.index(self.models.len());
-        let (&place, model) = self.models.iter().nth(at).expect("it is in range");
+        let index = self.cluster.rng.index(self.models.len());
+        let (&partition, model) = self.models.iter().nth(index).expect("it is in range");
         let offset = self.cluster.rng.between(0, model.end.unsigned_abs() * 3 / 2);
         let offset = offset.cast_signed().min(model.end);
+
         match self.rng().below(14) {
             0 => self.create_topic(KEYED),
             1 => self.add_partition(),
-            2 if place != KEYED => self.delete_records(place, offset),
+            2 if partition != KEYED => self.delete_records(partition, offset),
             3 if self.source_nodes().len() > 1 => self.elect_often(),
-            4..=6 => self.commit(Side::Source, place, offset),
-            _ => (0..4).try_for_each(|_| self.write(place)),
+            4..=6 => self.commit(Side::Source, partition, offset),
+            _ => (0..4).try_for_each(|_| self.write(partition)),
         }
     }
 
-    fn maybe_trouble(&mut self, per_mille: u32) {
+    fn maybe_inject_fault(&mut self, per_mille: u32) {
         if self.rng().chance(per_mille) {
             self.heals_at = self.cluster.now + self.rng().below(2 * SECOND);
-            self.cluster.any_trouble(self.heals_at);
+            self.cluster.inject_random_fault(self.heals_at);
         }
     }
 
-    fn trouble_source(&mut self) {
-        let (sources, until) =
-            (self.source_nodes(), self.cluster.now + self.rng().below(2 * SECOND));
+    fn inject_source_fault(&mut self) {
+        let sources = self.source_nodes();
+        let until = self.cluster.now + self.rng().below(2 * SECOND);
         let index = sources.start + self.rng().index(sources.len());
         match self.rng().below(4) {
             0 => self.cluster.nodes[index].stop(),
-            1 => self.cluster.nodes[index].pause(until),
+            1 => self.cluster.nodes[index].pause_until(until),
             2 => self.cluster.nodes[index].kill(until),
-            _ => (0..sources.start).for_each(|to| self.cluster.network.cut((index, to), until)),
+            _ => (0..sources.start).for_each(|to| self.cluster.network.partition(index, to, until)),
         }
     }
 
@@ -191,10 +220,12 @@ impl Run {
     fn promote(&mut self) -> Checked {
         self.change_source()?;
         self.request(Action::Promote)?;
-        self.maybe_trouble(400);
+
+        self.maybe_inject_fault(400);
         if self.rng().chance(300) {
-            self.trouble_source();
+            self.inject_source_fault();
         }
+
         let pause_ms = self.rng().below(3_000);
         self.pass(pause_ms)?;
         self.end_transactions()
@@ -224,16 +255,18 @@ impl Run {
         if self.rng().chance(400) && self.models[&EVENTS].committed.is_some() {
             self.pass(1_000)?;
         }
+
         // The model does not describe a source that has lost records, so nothing is written there.
         if self.rng().chance(300) && !has_diverged {
             // A consumer moves early, with an offset that may never be copied.
             self.produce(EVENTS, 0)?;
             self.commit(Side::Destination, EVENTS, self.models[&EVENTS].end)?;
         }
-        self.maybe_trouble(500);
+
+        self.maybe_inject_fault(500);
         self.source_nodes().for_each(|index| self.cluster.nodes[index].kill(u64::MAX));
         self.request(Action::ForcePromote)?;
-        self.maybe_trouble(400);
+        self.maybe_inject_fault(400);
         Ok(())
     }
 
@@ -242,11 +275,14 @@ impl Run {
         self.request(Action::Resume)?;
         self.produce(EVENTS, 0)?;
         let index = self.source_nodes().start;
-        let (disk, older) = (self.cluster.nodes[index].copy_disk(), self.models.clone());
+        let disk = self.cluster.nodes[index].copy_disk();
+        let older = self.models.clone();
+
         (0..2).try_for_each(|_| self.produce(EVENTS, 0))?;
         self.wait_for_replicas(EVENTS, self.models[&EVENTS].end)?;
         self.request(Action::Pause)?;
         self.pass(2_500)?;
+
         self.cluster.nodes[index].kill(self.cluster.now);
         self.cluster.nodes[index].restore_disk(&disk);
         let copied = std::mem::replace(&mut self.models, older);
@@ -254,11 +290,13 @@ impl Run {
             self.produce(EVENTS, 0)?;
         }
         self.models = copied;
+
         self.request(Action::Resume)?;
         self.until("the truncated partition fails", |run| {
             run.check_replicas()?;
-            Ok((run.request(Action::Describe)?[0].partitions[0].2.stage == Stage::Failed)
-                .then_some(()))
+            let statuses = run.request(Action::Describe)?;
+            let (_, _, progress) = &statuses[0].partitions[0];
+            Ok((progress.stage == Stage::Failed).then_some(()))
         })
     }
 
@@ -271,7 +309,7 @@ impl Run {
     }
 
     fn state(&self) -> Option<State> {
-        Mirror::all(self.cluster.image()).next().map(|it| it.state)
+        Mirror::all(self.cluster.image()).next().map(|mirror| mirror.state)
     }
 
     fn pass(&mut self, ms: u64) -> Checked {
@@ -280,9 +318,10 @@ impl Run {
             self.heals_at = u64::MAX;
             self.cluster.nodes.iter_mut().for_each(Node::heal);
         }
+
         let controller = &self.cluster.nodes[self.cluster.terms.nodes];
         if let Some(image) =
-            controller.image().filter(|it| it.offset() > self.source_image.offset())
+            controller.image().filter(|image| image.offset() > self.source_image.offset())
         {
             self.source_image = image.clone();
         }
@@ -292,7 +331,7 @@ impl Run {
     /// Repeats `attempt` until it returns a value. If it never does, the violation has the status.
     fn until<T>(
         &mut self,
-        what: &str,
+        goal: &str,
         mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
     ) -> Checked<T> {
         for _ in 0..HEALING_NS / (100 * MS) {
@@ -301,10 +340,10 @@ impl Run {
                 None => self.pass(100)?,
             }
         }
-        Err(format!("it never happens that {what}: {:?}", self.try_request(Action::Describe)))
+        Err(format!("it never happens that {goal}: {:?}", self.try_request(Action::Describe)))
     }
 
-    fn wait(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Checked {
-        self.until(what, |run| Ok(condition(run).then_some(())))
+    fn wait(&mut self, goal: &str, condition: impl Fn(&Self) -> bool) -> Checked {
+        self.until(goal, |run| Ok(condition(run).then_some(())))
     }
 }

@@ -10,40 +10,39 @@ use millrace_io::ListenerId;
 use millrace_net::ApiKey;
 use millrace_world::{ClientId, Rng};
 
-use super::node::{self, PLAYED};
+use super::node::{self, MODEL_CONTROLLER};
 use super::terms::Scenario;
 use super::{Cluster, MS};
+use crate::link::Socket;
 
 /// How the first record of a client's batch begins: its length, no key, and a value of eight bytes.
 const FIRST_RECORD: [u8; 8] = [0x1c, 0, 0, 0, 1, 0x10, 0, 0];
-/// A follower may fetch a corrupt batch this often on average, ns, after a burst of so many fetches.
+/// A follower may fetch a corrupt batch once in this time on average, after an initial burst.
 const CORRUPT_FETCH_NS: u64 = 20 * MS;
 const CORRUPT_BURST: u64 = 50;
 const SMALL_MTU: usize = 1_400;
 
-/// One end of a connection: a machine, and the connection there.
-pub(super) type Link = (usize, ClientId);
-
-/// Who is at the other end.
+/// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Peer {
-    /// A machine that was dialled, or has dialled.
-    Server(Link),
-    Dialler(Link),
+    /// The node that accepted the connection.
+    Server(Socket),
+    /// The node that opened the connection.
+    Dialler(Socket),
     Controller,
     Client,
 }
 
 #[derive(Debug)]
 enum Packet {
-    Bytes(Link, Bytes),
-    End(Link),
+    Bytes(Socket, Bytes),
+    End(Socket),
     /// A request of that connection to the played controller.
-    Request(Link, Bytes),
+    Request(Socket, Bytes),
 }
 
-/// Something of each direction between two machines.
-type Directions = [[u64; PLAYED + 1]; PLAYED + 1];
+/// A value for each pair of machines, indexed by the sender and then by the receiver.
+type Directions = [[u64; MODEL_CONTROLLER + 1]; MODEL_CONTROLLER + 1];
 
 /// A node whose Fetch requests never reach another node. All other requests do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,23 +54,23 @@ pub(super) struct Starved {
 pub(super) struct Network {
     /// It requires streams that are not split.
     pub starved: Option<Starved>,
-    /// With the beginning of a frame, where frames are cut.
-    peers: BTreeMap<Link, (Peer, BytesMut)>,
-    /// By their arrival, and in the order of sending.
+    /// The peer of each socket, and the incomplete frame that was received from the socket.
+    peers: BTreeMap<Socket, (Peer, BytesMut)>,
+    /// The packets in flight, by arrival time and then in the order of sending.
     packets: BTreeMap<(u64, u64), Packet>,
     sent: u64,
     delays: Directions,
     partitioned_until: Directions,
     /// Until when each machine sends corrupt batches to its followers.
-    corrupt_until: [u64; PLAYED],
+    corrupt_until: [u64; MODEL_CONTROLLER],
     /// For each direction, when the corrupt batches sent so far would be due at the highest permitted rate.
     corrupt_due: Directions,
     /// Until when each broker's listener refuses connections from other nodes.
-    refused_until: [u64; PLAYED],
+    refused_until: [u64; MODEL_CONTROLLER],
     /// Until when each machine's large responses to other nodes are lost.
-    small_mtu_until: [u64; PLAYED],
+    small_mtu_until: [u64; MODEL_CONTROLLER],
     /// Until when a connection retransmits such a response, which delays all that follow it.
-    retransmitted_until: BTreeMap<Link, u64>,
+    retransmitted_until: BTreeMap<Socket, u64>,
 }
 
 impl Network {
@@ -84,21 +83,21 @@ impl Network {
             sent: 0,
             delays: Directions::default().map(|row| row.map(|_| rng.below(longest))),
             partitioned_until: Directions::default(),
-            corrupt_until: [0; PLAYED],
+            corrupt_until: [0; MODEL_CONTROLLER],
             corrupt_due: Directions::default(),
-            refused_until: [0; PLAYED],
-            small_mtu_until: [0; PLAYED],
+            refused_until: [0; MODEL_CONTROLLER],
+            small_mtu_until: [0; MODEL_CONTROLLER],
             retransmitted_until: BTreeMap::new(),
         }
     }
 
-    /// When the next packet arrives.
+    /// Returns when the next packet arrives.
     pub(super) fn wake(&self) -> u64 {
-        self.packets.first_key_value().map_or(u64::MAX, |((at, _), _)| *at)
+        self.packets.first_key_value().map_or(u64::MAX, |((arrival, _), _)| *arrival)
     }
 
-    /// Nothing gets from one machine to another until then.
-    pub(super) fn cut(&mut self, (from, to): (usize, usize), until: u64) {
+    /// Holds back all packets from one machine to another until the given time.
+    pub(super) fn partition(&mut self, from: usize, to: usize, until: u64) {
         if from != to {
             self.partitioned_until[from][to] = self.partitioned_until[from][to].max(until);
         }
@@ -113,13 +112,19 @@ impl Network {
     fn maybe_corrupt(
         &mut self,
         now: u64,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         bytes: Bytes,
     ) -> Result<Bytes, String> {
-        let find = || bytes.windows(FIRST_RECORD.len()).position(|it| it == FIRST_RECORD);
-        let Some(at) = (now < self.corrupt_until[from]).then(find).flatten() else {
+        if now >= self.corrupt_until[from] {
+            return Ok(bytes);
+        }
+        let Some(position) =
+            bytes.windows(FIRST_RECORD.len()).position(|window| window == FIRST_RECORD)
+        else {
             return Ok(bytes);
         };
+
         let due = &mut self.corrupt_due[from][to];
         *due = now.max(*due) + CORRUPT_FETCH_NS;
         if *due > now + CORRUPT_BURST * CORRUPT_FETCH_NS {
@@ -128,8 +133,9 @@ impl Network {
                 node::id_of(to)
             ));
         }
+
         let mut bytes = bytes.to_vec();
-        bytes[at + FIRST_RECORD.len() - 1] ^= 1;
+        bytes[position + FIRST_RECORD.len() - 1] ^= 1;
         Ok(bytes.into())
     }
 
@@ -137,19 +143,19 @@ impl Network {
         self.small_mtu_until[node] = until;
     }
 
-    /// The connections of a machine.
-    pub(super) fn links_of(&self, node: usize) -> Vec<ClientId> {
-        self.peers.keys().filter(|link| link.0 == node).map(|link| link.1).collect()
+    /// Returns the connections of a machine.
+    pub(super) fn connections_of(&self, node: usize) -> Vec<ClientId> {
+        self.peers.keys().filter(|socket| socket.node == node).map(|socket| socket.client).collect()
     }
 
-    fn send(&mut self, now: u64, (from, to): (usize, usize), packet: Packet) {
+    fn send(&mut self, now: u64, from: usize, to: usize, packet: Packet) {
         self.sent += 1;
-        let at = now.max(self.partitioned_until[from][to]) + self.delays[from][to];
-        self.packets.insert((at, self.sent), packet);
+        let arrival = now.max(self.partitioned_until[from][to]) + self.delays[from][to];
+        self.packets.insert((arrival, self.sent), packet);
     }
 
     /// Sends a whole response, which arrives only once the sender's MTU permits.
-    fn send_response(&mut self, now: u64, from: usize, to: Link, frame: &[u8]) {
+    fn send_response(&mut self, now: u64, from: usize, to: Socket, frame: &[u8]) {
         let until = self.retransmitted_until.entry(to).or_default();
         if frame.len() > SMALL_MTU {
             *until = self.small_mtu_until[from];
@@ -158,11 +164,11 @@ impl Network {
 
         let length = i32::try_from(frame.len()).expect("the length came from a prefix");
         let bytes = [&length.to_be_bytes(), frame].concat();
-        self.send(sent_at, (from, to.0), Packet::Bytes(to, bytes.into()));
+        self.send(sent_at, from, to.node, Packet::Bytes(to, bytes.into()));
     }
 
-    fn add(&mut self, link: Link, peer: Peer) {
-        self.peers.insert(link, (peer, BytesMut::new()));
+    fn add(&mut self, socket: Socket, peer: Peer) {
+        self.peers.insert(socket, (peer, BytesMut::new()));
     }
 }
 
@@ -170,70 +176,90 @@ impl Cluster {
     /// Puts a firewall before a broker's listener. The connections that the node has dialed remain.
     pub(super) fn block_listener(&mut self, index: usize, until: u64) {
         self.network.refused_until[index] = until;
-        for (link, (peer, _)) in &self.network.peers {
-            if link.0 == index && matches!(peer, Peer::Dialler(_)) {
-                self.nodes[index].world.break_connection(link.1);
+        for (socket, (peer, _)) in &self.network.peers {
+            if socket.node == index && matches!(peer, Peer::Dialler(_)) {
+                self.nodes[index].world.break_connection(socket.client);
             }
         }
     }
 
-    /// A machine may have connected to somebody.
+    /// Establishes or refuses the connections that a machine has dialed.
     pub(super) fn connect_dialled(&mut self, from: usize) {
         for (client, (host, port)) in self.nodes[from].world.take_dialled() {
             let to = node::index_of(&host);
-            if to == PLAYED {
-                self.network.add((from, client), Peer::Controller);
-            } else if self.nodes[to].listens_on(port)
-                && (port != node::PORT
-                    || host == self.nodes[to].host && self.network.refused_until[to] <= self.now)
-            {
-                let other = self.nodes[to].world.connect(ListenerId(port - node::PORT));
-                self.network.add((from, client), Peer::Server((to, other)));
-                self.network.add((to, other), Peer::Dialler((from, client)));
+            let dialler = Socket { node: from, client };
+            if to == MODEL_CONTROLLER {
+                self.network.add(dialler, Peer::Controller);
+            } else if self.accepts_connection(to, &host, port) {
+                let accepted = self.nodes[to].world.connect(ListenerId(port - node::PORT));
+                let server = Socket { node: to, client: accepted };
+                self.network.add(dialler, Peer::Server(server));
+                self.network.add(server, Peer::Dialler(dialler));
             } else {
                 self.nodes[from].world.break_connection(client);
             }
         }
     }
 
-    /// Bytes came out of a machine, or a connection of its ended.
-    pub(super) fn carry(&mut self, link: Link) -> Result<(), String> {
-        if self.scripted == Some(link) || self.overload.as_ref().is_some_and(|load| load.has(link))
+    /// Whether a node accepts a connection. A new host name or a firewall affects only its first listener.
+    fn accepts_connection(&self, index: usize, host: &str, port: u16) -> bool {
+        let is_broker_reachable =
+            host == self.nodes[index].host && self.network.refused_until[index] <= self.now;
+        self.nodes[index].listens_on(port) && (port != node::PORT || is_broker_reachable)
+    }
+
+    /// Handles bytes that a machine has sent, or the end of one of its connections.
+    pub(super) fn on_socket_ready(&mut self, socket: Socket) -> Result<(), String> {
+        // These clients read their sockets themselves.
+        if self.scripted == Some(socket)
+            || self.overload.as_ref().is_some_and(|load| load.has(socket))
         {
             return Ok(());
         }
-        if self.transactional.as_ref().is_some_and(|it| it.has(link)) {
-            return self.with_transactional(|clients, nodes| clients.on_news(nodes, link, None));
+
+        if self.transactional.as_ref().is_some_and(|clients| clients.has(socket)) {
+            return self
+                .with_transactional(|clients, nodes| clients.on_readable(nodes, socket, None));
         }
-        if let Some(result) = self.with_share_group(|it, nodes| it.on_news(nodes, link)).flatten() {
+        if let Some(result) =
+            self.with_share_group(|group, nodes| group.on_readable(nodes, socket)).flatten()
+        {
             return result;
         }
-        let from = link.0;
+        self.forward(socket)
+    }
+
+    /// Forwards a socket's bytes, and then its end, to its peer.
+    fn forward(&mut self, socket: Socket) -> Result<(), String> {
+        let from = socket.node;
         let now = self.now;
-        let bytes = self.nodes[from].world.client_receive(link.1);
-        let Some((peer, buffer)) = self.network.peers.get_mut(&link) else { return Ok(()) };
+        let bytes = self.nodes[from].world.client_receive(socket.client);
+        let Some((peer, buffer)) = self.network.peers.get_mut(&socket) else { return Ok(()) };
         let peer = *peer;
+
         match peer {
+            // The Fetch requests of a starved follower are dropped.
             Peer::Server(to)
-                if self.network.starved == Some(Starved { follower: from, leader: to.0 })
+                if self.network.starved == Some(Starved { follower: from, leader: to.node })
                     && bytes.get(4..6) == Some(&(ApiKey::Fetch as i16).to_be_bytes()) => {}
             Peer::Server(to) if let Some(rewrite) = self.terms.plant.request_rewriter() => {
                 for frame in frames(buffer, &bytes) {
                     let packet = Packet::Bytes(to, rewrite(&frame).into());
-                    self.network.send(now, (from, to.0), packet);
+                    self.network.send(now, from, to.node, packet);
                 }
             }
+            // The proxy sits between a mirror and its source.
             Peer::Server(to) | Peer::Dialler(to)
-                if (from < self.terms.nodes) != (to.0 < self.terms.nodes)
+                if (from < self.terms.nodes) != (to.node < self.terms.nodes)
                     && let Some(proxy) = &mut self.source_proxy =>
             {
                 for frame in frames(buffer, &bytes) {
                     let frame = if from < self.terms.nodes {
-                        proxy.on_request(link, &frame)
+                        proxy.on_request(socket, &frame)
                     } else {
                         proxy.on_response(to, &frame)
                     };
-                    self.network.send(now, (from, to.0), Packet::Bytes(to, frame.into()));
+                    self.network.send(now, from, to.node, Packet::Bytes(to, frame.into()));
                 }
             }
             Peer::Dialler(to) if self.terms.scenario == Scenario::Sickness => {
@@ -242,78 +268,90 @@ impl Cluster {
                 }
             }
             Peer::Server(to) | Peer::Dialler(to) => {
-                let bytes = self.network.maybe_corrupt(now, (from, to.0), bytes)?;
-                self.network.send(now, (from, to.0), Packet::Bytes(to, bytes));
+                let bytes = self.network.maybe_corrupt(now, from, to.node, bytes)?;
+                self.network.send(now, from, to.node, Packet::Bytes(to, bytes));
             }
             Peer::Controller => {
                 for frame in frames(buffer, &bytes) {
-                    self.network.send(now, (from, PLAYED), Packet::Request(link, frame));
+                    self.network.send(now, from, MODEL_CONTROLLER, Packet::Request(socket, frame));
                 }
             }
             Peer::Client => {
                 for frame in frames(buffer, &bytes) {
-                    self.client.on_response(now, (from, self.rules.is_stale(from)), &frame)?;
+                    self.client.on_response(now, from, self.rules.is_stale(from), &frame)?;
                 }
             }
         }
-        if self.nodes[from].world.client_end(link.1).is_some() {
-            self.network.peers.remove(&link);
+
+        if self.nodes[from].world.client_end(socket.client).is_some() {
+            self.network.peers.remove(&socket);
             match peer {
                 Peer::Server(to) | Peer::Dialler(to) => {
-                    self.network.send(now, (from, to.0), Packet::End(to));
+                    self.network.send(now, from, to.node, Packet::End(to));
                 }
-                Peer::Controller => self.controller.on_lost(link),
+                Peer::Controller => self.controller.on_lost(socket),
                 Peer::Client => self.client.on_lost(now, from),
             }
         }
         Ok(())
     }
 
-    /// What is due arrives.
+    /// Delivers the packets that are due.
     pub(super) fn deliver(&mut self) {
         while self.network.wake() <= self.now
             && let Some((_, packet)) = self.network.packets.pop_first()
         {
             match packet {
-                Packet::Bytes((to, client), bytes) => {
-                    self.nodes[to].world.client_send(client, &bytes);
+                Packet::Bytes(to, bytes) => {
+                    self.nodes[to.node].world.client_send(to.client, &bytes);
                 }
-                Packet::End(link) => {
-                    self.nodes[link.0].world.client_close(link.1);
-                    self.network.peers.remove(&link);
+                Packet::End(socket) => {
+                    self.nodes[socket.node].world.client_close(socket.client);
+                    self.network.peers.remove(&socket);
                 }
-                Packet::Request(link, frame) => self.controller.on_request(link, &frame, self.now),
+                Packet::Request(socket, frame) => {
+                    self.controller.on_request(socket, &frame, self.now);
+                }
             }
         }
     }
 
-    pub(super) fn send_controllers_responses(&mut self) {
-        for (link, frame) in self.controller.take_responses() {
-            self.network.send(self.now, (PLAYED, link.0), Packet::Bytes(link, frame.into()));
+    pub(super) fn send_controller_responses(&mut self) {
+        for (socket, frame) in self.controller.take_responses() {
+            self.network.send(
+                self.now,
+                MODEL_CONTROLLER,
+                socket.node,
+                Packet::Bytes(socket, frame.into()),
+            );
         }
     }
 
-    /// Clients reach every machine, whatever is cut between those.
-    pub(super) fn send_clients_requests(&mut self) {
-        for node in self.client.silent(self.now) {
-            let link = self.client_link(node);
-            self.nodes[node].world.client_reset(link);
-            self.network.peers.remove(&(node, link));
+    /// Sends the clients' requests, which reach every machine despite network partitions.
+    pub(super) fn send_client_requests(&mut self) {
+        for node in self.client.timed_out_nodes(self.now) {
+            let client = self.client_connection(node);
+            self.nodes[node].world.client_reset(client);
+            self.network.peers.remove(&Socket { node, client });
             self.client.on_lost(self.now, node);
         }
+
         for (node, frame) in self.client.requests(self.now, self.rules.image()) {
-            let link = self.client_link(node);
-            self.nodes[node].world.client_send(link, &frame);
+            let client = self.client_connection(node);
+            self.nodes[node].world.client_send(client, &frame);
         }
     }
 
-    fn client_link(&mut self, node: usize) -> ClientId {
-        let mut all = self.network.peers.iter();
-        if let Some((link, _)) = all.find(|(link, it)| link.0 == node && it.0 == Peer::Client) {
-            return link.1;
+    /// Returns the clients' connection to a node, and opens one if there is none.
+    fn client_connection(&mut self, node: usize) -> ClientId {
+        for (socket, (peer, _)) in &self.network.peers {
+            if socket.node == node && *peer == Peer::Client {
+                return socket.client;
+            }
         }
+
         let client = self.nodes[node].world.connect(ListenerId(0));
-        self.network.add((node, client), Peer::Client);
+        self.network.add(Socket { node, client }, Peer::Client);
         if !self.nodes[node].is_up() {
             self.nodes[node].world.break_connection(client);
         }
@@ -321,15 +359,17 @@ impl Cluster {
     }
 }
 
-/// The frames that more bytes make whole, without their lengths.
-fn frames(buffer: &mut BytesMut, more: &[u8]) -> Vec<Bytes> {
-    buffer.extend_from_slice(more);
-    let next = || {
-        let length = usize::try_from(i32::from_be_bytes(*buffer.first_chunk()?)).ok()?;
-        (buffer.len() >= 4 + length).then(|| {
-            buffer.advance(4);
-            buffer.split_to(length).freeze()
-        })
-    };
-    std::iter::from_fn(next).collect()
+/// Appends `received` to the buffer, and removes the complete frames. They lose their length prefix.
+fn frames(buffer: &mut BytesMut, received: &[u8]) -> Vec<Bytes> {
+    buffer.extend_from_slice(received);
+
+    let mut frames = Vec::new();
+    while let Some(&prefix) = buffer.first_chunk()
+        && let Ok(length) = usize::try_from(i32::from_be_bytes(prefix))
+        && buffer.len() >= 4 + length
+    {
+        buffer.advance(4);
+        frames.push(buffer.split_to(length).freeze());
+    }
+    frames
 }

@@ -26,22 +26,27 @@ use super::watchdog::Watchdog;
 use super::{SECOND, boundaries, disaster};
 use crate::{moves, setup};
 
-/// Of the first of [`LISTENERS`]; the other one has the next.
+/// The port of the first of [`LISTENERS`]. The second has the next port.
 pub(super) const PORT: u16 = 9092;
 const CLUSTER_ID: &str = "simulated";
 const LISTENERS: [&str; 2] = ["PLAINTEXT", "CONTROLLER"];
-/// The machine of the played controller, behind all that there can be.
-pub(super) const PLAYED: usize = 5;
+/// The index of the model controller's machine, which is above that of any node.
+pub(super) const MODEL_CONTROLLER: usize = 5;
 
-/// The machine that has a name.
+/// Returns the index of the machine with this host name.
 pub(super) fn index_of(host: &str) -> usize {
     let machine = host.split_once('.').map_or(host, |(machine, _)| machine);
-    machine.strip_prefix("node").and_then(|index| index.parse().ok()).unwrap_or(PLAYED)
+    machine.strip_prefix("node").and_then(|index| index.parse().ok()).unwrap_or(MODEL_CONTROLLER)
 }
 
-/// The node on a machine.
+/// Returns the id of the node on a machine.
 pub(super) fn id_of(index: usize) -> BrokerId {
     BrokerId(i32::try_from(index).expect("few") + 1)
+}
+
+/// Returns the index of the machine that leads a partition, if it has a leader.
+pub(super) fn leader_index(image: &Image, topic: &str, partition: i32) -> Option<usize> {
+    usize::try_from(image.partition(topic, partition)?.leader.0 - 1).ok()
 }
 
 fn host_of(index: usize) -> String {
@@ -60,7 +65,7 @@ pub(super) struct Node {
     pub(super) joins_all: bool,
     /// The `CLUSTER_ID` in the environment of its processes.
     pub(super) preset_cluster_id: Option<String>,
-    /// Processes that were started.
+    /// The number of processes that were started.
     pub(super) incarnations: u64,
     pub(super) world: World<MessageBatch>,
     shards: Vec<Shard>,
@@ -71,7 +76,7 @@ pub(super) struct Node {
     pub(super) stalled_until: u64,
     /// Nothing runs on it before this time.
     paused_until: u64,
-    /// This process has met a full disk, and may end by it.
+    /// Whether this process has had a full disk, which may end it.
     was_full: bool,
     /// Whether any process has served clients, so that the disk shows the membership.
     has_served: bool,
@@ -85,22 +90,25 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(index: usize, terms: Terms, seed: u64, reports: bool) -> Self {
+    pub(super) fn new(index: usize, terms: Terms, seed: u64, is_traced: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let shards =
-            1 + u16::from(rng.chance(if terms.scenario == Scenario::Sickness { 700 } else { 250 }));
+        let has_two_shards =
+            rng.chance(if terms.scenario == Scenario::Sickness { 700 } else { 250 });
+        let shards: u16 = if has_two_shards { 2 } else { 1 };
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
-        if reports {
+        if is_traced {
             world.trace_mut().report();
         }
+
         setup::prepare_disk(world.disk_mut());
         if terms.has_moves {
             setup::mount_second_disk(world.disk_mut());
         }
-        for other in 0..=PLAYED {
+        for other in 0..=MODEL_CONTROLLER {
             world.set_reachable(&host_of(other), PORT, true);
             world.set_reachable(&host_of(other), PORT + 1, true);
         }
+
         Self {
             index,
             terms,
@@ -137,9 +145,10 @@ impl Node {
             Control::Joined if self.joins_all => (0..nodes, 0),
             Control::First | Control::Joined if self.index == first => return None,
             Control::First | Control::Joined => (first..first + 1, 0),
-            Control::Played => (PLAYED..PLAYED + 1, 1),
+            Control::Played => (MODEL_CONTROLLER..MODEL_CONTROLLER + 1, 1),
             Control::Configured => (nodes - self.terms.voters()..nodes, 1),
         };
+
         let address = |index| (host_of(index), PORT + listener);
         Some(Membership {
             controllers: controllers.clone().map(address).collect(),
@@ -173,6 +182,7 @@ impl Node {
             ("transaction.state.log.num.partitions", "2"),
         ];
         let mut settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
+
         super::sickness::adjust_settings(self.terms, &mut settings);
         if self.terms.has_share_group {
             settings.extend(super::share::settings(self.terms));
@@ -191,6 +201,7 @@ impl Node {
     fn setup(&mut self) -> Setup {
         let settings = self.settings();
         let is_tiered = self.terms.scenario == Scenario::Tiered;
+
         let endpoint = |(name, port): (&str, u16)| Endpoint {
             name: name.to_owned(),
             host: if port == PORT { self.host.clone() } else { host_of(self.index) },
@@ -198,15 +209,17 @@ impl Node {
             security_protocol: 0,
         };
         let mut endpoints: Vec<_> = LISTENERS.into_iter().zip(PORT..).map(endpoint).collect();
-        let is_controller = self.membership().is_some_and(|it| it.controller_role.is_some());
+        let is_controller =
+            self.membership().is_some_and(|membership| membership.controller_role.is_some());
         endpoints.truncate(if is_controller { 2 } else { 1 });
-        let listeners = endpoints.iter().map(|it| BoundListener {
-            name: it.name.clone(),
+        let listeners = endpoints.iter().map(|endpoint| BoundListener {
+            name: endpoint.name.clone(),
             is_derived: false,
             shard: None,
-            port: it.port,
+            port: endpoint.port,
             security: ListenerSecurity::PLAINTEXT,
         });
+
         let mut setup = Setup {
             node_id: id_of(self.index).0,
             cluster_id: self.preset_cluster_id.clone(),
@@ -222,15 +235,20 @@ impl Node {
             tier: is_tiered.then(|| super::tier::settings(&mut self.rng)),
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };
-        (setup.replicas.wait_ms_max, setup.replicas.lag_ms_max) = (400, 600);
+        setup.replicas.wait_ms_max = 400;
+        setup.replicas.lag_ms_max = 600;
+
         if self.terms.has_overload() {
             setup.memory = Arc::new(super::overload::memory(self.terms, setup.shards));
             // A burst takes many fetches, in addition to the long poll that precedes it.
             setup.replicas.lag_ms_max = 1_500;
         }
-        // A node uses a wiped disk again only if it is a mount point.
-        let second = LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) };
-        setup.log_dirs.extend(self.terms.has_moves.then_some(second));
+        if self.terms.has_moves {
+            // A node uses a wiped disk again only if it is a mount point.
+            setup
+                .log_dirs
+                .push(LogDir { is_mount: true, ..LogDir::at(moves::LOG_DIRS[1], self.boot_id) });
+        }
         super::sickness::adjust_setup(self.terms, &mut setup);
         self.apply_naming(&mut setup);
         if self.meter.is_some() {
@@ -251,6 +269,7 @@ impl Node {
         let shard = |id| Shard::new(ShardId(id), Arc::clone(&setup), seed);
         self.shards = (0..setup.shards).map(shard).collect();
         self.deadlines.fill(Some(Mono(0)));
+
         self.watchdog = Watchdog::new(&setup, self.terms.plant);
         self.incarnations += 1;
         self.was_full = self.world.faults().disk_bytes_max < u64::MAX;
@@ -269,23 +288,23 @@ impl Node {
         self.is_up() && self.shards.iter().all(Shard::is_serving)
     }
 
-    /// The process dies, and comes back at a time.
+    /// Kills the process, which restarts at the time `until`.
     pub(super) fn kill(&mut self, until: u64) {
         if self.terms.is_synced {
             self.lose_power(until);
         } else {
             self.shards.clear();
             self.world.kill();
-            self.pause(until);
+            self.pause_until(until);
         }
     }
 
-    /// The same with its machine.
+    /// Cuts the machine's power until the given time.
     pub(super) fn lose_power(&mut self, until: u64) {
         self.shards.clear();
         self.world.lose_power();
         self.boot_id += 1;
-        self.pause(until);
+        self.pause_until(until);
     }
 
     pub(super) fn stop(&mut self) {
@@ -294,22 +313,27 @@ impl Node {
         }
     }
 
-    pub(super) const fn pause(&mut self, until: u64) {
+    pub(super) const fn pause_until(&mut self, until: u64) {
         self.paused_until = until;
     }
 
-    /// When it last began to run.
+    /// Ends a pause, or lets a node that is down restart at once.
+    pub(super) const fn resume(&mut self) {
+        self.paused_until = 0;
+    }
+
+    /// Returns when the node's latest pause or stall ends.
     pub(super) fn runs_since(&self) -> u64 {
         self.paused_until.max(self.stalled_until)
     }
 
-    /// The process dies and comes back under another name.
+    /// Kills the process, which restarts under another host name.
     pub(super) fn move_to_new_host(&mut self, until: u64) {
         self.kill(until);
         self.host = format!("{}.{}", host_of(self.index), self.incarnations);
     }
 
-    /// All files with their contents, as a snapshot of the volume would have them.
+    /// Returns all files with their contents, as a snapshot of the volume would have them.
     pub(super) fn copy_disk(&self) -> Vec<(String, Vec<u8>)> {
         let disk = self.world.disk();
         let copy = |(path, _): (String, u64)| Some((path.clone(), disk.content(path)?.to_vec()));
@@ -324,6 +348,7 @@ impl Node {
                 || is_voter
                     && (path.contains("__cluster_metadata") || path.contains("meta.properties"))
         };
+
         self.heal();
         self.lose_power(self.paused_until);
         self.erase_disk(is_kept);
@@ -346,28 +371,31 @@ impl Node {
         self.was_full = true;
     }
 
-    /// All is well from here on.
+    /// Ends the machine's faults.
     pub(super) fn heal(&mut self) {
         self.world.set_faults(Faults::none());
         // A log that could not replay the write-ahead log on a full disk needs a restart.
-        if self.was_full && self.shards.iter().flat_map(Shard::logs).any(|it| it.2.has_failed()) {
+        if self.was_full
+            && self.shards.iter().flat_map(Shard::logs).any(|(_, _, log)| log.has_failed())
+        {
             self.kill(self.world.time());
         }
     }
 
-    /// When something happens here next.
+    /// Returns the time of the machine's next event or turn.
     pub(super) fn wake(&self) -> u64 {
         let process = if self.is_up() { self.world.next_turn(&self.deadlines) } else { 0 };
         let check = self.watchdog.as_ref().map_or(u64::MAX, |watchdog| watchdog.due);
         process.min(check).max(self.paused_until).min(self.world.next_event())
     }
 
-    /// Lets that happen, and what follows until somebody can move, up to a time.
+    /// Advances the machine until a shard or a client is ready, at most to the time `until`.
     pub(super) fn advance(&mut self, mut until: u64) -> Next {
         let now = self.world.time();
         if self.paused_until > now {
             return self.world.stand_still(now);
         }
+
         if !self.is_up() {
             self.boot();
         }
@@ -389,12 +417,15 @@ impl Node {
             self.deadlines[usize::from(id.0)] = None;
             return self.completions.clear();
         }
+
         let mut turn = |shard: &mut Shard| shard.step(now, &mut self.completions, &mut self.ops);
         let records = crate::log_capture::capture(|| match self.meter {
             Some(meter) => meter.run(shard, turn),
             None => turn(shard),
         });
-        self.deadlines[usize::from(id.0)] = shard.next_deadline().filter(|_| !shard.is_finished());
+        self.deadlines[usize::from(id.0)] =
+            if shard.is_finished() { None } else { shard.next_deadline() };
+
         for record in records {
             let time = self.world.time();
             self.world.trace_mut().line(format_args!("{time} log: {record}"));
@@ -402,14 +433,16 @@ impl Node {
         self.world.submit(id, &mut self.ops);
     }
 
-    /// A process that has ended is started again. The error says why it should not have.
+    /// Schedules the restart of a process that has ended. It is an error if it had no reason to end.
     pub(super) fn maybe_end(&mut self) -> Result<(), String> {
         let failure = self.shards.iter().find_map(Shard::failure);
         self.has_served |= self.is_serving();
+
         let is_refusal = |reason: &str| self.is_misconfigured && reason.contains("not run alone");
         if let Some(failure) = failure.filter(|reason| !self.was_full && !is_refusal(reason)) {
             return Err(format!("node {} ended: {failure}", id_of(self.index)));
         }
+
         if failure.is_some() || self.shards.iter().all(Shard::is_finished) {
             let until = self.world.time() + self.rng.below(2 * SECOND);
             self.kill(until);
@@ -417,7 +450,7 @@ impl Node {
         Ok(())
     }
 
-    /// What this node takes for committed, if it is up.
+    /// Returns the metadata that this node considers committed, if it is up.
     pub(super) fn image(&self) -> Option<&Image> {
         self.shards.first()?.committed_image()
     }
@@ -443,14 +476,14 @@ impl Node {
     }
 
     pub(super) fn share_state_failures(&self) -> u64 {
-        self.shards.iter().map(|it| it.counters().share_state_failures.get()).sum()
+        self.shards.iter().map(|shard| shard.counters().share_state_failures.get()).sum()
     }
 
     pub(super) fn quorum(&self) -> Option<&Quorum> {
         Some(self.shards.first()?.quorum_log()?.quorum())
     }
 
-    /// Its logs of the clients' topic that are open, by partition.
+    /// Returns the open logs of the clients' topic, with their partitions.
     pub(super) fn logs(&self) -> impl Iterator<Item = (i32, &Log)> {
         self.logs_of(TOPIC)
     }
@@ -462,14 +495,14 @@ impl Node {
     }
 
     pub(super) fn logs_of(&self, name: &'static str) -> impl Iterator<Item = (i32, &Log)> {
-        let all = self.shards.iter().flat_map(Shard::logs);
-        let open = all.filter(move |(topic, _, log)| {
+        let logs = self.shards.iter().flat_map(Shard::logs);
+        let open = logs.filter(move |(topic, _, log)| {
             *topic == name && log.is_running() && !log.is_being_truncated()
         });
         open.map(|(_, index, log)| (index, log))
     }
 
-    /// The log of a partition, all segments.
+    /// Returns the bytes of all segments of a partition of the clients' topic.
     pub(super) fn log(&self, partition: i32) -> Vec<u8> {
         self.log_of(TOPIC, partition)
     }
@@ -477,10 +510,13 @@ impl Node {
     pub(super) fn log_of(&self, topic: &'static str, partition: i32) -> Vec<u8> {
         let dir = moves::directory(self.world.disk(), &format!("{topic}-{partition}"));
         let names = self.world.disk().list(&dir).unwrap_or_default();
-        let is_log = |name: &str| Path::new(name).extension().is_some_and(|end| end == "log");
+        let is_log =
+            |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "log");
         let logs = names.into_iter().filter(|entry| is_log(&entry.name));
         let parts = logs.filter_map(|entry| self.world.disk().content(dir.join(entry.name)));
         let mut bytes = parts.collect::<Vec<_>>().concat();
+
+        // The newest bytes may still be held in memory instead of in the segment.
         if let Some((_, log)) = self.logs_of(topic).find(|(index, _)| *index == partition)
             && let Some(held) = log.held()
         {

@@ -5,11 +5,11 @@ use millrace_io::ListenerId;
 use millrace_replication::Image;
 use millrace_world::World;
 
-use super::node::Node;
+use super::node::{Node, leader_index};
 use crate::link::Link;
 use crate::transactional::Machines;
 
-/// See the file's head.
+/// The cluster's machines at one moment.
 pub(super) struct Nodes<'a> {
     pub(super) all: &'a mut [Node],
     /// The cluster as its controller knows it.
@@ -27,8 +27,7 @@ impl Machines for Nodes<'_> {
     }
 
     fn leader(&self, topic: &str, index: i32) -> usize {
-        let partition = self.image.topic(topic).and_then(|topic| topic.partition(index));
-        partition.and_then(|it| usize::try_from(it.leader.0 - 1).ok()).unwrap_or(0)
+        leader_index(self.image, topic, index).unwrap_or(0)
     }
 
     fn link(&mut self, node: usize) -> Link {

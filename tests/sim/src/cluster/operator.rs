@@ -22,22 +22,29 @@ use super::node::id_of;
 use super::{REPLICAS, Terms};
 use crate::moves;
 
-/// What was asked for.
+/// The kind of a request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
-    Topic,
-    /// The metadata tells what came of it.
+    CreateTopic,
+    /// The response is ignored, because the metadata shows the effect.
     Other,
+}
+
+#[derive(Debug)]
+struct CreatedTopic {
+    name: String,
+    id: Uuid,
+    partitions: i32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// Topics of which it was told that they are made: name, id, partitions.
-    created: Vec<(String, Uuid, i32)>,
+    /// The topics whose creation was acknowledged.
+    created: Vec<CreatedTopic>,
 }
 
 impl Operator {
-    /// Its next request. First of all it wants the topic that clients write to.
+    /// Returns the next request. The topic that the clients write to is created first.
     pub(super) fn request(image: &Image, terms: Terms, rng: &mut Rng) -> (Operation, Vec<u8>) {
         let brokers = terms.brokers();
         if image.topic(TOPIC).is_none() {
@@ -46,6 +53,7 @@ impl Operator {
             }
             return create(TOPIC.to_owned(), PARTITIONS);
         }
+
         if terms.has_moves && rng.chance(950) {
             let partitions = (0..PARTITIONS).map(|index| (TOPIC, index));
             return (
@@ -53,15 +61,16 @@ impl Operator {
                 frame(&moves::request(moves::LOG_DIRS[rng.index(2)], partitions)),
             );
         }
+
         let frame = match rng.below(5) {
             0 => return create(format!("more-{}", rng.below(2)), 1),
             1 => frame(&ElectLeadersRequest { topic_partitions: None, ..Default::default() }),
             2 => set_feature([ELR_VERSION, KRAFT_VERSION][rng.index(2)], 1),
             _ => {
                 let first = rng.index(brokers);
-                let replicas = (first..first + REPLICAS).map(|place| id_of(place % brokers).0);
-                // Without replicas it is cancelled.
-                let replicas = rng.chance(850).then(|| replicas.collect());
+                let replicas = (first..first + REPLICAS).map(|node| id_of(node % brokers).0);
+                // A request without replicas cancels the reassignment.
+                let replicas = if rng.chance(850) { Some(replicas.collect()) } else { None };
                 let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
                 let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
                 frame(&AlterPartitionReassignmentsRequest { topics, ..Default::default() })
@@ -70,24 +79,33 @@ impl Operator {
         (Operation::Other, frame)
     }
 
-    pub(super) fn on_response(&mut self, action: Operation, frame: &Bytes) -> Result<(), String> {
-        if action == Operation::Topic {
+    pub(super) fn on_response(
+        &mut self,
+        operation: Operation,
+        frame: &Bytes,
+    ) -> Result<(), String> {
+        if operation == Operation::CreateTopic {
             let version = <CreateTopicsRequest as millrace_net::Message>::VERSION_MAX;
             let (_, response) = read_response::<CreateTopicsRequest>(frame, version)
                 .map_err(|error| format!("create: {error}"))?;
-            let made = response.topics.into_iter().filter(|topic| topic.error_code == 0);
-            self.created.extend(made.map(|it| (it.name, it.topic_id, it.num_partitions)));
+
+            let created = response.topics.into_iter().filter(|topic| topic.error_code == 0);
+            self.created.extend(created.map(|topic| CreatedTopic {
+                name: topic.name,
+                id: topic.topic_id,
+                partitions: topic.num_partitions,
+            }));
         }
         Ok(())
     }
 
-    /// Each topic that was made is there, whole, and was made once.
-    pub(super) fn judge(&self, image: &Image) -> Result<(), String> {
-        for (name, id, count) in &self.created {
-            if !image
+    /// Checks that each created topic exists, with its id and all its partitions.
+    pub(super) fn check_created_topics(&self, image: &Image) -> Result<(), String> {
+        for CreatedTopic { name, id, partitions } in &self.created {
+            let exists = image
                 .topic(name)
-                .is_some_and(|it| it.id == *id && it.partition(count - 1).is_some())
-            {
+                .is_some_and(|topic| topic.id == *id && topic.partition(partitions - 1).is_some());
+            if !exists {
                 return Err(format!("topic {name} was made, and is not there"));
             }
         }
@@ -118,7 +136,10 @@ fn create(name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
         configs: CONFIGS.map(config).into(),
         ..CreatableTopic::default()
     };
-    (Operation::Topic, frame(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }))
+    (
+        Operation::CreateTopic,
+        frame(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }),
+    )
 }
 
 fn frame<R: Request>(request: &R) -> Vec<u8> {

@@ -12,10 +12,10 @@ use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest}
 use millrace_world::Rng;
 
 use self::clients::{Behavior, LoadClient};
-use super::network::Link;
 use super::node::{Node, id_of};
 use super::script::Script as _;
 use super::{Cluster, HEALING_NS, MS, Plant, REPLICAS, SECOND, Terms};
+use crate::link::Socket;
 use crate::setup;
 
 const TOPIC: &str = "overload";
@@ -40,8 +40,9 @@ impl Overload {
         self.next_step
     }
 
-    pub(super) fn has(&self, (node, id): Link) -> bool {
-        node == self.target && self.clients.iter().any(|client| client.id() == Some(id))
+    pub(super) fn has(&self, socket: Socket) -> bool {
+        socket.node == self.target
+            && self.clients.iter().any(|client| client.id() == Some(socket.client))
     }
 }
 
@@ -112,6 +113,7 @@ impl Cluster {
         else {
             return Ok(());
         };
+
         overload.next_step = self.now + STEP_NS;
         let node = &mut self.nodes[overload.target];
         if !node.is_serving() {
@@ -128,7 +130,7 @@ impl Cluster {
         };
         if self.terms.plant == Plant::PausedPeers && is_pushing_back() {
             for other in 0..self.terms.nodes {
-                self.network.cut((other, overload.target), self.now + 2 * SECOND);
+                self.network.partition(other, overload.target, self.now + 2 * SECOND);
             }
         }
         Ok(())

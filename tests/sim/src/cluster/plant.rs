@@ -75,7 +75,7 @@ impl Plant {
     /// Returns the function that plants the bug in requests between nodes, if it needs one.
     pub(super) fn request_rewriter(self) -> Option<fn(&Bytes) -> Vec<u8>> {
         if self == Self::ForgottenEpoch {
-            Some(pervert)
+            Some(omit_last_fetched_epoch)
         } else if self == Self::AnonymousNodes {
             Some(anonymize)
         } else {
@@ -84,22 +84,22 @@ impl Plant {
     }
 }
 
-/// What a follower asks, as one with the bug would.
-///
-/// - `frame`: a request without its length. Returns one with it.
-fn pervert(frame: &Bytes) -> Vec<u8> {
-    let as_it_is = || {
+/// Removes the epochs from a Fetch request. Takes a frame without its length, and returns one with it.
+fn omit_last_fetched_epoch(frame: &Bytes) -> Vec<u8> {
+    let unchanged = || {
         let length = u32::try_from(frame.len()).unwrap_or(0);
         [&length.to_be_bytes()[..], &frame[..]].concat()
     };
+
     let mut reader = Reader::new(frame);
-    let Ok(header) = RequestHeader::decode(&mut reader) else { return as_it_is() };
+    let Ok(header) = RequestHeader::decode(&mut reader) else { return unchanged() };
     if header.key != ApiKey::Fetch {
-        return as_it_is();
+        return unchanged();
     }
     let Ok(mut request) = FetchRequest::decode(&mut reader, header.version) else {
-        return as_it_is();
+        return unchanged();
     };
+
     for partition in request.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         partition.last_fetched_epoch = -1;
     }

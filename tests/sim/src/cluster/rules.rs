@@ -21,29 +21,51 @@ use super::SECOND;
 use super::controller::{PARTITIONS, partitions_of};
 use super::node::{Node, id_of};
 
+/// How long a leader may outlast the election of its successor: a late fetch, and 1.5 fetch timeouts.
+const DEPOSED_NS: u64 = 3 * SECOND;
+
 /// The voters of a quorum's leader, and the end of its log at the same time.
 struct VoterSet {
     ids: Vec<BrokerId>,
     log_end: i64,
 }
 
+struct QuorumLeader {
+    node: usize,
+    since: u64,
+}
+
+/// The part of a partition below the highest high watermark so far.
+#[derive(Default)]
+struct CommittedPrefix {
+    end: i64,
+    bytes: Vec<u8>,
+}
+
+/// A replica's high watermark, which may not fall within one process and leader epoch.
+struct Watermark {
+    incarnation: u64,
+    leader_epoch: i32,
+    offset: i64,
+}
+
 pub(super) struct Rules {
     newest: Image,
     images: BTreeMap<i64, Image>,
-    /// Of the quorum, by epoch, and since when.
-    leaders: BTreeMap<i32, (usize, u64)>,
+    /// The leader of each quorum epoch.
+    leaders: BTreeMap<i32, QuorumLeader>,
     /// How far each node's metadata log was synced when it last ran.
     synced: BTreeMap<BrokerId, i64>,
     metadata_committed: i64,
     /// The voters of each epoch after its leader's previous turn.
     voters: BTreeMap<i32, VoterSet>,
     /// The offset of the image that each node was last seen with.
-    seen: BTreeMap<usize, i64>,
-    /// Each partition below its highest watermark: that, and the bytes.
-    committed: BTreeMap<i32, (i64, Vec<u8>)>,
-    /// Of each replica: its process and leader epoch, and its high watermark then.
-    marks: BTreeMap<(usize, i32), ((u64, i32), i64)>,
-    /// The registrations of nodes that have lost records. Nobody can know that before the next one.
+    image_offsets: BTreeMap<usize, i64>,
+    /// The committed records of each partition.
+    committed: BTreeMap<i32, CommittedPrefix>,
+    /// The latest high watermark of each replica, by node and partition.
+    watermarks: BTreeMap<(usize, i32), Watermark>,
+    /// The registrations of nodes that have lost records. The controller learns of it with the next one.
     excused: Vec<Option<(usize, i64)>>,
     /// A node whose disk was restored, and which may lead until a follower has objected.
     stale: Option<usize>,
@@ -58,9 +80,9 @@ impl Default for Rules {
             synced: BTreeMap::new(),
             metadata_committed: 0,
             voters: BTreeMap::new(),
-            seen: BTreeMap::new(),
-            committed: (0..PARTITIONS).map(|index| (index, (0, Vec::new()))).collect(),
-            marks: BTreeMap::new(),
+            image_offsets: BTreeMap::new(),
+            committed: (0..PARTITIONS).map(|index| (index, CommittedPrefix::default())).collect(),
+            watermarks: BTreeMap::new(),
             excused: Vec::new(),
             stale: None,
         }
@@ -68,12 +90,12 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// The newest one that anybody knows to be committed.
+    /// Returns the newest image that any node knows to be committed.
     pub(super) const fn image(&self) -> &Image {
         &self.newest
     }
 
-    /// A node loses what it had not synced.
+    /// Permits a node to lack committed records until it registers again.
     pub(super) fn excuse(&mut self, index: usize) {
         self.excused.push(self.registration(index));
     }
@@ -87,34 +109,35 @@ impl Rules {
     }
 
     fn registration(&self, index: usize) -> Option<(usize, i64)> {
-        self.newest.broker(id_of(index)).map(|it| (index, it.epoch))
+        self.newest.broker(id_of(index)).map(|broker| (index, broker.epoch))
     }
 
-    /// A shard of that node has had a turn.
+    /// Checks the invariants after a turn of one of a node's shards.
     pub(super) fn after_turn(&mut self, nodes: &[Node], index: usize) -> Result<(), String> {
         let node = &nodes[index];
         if node.runs_alone() {
             return Err(format!("node {} is a member of the cluster and runs alone", id_of(index)));
         }
 
-        let mut has_moved = false;
+        let mut has_advanced = false;
         if let Some(image) = node.image()
-            && self.seen.insert(index, image.offset()) != Some(image.offset())
+            && self.image_offsets.insert(index, image.offset()) != Some(image.offset())
         {
             self.on_image(image)?;
-            has_moved = true;
+            has_advanced = true;
         }
         if let Some(quorum) = node.quorum() {
             self.on_quorum(node, quorum)?;
         }
         for (partition, log) in node.logs() {
-            has_moved |= self.on_log(node, partition, log)?;
+            has_advanced |= self.on_log(node, partition, log)?;
         }
-        let concerned = if has_moved { nodes } else { std::slice::from_ref(node) };
-        concerned.iter().try_for_each(|node| self.check_isr(node))
+
+        let affected = if has_advanced { nodes } else { std::slice::from_ref(node) };
+        affected.iter().try_for_each(|node| self.check_isr(node))
     }
 
-    /// Somebody takes an image for committed.
+    /// Checks an image that a node considers committed.
     pub(super) fn on_image(&mut self, image: &Image) -> Result<(), String> {
         let offset = image.offset();
         let first = self.images.entry(offset).or_insert_with(|| image.clone());
@@ -124,7 +147,8 @@ impl Rules {
         if offset <= self.newest.offset() {
             return Ok(());
         }
-        let is_fenced = |id: &BrokerId| image.broker(*id).is_some_and(|it| it.fenced);
+
+        let is_fenced = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.fenced);
         for (old, new) in partitions_of(&self.newest).zip(partitions_of(image)) {
             let follows = new.partition_epoch >= old.partition_epoch
                 && new.leader_epoch >= old.leader_epoch + i32::from(new.leader != old.leader);
@@ -135,96 +159,127 @@ impl Rules {
                 return Err(format!("a partition goes from {old:?} to {new:?}"));
             }
         }
+
         self.newest = image.clone();
         Ok(())
     }
 
     fn on_quorum(&mut self, node: &Node, quorum: &Quorum) -> Result<(), String> {
-        let (epoch, now) = (quorum.epoch(), node.world.time());
+        let epoch = quorum.epoch();
+        let now = node.world.time();
         self.synced.insert(id_of(node.index), quorum.log().synced().offset);
         if quorum.role() != RoleName::Leader {
             return Ok(());
         }
-        if self.leaders.entry(epoch).or_insert((node.index, now)).0 != node.index {
+
+        let leader =
+            self.leaders.entry(epoch).or_insert(QuorumLeader { node: node.index, since: now });
+        if leader.node != node.index {
             return Err(format!("epoch {epoch} of the quorum has two leaders"));
         }
-        let next = self.leaders.range(epoch + 1..).next();
-        if next.is_some_and(|(_, (_, since))| node.runs_since().max(*since) + DEPOSED_NS < now) {
+        if let Some((_, successor)) = self.leaders.range(epoch + 1..).next()
+            && node.runs_since().max(successor.since) + DEPOSED_NS < now
+        {
             return Err(format!("the leader of epoch {epoch} does not give up"));
         }
-        let mark = quorum.high_watermark().unwrap_or(0);
+
+        let high_watermark = quorum.high_watermark().unwrap_or(0);
         let current = VoterSet {
             ids: quorum.voters().all.iter().map(|voter| voter.id).collect(),
             log_end: quorum.log().end().offset,
         };
-        if mark > self.metadata_committed {
-            self.metadata_committed = mark;
+        if high_watermark > self.metadata_committed {
+            self.metadata_committed = high_watermark;
             let has_committed = |voters: &VoterSet| {
-                let having = voters.ids.iter().filter(|id| self.synced.get(id) >= Some(&mark));
-                mark <= voters.log_end && having.count() > voters.ids.len() / 2
+                let synced =
+                    voters.ids.iter().filter(|id| self.synced.get(id) >= Some(&high_watermark));
+                high_watermark <= voters.log_end && synced.count() > voters.ids.len() / 2
             };
             // One turn may commit the earlier records and then append a new voter set.
             if !has_committed(&current) && !self.voters.get(&epoch).is_some_and(has_committed) {
-                return Err(format!("metadata below {mark} is committed, and not on a majority"));
+                return Err(format!(
+                    "metadata below {high_watermark} is committed, and not on a majority"
+                ));
             }
         }
+
         self.voters.insert(epoch, current);
         Ok(())
     }
 
-    /// True if more is committed than before.
+    /// Checks a replica below its high watermark. Returns whether more is committed than before.
     fn on_log(&mut self, node: &Node, partition: i32, log: &Log) -> Result<bool, String> {
-        let (term, mark) = ((node.incarnations, log.spec().leader_epoch.0), log.high_watermark().0);
         let id = id_of(node.index);
-        match self.marks.insert((node.index, partition), (term, mark)) {
-            Some(before) if before == (term, mark) => return Ok(false),
-            Some(before) if before.0 == term && before.1 > mark => {
+        let leader_epoch = log.spec().leader_epoch.0;
+        let high_watermark = log.high_watermark().0;
+
+        let current =
+            Watermark { incarnation: node.incarnations, leader_epoch, offset: high_watermark };
+        if let Some(previous) = self.watermarks.insert((node.index, partition), current)
+            && previous.incarnation == node.incarnations
+            && previous.leader_epoch == leader_epoch
+        {
+            if previous.offset == high_watermark {
+                return Ok(false);
+            }
+            if previous.offset > high_watermark {
                 return Err(format!(
-                    "partition {partition}: the high watermark of {id} falls to {mark}"
+                    "partition {partition}: the high watermark of {id} falls to {high_watermark}"
                 ));
             }
-            Some(_) | None => {}
         }
+
         let mut bytes = node.log(partition);
-        let below = BatchIter::new(&bytes).take_while(|it| it.header.next_offset().0 <= mark);
-        bytes.truncate(below.map(|it| it.header.bytes_total()).sum());
+        let below = BatchIter::new(&bytes)
+            .take_while(|batch| batch.header.next_offset().0 <= high_watermark);
+        bytes.truncate(below.map(|batch| batch.header.bytes_total()).sum());
         let committed = self.committed.entry(partition).or_default();
-        if !bytes.starts_with(&committed.1) && !committed.1.starts_with(&bytes) {
-            let (own, others) = (outline(&bytes), outline(&committed.1));
+        if !bytes.starts_with(&committed.bytes) && !committed.bytes.starts_with(&bytes) {
+            let own = batch_ranges(&bytes);
+            let others = batch_ranges(&committed.bytes);
             return Err(format!(
                 "partition {partition}: the bytes of {id} differ: {own:?}, {others:?}"
             ));
         }
-        let batches = outline(&bytes);
-        let end = batches.iter().try_fold(0, |end, (it, _)| (it.start == end).then_some(it.end));
-        if end != Some(mark) {
-            return Err(format!("partition {partition}: {id} has a gap below {mark}: {batches:?}"));
-        }
-        let epochs = log.epochs();
-        if batches
+
+        let batches = batch_ranges(&bytes);
+        let end = batches
             .iter()
-            .any(|(it, epoch)| epochs.epoch_of(Offset(it.start)) != Some(LeaderEpoch(*epoch)))
-        {
+            .try_fold(0, |end, (offsets, _)| (offsets.start == end).then_some(offsets.end));
+        if end != Some(high_watermark) {
+            return Err(format!(
+                "partition {partition}: {id} has a gap below {high_watermark}: {batches:?}"
+            ));
+        }
+
+        let epochs = log.epochs();
+        let knows_epochs = batches.iter().all(|(offsets, epoch)| {
+            epochs.epoch_of(Offset(offsets.start)) == Some(LeaderEpoch(*epoch))
+        });
+        if !knows_epochs {
             return Err(format!("partition {partition}: {id} has {epochs:?} for {batches:?}"));
         }
-        let is_more = mark > committed.0;
-        if is_more {
-            *committed = (mark, bytes);
+
+        let has_advanced = high_watermark > committed.end;
+        if has_advanced {
+            *committed = CommittedPrefix { end: high_watermark, bytes };
         }
-        Ok(is_more)
+        Ok(has_advanced)
     }
 
     fn check_isr(&self, node: &Node) -> Result<(), String> {
         let id = id_of(node.index);
         for (index, log) in node.logs() {
-            let (end, mark) = (log.committed_offset().0, self.committed[&index].0);
-            if end < mark
-                && partitions_of(&self.newest).any(|it| it.index == index && it.isr.contains(&id))
+            let end = log.committed_offset().0;
+            let high_watermark = self.committed[&index].end;
+            if end < high_watermark
+                && partitions_of(&self.newest)
+                    .any(|partition| partition.index == index && partition.isr.contains(&id))
                 && !self.excused.contains(&self.registration(node.index))
                 && !self.is_stale(node.index)
             {
                 return Err(format!(
-                    "partition {index}: {id} is in sync with {end} of {mark} records"
+                    "partition {index}: {id} is in sync with {end} of {high_watermark} records"
                 ));
             }
         }
@@ -232,20 +287,19 @@ impl Rules {
     }
 }
 
-/// Offsets and epoch of each batch.
-fn outline(log: &[u8]) -> Vec<(Range<i64>, i32)> {
+/// Returns the offsets and the leader epoch of each batch.
+fn batch_ranges(log: &[u8]) -> Vec<(Range<i64>, i32)> {
     let headers = BatchIter::new(log).map(|batch| batch.header);
-    headers.map(|it| (it.base_offset.0..it.next_offset().0, it.leader_epoch.0)).collect()
+    headers
+        .map(|header| (header.base_offset.0..header.next_offset().0, header.leader_epoch.0))
+        .collect()
 }
 
 /// Whether the replicas of each partition are the same bytes.
-pub(super) fn are_equal(image: &Image, nodes: &[Node]) -> bool {
+pub(super) fn are_replicas_equal(image: &Image, nodes: &[Node]) -> bool {
     partitions_of(image).all(|partition| {
         let holders = nodes.iter().filter(|node| partition.replicas.contains(&id_of(node.index)));
         let logs: Vec<Vec<u8>> = holders.map(|node| node.log(partition.index)).collect();
         logs.iter().all(|log| *log == logs[0])
     })
 }
-
-/// How long a leader may believe in itself beside its successor: a late fetch, and one and a half fetch time-outs.
-const DEPOSED_NS: u64 = 3 * SECOND;

@@ -5,7 +5,7 @@ use millrace_net::Request;
 
 use super::node::id_of;
 use super::{Cluster, MS};
-use crate::link::Link;
+use crate::link::{Link, Socket};
 
 pub(super) trait Script {
     fn cluster(&mut self) -> &mut Cluster;
@@ -25,6 +25,7 @@ pub(super) trait Script {
         if !self.cluster().nodes[node].is_serving() {
             return Ok(None);
         }
+
         let mut link = Link::to(&mut self.cluster().nodes[node].world, ListenerId(0));
         let response = self.call_link(node, &mut link, request, version)?;
         self.cluster().nodes[node].world.client_close(link.client());
@@ -40,7 +41,8 @@ pub(super) trait Script {
         version: i16,
     ) -> Result<Option<R::Response>, String> {
         link.send(&mut self.cluster().nodes[node].world, request, version);
-        self.cluster().scripted = Some((node, link.client()));
+        self.cluster().scripted = Some(Socket { node, client: link.client() });
+
         for pause_ms in 1..400 {
             self.pause(pause_ms)?;
             let world = &mut self.cluster().nodes[node].world;

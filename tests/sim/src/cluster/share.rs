@@ -19,8 +19,8 @@ use self::ledger::Ledger;
 use self::worker::Worker;
 use super::controller::{PARTITIONS, TOPIC};
 use super::nodes::Nodes;
-use super::{MS, Terms, network};
-use crate::link::Link;
+use super::{MS, Terms};
+use crate::link::{Link, Socket};
 use crate::transactional::Machines as _;
 
 const GROUP: &str = "queue";
@@ -92,7 +92,9 @@ impl ShareGroup {
     /// Makes the workers accept everything, and the auditor wait for the partitions' `ends`.
     pub(super) fn drain(&mut self, ends: Vec<i64>) {
         self.workers.iter_mut().for_each(Worker::drain);
-        (self.ends, self.audit, self.audit_at) = (ends, Audit::Await(0), 0);
+        self.ends = ends;
+        self.audit = Audit::Await(0);
+        self.audit_at = 0;
     }
 
     /// The number of records whose acceptance or rejection was confirmed.
@@ -101,12 +103,12 @@ impl ShareGroup {
     }
 
     pub(super) fn wake(&self) -> u64 {
-        self.workers.iter().map(|it| it.wake).fold(self.audit_at, u64::min)
+        self.workers.iter().map(|worker| worker.wake).fold(self.audit_at, u64::min)
     }
 
     pub(super) fn on_wake(&mut self, nodes: &mut Nodes<'_>) {
         let now = nodes.now;
-        for worker in self.workers.iter_mut().filter(|it| it.wake <= now) {
+        for worker in self.workers.iter_mut().filter(|worker| worker.wake <= now) {
             worker.on_wake(nodes, &mut self.ledger);
         }
         if self.audit_at <= now {
@@ -115,16 +117,19 @@ impl ShareGroup {
     }
 
     fn send_audit(&mut self, nodes: &mut Nodes<'_>) {
-        let (group_id, topic_id) = (GROUP.to_owned(), self.topic);
+        let group_id = GROUP.to_owned();
+        let topic_id = self.topic;
         let partition =
-            if let Audit::Initialize(it) | Audit::Await(it) = self.audit { it } else { 0 };
+            if let Audit::Initialize(index) | Audit::Await(index) = self.audit { index } else { 0 };
         let key = format!("{GROUP}:{topic_id}:{partition}");
         let node = nodes.leader(STATE_TOPIC, partition_of(&key, STATE_PARTITIONS));
         if !nodes.all[node].is_up() {
             self.audit_at = nodes.now + 100 * MS;
             return;
         }
-        let (mut link, world) = (nodes.link(node), nodes.world(node));
+
+        let mut link = nodes.link(node);
+        let world = nodes.world(node);
         if self.audit == Audit::Find {
             link.send(
                 world,
@@ -148,26 +153,31 @@ impl ShareGroup {
             let topics = vec![summary::TopicData { topic_id, partitions }];
             link.send(world, &ReadShareGroupStateSummaryRequest { group_id, topics }, 1);
         }
-        (self.auditor, self.audit_at) = (Some((node, link)), u64::MAX);
+
+        self.auditor = Some((node, link));
+        self.audit_at = u64::MAX;
     }
 
     /// Handles received bytes or the end of a connection. Returns `None` if it is not the group's.
-    pub(super) fn on_news(
+    pub(super) fn on_readable(
         &mut self,
         nodes: &mut Nodes<'_>,
-        end: network::Link,
+        socket: Socket,
     ) -> Option<Result<(), String>> {
-        if let Some(worker) = self.workers.iter_mut().find(|it| it.has(end)) {
-            return Some(worker.on_news(nodes, &mut self.ledger));
+        if let Some(worker) = self.workers.iter_mut().find(|worker| worker.has(socket)) {
+            return Some(worker.on_readable(nodes, &mut self.ledger));
         }
-        let (node, mut link) =
-            self.auditor.take_if(|(node, link)| (*node, link.client()) == end)?;
+
+        let (node, mut link) = self
+            .auditor
+            .take_if(|(node, link)| *node == socket.node && link.client() == socket.client)?;
         let world = nodes.world(node);
         let frame = link.receive(world);
         if frame.is_none() && !link.has_ended(world) {
             self.auditor = Some((node, link));
             return Some(Ok(()));
         }
+
         world.client_close(link.client());
         let result = frame.map_or(Ok(()), |frame| self.on_audit(&mut link, &frame));
         self.audit_at = if self.is_settled() { u64::MAX } else { nodes.now + 60 * MS };
@@ -183,20 +193,26 @@ impl ShareGroup {
             }
             Audit::Initialize(index) => {
                 let response = link.take::<InitializeShareGroupStateRequest>(frame)?;
-                let next = index + i32::from(response.results[0].partitions[0].error_code == 0);
-                self.audit = if next < PARTITIONS { Audit::Initialize(next) } else { Audit::Rest };
-                for worker in self.workers.iter_mut().filter(|_| next == PARTITIONS) {
-                    worker.wake = 0;
+                let is_initialized = response.results[0].partitions[0].error_code == 0;
+                if is_initialized && index + 1 < PARTITIONS {
+                    self.audit = Audit::Initialize(index + 1);
+                } else if is_initialized {
+                    self.audit = Audit::Rest;
+                    for worker in &mut self.workers {
+                        worker.wake = 0;
+                    }
                 }
             }
             Audit::Await(index) => {
                 let response = link.take::<ReadShareGroupStateSummaryRequest>(frame)?;
-                let (state, end) = (&response.results[0].partitions[0], self.ends[index as usize]);
+                let state = &response.results[0].partitions[0];
+                let end = self.ends[index as usize];
                 let first = if self.start_offset == 0 {
                     0
                 } else {
                     self.ledger.first_delivered(index).unwrap_or(end)
                 };
+
                 if state.error_code == 0 && (state.start_offset >= end || first == end) {
                     self.ledger.check_finished(index, first..end.max(state.start_offset))?;
                     self.audit =

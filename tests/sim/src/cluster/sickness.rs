@@ -51,7 +51,8 @@ pub(super) fn adjust_setup(terms: Terms, setup: &mut Setup) {
     setup.replicas.lag_ms_max = 30_000;
 
     // The model of Kafka's controller has a fixed, short session.
-    if let Some(membership) = setup.membership.as_mut().filter(|_| terms.control != Control::Played)
+    if terms.control != Control::Played
+        && let Some(membership) = &mut setup.membership
     {
         membership.heartbeat_ms = 2_000;
     }
@@ -96,10 +97,10 @@ impl Cluster {
         // No other node can replace a controller without a quorum.
         let first = usize::from(self.terms.control == Control::First);
         let any = first + self.rng.index(self.terms.brokers() - first);
-        let victim = self
-            .quorum_leader()
-            .filter(|index| self.rng.chance(400) && *index >= first)
-            .unwrap_or(any);
+        let victim = match self.quorum_leader() {
+            Some(leader) if self.rng.chance(400) && leader >= first => leader,
+            _ => any,
+        };
         if self.terms.control != Control::Played && self.rng.chance(500) {
             self.create_unreplicated_topic(victim)?;
         }

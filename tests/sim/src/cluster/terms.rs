@@ -4,16 +4,16 @@ use millrace_world::Rng;
 
 use super::{Plant, REPLICAS, SECOND};
 
-/// Who decides.
+/// Which nodes are the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Control {
-    /// A controller that is played, as Kafka's.
+    /// A model of Kafka's controller runs outside the nodes.
     Played,
-    /// The first node, alone.
+    /// The first node is the only controller.
     First,
-    /// Nodes that have joined the first one, and vote.
+    /// The other nodes join the first one, and become voters.
     Joined,
-    /// `controller.quorum.voters`, at listeners of their own. Of four nodes the last is such a one and no broker.
+    /// The voters are configured and have controller listeners. The last of four nodes is not a broker.
     Configured,
 }
 
@@ -30,14 +30,14 @@ pub(super) enum Naming {
     SoleVoter,
 }
 
-/// Which troubles there are; see `troubles.rs`.
+/// Which faults are injected; see `faults.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scenario {
-    /// All kinds, at any node.
+    /// Faults of all kinds hit any node.
     Mixed,
-    /// The same from the first moment on.
+    /// Like `Mixed`, but the faults begin before the cluster has formed.
     TroubledStart,
-    /// Whoever leads a partition is gone soon, with a write in its epoch or without.
+    /// Each leader of a partition fails soon, with or without a write in its epoch.
     Failovers,
     /// All nodes go one by one, or at once, and come back in any order.
     AllDown,
@@ -69,7 +69,7 @@ pub struct Terms {
     pub(super) nodes: usize,
     pub(super) control: Control,
     pub(super) scenario: Scenario,
-    /// How long there are troubles, ns. In a few seeds they outlast the longest time-outs.
+    /// How long faults are injected, in ns. In a few seeds they outlast the longest timeouts.
     pub(super) troubled: u64,
     /// Topics are under `group-commit`, and a machine that dies loses its power.
     pub(super) is_synced: bool,
@@ -162,7 +162,7 @@ impl Terms {
         )
     }
 
-    /// - `special`: what can be played under this control alone.
+    /// Draws the parameters. The `special` scenario is one that needs this kind of `control`.
     fn new(seed: u64, plant: Plant, control: Control, special: Scenario) -> Self {
         let mut rng = Rng::new(seed);
         let scenario = match rng.below(10) {
@@ -175,11 +175,12 @@ impl Terms {
             6 if seed.is_multiple_of(3) => Scenario::Sickness,
             _ => Scenario::Mixed,
         };
-        let transactions = match control {
+        let transactions_rate = match control {
             Control::Played => 0,
             Control::First => 400,
             Control::Joined | Control::Configured => 40,
         };
+
         Self {
             seed,
             plant,
@@ -189,7 +190,7 @@ impl Terms {
             troubled: if rng.chance(5) { 60 * SECOND } else { 3 * SECOND },
             is_synced: rng.chance(333)
                 && !matches!(scenario, Scenario::Amnesia | Scenario::Restore),
-            has_transactions: rng.chance(transactions)
+            has_transactions: rng.chance(transactions_rate)
                 && !matches!(
                     scenario,
                     Scenario::TroubledStart | Scenario::Restore | Scenario::Sickness
@@ -212,12 +213,12 @@ impl Terms {
         Self { has_moves: true, ..self }
     }
 
-    /// The first so many nodes are brokers.
+    /// Returns the number of brokers, which are the first nodes.
     pub(super) fn brokers(&self) -> usize {
         if self.control == Control::Configured && self.nodes == 4 { 3 } else { self.nodes }
     }
 
-    /// So many vote; where they are configured, the last ones.
+    /// Returns the number of voters, which is odd. Configured voters are the last nodes.
     pub(super) const fn voters(&self) -> usize {
         (self.nodes - 1) | 1
     }

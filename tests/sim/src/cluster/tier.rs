@@ -62,13 +62,23 @@ pub(super) fn settings(rng: &mut Rng) -> Settings {
     }
 }
 
+/// A value for each of the two topics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PerTopic<T> {
+    /// The value for [`TIERED`].
+    pub tiered: T,
+    /// The value for [`COMPACTED`].
+    pub compacted: T,
+}
+
 /// A cluster, its store and its client.
 pub struct Run {
     cluster: Cluster,
     /// The object store.
     pub store: Store,
     model: Model,
-    seen: store::Seen,
+    /// What the checks of the store remember.
+    checks: store::StoreChecks,
     /// When the faults of the store and of the disks end, in ns.
     heals_at: u64,
 }
@@ -92,15 +102,17 @@ impl Script for Run {
 
 impl Run {
     /// Creates the machines.
-    pub fn new(seed: u64, nodes: usize, reports: bool) -> Self {
+    pub fn new(seed: u64, nodes: usize, is_traced: bool) -> Self {
         let terms = Terms::scripted(seed, nodes, Scenario::Tiered);
-        let (mut cluster, store) = (Cluster::new(terms, reports), Store::default());
+        let mut cluster = Cluster::new(terms, is_traced);
+        let store = Store::default();
         cluster.nodes.iter_mut().for_each(|node| node.world.set_store(store.clone()));
+
         Self {
             cluster,
             store,
             model: Model::default(),
-            seen: store::Seen::default(),
+            checks: store::StoreChecks::default(),
             heals_at: u64::MAX,
         }
     }
@@ -113,18 +125,22 @@ impl Run {
         if self.rng().chance(200) {
             self.configure(&[("retention.bytes", "2500")])?;
         }
+
         for _ in 0..self.rng().between(8, 24) {
             self.step()?;
         }
+
         if has_unclean {
             let is_store_down = self.rng().chance(500);
             self.elect_uncleanly(is_store_down)?;
         } else if self.rng().chance(350) {
             self.restore()?;
         }
+
         self.produce(2)?;
         self.settle()?;
         self.read_all()?;
+
         match self.rng().below(12) {
             0 => self.disable_and_enable(),
             1 => self.delete_topics(),
@@ -135,25 +151,28 @@ impl Run {
 
     fn step(&mut self) -> Checked {
         let until = self.cluster.now + self.rng().below(2 * SECOND);
-        let (nodes, end) = (self.cluster.terms.nodes, self.end());
-        let (node, offset) =
-            (self.rng().index(nodes), self.rng().between(0, end.unsigned_abs()).cast_signed());
+        let nodes = self.cluster.terms.nodes;
+        let end = self.end();
+        let node = self.rng().index(nodes);
+        let offset = self.rng().between(0, end.unsigned_abs()).cast_signed();
+
         if self.cluster.terms.has_moves {
             let directory = moves::LOG_DIRS[self.rng().index(2)];
             self.call(node, &moves::request(directory, [(TIERED, 0), (COMPACTED, 0)]), 2)?;
         }
+
         match self.rng().below(24) {
             0..=9 => self.produce(5)?,
             10 | 11 => self.produce_keyed(5)?,
             12..=14 => drop(self.read(offset)?),
-            15 => self.look_up(self.model.timestamp_near(offset))?,
+            15 => self.check_timestamp_search(self.model.timestamp_near(offset))?,
             16 if self.rng().chance(400) => self.delete_records(offset)?,
             17 if nodes > 1 => self.wipe(node)?,
             17 if self.rng().chance(500) => self.lose_only_replica()?,
             17 => self.lose_unsynced()?,
             18..=20 => {
                 let rng = self.rng();
-                let mut pick = |per_mille: u32| per_mille * u32::from(rng.chance(400));
+                let mut pick = |value: u32| if rng.chance(400) { value } else { 0 };
                 let faults = StoreFaults {
                     unavailable: pick(300) + pick(700),
                     rejected: pick(150),
@@ -163,13 +182,15 @@ impl Run {
                     latency_ms_max: pick(80).into(),
                     ignores_conditions: false,
                 };
-                (self.store.lock().faults, self.heals_at) = (faults, until + SECOND);
+                self.store.lock().faults = faults;
+                self.heals_at = until + SECOND;
             }
             _ => {
-                self.cluster.any_trouble(until);
+                self.cluster.inject_random_fault(until);
                 self.heals_at = until;
             }
         }
+
         let pause_ms = self.rng().below(250);
         self.pass(pause_ms)
     }
@@ -198,14 +219,15 @@ impl Run {
     }
 
     fn heal(&mut self) {
-        (self.store.lock().faults, self.heals_at) = (StoreFaults::default(), u64::MAX);
+        self.store.lock().faults = StoreFaults::default();
+        self.heals_at = u64::MAX;
         self.cluster.nodes.iter_mut().for_each(Node::heal);
     }
 
     /// Repeats `attempt` until it returns a value. It is a violation if it never does.
     fn until<T>(
         &mut self,
-        what: &str,
+        goal: &str,
         mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
     ) -> Checked<T> {
         let end = self.cluster.now + HEALING_NS;
@@ -216,14 +238,14 @@ impl Run {
             self.pass(100)?;
         }
         Err(format!(
-            "it never happens that {what}: {}",
+            "it never happens that {goal}: {}",
             super::controller::describe(self.cluster.image())
         ))
     }
 
     /// Waits until `condition` holds.
-    pub fn wait(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Checked {
-        self.until(what, |run| Ok(condition(run).then_some(())))
+    pub fn wait(&mut self, goal: &str, condition: impl Fn(&Self) -> bool) -> Checked {
+        self.until(goal, |run| Ok(condition(run).then_some(())))
     }
 
     /// Returns the open logs of the tiered topic.
@@ -233,11 +255,12 @@ impl Run {
 
     fn wait_for_replicas(&mut self) -> Checked {
         self.wait("all replicas are in sync", |run| {
-            let (image, nodes) = (run.cluster.image(), &run.cluster.nodes);
-            let mut partitions = image.topics().flat_map(|it| it.partitions());
-            nodes.iter().all(|it| it.is_serving() && it.runs_since() <= run.cluster.now)
+            let image = run.cluster.image();
+            let nodes = &run.cluster.nodes;
+            let mut partitions = image.topics().flat_map(|topic| topic.partitions());
+            nodes.iter().all(|node| node.is_serving() && node.runs_since() <= run.cluster.now)
                 && image.live_brokers().count() == nodes.len()
-                && partitions.all(|it| it.isr.len() == it.replicas.len())
+                && partitions.all(|partition| partition.isr.len() == partition.replicas.len())
                 && run.logs().all(|log| log.high_watermark().0 >= run.end())
         })
     }
@@ -248,6 +271,7 @@ impl Run {
         self.heal();
         self.end_transactions()?;
         self.wait_for_replicas()?;
+
         self.wait("everything is uploaded", |run| run.tier_end() >= run.end())?;
         self.wait("local retention holds", |run| run.logs().all(|log| log.size_bytes() <= 1_500))?;
         self.until("an idle cluster makes no request", |run| {
@@ -255,6 +279,7 @@ impl Run {
             run.pass(SWEEP_DELAY_MS + 400)?;
             Ok((run.store.lock().requests == before).then_some(()))
         })?;
+
         self.catch_up()?;
         self.check_content()?;
         self.logs().try_for_each(|log| self.model.check_replica(log))

@@ -14,16 +14,17 @@ use millrace_net::messages::sync_group::{
 };
 use millrace_world::{Rng, World};
 
-use super::ledger::{Leads, Mark, Shares, Spot};
-use super::member::{Call, Lane, Member, Protocol, Subscription};
-use super::wire::{self, Named};
-use super::writer::{error_of, is_trouble};
-use super::{Board, Topic};
+use super::ledger::{Assigner, Assignments, Identity, Mark, Spot};
+use super::member::{Call, Cursor, Member, Protocol, Subscription};
+use super::wire::{self, PartitionsByName};
+use super::writer::is_transient;
+use super::{SharedState, Topic};
+use crate::link::error_of;
 use crate::plan::{MS, Plant};
 
 /// The protocol type of consumers.
 const PROTOCOL_TYPE: &str = "consumer";
-/// The only protocol that members speak; its leaders assign as they like.
+/// The only assignment protocol that members offer. Despite its name, leaders assign at random.
 const PROTOCOL: &str = "range";
 
 /// Versions of the requests.
@@ -34,116 +35,120 @@ pub(super) struct Versions {
     /// SyncGroup.
     pub(super) sync: i16,
     /// Heartbeat.
-    pub(super) beat: i16,
+    pub(super) heartbeat: i16,
     /// LeaveGroup.
     pub(super) leave: i16,
 }
 
 impl Versions {
-    /// Some versions; those that know instance ids for a static member.
+    /// Draws the versions. A static member gets versions that have instance ids.
     pub(super) fn random(rng: &mut Rng, is_static: bool) -> Self {
         let mut pick = |low: u64, static_low: u64, high: u64| {
             let low = if is_static { static_low } else { low };
             i16::try_from(rng.between(low, high)).expect("small")
         };
-        Self { join: pick(1, 5, 9), sync: pick(0, 3, 5), beat: pick(0, 3, 4), leave: pick(0, 3, 5) }
+        Self {
+            join: pick(1, 5, 9),
+            sync: pick(0, 3, 5),
+            heartbeat: pick(0, 3, 4),
+            leave: pick(0, 3, 5),
+        }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// It is to join.
+    /// The member must join.
     Out,
-    /// It has joined, or synced, and waits.
+    /// A JoinGroup or SyncGroup request is in flight.
     Waiting,
-    /// It has its partitions.
+    /// The member has its assignment.
     In,
 }
 
-/// See the file's head.
+/// The state of a member with the classic protocol.
 #[derive(Debug)]
 pub(super) struct Classic {
     versions: Versions,
     phase: Phase,
-    /// Empty until one is given.
+    /// The member id, which is empty until the coordinator assigns one.
     id: String,
     generation: i32,
-    /// The generation in which it got its partitions; it commits as of that.
-    held_in: i32,
+    /// The generation of the member's assignment, which its commits carry.
+    assigned_generation: i32,
     /// Who assigns in its generation.
-    leads: Leads,
-    /// What topics were like when it assigned them last, if it leads.
-    assigned_by: Option<Vec<usize>>,
-    /// Not before this time it joins.
+    assigner: Assigner,
+    /// The partition count of each topic when this member last assigned them as the leader.
+    assigned_partition_counts: Option<Vec<usize>>,
+    /// The earliest time of the next JoinGroup request.
     joins_from: u64,
-    /// It has not joined since it came back.
-    is_back: bool,
-    /// It is a static member that came back into a generation that there was: it has what its former
-    /// self was given, whatever that one subscribed to, until there is another generation (KIP-345).
-    stands_in: bool,
-    /// What it said that it subscribes to when it joined.
-    joined_for: Option<Subscription>,
-    /// The topics that it named then.
-    said: BTreeSet<usize>,
+    /// Whether this process has yet to join as a possible leader.
+    is_returning: bool,
+    /// Whether this static member has returned into an existing generation. Until the next one, it
+    /// has its predecessor's assignment, whatever that process subscribed to (KIP-345).
+    has_inherited_assignment: bool,
+    /// The subscription in the latest JoinGroup request.
+    joined_subscription: Option<Subscription>,
+    /// The topics that this request listed.
+    sent_topics: BTreeSet<usize>,
 }
 
 impl Classic {
-    /// A member that has not joined.
+    /// Creates a member that has not joined.
     pub(super) const fn new(versions: Versions) -> Self {
         Self {
             versions,
             phase: Phase::Out,
             id: String::new(),
             generation: -1,
-            held_in: -1,
-            leads: Leads::Member,
-            assigned_by: None,
+            assigned_generation: -1,
+            assigner: Assigner::Member,
+            assigned_partition_counts: None,
             joins_from: 0,
-            is_back: true,
-            stands_in: false,
-            joined_for: None,
-            said: BTreeSet::new(),
+            is_returning: true,
+            has_inherited_assignment: false,
+            joined_subscription: None,
+            sent_topics: BTreeSet::new(),
         }
     }
 
-    /// Its member id.
     pub(super) fn id(&self) -> &str {
         &self.id
     }
 
-    /// The generation in which it got its partitions.
-    pub(super) const fn held_in(&self) -> i32 {
-        self.held_in
+    /// Returns the generation of the member's assignment.
+    pub(super) const fn assigned_generation(&self) -> i32 {
+        self.assigned_generation
     }
 
-    /// Whether it has its partitions.
-    pub(super) fn is_in(&self) -> bool {
+    /// Whether the member has its assignment.
+    pub(super) fn is_stable(&self) -> bool {
         self.phase == Phase::In
     }
 
-    /// Whether it has what was given to one that may have subscribed to something else.
-    pub(super) const fn stands_in(&self) -> bool {
-        self.stands_in
+    /// Whether the assignment was made for a predecessor, whose subscription may differ.
+    pub(super) const fn has_inherited_assignment(&self) -> bool {
+        self.has_inherited_assignment
     }
 
-    /// Whether it has been in a generation, and has not heard that it is none of its members.
+    /// Whether the member has had an assignment under its current id.
     pub(super) const fn has_generation(&self) -> bool {
-        self.held_in >= 0
+        self.assigned_generation >= 0
     }
 
-    /// For saying what is waited for.
+    /// Describes the state, for diagnostics.
     pub(super) fn describe(&self) -> String {
         format!("{:?} {} in generation {}", self.phase, self.id, self.generation)
     }
 
-    pub(super) fn begin_life(&mut self) {
+    pub(super) fn start_process(&mut self) {
         self.forget_id();
         self.phase = Phase::Out;
-        self.assigned_by = None;
-        self.is_back = true;
+        self.assigned_partition_counts = None;
+        self.is_returning = true;
     }
 
-    /// It is to join again, as the one it is.
+    /// Makes the member join again with its current id.
     pub(super) fn rejoin(&mut self) {
         if self.phase == Phase::In {
             self.phase = Phase::Out;
@@ -159,7 +164,7 @@ impl Classic {
     fn forget_id(&mut self) {
         self.id.clear();
         self.generation = -1;
-        self.held_in = -1;
+        self.assigned_generation = -1;
     }
 }
 
@@ -174,99 +179,119 @@ impl Member {
     pub(super) fn step_classic<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
     ) -> Result<(), String> {
         let time = world.time();
-        let (phase, joins_from) = (self.classic().phase, self.classic().joins_from);
+        let phase = self.classic().phase;
+        let joins_from = self.classic().joins_from;
         match phase {
-            Phase::Out if time >= joins_from => self.send_join(world, board),
+            Phase::Out if time >= joins_from => self.send_join(world, shared),
             Phase::Out | Phase::Waiting => {}
             Phase::In => {
-                let counts: Vec<usize> = board.topics.iter().map(Topic::partitions).collect();
+                let counts: Vec<usize> = shared.topics.iter().map(Topic::partitions).collect();
                 let subscription = Some(self.subscription.clone());
                 let classic = self.classic();
-                let is_outdated = classic.assigned_by.as_ref().is_some_and(|it| *it != counts);
-                if is_outdated || classic.joined_for != subscription {
-                    // The leader sees new partitions, or it wants something else by now.
+                let is_outdated = classic
+                    .assigned_partition_counts
+                    .as_ref()
+                    .is_some_and(|assigned| *assigned != counts);
+                if is_outdated || classic.joined_subscription != subscription {
+                    // The leader sees new partitions, or the subscription has changed.
                     classic.rejoin();
                     return Ok(());
                 }
-                let is_beating = self.waits_for(|query| matches!(query, Call::Beat));
-                if time >= self.next_beat && !is_beating {
-                    self.next_beat = time + self.habits.beat_ms * MS;
-                    let instance = self.habits.instance.clone();
-                    let group_id = self.habits.group_id.clone();
-                    let classic = self.classic();
-                    let version = classic.versions.beat;
-                    let request = HeartbeatRequest {
-                        group_id,
-                        generation_id: classic.generation,
-                        member_id: classic.id.clone(),
-                        group_instance_id: instance.filter(|_| version >= 3),
-                    };
-                    board.ledgers[self.group].on_classic_sent(&request.member_id, None, time);
-                    self.send(world, board, Call::Beat, &request, version);
+
+                let is_heartbeat_in_flight = self.waits_for(|call| matches!(call, Call::Beat));
+                if time >= self.next_heartbeat && !is_heartbeat_in_flight {
+                    self.send_classic_heartbeat(world, shared);
                 }
             }
         }
         Ok(())
     }
 
-    fn send_join<M>(&mut self, world: &mut World<M>, board: &mut Board) {
-        let keeps_all = board.plant == Plant::StaleShare && self.other.is_some();
-        if !self.habits.is_lazy && !keeps_all {
-            self.lanes.clear();
+    fn send_classic_heartbeat<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        let time = world.time();
+        self.next_heartbeat = time + self.profile.heartbeat_ms * MS;
+
+        let version = self.classic().versions.heartbeat;
+        let request = HeartbeatRequest {
+            group_id: self.profile.group_id.clone(),
+            generation_id: self.classic().generation,
+            member_id: self.classic().id.clone(),
+            group_instance_id: if version >= 3 { self.profile.instance.clone() } else { None },
+        };
+
+        shared.ledgers[self.group].on_classic_sent(&request.member_id, None, time);
+        self.send(world, shared, Call::Beat, &request, version);
+    }
+
+    fn send_join<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        let keeps_all = shared.plant == Plant::StaleShare && self.other.is_some();
+        if !self.profile.is_cooperative && !keeps_all {
+            self.cursors.clear();
         }
+
         let names: Vec<String> = match &self.subscription {
             Subscription::Topics(topics) => {
-                topics.iter().map(|&topic| board.topics[topic].name.clone()).collect()
+                topics.iter().map(|&topic| shared.topics[topic].name.clone()).collect()
             }
-            Subscription::Everything => board.topics.iter().map(|it| it.name.clone()).collect(),
+            Subscription::Everything => {
+                shared.topics.iter().map(|topic| topic.name.clone()).collect()
+            }
         };
-        let mut owned: BTreeSet<Spot> = self.lanes.iter().map(|lane| lane.spot).collect();
+        let mut owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
         if keeps_all {
             owned.clear();
         }
-        // The broker asks for it if it is the one that assigns.
-        let said = if self.other.is_some() { named(&board.topics, &owned) } else { Named::new() };
-        let metadata = wire::subscription(&names, &said);
+        // The broker needs the owned partitions in a mixed group, where it may be the assigner.
+        let reported = if self.other.is_some() {
+            named(&shared.topics, &owned)
+        } else {
+            PartitionsByName::new()
+        };
+        let metadata = wire::subscription(&names, &reported);
         let protocol = JoinGroupRequestProtocol { name: PROTOCOL.to_owned(), metadata };
-        let habits = &self.habits;
+
+        let profile = &self.profile;
         let ms = |ms: u64| i32::try_from(ms).expect("short");
         let mut request = JoinGroupRequest {
-            group_id: habits.group_id.clone(),
-            session_timeout_ms: ms(habits.session_ms),
-            rebalance_timeout_ms: ms(habits.rebalance_ms),
-            group_instance_id: habits.instance.clone(),
+            group_id: profile.group_id.clone(),
+            session_timeout_ms: ms(profile.session_ms),
+            rebalance_timeout_ms: ms(profile.rebalance_ms),
+            group_instance_id: profile.instance.clone(),
             protocol_type: PROTOCOL_TYPE.to_owned(),
             protocols: vec![protocol],
             ..JoinGroupRequest::default()
         };
+
         let subscription = self.subscription.clone();
         let classic = self.classic();
         request.member_id.clone_from(&classic.id);
-        classic.joined_for = Some(subscription);
+        classic.joined_subscription = Some(subscription);
         classic.phase = Phase::Waiting;
-        classic.assigned_by = None;
+        classic.assigned_partition_counts = None;
         let version = classic.versions.join;
+
         let time = world.time();
-        let named = self.named_topics(board, true);
-        let ledger = &mut board.ledgers[self.group];
+        let named = self.named_topics(shared, true);
+        let ledger = &mut shared.ledgers[self.group];
         ledger.on_classic_sent(&request.member_id, Some(&owned), time);
         ledger.on_subscription_sent(&request.member_id, &named);
-        self.classic().said = named;
-        let claims = request.member_id.is_empty();
-        self.send(world, board, Call::Join(claims), &request, version);
+        self.classic().sent_topics = named;
+
+        let claims_instance = request.member_id.is_empty();
+        self.send(world, shared, Call::Join(claims_instance), &request, version);
     }
 
-    /// It is not known under its id any more.
-    fn forget_classic_id(&mut self, board: &mut Board) {
+    /// Drops a member id that the coordinator no longer knows.
+    fn forget_classic_id(&mut self, shared: &mut SharedState) {
         let id = self.classic().id.clone();
-        board.ledgers[self.group].on_gone(&id);
+        shared.ledgers[self.group].on_gone(&id);
         self.classic().forget_id();
     }
 
-    /// Joins again, after a while.
+    /// Joins again after a short random delay.
     fn join_later(&mut self, time: u64) {
         let from = time + self.rng.below(50 * MS);
         let classic = self.classic();
@@ -281,7 +306,7 @@ impl Member {
     pub(super) fn on_joined<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         mark: Mark,
         response: &JoinGroupResponse,
     ) -> Result<(), String> {
@@ -299,73 +324,109 @@ impl Member {
                 return Ok(());
             }
             ErrorCode::UnknownMemberId => {
-                self.lanes.clear();
-                self.forget_classic_id(board);
+                self.cursors.clear();
+                self.forget_classic_id(shared);
                 self.join_later(time);
                 return Ok(());
             }
             ErrorCode::FencedInstanceId => {
-                self.become_fenced(board);
+                self.become_fenced(shared);
                 return Ok(());
             }
-            error if is_trouble(error) || error == ErrorCode::RebalanceInProgress => {
+            error if is_transient(error) || error == ErrorCode::RebalanceInProgress => {
                 self.join_later(time);
                 return Ok(());
             }
             error => return Err(format!("JoinGroup: {}", error.name())),
         }
-        let instance = self.habits.instance.clone();
-        let (generation, id) = (response.generation_id, &response.member_id);
-        let by = if response.leader.is_empty() { Leads::Broker } else { Leads::Member };
-        let who = (id.as_str(), instance.as_deref());
-        board.ledgers[self.group].on_joined(mark, generation, who, by, time);
+
+        self.enter_generation(shared, mark, response, time);
+        self.send_sync(world, shared, response)
+    }
+
+    /// Takes the member id and the generation from a successful JoinGroup response.
+    fn enter_generation(
+        &mut self,
+        shared: &mut SharedState,
+        mark: Mark,
+        response: &JoinGroupResponse,
+        time: u64,
+    ) {
+        let instance = self.profile.instance.clone();
+        let generation = response.generation_id;
+        let id = &response.member_id;
+        let assigner = if response.leader.is_empty() { Assigner::Broker } else { Assigner::Member };
+        let member = Identity { id, instance: instance.as_deref() };
+        shared.ledgers[self.group].on_joined(mark, generation, member, assigner, time);
+
         let classic = self.classic();
-        if classic.id.is_empty() || by == Leads::Broker {
-            let is_back = instance.is_some() && mark.knew(generation);
-            classic.stands_in = is_back && by == Leads::Member;
+        if classic.id.is_empty() || assigner == Assigner::Broker {
+            let is_returning = instance.is_some() && mark.was_assigned_in(generation);
+            classic.has_inherited_assignment = is_returning && assigner == Assigner::Member;
         } else {
-            classic.stands_in &= classic.generation == generation;
+            classic.has_inherited_assignment &= classic.generation == generation;
         }
         classic.id.clone_from(id);
-        classic.leads = by;
+        classic.assigner = assigner;
         classic.generation = generation;
-        let version = classic.versions.sync;
-        let leads = response.leader == *id && !response.members.is_empty();
+    }
+
+    /// Sends the SyncGroup request that follows a JoinGroup response. A leader adds the assignments.
+    fn send_sync<M>(
+        &mut self,
+        world: &mut World<M>,
+        shared: &mut SharedState,
+        response: &JoinGroupResponse,
+    ) -> Result<(), String> {
+        let version = self.classic().versions.sync;
         let mut request = SyncGroupRequest {
-            generation_id: generation,
-            member_id: id.clone(),
-            protocol_type: (version >= 5).then(|| PROTOCOL_TYPE.to_owned()),
-            protocol_name: (version >= 5).then(|| PROTOCOL.to_owned()),
+            group_id: self.profile.group_id.clone(),
+            generation_id: response.generation_id,
+            member_id: response.member_id.clone(),
+            group_instance_id: if version >= 3 { self.profile.instance.clone() } else { None },
             ..SyncGroupRequest::default()
         };
-        request.group_id.clone_from(&self.habits.group_id);
-        request.group_instance_id = instance.filter(|_| version >= 3);
-        // A static member that led and is back need not assign, or is not told that it leads: what
-        // topics were like when it did is not known, so it joins once more.
-        let may_lead = request.group_instance_id.is_some() && self.classic().versions.join < 9;
-        let may_lead = may_lead && by == Leads::Member;
-        let is_unsure = response.skip_assignment || !leads && may_lead;
-        if leads || may_lead {
-            let counts = board.topics.iter().map(Topic::partitions).collect();
+        if version >= 5 {
+            request.protocol_type = Some(PROTOCOL_TYPE.to_owned());
+            request.protocol_name = Some(PROTOCOL.to_owned());
+        }
+
+        // A static leader that returns skips the assignment or, before version 9, does not learn that
+        // it leads. It cannot know which partitions were assigned, so it joins once more.
+        let is_leader = response.leader == response.member_id && !response.members.is_empty();
+        let may_lead = request.group_instance_id.is_some()
+            && self.classic().versions.join < 9
+            && self.classic().assigner == Assigner::Member;
+        let is_unsure = response.skip_assignment || !is_leader && may_lead;
+        if is_leader || may_lead {
+            let counts = shared.topics.iter().map(Topic::partitions).collect();
             let classic = self.classic();
-            let is_back = std::mem::take(&mut classic.is_back);
-            classic.assigned_by = Some(if is_unsure && is_back { Vec::new() } else { counts });
+            let is_returning = std::mem::take(&mut classic.is_returning);
+            classic.assigned_partition_counts =
+                Some(if is_unsure && is_returning { Vec::new() } else { counts });
         }
-        if leads && !response.skip_assignment {
-            let by_id = assign(&mut self.rng, &board.topics, response)?;
-            let who = |id: &String| {
-                let found = response.members.iter().find(|member| member.member_id == *id);
-                found.and_then(|it| it.group_instance_id.clone()).unwrap_or_else(|| id.clone())
+
+        if is_leader && !response.skip_assignment {
+            let by_id = assign(&mut self.rng, &shared.topics, response)?;
+            let name_of = |id: &String| {
+                let member = response.members.iter().find(|member| member.member_id == *id);
+                member
+                    .and_then(|member| member.group_instance_id.clone())
+                    .unwrap_or_else(|| id.clone())
             };
-            let shares: Shares = by_id.iter().map(|(id, spots)| (who(id), spots.clone())).collect();
-            board.ledgers[self.group].on_gave(generation, shares);
-            let given = by_id.into_iter().map(|(member_id, spots)| SyncGroupRequestAssignment {
-                member_id,
-                assignment: wire::assignment(&named(&board.topics, &spots)),
-            });
-            request.assignments = given.collect();
+            let by_name: Assignments =
+                by_id.iter().map(|(id, spots)| (name_of(id), spots.clone())).collect();
+            shared.ledgers[self.group].on_assignments_sent(response.generation_id, by_name);
+
+            let assignments =
+                by_id.into_iter().map(|(member_id, spots)| SyncGroupRequestAssignment {
+                    member_id,
+                    assignment: wire::assignment(&named(&shared.topics, &spots)),
+                });
+            request.assignments = assignments.collect();
         }
-        self.send(world, board, Call::Sync, &request, version);
+
+        self.send(world, shared, Call::Sync, &request, version);
         Ok(())
     }
 
@@ -376,7 +437,7 @@ impl Member {
     pub(super) fn on_synced<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         mark: Mark,
         response: &SyncGroupResponse,
     ) -> Result<(), String> {
@@ -384,17 +445,17 @@ impl Member {
         match error_of(response.error_code)? {
             ErrorCode::None => {}
             ErrorCode::UnknownMemberId => {
-                self.lanes.clear();
-                self.forget_classic_id(board);
+                self.cursors.clear();
+                self.forget_classic_id(shared);
                 self.join_later(time);
                 return Ok(());
             }
             ErrorCode::FencedInstanceId => {
-                self.become_fenced(board);
+                self.become_fenced(shared);
                 return Ok(());
             }
             error
-                if is_trouble(error)
+                if is_transient(error)
                     || matches!(
                         error,
                         ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration
@@ -405,29 +466,33 @@ impl Member {
             }
             error => return Err(format!("SyncGroup: {}", error.name())),
         }
+
         let named = wire::assigned(&response.assignment)
             .map_err(|error| format!("an assignment: {error}"))?;
-        let spots = spots(&board.topics, &named)?;
-        let mut spots = spots;
-        if board.plant == Plant::StaleShare && self.classic().leads == Leads::Broker {
-            spots.extend(self.lanes.iter().map(|lane| lane.spot));
+        let mut spots = spots(&shared.topics, &named)?;
+        if shared.plant == Plant::StaleShare && self.classic().assigner == Assigner::Broker {
+            spots.extend(self.cursors.iter().map(|cursor| cursor.spot));
         }
+
         let id = self.classic().id.clone();
-        let who = self.habits.instance.clone().unwrap_or_else(|| id.clone());
         let classic = self.classic();
-        classic.held_in = classic.generation;
+        classic.assigned_generation = classic.generation;
         classic.phase = Phase::In;
-        let (generation, leads) = (classic.generation, classic.leads);
-        let said = classic.said.clone();
-        let ledger = &mut board.ledgers[self.group];
-        ledger.on_synced(mark, generation, (&who, &id), &spots, leads, time);
-        if self.habits.instance.is_none() {
-            // Of a static member that is back its group knows what it said before, until others join.
-            ledger.on_subscribed(mark, &id, &said, time);
+        let generation = classic.generation;
+        let assigner = classic.assigner;
+        let sent_topics = classic.sent_topics.clone();
+
+        let member = Identity { id: &id, instance: self.profile.instance.as_deref() };
+        let ledger = &mut shared.ledgers[self.group];
+        ledger.on_synced(mark, generation, member, &spots, assigner, time);
+        if self.profile.instance.is_none() {
+            // The group keeps the old subscription of a returning static member until others join.
+            ledger.on_subscribed(mark, &id, &sent_topics, time);
         }
-        self.last_ok = mark.time;
-        self.next_beat = time + self.habits.beat_ms * MS;
-        self.lanes = spots.into_iter().map(Lane::new).collect();
+
+        self.renewed_at = mark.time;
+        self.next_heartbeat = time + self.profile.heartbeat_ms * MS;
+        self.cursors = spots.into_iter().map(Cursor::new).collect();
         Ok(())
     }
 
@@ -435,61 +500,67 @@ impl Member {
         clippy::wildcard_enum_match_arm,
         reason = "the codes are Kafka's, most are wrong here"
     )]
-    pub(super) fn on_beat<M>(
+    pub(super) fn on_heartbeat<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         mark: Mark,
         error: ErrorCode,
     ) -> Result<(), String> {
         let id = self.classic().id.clone();
         if matches!(error, ErrorCode::None | ErrorCode::RebalanceInProgress) {
-            board.ledgers[self.group].on_classic_beat(mark, &id, error);
+            shared.ledgers[self.group].on_classic_heartbeat(mark, &id, error);
         }
+
         match error {
-            ErrorCode::None => self.last_ok = mark.time,
+            ErrorCode::None => self.renewed_at = mark.time,
             ErrorCode::RebalanceInProgress => {
                 if self.rng.chance(700) {
-                    let spots: Vec<Spot> = self.lanes.iter().map(|lane| lane.spot).collect();
-                    self.commit_for(world, board, &spots);
+                    let spots: Vec<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+                    self.commit_for(world, shared, &spots);
                 }
                 self.classic().rejoin();
             }
             ErrorCode::IllegalGeneration => {
-                self.commit_in_vain(world, board);
-                self.lanes.clear();
+                self.maybe_commit_lost_partitions(world, shared);
+                self.cursors.clear();
                 self.classic().rejoin();
             }
             ErrorCode::UnknownMemberId => {
-                self.commit_in_vain(world, board);
-                self.lanes.clear();
+                self.maybe_commit_lost_partitions(world, shared);
+                self.cursors.clear();
                 if self.classic().phase == Phase::In {
-                    self.forget_classic_id(board);
+                    self.forget_classic_id(shared);
                 }
                 self.classic().rejoin();
             }
-            ErrorCode::FencedInstanceId => self.become_fenced(board),
-            error if is_trouble(error) => {}
+            ErrorCode::FencedInstanceId => self.become_fenced(shared),
+            error if is_transient(error) => {}
             error => return Err(format!("Heartbeat: {}", error.name())),
         }
         Ok(())
     }
 
-    /// Some commit once more what they have just heard that they lost.
-    pub(super) fn commit_in_vain<M>(&mut self, world: &mut World<M>, board: &mut Board) {
+    /// Sometimes commits the partitions that the member has just lost.
+    pub(super) fn maybe_commit_lost_partitions<M>(
+        &mut self,
+        world: &mut World<M>,
+        shared: &mut SharedState,
+    ) {
         if self.rng.chance(300) {
-            self.commit_all(world, board);
+            self.commit_all(world, shared);
         }
     }
 
-    pub(super) fn leave_classic<M>(&mut self, world: &mut World<M>, board: &mut Board) {
-        let instance = self.habits.instance.clone();
-        let group_id = self.habits.group_id.clone();
+    pub(super) fn leave_classic<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        let instance = self.profile.instance.clone();
+        let group_id = self.profile.group_id.clone();
         let classic = self.classic();
-        // As a consumer does: a static member goes without a word.
+        // Like a real consumer, a static member sends no LeaveGroup request.
         if classic.id.is_empty() || instance.is_some() {
             return;
         }
+
         let version = classic.versions.leave;
         let member_id = classic.id.clone();
         let member = MemberIdentity { member_id: member_id.clone(), ..MemberIdentity::default() };
@@ -498,41 +569,41 @@ impl Member {
         } else {
             LeaveGroupRequest { group_id, member_id: String::new(), members: vec![member] }
         };
-        self.send(world, board, Call::Leave, &request, version);
+        self.send(world, shared, Call::Leave, &request, version);
     }
 }
 
-/// Who gets what, by member id: every partition of every topic that somebody wants goes to one of
-/// those, any.
+/// Assigns each partition to a random subscriber of its topic. Returns the partitions by member id.
 fn assign(
     rng: &mut Rng,
     topics: &[Topic],
     response: &JoinGroupResponse,
 ) -> Result<BTreeMap<String, BTreeSet<Spot>>, String> {
-    let mut wants: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut shares: BTreeMap<String, BTreeSet<Spot>> = BTreeMap::new();
+    let mut subscribers: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut assignments: BTreeMap<String, BTreeSet<Spot>> = BTreeMap::new();
     for member in &response.members {
         let names = wire::subscribed(&member.metadata)
             .map_err(|error| format!("metadata of {}: {error}", member.member_id))?;
         for name in names {
-            wants.entry(name).or_default().push(member.member_id.clone());
+            subscribers.entry(name).or_default().push(member.member_id.clone());
         }
-        shares.insert(member.member_id.clone(), BTreeSet::new());
+        assignments.insert(member.member_id.clone(), BTreeSet::new());
     }
-    for (at, topic) in topics.iter().enumerate() {
-        let Some(takers) = wants.get(&topic.name) else { continue };
+
+    for (index, topic) in topics.iter().enumerate() {
+        let Some(candidates) = subscribers.get(&topic.name) else { continue };
         for partition in 0..topic.partitions() {
-            let taker = &takers[rng.index(takers.len())];
-            if let Some(share) = shares.get_mut(taker) {
-                share.insert(Spot { topic: at, partition });
+            let owner = &candidates[rng.index(candidates.len())];
+            if let Some(assignment) = assignments.get_mut(owner) {
+                assignment.insert(Spot { topic: index, partition });
             }
         }
     }
-    Ok(shares)
+    Ok(assignments)
 }
 
-fn named(topics: &[Topic], spots: &BTreeSet<Spot>) -> Named {
-    let mut named = Named::new();
+fn named(topics: &[Topic], spots: &BTreeSet<Spot>) -> PartitionsByName {
+    let mut named = PartitionsByName::new();
     for spot in spots {
         let index = i32::try_from(spot.partition).expect("few partitions");
         named.entry(topics[spot.topic].name.clone()).or_default().insert(index);
@@ -540,7 +611,7 @@ fn named(topics: &[Topic], spots: &BTreeSet<Spot>) -> Named {
     named
 }
 
-fn spots(topics: &[Topic], named: &Named) -> Result<BTreeSet<Spot>, String> {
+fn spots(topics: &[Topic], named: &PartitionsByName) -> Result<BTreeSet<Spot>, String> {
     let mut spots = BTreeSet::new();
     for (name, partitions) in named {
         let topic = topics.iter().position(|topic| topic.name == *name);

@@ -14,13 +14,13 @@ use millrace_net::messages::offset_delete::{
 };
 use millrace_world::{Rng, World};
 
-use super::Board;
+use super::SharedState;
 use super::ledger::Spot;
-use super::writer::{error_of, is_trouble};
-use crate::link::Link;
+use super::writer::is_transient;
+use crate::link::{Link, error_of};
 use crate::plan::MS;
 
-/// What is under way.
+/// The request in flight.
 #[derive(Debug)]
 enum Call {
     /// OffsetDelete: numbers of the deletions, of partitions of one topic.
@@ -31,19 +31,18 @@ enum Call {
     Commit(Vec<usize>),
 }
 
-/// See the file's head.
+/// The client that deletes offsets and groups.
 #[derive(Debug)]
 pub(super) struct Eraser {
     rng: Rng,
     link: Option<Link>,
-    /// With the index of the group.
+    /// The request in flight, with the index of its group.
     in_flight: Option<(usize, Call)>,
     wake: u64,
     is_draining: bool,
 }
 
 impl Eraser {
-    /// One that has not begun.
     pub(super) const fn new(rng: Rng) -> Self {
         Self { rng, link: None, in_flight: None, wake: 0, is_draining: false }
     }
@@ -58,7 +57,7 @@ impl Eraser {
         self.link.as_ref()
     }
 
-    /// From now on it deletes nothing any more.
+    /// Stops sending requests.
     pub(super) const fn drain(&mut self) {
         self.is_draining = true;
         self.wake = u64::MAX;
@@ -73,22 +72,25 @@ impl Eraser {
     }
 
     /// Runs the client when its wake-up time is reached.
-    pub(super) fn on_wake<M>(&mut self, world: &mut World<M>, board: &mut Board) {
+    pub(super) fn on_wake<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         if self.is_draining {
             return;
         }
+
         let time = world.time();
         self.wake = time + self.rng.between(1, 300) * MS;
-        let spots = board.spots();
+        let spots = shared.spots();
         if self.in_flight.is_some() || spots.is_empty() {
             return;
         }
-        let alone = board.ledgers.len() - 1;
-        let group = if self.rng.chance(600) { alone } else { self.rng.index(board.ledgers.len()) };
+
+        let memberless = shared.ledgers.len() - 1;
+        let group =
+            if self.rng.chance(600) { memberless } else { self.rng.index(shared.ledgers.len()) };
         let request = match self.rng.below(10) {
-            0..=4 if group == alone => Some(self.commit(world, board, group, &spots)),
-            0..=1 => Some(self.delete_group(world, board, group, &spots)),
-            _ => self.delete_offsets(world, board, group, &spots),
+            0..=4 if group == memberless => Some(self.commit(world, shared, group, &spots)),
+            0..=1 => Some(self.delete_group(world, shared, group, &spots)),
+            _ => self.delete_offsets(world, shared, group, &spots),
         };
         self.in_flight = request.map(|request| (group, request));
     }
@@ -106,36 +108,39 @@ impl Eraser {
     fn delete_group<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         group: usize,
         spots: &[Spot],
     ) -> Call {
-        let ledger = &mut board.ledgers[group];
+        let ledger = &mut shared.ledgers[group];
         let time = world.time();
         let numbers = spots.iter().map(|&spot| ledger.on_deletion_sent(spot, time)).collect();
+
         let request = DeleteGroupsRequest { groups_names: vec![ledger.name().to_owned()] };
         self.send(world, &request, 2);
         Call::Group(numbers)
     }
 
-    /// Deletes some offsets of one topic; none if its name does not say which it is.
+    /// Deletes some offsets of a random topic. Sends nothing if the topic's name is ambiguous.
     fn delete_offsets<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         group: usize,
         spots: &[Spot],
     ) -> Option<Call> {
         let topic = spots[self.rng.index(spots.len())].topic;
-        let name = board.topics[topic].name.clone();
-        if board.topics.iter().filter(|it| it.name == name).count() > 1 {
+        let name = shared.topics[topic].name.clone();
+        if shared.topics.iter().filter(|other| other.name == name).count() > 1 {
             return None;
         }
+
         let chosen = |spot: &&Spot| spot.topic == topic && self.rng.chance(700);
         let spots: Vec<Spot> = spots.iter().filter(chosen).copied().collect();
-        let ledger = &mut board.ledgers[group];
+        let ledger = &mut shared.ledgers[group];
         let time = world.time();
         let numbers = spots.iter().map(|&spot| ledger.on_deletion_sent(spot, time)).collect();
+
         let partitions = spots.iter().map(|spot| OffsetDeleteRequestPartition {
             partition_index: i32::try_from(spot.partition).expect("few partitions"),
         });
@@ -146,20 +151,22 @@ impl Eraser {
         Some(Call::Offsets(numbers))
     }
 
-    /// Commits the beginnings of one topic's partitions.
+    /// Commits offset 0 for all partitions of a random topic.
     fn commit<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         group: usize,
         spots: &[Spot],
     ) -> Call {
         let topic = spots[self.rng.index(spots.len())].topic;
-        let ledger = &mut board.ledgers[group];
+        let ledger = &mut shared.ledgers[group];
         let time = world.time();
-        let (mut numbers, mut partitions) = (Vec::new(), Vec::new());
+
+        let mut numbers = Vec::new();
+        let mut partitions = Vec::new();
         for &spot in spots.iter().filter(|spot| spot.topic == topic) {
-            let number = ledger.on_lone_commit_sent(spot, time);
+            let number = ledger.on_external_commit_sent(spot, time);
             numbers.push(number);
             partitions.push(OffsetCommitRequestPartition {
                 partition_index: i32::try_from(spot.partition).expect("few partitions"),
@@ -168,25 +175,27 @@ impl Eraser {
                 ..OffsetCommitRequestPartition::default()
             });
         }
-        let name = board.topics[topic].name.clone();
-        let topic_id = board.topics[topic].id;
+
+        let name = shared.topics[topic].name.clone();
+        let topic_id = shared.topics[topic].id;
         let request = OffsetCommitRequest {
             group_id: ledger.name().to_owned(),
             generation_id_or_member_epoch: -1,
             topics: vec![OffsetCommitRequestTopic { name, topic_id, partitions }],
             ..OffsetCommitRequest::default()
         };
-        let lowest = if board.has_namesakes() { 10 } else { 2 };
+
+        let lowest = if shared.reuses_topic_name() { 10 } else { 2 };
         let version = i16::try_from(self.rng.between(lowest, 10)).expect("small");
         self.send(world, &request, version);
         Call::Commit(numbers)
     }
 
     /// Handles incoming data or a closed connection.
-    pub(super) fn on_news<M>(
+    pub(super) fn on_readable<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
     ) -> Result<(), String> {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
@@ -198,14 +207,15 @@ impl Eraser {
             if errors.len() != numbers.len() {
                 return Err(format!("{} answers to {numbers:?}", errors.len()));
             }
-            let responses = numbers.into_iter().zip(errors);
-            for (number, error) in responses {
-                board.ledgers[group].on_lone_responded(number, error, world.time());
-                if !error.is_none() && !is_trouble(error) && !is_refusal(error) {
+
+            for (number, error) in numbers.into_iter().zip(errors) {
+                shared.ledgers[group].on_external_response(number, error, world.time());
+                if !error.is_none() && !is_transient(error) && !is_refusal(error) {
                     return Err(format!("a deletion is answered with {}", error.name()));
                 }
             }
         }
+
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.link = None;
             self.in_flight = None;
@@ -214,7 +224,7 @@ impl Eraser {
     }
 }
 
-/// The numbers of what was asked for, and the answers.
+/// Decodes a response. Returns the ledger's numbers of the commits or deletions, and their errors.
 fn responses(
     link: &mut Link,
     request: Call,
@@ -229,11 +239,12 @@ fn responses(
         }
         Call::Offsets(numbers) => {
             let response = link.take::<OffsetDeleteRequest>(frame)?;
-            let whole = error_of(response.error_code)?;
-            if !whole.is_none() {
-                let errors = vec![whole; numbers.len()];
+            let group_error = error_of(response.error_code)?;
+            if !group_error.is_none() {
+                let errors = vec![group_error; numbers.len()];
                 return Ok((numbers, errors));
             }
+
             let parts = response.topics.iter().flat_map(|topic| &topic.partitions);
             let errors: Result<_, _> = parts.map(|part| error_of(part.error_code)).collect();
             Ok((numbers, errors?))

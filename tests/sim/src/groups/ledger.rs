@@ -27,27 +27,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::OffsetCommitRequest;
 
-pub(super) use owners::Speaks;
-use owners::{Claims, View};
+pub(super) use owners::ProtocolKind;
+use owners::{Claims, MemberView};
 
-/// Of a random id as text, bytes.
+/// The length of a UUID as text.
 const UUID_LENGTH: usize = 36;
 
 /// A partition of one of the groups' topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Spot {
-    /// Index into the board's topics.
+    /// The topic's index in the shared state.
     pub(super) topic: usize,
     /// The partition's index.
     pub(super) partition: usize,
 }
 
-/// Partitions by member: by instance id where it has one, else by member id.
-pub(super) type Shares = BTreeMap<String, BTreeSet<Spot>>;
+/// The partitions of each member, by [`Identity::name`].
+pub(super) type Assignments = BTreeMap<String, BTreeSet<Spot>>;
 
-/// What holds for the group.
+/// The ids of a member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Identity<'a> {
+    pub(super) id: &'a str,
+    /// The instance id of a static member.
+    pub(super) instance: Option<&'a str>,
+}
+
+impl<'a> Identity<'a> {
+    /// Returns the instance id, which outlasts a restart, or else the member id.
+    fn name(self) -> &'a str {
+        self.instance.unwrap_or(self.id)
+    }
+}
+
+/// The properties of a group.
 #[derive(Clone, Debug)]
-pub(super) struct Terms {
+pub(super) struct GroupSpec {
     /// The group's name.
     pub(super) name: String,
     /// Whether its state survives a power loss.
@@ -60,43 +75,43 @@ pub(super) struct Terms {
     pub(super) is_mixed: bool,
     /// Whether any of them may speak the classic protocol.
     pub(super) may_be_classic: bool,
-    /// How long offsets that nobody needs are kept, ms.
+    /// How long the offsets of a topic without subscribers are kept.
     pub(super) retention_ms: u64,
 }
 
-/// When a request was sent.
+/// The state of the ledger when a request was sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark {
-    /// By the ledger's own count.
+    /// The ledger's logical clock.
     clock: u64,
     /// Which of the broker's processes it was sent to.
     incarnation: u32,
-    /// Power losses that took state before.
+    /// The number of power losses that may have lost the group's state.
     losses: u32,
-    /// How often the group had begun anew before.
+    /// How often the group's epochs had restarted.
     era: u32,
-    /// World's time, ns.
+    /// The simulated time, in ns.
     pub(super) time: u64,
-    /// The highest epoch or generation that was told before and is in the log.
+    /// The highest epoch or generation that a member had received and that is in the log.
     reported: i32,
-    /// The highest generation that was told in this life.
+    /// The highest generation that a member had received from the current broker process.
     joined: i32,
 }
 
 impl Mark {
-    /// Whether members had their partitions in a generation, or epoch, already.
-    pub(super) const fn knew(&self, generation: i32) -> bool {
+    /// Whether members already had their assignments in this generation or epoch.
+    pub(super) const fn was_assigned_in(&self, generation: i32) -> bool {
         self.reported >= generation
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Unknown, perhaps for ever.
+    /// The outcome is unknown, and may remain so.
     Open,
-    /// Acknowledged, or seen.
+    /// The commit was acknowledged or fetched.
     Applied,
-    /// Refused for good.
+    /// The commit was definitely rejected.
     Refused,
 }
 
@@ -104,137 +119,164 @@ enum Fate {
 struct Commit {
     spot: Spot,
     offset: i64,
+    /// The member id of the sender.
     by: String,
     /// Why it must be refused, if it must.
     fenced: Option<String>,
     sent: Mark,
-    /// It was not forgotten before this time, ns, if it was taken at all.
+    /// If the commit was applied, its offset still existed at this time, in ns.
     alive_at: u64,
-    /// Behind this it does not take effect any more.
+    /// The logical time after which the commit can no longer take effect.
     over: Option<u64>,
-    /// The world's time then.
+    /// The same moment in simulated time.
     over_at: Option<u64>,
     fate: Fate,
 }
 
 impl Commit {
-    /// Whether it makes the group forget what it had.
-    const fn forgets(&self) -> bool {
+    /// Creates a commit that has just been sent.
+    fn in_flight(spot: Spot, offset: i64, sender: &str, sent: Mark) -> Self {
+        Self {
+            spot,
+            offset,
+            by: sender.to_owned(),
+            fenced: None,
+            sent,
+            alive_at: sent.time,
+            over: None,
+            over_at: None,
+            fate: Fate::Open,
+        }
+    }
+
+    /// Whether it removes the group's offset.
+    const fn is_deletion(&self) -> bool {
         self.offset < 0
     }
 }
 
-/// What is known of a partition.
+/// A member that has received a generation or an epoch.
 #[derive(Clone, Debug)]
-struct Book {
-    /// Commits, by their number, that a look-up may see. 0 stands for none at all, and deletions
-    /// are among them.
-    candidates: BTreeSet<usize>,
-    /// Those of before, with the time by which they were known to be superseded: a look-up that was
-    /// sent earlier may still see them.
-    dead: BTreeMap<usize, u64>,
-    /// One above the last offset that was processed; there are no gaps.
-    covered: i64,
-    /// The member that the broker told to have it, and the epoch it was told it in: the highest so
-    /// far. Answers may arrive late. What a member's leader gave it is not noted here.
-    last_reported: Option<(i32, String)>,
-    /// Members that had it when a power loss took the group's state, or when they may have been put out,
-    /// and go on with it: the broker cannot know, and looks at a commit's epoch alone.
-    had_before: BTreeSet<String>,
+struct MemberEpoch {
+    id: String,
+    epoch: i32,
 }
 
-impl Default for Book {
+/// The commits and the owners of one partition.
+#[derive(Clone, Debug)]
+struct PartitionHistory {
+    /// The numbers of the commits and deletions that a fetch may return. 0 stands for no commit.
+    candidates: BTreeSet<usize>,
+    /// The former candidates, with the logical time at which they were known to be superseded. A
+    /// fetch that was sent earlier may still return them.
+    superseded: BTreeMap<usize, u64>,
+    /// One above the last offset that was processed; there are no gaps.
+    processed_end: i64,
+    /// The owner that the broker assigned in the highest epoch so far, as responses may arrive late.
+    /// The assignments of a classic leader are not recorded here.
+    last_owner: Option<MemberEpoch>,
+    /// The members that kept the partition when the group's state was lost, or when they may have
+    /// been evicted. The broker cannot know this, and checks only the epoch of their commits.
+    stale_owners: BTreeSet<String>,
+}
+
+impl Default for PartitionHistory {
     fn default() -> Self {
-        let candidates = BTreeSet::from([0]);
-        let (dead, had_before) = (BTreeMap::new(), BTreeSet::new());
-        Self { candidates, dead, covered: 0, last_reported: None, had_before }
+        Self {
+            candidates: BTreeSet::from([0]),
+            superseded: BTreeMap::new(),
+            processed_end: 0,
+            last_owner: None,
+            stale_owners: BTreeSet::new(),
+        }
     }
 }
 
-/// The process that stands for an instance id.
+/// The process that holds an instance id.
 #[derive(Debug)]
-struct Stand {
+struct InstanceHolder {
     generation: i32,
-    /// None if two joined at the same time: which came first is not known.
+    /// The member id, or `None` if two processes joined concurrently in an unknown order.
     id: Option<String>,
-    /// When it was told.
+    /// The logical time of the JoinGroup response.
     clock: u64,
 }
 
-/// See the file's head.
+/// The checker of one group.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    terms: Terms,
+    spec: GroupSpec,
+    /// A logical clock that orders requests and responses.
     clock: u64,
     incarnation: u32,
-    /// When it began, ns.
+    /// When the current broker process started, in ns.
     incarnation_since: u64,
     losses: u32,
-    /// How often it has begun anew: its epochs begin with the first one then.
+    /// How often the group's epochs have restarted.
     era: u32,
-    /// By number, less one.
+    /// All commits and deletions. Their numbers start at 1.
     commits: Vec<Commit>,
-    books: BTreeMap<Spot, Book>,
-    /// The highest generation, or epoch, that was told and is in the log.
+    histories: BTreeMap<Spot, PartitionHistory>,
+    /// The highest generation or epoch that a member has received and that is in the log.
     reported: i32,
-    /// The highest generation of those in which a member led that is in the log.
-    led: i32,
-    /// The highest generation that was told in this life; the log may not have it.
+    /// The highest generation in the log whose assignment a member computed.
+    leader_generation: i32,
+    /// The highest generation that the current broker process has returned. The log may lack it.
     joined: i32,
-    /// By generation: what leaders asked for.
-    gave: BTreeMap<i32, Vec<Shares>>,
-    /// Those of them, by index, that what members got does not agree with.
+    /// The assignments that leaders have sent, by generation.
+    proposals: BTreeMap<i32, Vec<Assignments>>,
+    /// The indexes of those proposals that contradict what a member has received.
     refuted: BTreeMap<i32, BTreeSet<usize>>,
-    /// By instance id: who stands for it in this life.
-    instances: BTreeMap<String, Stand>,
-    /// By instance id: all member ids that were told. An old leader knows members by those alone.
+    /// The holder of each instance id in the current broker process.
+    instances: BTreeMap<String, InstanceHolder>,
+    /// All member ids that each instance id has had. A leader with an old version sees only those.
     aliases: BTreeMap<String, BTreeSet<String>>,
-    views: BTreeMap<String, View>,
-    /// In this life.
+    views: BTreeMap<String, MemberView>,
+    /// The claims that were sent to the current broker process.
     claims: Claims,
-    /// By epoch, or generation, and partition: who was told to have it.
+    /// The name of each partition's owner in each epoch or generation.
     owners: BTreeMap<(i32, Spot), String>,
-    /// What the wall clock shows beyond the world's time, ms, and since when, ns.
-    walls: Vec<(u64, i64)>,
-    /// The member that was last told a generation, and which.
-    newest: Option<(i32, String)>,
+    /// Each change of the wall clock: the simulated time in ns, and the clock's lead over it in ms.
+    wall_clock_leads: Vec<(u64, i64)>,
+    /// The member that received the latest JoinGroup response.
+    newest: Option<MemberEpoch>,
     violation: Option<String>,
-    /// What it heard, for whoever reads the run's story; none if nobody does.
-    story: Option<Vec<String>>,
+    /// The lines for the trace, or `None` if that is disabled.
+    log_lines: Option<Vec<String>>,
     /// Commits that were acknowledged.
     pub(super) acked_count: u64,
     /// Commits that were refused because they were of an old generation or epoch.
     pub(super) fenced_count: u64,
-    /// Offsets that were seen to be forgotten, as they might be.
+    /// The number of offsets that were legitimately deleted or expired.
     pub(super) forgotten_count: u64,
 }
 
 impl Ledger {
-    /// A group that nobody has joined.
-    pub(super) fn new(terms: Terms) -> Self {
+    /// Creates the ledger of a group without members.
+    pub(super) fn new(spec: GroupSpec) -> Self {
         Self {
-            terms,
+            spec,
             clock: 0,
             incarnation: 0,
             incarnation_since: 0,
             losses: 0,
             era: 0,
             commits: Vec::new(),
-            books: BTreeMap::new(),
+            histories: BTreeMap::new(),
             reported: 0,
-            led: 0,
+            leader_generation: 0,
             joined: 0,
-            gave: BTreeMap::new(),
+            proposals: BTreeMap::new(),
             refuted: BTreeMap::new(),
             instances: BTreeMap::new(),
             aliases: BTreeMap::new(),
             views: BTreeMap::new(),
             claims: Claims::new(),
             owners: BTreeMap::new(),
-            walls: Vec::new(),
+            wall_clock_leads: Vec::new(),
             newest: None,
             violation: None,
-            story: None,
+            log_lines: None,
             acked_count: 0,
             fenced_count: 0,
             forgotten_count: 0,
@@ -243,7 +285,7 @@ impl Ledger {
 
     /// The group's name.
     pub(super) fn name(&self) -> &str {
-        &self.terms.name
+        &self.spec.name
     }
 
     /// Returns the first violation that was found, if any.
@@ -251,24 +293,24 @@ impl Ledger {
         self.violation.as_deref()
     }
 
-    /// Notes that something is wrong.
-    pub(super) fn fail(&mut self, what: &str) {
-        let name = &self.terms.name;
-        self.violation.get_or_insert(format!("group {name}: {what}"));
+    /// Records a violation, unless there is an earlier one.
+    pub(super) fn fail(&mut self, violation: &str) {
+        let name = &self.spec.name;
+        self.violation.get_or_insert(format!("group {name}: {violation}"));
     }
 
-    /// What was heard since the last call; from the first call on it is kept.
-    pub(super) fn take_story(&mut self) -> Vec<String> {
-        std::mem::take(self.story.get_or_insert_default())
+    /// Returns the log lines since the last call. The first call enables the log.
+    pub(super) fn take_log_lines(&mut self) -> Vec<String> {
+        std::mem::take(self.log_lines.get_or_insert_default())
     }
 
-    fn report(&mut self, line: std::fmt::Arguments<'_>) {
-        if let Some(story) = &mut self.story {
-            story.push(format!("{} at {}: {line}", self.terms.name, self.clock));
+    fn log(&mut self, line: std::fmt::Arguments<'_>) {
+        if let Some(log_lines) = &mut self.log_lines {
+            log_lines.push(format!("{} at {}: {line}", self.spec.name, self.clock));
         }
     }
 
-    /// A request is about to be sent.
+    /// Advances the clock for a request that is about to be sent, and returns the request's mark.
     pub(super) const fn mark(&mut self, time: u64) -> Mark {
         self.clock += 1;
         Mark {
@@ -282,114 +324,123 @@ impl Ledger {
         }
     }
 
-    /// The broker's process is another one now; nothing that was sent before takes effect later.
+    /// Records a restart of the broker, after which no earlier request can take effect.
     ///
-    /// - `has_lost_power`: or something that the page cache had, in any other way.
+    /// `has_lost_power` also covers any other loss of the page cache.
     pub(super) fn on_new_incarnation(&mut self, has_lost_power: bool, time: u64) {
-        self.report(format_args!("a new life, power lost: {has_lost_power}"));
+        self.log(format_args!("a new life, power lost: {has_lost_power}"));
         self.clock += 1;
         self.incarnation += 1;
         self.incarnation_since = time;
         self.joined = 0;
         self.instances.clear();
         self.claims.clear();
+
         for commit in &mut self.commits {
             commit.over.get_or_insert(self.clock);
             commit.over_at.get_or_insert(time);
         }
-        if !has_lost_power || self.terms.is_durable {
+        if !has_lost_power || self.spec.is_durable {
             return;
         }
+
+        // Any record of the offsets topic may be lost, so every commit that was not refused may reappear.
         self.losses += 1;
-        self.note_holders();
+        self.record_stale_owners();
         self.restart();
-        for book in self.books.values_mut() {
-            book.candidates = BTreeSet::from([0]);
-            book.dead.clear();
+        for history in self.histories.values_mut() {
+            history.candidates = BTreeSet::from([0]);
+            history.superseded.clear();
         }
+
         for (number, commit) in (1..).zip(&mut self.commits) {
             if commit.fate != Fate::Refused {
                 commit.over = Some(self.clock);
                 commit.over_at = Some(time);
                 commit.fate = Fate::Open;
-                self.books.entry(commit.spot).or_default().candidates.insert(number);
+                self.histories.entry(commit.spot).or_default().candidates.insert(number);
             }
         }
     }
 
     // Processing.
 
-    /// Members have processed the records from `from` up to `to`.
+    /// Records that a member has processed the offsets `from..to`.
     pub(super) fn on_processed(&mut self, spot: Spot, from: i64, to: i64) {
-        let book = self.books.entry(spot).or_default();
-        if from > book.covered {
-            let covered = book.covered;
-            self.fail(&format!("{spot:?}: processed from {from}, up to {covered} before"));
+        let history = self.histories.entry(spot).or_default();
+        if from > history.processed_end {
+            let processed_end = history.processed_end;
+            self.fail(&format!("{spot:?}: processed from {from}, up to {processed_end} before"));
             return;
         }
-        book.covered = book.covered.max(to);
+
+        history.processed_end = history.processed_end.max(to);
     }
 
     // Offsets.
 
-    /// A commit is about to be sent. Returns its number, which is its metadata.
+    /// Records a commit that is about to be sent. Returns its number, which is its metadata.
     ///
-    /// - `by`: the member id. `instance`: its instance id, if the request says it.
-    /// - `epoch`: its generation, or epoch, when it got the partition.
+    /// `member` has an instance id only if the request carries it.
     pub(super) fn on_commit_sent(
         &mut self,
-        (spot, offset): (Spot, i64),
-        (by, instance): (&str, Option<&str>),
+        spot: Spot,
+        offset: i64,
+        member: Identity<'_>,
         epoch: Epoch,
         time: u64,
     ) -> usize {
         let sent = self.mark(time);
-        let newest = self.led.max(self.joined);
-        let current = instance.and_then(|it| self.instances.get(it)?.id.as_ref());
-        let (is_classic, epoch) = match epoch {
-            Epoch::Classic(epoch) => (true, epoch),
-            Epoch::Modern(epoch) => (false, epoch),
-        };
-        let is_mixed = self.terms.is_mixed;
-        let book = self.books.get(&spot).filter(|book| !book.had_before.contains(by));
-        let last = book.and_then(|book| book.last_reported.as_ref());
-        // A classic coordinator looks at the generation alone; one that assigns itself, at who was
-        // given the partition since.
-        let last =
-            last.filter(|last| last.1 != by && if is_mixed { epoch < last.0 } else { !is_classic });
-        let fenced = match (current, last) {
-            _ if (is_classic || is_mixed) && epoch < newest => Some(format!("{newest} was told")),
-            (Some(current), _) if current != by => Some(format!("{current} took its place")),
-            (_, Some(last)) => Some(format!("{} was told to have it", last.1)),
-            (Some(_) | None, None) => None,
-        };
-        let by = by.to_owned();
-        let fate = Fate::Open;
-        let (over, over_at) = (None, None);
-        let commit = Commit { spot, offset, by, fenced, sent, alive_at: time, over, over_at, fate };
-        self.add_commit(commit)
+        let fenced = self.fencing_reason(spot, member, epoch);
+        self.add_commit(Commit { fenced, ..Commit::in_flight(spot, offset, member.id, sent) })
+    }
+
+    /// Returns why the broker must reject a commit that is sent now, if it must.
+    fn fencing_reason(&self, spot: Spot, member: Identity<'_>, epoch: Epoch) -> Option<String> {
+        let is_classic = matches!(epoch, Epoch::Classic(_));
+        let (Epoch::Classic(epoch) | Epoch::Modern(epoch)) = epoch;
+
+        let newest = self.leader_generation.max(self.joined);
+        if (is_classic || self.spec.is_mixed) && epoch < newest {
+            return Some(format!("{newest} was told"));
+        }
+
+        let holder = member.instance.and_then(|instance| self.instances.get(instance)?.id.as_ref());
+        if let Some(holder) = holder
+            && holder != member.id
+        {
+            return Some(format!("{holder} took its place"));
+        }
+
+        // A classic coordinator checks only the generation. One that assigns also checks the owner.
+        let history = self.histories.get(&spot)?;
+        let owner = history.last_owner.as_ref()?;
+        let checks_owner = if self.spec.is_mixed { epoch < owner.epoch } else { !is_classic };
+        if checks_owner && owner.id != member.id && !history.stale_owners.contains(member.id) {
+            return Some(format!("{} was told to have it", owner.id));
+        }
+        None
     }
 
     /// Adds a commit, or a deletion, and returns its number.
     fn add_commit(&mut self, commit: Commit) -> usize {
-        self.report(format_args!("commit {}: {commit:?}", self.commits.len() + 1));
+        self.log(format_args!("commit {}: {commit:?}", self.commits.len() + 1));
         let spot = commit.spot;
         self.commits.push(commit);
         let number = self.commits.len();
-        self.books.entry(spot).or_default().candidates.insert(number);
+        self.histories.entry(spot).or_default().candidates.insert(number);
         number
     }
 
-    /// What a commit is for.
+    /// Returns the partition and the offset of a commit.
     pub(super) fn commit(&self, number: usize) -> (Spot, i64) {
         let commit = &self.commits[number - 1];
         (commit.spot, commit.offset)
     }
 
-    /// Makes a commit of an old generation look like one of the newest, which is what a coordinator
-    /// would make of it that does not look at generations.
+    /// Gives a stale commit the newest generation, which imitates a coordinator that does not check it.
     pub(super) fn forge(&self, request: &mut OffsetCommitRequest) {
-        let Some((generation, id)) = &self.newest else { return };
+        let Some(MemberEpoch { id, epoch: generation }) = &self.newest else { return };
         if request.generation_id_or_member_epoch < *generation {
             request.generation_id_or_member_epoch = *generation;
             request.member_id.clone_from(id);
@@ -397,25 +448,26 @@ impl Ledger {
         }
     }
 
-    /// A commit was answered.
-    ///
-    /// One that failed in the log may be found there by the next process.
-    pub(super) fn on_commit_responded(&mut self, number: usize, error: ErrorCode, time: u64) {
-        self.report(format_args!("commit {number}: {}", error.name()));
+    /// Handles the response to a commit. After a storage error, the next process may still load it.
+    pub(super) fn on_commit_response(&mut self, number: usize, error: ErrorCode, time: u64) {
+        self.log(format_args!("commit {number}: {}", error.name()));
         self.clock += 1;
         let clock = self.clock;
         let losses = self.losses;
+
         let commit = &mut self.commits[number - 1];
         if error.is_none() || is_final(error) {
             commit.over.get_or_insert(clock);
             commit.over_at.get_or_insert(time);
         }
-        let (spot, sent) = (commit.spot, commit.sent);
+
+        let spot = commit.spot;
+        let sent = commit.sent;
         if error.is_none() {
-            self.acked_count += u64::from(!commit.forgets());
-            if let Some(why) = commit.fenced.clone() {
-                let by = commit.by.clone();
-                self.fail(&format!("{spot:?}: the commit of {by} was taken after {why}"));
+            self.acked_count += u64::from(!commit.is_deletion());
+            if let Some(reason) = commit.fenced.clone() {
+                let sender = commit.by.clone();
+                self.fail(&format!("{spot:?}: the commit of {sender} was taken after {reason}"));
                 return;
             }
             if sent.losses == losses {
@@ -427,57 +479,63 @@ impl Ledger {
         if !is_final(error) {
             return;
         }
+
         self.fenced_count += u64::from(commit.fenced.is_some());
         if commit.fate == Fate::Applied {
             self.fail(&format!("{spot:?}: commit {number} was seen and then {}", error.name()));
             return;
         }
+
         commit.fate = Fate::Refused;
-        self.books.entry(spot).or_default().candidates.remove(&number);
+        self.histories.entry(spot).or_default().candidates.remove(&number);
     }
 
-    /// A look-up was answered: `offset` is -1 for none.
+    /// Checks a fetched offset, which is -1 if the group has none.
     pub(super) fn on_offset(
         &mut self,
         spot: Spot,
-        (offset, metadata): (i64, &str),
+        offset: i64,
+        metadata: &str,
         mark: Mark,
         time: u64,
     ) {
-        self.report(format_args!("{spot:?} is at {offset} by {metadata:?}, {mark:?}"));
+        self.log(format_args!("{spot:?} is at {offset} by {metadata:?}, {mark:?}"));
         self.clock += 1;
         if mark.losses != self.losses {
             return;
         }
         if offset < 0 {
-            self.on_none(spot, mark, time);
+            self.on_no_offset(spot, mark, time);
             return;
         }
+
         let number = metadata.parse::<usize>().ok();
         let number = number.filter(|number| (1..=self.commits.len()).contains(number));
         let Some(number) = number else {
             self.fail(&format!("{spot:?}: offset {offset} with metadata {metadata:?}"));
             return;
         };
+
         let clock = self.clock;
-        let book = self.books.entry(spot).or_default();
-        let was_alive = |dead: &u64| *dead >= mark.clock;
-        let is_candidate =
-            book.candidates.contains(&number) || book.dead.get(&number).is_some_and(was_alive);
-        let covered = book.covered;
+        let history = self.histories.entry(spot).or_default();
+        let was_alive = |superseded: &u64| *superseded >= mark.clock;
+        let is_candidate = history.candidates.contains(&number)
+            || history.superseded.get(&number).is_some_and(was_alive);
+        let processed_end = history.processed_end;
+
         let commit = &mut self.commits[number - 1];
         if commit.spot != spot || commit.offset != offset {
-            let reported = format!("{:?} {}", commit.spot, commit.offset);
-            self.fail(&format!("{spot:?}: {offset} by commit {number}, which was of {reported}"));
+            let actual = format!("{:?} {}", commit.spot, commit.offset);
+            self.fail(&format!("{spot:?}: {offset} by commit {number}, which was of {actual}"));
             return;
         }
-        if let Some(why) = commit.fenced.clone() {
-            let by = commit.by.clone();
-            self.fail(&format!("{spot:?}: commit {number} of {by} is seen; {why} before"));
+        if let Some(reason) = commit.fenced.clone() {
+            let sender = commit.by.clone();
+            self.fail(&format!("{spot:?}: commit {number} of {sender} is seen; {reason} before"));
             return;
         }
-        if offset > covered {
-            self.fail(&format!("{spot:?}: committed {offset}, processed up to {covered}"));
+        if offset > processed_end {
+            self.fail(&format!("{spot:?}: committed {offset}, processed up to {processed_end}"));
             return;
         }
         if !is_candidate {
@@ -485,10 +543,11 @@ impl Ledger {
             self.fail(&format!(
                 "{spot:?}: commit {number} of offset {offset} ({fate:?}) is seen after newer \
                  ones, {:?} may be",
-                self.books[&spot].candidates
+                self.histories[&spot].candidates
             ));
             return;
         }
+
         commit.fate = Fate::Applied;
         commit.alive_at = commit.alive_at.max(mark.time);
         commit.over.get_or_insert(clock);
@@ -496,153 +555,166 @@ impl Ledger {
         self.on_current(spot, Some(number), mark.clock);
     }
 
-    /// At some time behind `since` a commit was the current one.
+    /// Records that a commit was the current one at some point after the logical time `since`, which
+    /// supersedes the commits that had ended before. A `number` of `None` stands for any deletion.
     ///
-    /// - `number`: none stands for any of those that make the group forget.
-    /// - `since`: a request's mark. The clock moves with requests alone, so what ended at this count ended behind it.
+    /// `since` is a request's mark, so a commit that ended at the same count ended after the request.
     fn on_current(&mut self, spot: Spot, number: Option<usize>, since: u64) {
-        let Self { books, commits, clock, .. } = self;
-        let Book { candidates, dead, .. } = books.entry(spot).or_default();
-        // It may be superseded itself by one that was sent meanwhile.
+        let Self { histories, commits, clock, .. } = self;
+        let PartitionHistory { candidates, superseded, .. } = histories.entry(spot).or_default();
+        // A commit that had not ended by then may have taken effect afterwards.
         candidates.retain(|&other| {
             let commit = other.checked_sub(1).map(|other| &commits[other]);
             let over = commit.map_or(Some(0), |commit| commit.over);
-            let is_it = match number {
+            let is_current = match number {
                 Some(number) => other == number,
-                None => commit.is_none_or(Commit::forgets),
+                None => commit.is_none_or(Commit::is_deletion),
             };
-            let stays = is_it || over.is_none_or(|over| over >= since);
+            let stays = is_current || over.is_none_or(|over| over >= since);
             if !stays {
-                dead.insert(other, *clock);
+                superseded.insert(other, *clock);
             }
             stays
         });
+
         if number.is_none() && candidates.is_empty() {
-            // All that was committed had ended before, and none of it was there.
+            // All commits had ended, and the fetch returned none of them.
             candidates.insert(0);
         }
     }
 
     // The classic protocol.
 
-    /// A member was told its generation by a JoinGroup.
-    ///
-    /// - `leads`: whether some member assigns, or the broker.
+    /// Handles a successful JoinGroup response.
     pub(super) fn on_joined(
         &mut self,
         mark: Mark,
         generation: i32,
-        (id, instance): (&str, Option<&str>),
-        leads: Leads,
+        member: Identity<'_>,
+        assigner: Assigner,
         time: u64,
     ) {
-        self.report(format_args!("{id} {instance:?} joins generation {generation}, {leads:?}"));
+        let Identity { id, instance } = member;
+        self.log(format_args!("{id} {instance:?} joins generation {generation}, {assigner:?}"));
         if let Some(instance) = instance {
             self.aliases.entry(instance.to_owned()).or_default().insert(id.to_owned());
         }
+
         if mark.era != self.era {
-            // It may have joined the new group all the same: up to this generation nobody knows who has the place.
-            let stand = Stand { generation, id: None, clock: self.clock };
-            self.instances.extend(instance.map(|it| (it.to_owned(), stand)));
+            // It may have joined the new group, so the holder is unknown up to this generation.
+            if let Some(instance) = instance {
+                let holder = InstanceHolder { generation, id: None, clock: self.clock };
+                self.instances.insert(instance.to_owned(), holder);
+            }
             return;
         }
-        let floor = match leads {
-            Leads::Member => mark.reported.max(mark.joined),
-            // Some are behind until they have given up what they are to give up.
-            Leads::Broker => self.views.get(id).map_or(0, |view| view.epoch),
+
+        let floor = match assigner {
+            Assigner::Member => mark.reported.max(mark.joined),
+            // A member stays in an older epoch until it has revoked its partitions.
+            Assigner::Broker => self.views.get(id).map_or(0, |view| view.epoch),
         };
         if generation < floor && !self.maybe_restart(id, time) {
             self.fail(&format!("{id} joins generation {generation}, {floor} was told before"));
         }
+
         self.on_joined_again(id, time);
-        if leads == Leads::Member {
-            self.forget_claims_below(generation);
+        if assigner == Assigner::Member {
+            self.end_ownerships_below(generation);
         }
+
         if mark.incarnation != self.incarnation {
             return;
         }
-        self.newest = Some((generation, id.to_owned()));
-        if leads == Leads::Member {
+        self.newest = Some(MemberEpoch { id: id.to_owned(), epoch: generation });
+        if assigner == Assigner::Member {
             self.joined = self.joined.max(generation);
         }
+
         let Some(instance) = instance else { return };
-        let known = self.instances.get(instance);
-        if known.is_some_and(|known| known.generation > generation) {
+        let previous = self.instances.get(instance);
+        if previous.is_some_and(|previous| previous.generation > generation) {
             return;
         }
-        let is_concurrent =
-            known.is_some_and(|known| known.generation == generation && known.clock >= mark.clock);
-        let id = (!is_concurrent).then(|| id.to_owned());
-        let stand = Stand { generation, id, clock: self.clock };
-        self.instances.insert(instance.to_owned(), stand);
+
+        let is_concurrent = previous.is_some_and(|previous| {
+            previous.generation == generation && previous.clock >= mark.clock
+        });
+        let id = if is_concurrent { None } else { Some(id.to_owned()) };
+        let holder = InstanceHolder { generation, id, clock: self.clock };
+        self.instances.insert(instance.to_owned(), holder);
     }
 
-    /// A leader is about to send its assignments.
-    pub(super) fn on_gave(&mut self, generation: i32, shares: Shares) {
-        self.report(format_args!("generation {generation} is to get {shares:?}"));
-        self.gave.entry(generation).or_default().push(shares);
+    /// Records the assignments that a leader is about to send.
+    pub(super) fn on_assignments_sent(&mut self, generation: i32, assignments: Assignments) {
+        self.log(format_args!("generation {generation} is to get {assignments:?}"));
+        self.proposals.entry(generation).or_default().push(assignments);
     }
 
-    /// A member was told its partitions by a SyncGroup.
-    ///
-    /// - `who`: its instance id, or else its member id, which is `id`.
+    /// Checks the assignment in a successful SyncGroup response.
     pub(super) fn on_synced(
         &mut self,
         mark: Mark,
         generation: i32,
-        (who, id): (&str, &str),
+        member: Identity<'_>,
         spots: &BTreeSet<Spot>,
-        leads: Leads,
+        assigner: Assigner,
         time: u64,
     ) {
-        self.report(format_args!("{who} has {spots:?} in generation {generation}, {leads:?}"));
+        let name = member.name();
+        self.log(format_args!("{name} has {spots:?} in generation {generation}, {assigner:?}"));
         if mark.era != self.era {
-            self.forget_reported(spots.iter());
+            self.forget_last_owners(spots.iter());
             return;
         }
-        self.check_one_owner(generation, (who, id), spots, time);
+
+        self.check_one_owner(generation, member, spots, time);
         self.reported = self.reported.max(generation);
-        match leads {
-            Leads::Member => {
-                self.led = self.led.max(generation);
-                self.forget_claims_below(generation);
-                self.check_shares(generation, who, spots);
+        match assigner {
+            Assigner::Member => {
+                self.leader_generation = self.leader_generation.max(generation);
+                self.end_ownerships_below(generation);
+                self.check_leader_assignment(generation, name, spots);
             }
-            Leads::Broker => self.note_reported((id, generation), spots, mark, time),
+            Assigner::Broker => self.record_assignment(member.id, generation, spots, mark, time),
         }
-        self.on_classic_view((who, id), generation, spots, mark);
+        self.on_classic_view(member, generation, spots, mark);
     }
 
-    /// What members of a generation get is what one request of its leader gave them. A group that has
-    /// turned classic goes on with what its members had.
-    fn check_shares(&mut self, generation: i32, who: &str, spots: &BTreeSet<Spot>) {
+    /// Checks that all assignments of a generation come from one request of its leader. A group that
+    /// was converted to the classic protocol keeps its assignments without such a request.
+    fn check_leader_assignment(&mut self, generation: i32, name: &str, spots: &BTreeSet<Spot>) {
         let none = BTreeSet::new();
-        let given = self.gave.entry(generation).or_default();
-        if given.is_empty() && self.terms.is_mixed {
+        let proposals = self.proposals.entry(generation).or_default();
+        if proposals.is_empty() && self.spec.is_mixed {
             return;
         }
+
         let refuted = self.refuted.entry(generation).or_default();
-        let aliases = self.aliases.get(who);
-        let differs = |shares: &Shares| {
-            let is_his =
-                |id: &String| aliases.is_some_and(|it| it.contains(id)) || is_made_for(id, who);
-            let named = shares.iter().find(|(id, _)| is_his(id)).map(|(_, spots)| spots);
-            shares.get(who).or(named).unwrap_or(&none) != spots
+        let aliases = self.aliases.get(name);
+        let differs = |assignments: &Assignments| {
+            let is_alias = |id: &String| {
+                aliases.is_some_and(|aliases| aliases.contains(id)) || is_generated_for(id, name)
+            };
+            let named = assignments.iter().find(|(id, _)| is_alias(id)).map(|(_, spots)| spots);
+            assignments.get(name).or(named).unwrap_or(&none) != spots
         };
-        let wrong = given.iter().enumerate().filter(|(_, shares)| differs(shares));
-        refuted.extend(wrong.map(|(at, _)| at));
-        if refuted.len() == given.len() {
+
+        let contradicted =
+            proposals.iter().enumerate().filter(|(_, assignments)| differs(assignments));
+        refuted.extend(contradicted.map(|(index, _)| index));
+        if refuted.len() == proposals.len() {
             self.fail(&format!(
-                "{who} gets {spots:?} in generation {generation}, which no leader gave together \
+                "{name} gets {spots:?} in generation {generation}, which no leader gave together \
                  with what others got"
             ));
         }
     }
 }
 
-/// Whether a broker made a member id for an instance id: it adds a random one to that. Nobody but an
-/// old leader may have been told of it, where the answer to whoever joined was lost.
-fn is_made_for(id: &str, instance: &str) -> bool {
+/// Whether the broker generated a member id for this instance id, by appending a UUID. If the
+/// JoinGroup response was lost, only a leader with an old version has seen that id.
+fn is_generated_for(id: &str, instance: &str) -> bool {
     let random = id.strip_prefix(instance).and_then(|rest| rest.strip_prefix('-'));
     random.is_some_and(|random| random.len() == UUID_LENGTH)
 }
@@ -658,23 +730,27 @@ pub(super) enum Epoch {
 
 /// Who assigns to the members of a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leads {
-    /// One of them.
+pub(super) enum Assigner {
+    /// The group's leader assigns.
     Member,
-    /// The broker: others speak the consumer protocol.
+    /// The broker assigns, because other members use the consumer protocol.
     Broker,
 }
 
-/// Whether a heartbeat is a member's first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Joins {
-    /// It is.
-    Yes,
-    /// It is in an epoch.
-    No,
+/// A successful ConsumerGroupHeartbeat response.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Heartbeat<'a> {
+    pub(super) member: Identity<'a>,
+    pub(super) epoch: i32,
+    /// Whether the request had epoch 0.
+    pub(super) is_join: bool,
+    /// The assignment, if the response has one.
+    pub(super) assigned: Option<&'a BTreeSet<Spot>>,
+    /// The partitions that the member owns when the response arrives.
+    pub(super) owned: &'a BTreeSet<Spot>,
 }
 
-/// The commit was not taken, whatever happens later. Others may be storage's errors.
+/// Whether the error proves that a commit was not applied, which a storage error does not.
 fn is_final(error: ErrorCode) -> bool {
     matches!(
         error,

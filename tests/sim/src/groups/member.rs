@@ -18,17 +18,18 @@ use millrace_net::messages::{
 use millrace_world::{ClientId, Rng, World};
 
 use super::classic::Classic;
-use super::ledger::{Mark, Speaks, Spot};
+use super::ledger::{Mark, ProtocolKind, Spot};
 use super::modern::Modern;
-use super::writer::{Topic, error_of, is_trouble};
-use super::{Board, wire};
-use crate::link::Link;
+use super::plan::MemberPlan;
+use super::writer::{Topic, is_transient};
+use super::{SharedState, wire};
+use crate::link::{Link, error_of};
 use crate::plan::MS;
 
-/// The version of its fetches, and the one where a topic's name does not say which it is.
+/// The version of Fetch, and the one with topic ids for runs in which names are ambiguous.
 const FETCH_VERSION: i16 = 12;
 const FETCH_VERSION_OF_IDS: i16 = 13;
-/// How long a request may wait for its answer while its connection stands, ns.
+/// How long a request may wait for its response on an open connection.
 const RESPONSE_NS_MAX: u64 = 60_000 * MS;
 
 /// What a member subscribes to.
@@ -40,29 +41,28 @@ pub(super) enum Subscription {
     Everything,
 }
 
-/// What befalls a member.
+/// A fault of a member.
 #[derive(Clone, Debug)]
-pub(super) enum Trouble {
-    /// It dies without a word and comes back after so many ms.
+pub(super) enum Fault {
+    /// The member crashes, and restarts after this many ms.
     Crash(u64),
-    /// The same, and its connections stay open with nobody behind them.
+    /// Like `Crash`, but its connections stay open.
     Vanish(u64),
-    /// It does nothing for so many ms, and goes on as if nothing had happened.
+    /// The member does nothing for this many ms, and then continues.
     Stall(u64),
-    /// It leaves and comes back after so many ms.
+    /// The member leaves, and returns after this many ms.
     Leave(u64),
-    /// It wants other topics.
+    /// The member changes its subscription.
     Resubscribe(Subscription),
     /// Its connections break.
     Reset,
-    /// It dies, or leaves if it is polite, and comes back after so many ms speaking the other
-    /// protocol, where its group is one of both.
+    /// The member crashes or leaves, and returns after this many ms with the other protocol.
     Convert(u64),
 }
 
 /// How a member behaves.
 #[derive(Clone, Debug)]
-pub(super) struct Habits {
+pub(super) struct Profile {
     /// The group's name.
     pub(super) group_id: String,
     /// Set for a static member.
@@ -71,65 +71,69 @@ pub(super) struct Habits {
     pub(super) subscription: Subscription,
     /// When it starts, ns.
     pub(super) starts: u64,
-    /// What befalls it when, in order of time.
-    pub(super) troubles: VecDeque<(u64, Trouble)>,
-    /// Its session's time, ms; of the classic protocol.
+    /// Its faults with their times, in order.
+    pub(super) faults: VecDeque<(u64, Fault)>,
+    /// The session timeout of the classic protocol.
     pub(super) session_ms: u64,
     /// How long it may take to rejoin, or to give up partitions, ms.
     pub(super) rebalance_ms: u64,
-    /// Between heartbeats, ms.
-    pub(super) beat_ms: u64,
-    /// Between commits, at most, ms.
+    /// The interval between heartbeats.
+    pub(super) heartbeat_ms: u64,
+    /// The longest interval between commits.
     pub(super) commit_ms: u64,
-    /// Bytes of a fetch.
+    /// The most bytes to fetch per partition.
     pub(super) fetch_bytes: i32,
-    /// Whether it keeps what it has while it joins again.
-    pub(super) is_lazy: bool,
-    /// Versions of OffsetCommit and OffsetFetch.
-    pub(super) offset_versions: (i16, i16),
+    /// Whether it keeps its partitions while it rejoins.
+    pub(super) is_cooperative: bool,
+    pub(super) offset_versions: OffsetVersions,
 }
 
-/// A partition that a member has.
+/// The versions of OffsetCommit and OffsetFetch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OffsetVersions {
+    pub(super) commit: i16,
+    pub(super) fetch: i16,
+}
+
+/// A member's progress in a partition that it owns.
 #[derive(Clone, Debug)]
-pub(super) struct Lane {
-    /// Which.
+pub(super) struct Cursor {
     pub(super) spot: Spot,
-    /// The next offset to process; none until it is known what is committed.
+    /// The next offset to process, or `None` until the committed offset is fetched.
     pub(super) position: Option<i64>,
-    /// What was committed last, -1 for nothing.
+    /// The last committed offset, or -1.
     pub(super) committed: i64,
-    /// The position of the fetch that is under way.
+    /// The position of the fetch in flight.
     requested: Option<i64>,
 }
 
-impl Lane {
-    /// A partition of which nothing is known.
+impl Cursor {
+    /// Creates the cursor of a newly assigned partition.
     pub(super) const fn new(spot: Spot) -> Self {
         Self { spot, position: None, committed: -1, requested: None }
     }
 }
 
-/// A request that waits for its answer.
+/// A request in flight.
 #[derive(Debug)]
 pub(super) struct Sent {
-    /// What it was.
     pub(super) request: Call,
     /// When it was sent.
     pub(super) mark: Mark,
 }
 
-/// See [`Sent`].
+/// The kind of a request to the coordinator.
 #[derive(Debug)]
 pub(super) enum Call {
     /// FindCoordinator.
     Find,
-    /// JoinGroup; true if it is to take an instance id's place.
+    /// JoinGroup, and whether it lacks a member id and so claims the instance id.
     Join(bool),
     /// SyncGroup.
     Sync,
     /// Heartbeat.
     Beat,
-    /// ConsumerGroupHeartbeat; true for a first one.
+    /// ConsumerGroupHeartbeat, and whether it joins the group.
     ModernBeat(bool),
     /// LeaveGroup.
     Leave,
@@ -139,14 +143,14 @@ pub(super) enum Call {
     Offsets,
 }
 
-/// Where a member is.
+/// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// It starts at this time.
     Down(u64),
     /// It runs.
     Up,
-    /// It was fenced by one of its own name, and does not come back.
+    /// Another process has taken its instance id, and it does not return.
     Fenced,
 }
 
@@ -159,62 +163,58 @@ pub(super) enum Protocol {
     Modern(Modern),
 }
 
-/// See the file's head.
+/// A model consumer in a group.
 #[derive(Debug)]
 pub(super) struct Member {
     /// Index of its group.
     pub(super) group: usize,
-    pub(super) habits: Habits,
+    pub(super) profile: Profile,
     pub(super) rng: Rng,
     pub(super) state: State,
     pub(super) subscription: Subscription,
     pub(super) link: Option<Link>,
-    /// What waits on `link`.
+    /// The requests in flight on `link`.
     pub(super) sent: VecDeque<Sent>,
     fetch_link: Option<Link>,
     is_fetching: bool,
-    pub(super) lanes: Vec<Lane>,
+    pub(super) cursors: Vec<Cursor>,
     pub(super) protocol: Protocol,
-    /// The protocol that it may go over to.
+    /// The protocol that a member of a mixed group may convert to.
     pub(super) other: Option<Protocol>,
-    /// When it wants to move.
+    /// When it next acts, in ns.
     wake: u64,
     stalled_until: u64,
     /// It has stalled, and has not committed since.
-    has_slept: bool,
-    pub(super) next_beat: u64,
+    has_stalled: bool,
+    pub(super) next_heartbeat: u64,
     next_commit: u64,
-    /// When a heartbeat, or a join, was last answered well: when that was sent.
-    pub(super) last_ok: u64,
+    /// When the last successful heartbeat or SyncGroup request was sent.
+    pub(super) renewed_at: u64,
 }
 
 impl Member {
-    /// A member that has not started.
-    pub(super) fn new(
-        group: usize,
-        habits: Habits,
-        (protocol, other): (Protocol, Option<Protocol>),
-        rng: Rng,
-    ) -> Self {
+    /// Creates a member that has not started.
+    pub(super) fn new(plan: MemberPlan, rng: Rng) -> Self {
+        let MemberPlan { group, profile, protocol, other } = plan;
         Self {
             group,
             rng,
-            state: State::Down(habits.starts),
-            subscription: habits.subscription.clone(),
+            state: State::Down(profile.starts),
+            subscription: profile.subscription.clone(),
             link: None,
             sent: VecDeque::new(),
             fetch_link: None,
             is_fetching: false,
-            lanes: Vec::new(),
+            cursors: Vec::new(),
             protocol,
             other,
-            wake: habits.starts,
+            wake: profile.starts,
             stalled_until: 0,
-            has_slept: false,
-            next_beat: 0,
+            has_stalled: false,
+            next_heartbeat: 0,
             next_commit: 0,
-            last_ok: 0,
-            habits,
+            renewed_at: 0,
+            profile,
         }
     }
 
@@ -232,7 +232,7 @@ impl Member {
         [&self.link, &self.fetch_link].into_iter().flatten().any(|link| link.client() == client)
     }
 
-    /// Whether it takes part, or would.
+    /// Whether its process runs.
     pub(super) fn is_up(&self) -> bool {
         self.state == State::Up
     }
@@ -244,92 +244,92 @@ impl Member {
 
     /// Whether it has a partition.
     pub(super) fn owns(&self, spot: Spot) -> bool {
-        self.lanes.iter().any(|lane| lane.spot == spot)
+        self.cursors.iter().any(|cursor| cursor.spot == spot)
     }
 
-    /// Whether what it has need not be what it subscribes to, which its group may not have heard.
-    pub(super) const fn stands_in(&self) -> bool {
+    /// Whether its assignment was made for a predecessor, whose subscription may differ.
+    pub(super) const fn has_inherited_assignment(&self) -> bool {
         match &self.protocol {
-            Protocol::Classic(classic) => classic.stands_in(),
+            Protocol::Classic(classic) => classic.has_inherited_assignment(),
             Protocol::Modern(_) => false,
         }
     }
 
-    /// The instance id of one that waits until another of that name is gone.
-    pub(super) fn waiting_twin(&self) -> Option<String> {
+    /// Returns the instance id of a member that would wait for another holder of that id to leave.
+    pub(super) fn exclusive_instance_id(&self) -> Option<String> {
         let is_modern = matches!(self.protocol, Protocol::Modern(_));
-        self.habits.instance.clone().filter(|_| is_modern && !self.is_fenced())
+        if is_modern && !self.is_fenced() { self.profile.instance.clone() } else { None }
     }
 
-    /// It does not come back.
-    pub(super) fn give_up(&mut self, board: &mut Board) {
-        self.become_fenced(board);
-    }
-
-    /// Comes back, whatever it was.
+    /// Restarts the member, even if it was fenced.
     pub(super) fn revive(&mut self, time: u64) {
         self.state = State::Down(time);
     }
 
-    /// Troubles are over: it goes on, or comes back soon.
+    /// Ends the member's faults. If it is stalled or down, it continues soon.
     pub(super) fn drain(&mut self, time: u64) {
-        self.habits.troubles.clear();
-        // One that beats less often than a rebalance lasts hears of it when it is out: such members put
-        // each other out for ever, with Kafka as well.
-        self.habits.beat_ms = self.habits.beat_ms.min(self.habits.rebalance_ms / 2);
+        self.profile.faults.clear();
+        // A member whose heartbeat interval exceeds the rebalance timeout misses each rebalance. Such
+        // members evict each other forever, also with Kafka.
+        self.profile.heartbeat_ms = self.profile.heartbeat_ms.min(self.profile.rebalance_ms / 2);
         self.stalled_until = self.stalled_until.min(time + 100 * MS);
         if let State::Down(until) = self.state {
             self.state = State::Down(until.min(time + 500 * MS));
         }
     }
 
-    /// Whether it is where it should be: it has its partitions, has processed all and committed
-    /// it, and was heard of since.
-    pub(super) fn is_settled(&self, board: &Board, since: u64) -> bool {
-        let is_in = match &self.protocol {
-            Protocol::Classic(classic) => classic.is_in(),
-            Protocol::Modern(modern) => modern.is_in(),
+    /// Whether it has its assignment, has processed and committed all records, and has renewed its
+    /// session after the time `since`.
+    pub(super) fn is_settled(&self, shared: &SharedState, since: u64) -> bool {
+        let is_stable = match &self.protocol {
+            Protocol::Classic(classic) => classic.is_stable(),
+            Protocol::Modern(modern) => modern.is_stable(),
         };
-        let is_through = |lane: &Lane| {
-            let end = board.topics[lane.spot.topic].ends.get(lane.spot.partition).copied();
-            lane.position == end && (lane.committed == end.unwrap_or(0) || end == Some(0))
+        let is_finished = |cursor: &Cursor| {
+            let end = shared.topics[cursor.spot.topic].ends.get(cursor.spot.partition).copied();
+            cursor.position == end && (cursor.committed == end.unwrap_or(0) || end == Some(0))
         };
-        is_in && self.last_ok > since && self.lanes.iter().all(is_through)
+        is_stable && self.renewed_at > since && self.cursors.iter().all(is_finished)
     }
 
-    /// Where it stands, for saying what is waited for.
+    /// Describes the state, for diagnostics.
     pub(super) fn describe(&self) -> String {
-        let lanes = self.lanes.iter();
-        let lanes: Vec<_> = lanes.map(|it| (it.spot, it.position, it.committed)).collect();
+        let cursors = self.cursors.iter();
+        let cursors: Vec<_> =
+            cursors.map(|cursor| (cursor.spot, cursor.position, cursor.committed)).collect();
         let requests: Vec<_> = self.sent.iter().map(|sent| &sent.request).collect();
         let protocol = match &self.protocol {
             Protocol::Classic(classic) => classic.describe(),
             Protocol::Modern(modern) => modern.describe(),
         };
-        format!("{:?} {protocol} lanes {lanes:?} waits for {requests:?}", self.state)
+        format!("{:?} {protocol} lanes {cursors:?} waits for {requests:?}", self.state)
     }
 
-    /// The topics it wants, by their names; of an expression all there are.
-    pub(super) fn wants(&self, board: &Board, topic: usize) -> bool {
+    /// Whether it subscribes to a topic's name.
+    pub(super) fn subscribes_to(&self, shared: &SharedState, topic: usize) -> bool {
         match &self.subscription {
             Subscription::Topics(topics) => {
-                let name = &board.topics[topic].name;
-                topics.iter().any(|it| board.topics[*it].name == *name)
+                let name = &shared.topics[topic].name;
+                topics.iter().any(|subscribed| shared.topics[*subscribed].name == *name)
             }
-            Subscription::Everything => topic < board.topics.len(),
+            Subscription::Everything => topic < shared.topics.len(),
         }
     }
 
-    /// The topics that it names when it says what it subscribes to.
-    ///
-    /// - `lists`: an expression is told as the names that match it now.
-    pub(super) fn named_topics(&self, board: &Board, lists: bool) -> BTreeSet<usize> {
-        let names_any = lists || matches!(self.subscription, Subscription::Topics(_));
-        let all = 0..board.topics.len();
-        all.filter(|&topic| names_any && self.wants(board, topic)).collect()
+    /// Returns the topics that its subscription lists by name. With `expands_regex`, a regular
+    /// expression is sent as the names that match it.
+    pub(super) fn named_topics(
+        &self,
+        shared: &SharedState,
+        expands_regex: bool,
+    ) -> BTreeSet<usize> {
+        if self.subscription == Subscription::Everything && !expands_regex {
+            return BTreeSet::new();
+        }
+        (0..shared.topics.len()).filter(|&topic| self.subscribes_to(shared, topic)).collect()
     }
 
-    /// Its connections' ends may have come with the end of the power.
+    /// Resets the connections after a power loss of the broker's machine.
     pub(super) fn on_power_loss<M>(&mut self, world: &mut World<M>) {
         for link in [&self.link, &self.fetch_link].into_iter().flatten() {
             world.client_reset(link.client());
@@ -343,7 +343,7 @@ impl Member {
     pub(super) fn on_wake<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
     ) -> Result<(), String> {
         let time = world.time();
         if let State::Down(until) = self.state {
@@ -351,37 +351,39 @@ impl Member {
                 return Ok(());
             }
             self.state = State::Up;
-            self.next_beat = time;
-            self.begin_life(time);
+            self.next_heartbeat = time;
+            self.start_process(time);
         }
-        if !self.has_slept || self.rng.chance(500) {
-            // What arrived while it stalled.
-            self.on_news(world, board)?;
-        } else {
-            self.wake = time + 1;
+
+        // After a stall, the member sometimes acts before it reads what has arrived.
+        if !self.has_stalled || self.rng.chance(500) {
+            self.on_readable(world, shared)?;
         }
         self.wake = time + 1 + self.rng.below(20 * MS);
-        if !self.is_up() || self.befall(world, board) {
+        if !self.is_up() || self.apply_due_fault(world, shared) {
             return Ok(());
         }
+
         self.check_responses(time)?;
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
             if self.rng.chance(400) {
-                self.send_find(world, board);
+                self.send_find(world, shared);
             }
         }
-        if std::mem::take(&mut self.has_slept) {
+
+        if std::mem::take(&mut self.has_stalled) {
             // It does not know yet what it has lost.
-            self.commit_all(world, board);
+            self.commit_all(world, shared);
         }
-        self.commit(world, board);
+        self.commit(world, shared);
+
         match self.protocol {
-            Protocol::Classic(_) => self.step_classic(world, board)?,
-            Protocol::Modern(_) => self.step_modern(world, board)?,
+            Protocol::Classic(_) => self.step_classic(world, shared)?,
+            Protocol::Modern(_) => self.step_modern(world, shared)?,
         }
-        self.look_up(world, board);
-        self.fetch(world, board);
+        self.fetch_missing_offsets(world, shared);
+        self.fetch(world, shared);
         Ok(())
     }
 
@@ -396,64 +398,66 @@ impl Member {
         }
     }
 
-    /// A new process of this member: it knows nothing.
-    fn begin_life(&mut self, time: u64) {
-        self.lanes.clear();
-        self.next_commit = time + self.rng.below(self.habits.commit_ms * MS);
+    /// Resets the state for a new process of this member.
+    fn start_process(&mut self, time: u64) {
+        self.cursors.clear();
+        self.next_commit = time + self.rng.below(self.profile.commit_ms * MS);
         match &mut self.protocol {
-            Protocol::Classic(classic) => classic.begin_life(),
-            Protocol::Modern(modern) => modern.begin_life(&mut self.rng),
+            Protocol::Classic(classic) => classic.start_process(),
+            Protocol::Modern(modern) => modern.start_process(&mut self.rng),
         }
     }
 
-    /// Lets happen what is due; true if it does not go on for now.
-    fn befall<M>(&mut self, world: &mut World<M>, board: &mut Board) -> bool {
+    /// Applies the next fault if it is due. Returns whether the member stops for now.
+    fn apply_due_fault<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) -> bool {
         let time = world.time();
-        if self.habits.troubles.front().is_none_or(|(at, _)| *at > time) {
+        if self.profile.faults.front().is_none_or(|(at, _)| *at > time) {
             return false;
         }
-        let Some((_, trouble)) = self.habits.troubles.pop_front() else { return false };
-        let line = format_args!("{time} member of {}: {trouble:?}", self.habits.group_id);
+
+        let Some((_, fault)) = self.profile.faults.pop_front() else { return false };
+        let line = format_args!("{time} member of {}: {fault:?}", self.profile.group_id);
         world.trace_mut().line(line);
-        match trouble {
-            Trouble::Crash(ms) => {
-                self.crash(world, board, time + ms * MS);
+
+        match fault {
+            Fault::Crash(ms) => {
+                self.crash(world, shared, time + ms * MS);
                 true
             }
-            Trouble::Vanish(ms) => {
-                self.go_down(board, time + ms * MS);
+            Fault::Vanish(ms) => {
+                self.go_down(shared, time + ms * MS);
                 true
             }
-            Trouble::Stall(ms) => {
+            Fault::Stall(ms) => {
                 self.stalled_until = time + ms * MS;
-                self.has_slept = true;
+                self.has_stalled = true;
                 true
             }
-            Trouble::Leave(ms) => {
-                self.leave(world, board, time + ms * MS);
+            Fault::Leave(ms) => {
+                self.leave(world, shared, time + ms * MS);
                 true
             }
-            Trouble::Convert(ms) => {
+            Fault::Convert(ms) => {
                 let until = time + ms * MS;
                 if self.rng.chance(700) {
-                    self.leave(world, board, until);
+                    self.leave(world, shared, until);
                 } else {
-                    self.crash(world, board, until);
+                    self.crash(world, shared, until);
                 }
                 if let Some(other) = self.other.take() {
                     self.other = Some(std::mem::replace(&mut self.protocol, other));
                 }
                 true
             }
-            Trouble::Resubscribe(subscription) => {
+            Fault::Resubscribe(subscription) => {
                 self.subscription = subscription;
                 match &mut self.protocol {
                     Protocol::Classic(classic) => classic.rejoin(),
-                    Protocol::Modern(modern) => modern.say_all(),
+                    Protocol::Modern(modern) => modern.resend_all_fields(),
                 }
                 false
             }
-            Trouble::Reset => {
+            Fault::Reset => {
                 for link in [&self.link, &self.fetch_link].into_iter().flatten() {
                     world.break_connection(link.client());
                 }
@@ -462,41 +466,42 @@ impl Member {
         }
     }
 
-    fn crash<M>(&mut self, world: &mut World<M>, board: &mut Board, until: u64) {
+    fn crash<M>(&mut self, world: &mut World<M>, shared: &mut SharedState, until: u64) {
         for link in [self.link.take(), self.fetch_link.take()].into_iter().flatten() {
             world.client_close(link.client());
         }
-        self.go_down(board, until);
+        self.go_down(shared, until);
     }
 
-    fn leave<M>(&mut self, world: &mut World<M>, board: &mut Board, until: u64) {
-        self.commit(world, board);
+    fn leave<M>(&mut self, world: &mut World<M>, shared: &mut SharedState, until: u64) {
+        self.commit(world, shared);
         match self.protocol {
-            Protocol::Classic(_) => self.leave_classic(world, board),
-            Protocol::Modern(_) => self.leave_modern(world, board),
+            Protocol::Classic(_) => self.leave_classic(world, shared),
+            Protocol::Modern(_) => self.leave_modern(world, shared),
         }
         // What was sent still arrives.
-        self.crash(world, board, until);
+        self.crash(world, shared, until);
     }
 
-    /// Its process ends.
-    pub(super) fn go_down(&mut self, board: &mut Board, until: u64) {
+    /// Ends the member's process, which restarts at the time `until`.
+    pub(super) fn go_down(&mut self, shared: &mut SharedState, until: u64) {
         self.link = None;
         self.fetch_link = None;
         self.sent.clear();
         self.is_fetching = false;
-        self.lanes.clear();
+        self.cursors.clear();
         self.state = State::Down(until);
+
         let id = match &self.protocol {
             Protocol::Classic(classic) => classic.id(),
             Protocol::Modern(modern) => modern.id(),
         };
-        board.ledgers[self.group].on_gone(id);
+        shared.ledgers[self.group].on_gone(id);
     }
 
-    /// Another process of its instance id has taken its place.
-    pub(super) fn become_fenced(&mut self, board: &mut Board) {
-        self.go_down(board, u64::MAX);
+    /// Stops the member for good, because another process has its instance id.
+    pub(super) fn become_fenced(&mut self, shared: &mut SharedState) {
+        self.go_down(shared, u64::MAX);
         self.state = State::Fenced;
     }
 
@@ -506,32 +511,34 @@ impl Member {
         self.wake = world.time() + self.rng.between(1, 60) * MS;
         match &mut self.protocol {
             Protocol::Classic(classic) => classic.on_disconnected(),
-            Protocol::Modern(modern) => modern.say_all(),
+            Protocol::Modern(modern) => modern.resend_all_fields(),
         }
     }
 
     /// Handles incoming data or a closed connection.
-    pub(super) fn on_news<M>(
+    pub(super) fn on_readable<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
     ) -> Result<(), String> {
         if world.time() < self.stalled_until {
             return Ok(());
         }
+
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
-            self.on_response(world, board, &frame)?;
+            self.on_response(world, shared, &frame)?;
         }
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.on_disconnected(world);
         }
+
         while let Some(link) = &mut self.fetch_link
             && let Some(frame) = link.receive(world)
         {
             self.is_fetching = false;
-            self.on_fetched(board, &frame)?;
+            self.on_fetched(shared, &frame)?;
         }
         if self.fetch_link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.fetch_link = None;
@@ -543,64 +550,65 @@ impl Member {
     fn on_response<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         frame: &[u8],
     ) -> Result<(), String> {
         let Some(link) = &mut self.link else { return Ok(()) };
         let Some(Sent { request, mark }) = self.sent.pop_front() else {
             return Err("a response that nobody asked for".to_owned());
         };
+
         match request {
             Call::Find => {
                 let response = link.take::<FindCoordinatorRequest>(frame)?;
                 let error = match response.coordinators.first() {
-                    Some(found) => found.error_code,
+                    Some(coordinator) => coordinator.error_code,
                     None => response.error_code,
                 };
                 match error_of(error)? {
-                    error if error.is_none() || is_trouble(error) => Ok(()),
+                    error if error.is_none() || is_transient(error) => Ok(()),
                     error => Err(format!("FindCoordinator: {}", error.name())),
                 }
             }
-            Call::Join(claims) => {
+            Call::Join(claims_instance) => {
                 let response = link.take::<JoinGroupRequest>(frame)?;
-                if claims {
-                    self.end_claim(board, Speaks::Classic);
+                if claims_instance {
+                    self.end_claim(shared, ProtocolKind::Classic);
                 }
-                self.on_joined(world, board, mark, &response)
+                self.on_joined(world, shared, mark, &response)
             }
             Call::Sync => {
                 let response = link.take::<SyncGroupRequest>(frame)?;
-                self.on_synced(world, board, mark, &response)
+                self.on_synced(world, shared, mark, &response)
             }
             Call::Beat => {
                 let response = link.take::<HeartbeatRequest>(frame)?;
-                self.on_beat(world, board, mark, error_of(response.error_code)?)
+                self.on_heartbeat(world, shared, mark, error_of(response.error_code)?)
             }
-            Call::ModernBeat(joins) => {
+            Call::ModernBeat(is_join) => {
                 let response = link.take::<ConsumerGroupHeartbeatRequest>(frame)?;
-                if joins {
-                    self.end_claim(board, Speaks::Modern);
+                if is_join {
+                    self.end_claim(shared, ProtocolKind::Modern);
                 }
-                self.on_modern_beat(world, board, mark, joins, &response)
+                self.on_modern_heartbeat(world, shared, mark, is_join, &response)
             }
-            // Nobody is there any more to whom it would matter.
+            // The member has already left, so the result does not matter.
             Call::Leave => link.take::<LeaveGroupRequest>(frame).map(|_| ()),
             Call::Commit(numbers) => {
                 let response = link.take::<OffsetCommitRequest>(frame)?;
-                self.on_committed(world.time(), board, &numbers, &response)
+                self.on_committed(world.time(), shared, &numbers, &response)
             }
             Call::Offsets => {
                 let response = link.take::<OffsetFetchRequest>(frame)?;
-                self.on_offsets(world.time(), board, mark, &response)
+                self.on_offsets(world.time(), shared, mark, &response)
             }
         }
     }
 
-    /// A request by which it takes its instance id's place is answered.
-    fn end_claim(&self, board: &mut Board, protocol: Speaks) {
-        if let Some(instance) = &self.habits.instance {
-            board.ledgers[self.group].on_claim_responded(instance, protocol);
+    /// Records the response to a request that claimed the member's instance id.
+    fn end_claim(&self, shared: &mut SharedState, protocol: ProtocolKind) {
+        if let Some(instance) = &self.profile.instance {
+            shared.ledgers[self.group].on_claim_response(instance, protocol);
         }
     }
 
@@ -610,15 +618,15 @@ impl Member {
     pub(super) fn send<M, R: millrace_net::Request>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
-        query: Call,
+        shared: &mut SharedState,
+        call: Call,
         request: &R,
         version: i16,
     ) {
         let Some(link) = &mut self.link else { return };
-        let claims = match query {
-            Call::Join(true) => Some(Speaks::Classic),
-            Call::ModernBeat(true) => Some(Speaks::Modern),
+        let claims = match call {
+            Call::Join(true) => Some(ProtocolKind::Classic),
+            Call::ModernBeat(true) => Some(ProtocolKind::Modern),
             Call::Join(false)
             | Call::ModernBeat(false)
             | Call::Find
@@ -628,32 +636,33 @@ impl Member {
             | Call::Commit(_)
             | Call::Offsets => None,
         };
-        if let (Some(protocol), Some(instance)) = (claims, &self.habits.instance) {
-            board.ledgers[self.group].on_claim_sent(instance, protocol);
+        if let (Some(protocol), Some(instance)) = (claims, &self.profile.instance) {
+            shared.ledgers[self.group].on_claim_sent(instance, protocol);
         }
-        let mark = board.ledgers[self.group].mark(world.time());
+
+        let mark = shared.ledgers[self.group].mark(world.time());
         link.send(world, request, version);
-        self.sent.push_back(Sent { request: query, mark });
+        self.sent.push_back(Sent { request: call, mark });
     }
 
-    pub(super) fn waits_for(&self, what: impl Fn(&Call) -> bool) -> bool {
-        self.sent.iter().any(|sent| what(&sent.request))
+    pub(super) fn waits_for(&self, predicate: impl Fn(&Call) -> bool) -> bool {
+        self.sent.iter().any(|sent| predicate(&sent.request))
     }
 
-    fn send_find<M>(&mut self, world: &mut World<M>, board: &mut Board) {
+    fn send_find<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let version = i16::try_from(self.rng.between(0, 6)).expect("small");
-        let key = self.habits.group_id.clone();
+        let key = self.profile.group_id.clone();
         let keys = if version < 4 { Vec::new() } else { vec![key.clone()] };
         let request = FindCoordinatorRequest {
             key: if version < 4 { key } else { String::new() },
             key_type: 0,
             coordinator_keys: keys,
         };
-        self.send(world, board, Call::Find, &request, version);
+        self.send(world, shared, Call::Find, &request, version);
     }
 
     /// Commits what has been processed since the last commit, if it is time.
-    fn commit<M>(&mut self, world: &mut World<M>, board: &mut Board) {
+    fn commit<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let time = world.time();
         if self.link.is_none()
             || time < self.next_commit
@@ -661,19 +670,19 @@ impl Member {
         {
             return;
         }
-        let spots: Vec<Spot> = self.lanes.iter().map(|lane| lane.spot).collect();
-        if self.commit_for(world, board, &spots) {
-            self.next_commit = time + 1 + self.rng.below(self.habits.commit_ms * MS);
+
+        let spots: Vec<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+        if self.commit_for(world, shared, &spots) {
+            self.next_commit = time + 1 + self.rng.below(self.profile.commit_ms * MS);
         }
     }
 
-    /// Commits for everything, also what was committed before: as a member does that is about to
-    /// lose it, or has lost it and does not know.
-    pub(super) fn commit_all<M>(&mut self, world: &mut World<M>, board: &mut Board) {
-        let spots = |lane: &Lane| Some((lane.spot, lane.position?));
-        let due: Vec<(Spot, i64)> = self.lanes.iter().filter_map(spots).collect();
+    /// Commits all positions, even unchanged ones, as a member does when it loses its partitions.
+    pub(super) fn commit_all<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        let position = |cursor: &Cursor| Some((cursor.spot, cursor.position?));
+        let due: Vec<(Spot, i64)> = self.cursors.iter().filter_map(position).collect();
         if !due.is_empty() && self.is_member() && self.link.is_some() {
-            self.send_commit(world, board, &due);
+            self.send_commit(world, shared, &due);
         }
     }
 
@@ -684,68 +693,74 @@ impl Member {
         }
     }
 
-    /// Commits for some partitions; false if there is nothing to be said of them.
+    /// Commits the positions that have advanced in these partitions. Returns whether it sent a request.
     pub(super) fn commit_for<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         spots: &[Spot],
     ) -> bool {
         let due: Vec<(Spot, i64)> = self
-            .lanes
+            .cursors
             .iter()
-            .filter(|lane| spots.contains(&lane.spot))
-            .filter_map(|lane| Some((lane.spot, lane.position?)).filter(|it| it.1 > lane.committed))
+            .filter(|cursor| {
+                spots.contains(&cursor.spot) && cursor.position > Some(cursor.committed)
+            })
+            .filter_map(|cursor| Some((cursor.spot, cursor.position?)))
             .collect();
         if due.is_empty() || !self.is_member() || self.link.is_none() {
             return false;
         }
-        self.send_commit(world, board, &due);
+
+        self.send_commit(world, shared, &due);
         true
     }
 
-    fn look_up<M>(&mut self, world: &mut World<M>, board: &mut Board) {
-        let unknown = |lane: &&Lane| lane.position.is_none();
-        let spots: Vec<Spot> = self.lanes.iter().filter(unknown).map(|lane| lane.spot).collect();
+    fn fetch_missing_offsets<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        let unknown = |cursor: &&Cursor| cursor.position.is_none();
+        let spots: Vec<Spot> =
+            self.cursors.iter().filter(unknown).map(|cursor| cursor.spot).collect();
         let is_busy = self.waits_for(|request| matches!(request, Call::Offsets));
         if !spots.is_empty() && !is_busy && self.link.is_some() {
-            self.send_look_up(world, board, &spots);
+            self.send_offset_fetch(world, shared, &spots);
         }
     }
 
-    /// What was looked up for a partition is known.
+    /// Starts a partition without a position at its fetched offset.
     pub(super) fn on_offset(&mut self, spot: Spot, offset: i64) {
-        let lane = self.lanes.iter_mut().find(|lane| lane.spot == spot);
-        if let Some(lane) = lane.filter(|lane| lane.position.is_none()) {
-            lane.position = Some(offset.max(0));
-            lane.committed = offset;
+        let cursor = self.cursors.iter_mut().find(|cursor| cursor.spot == spot);
+        if let Some(cursor) = cursor.filter(|cursor| cursor.position.is_none()) {
+            cursor.position = Some(offset.max(0));
+            cursor.committed = offset;
         }
     }
 
-    /// A commit for a partition was answered.
+    /// Records an acknowledged commit.
     pub(super) fn on_commit_done(&mut self, spot: Spot, offset: i64) {
-        if let Some(lane) = self.lanes.iter_mut().find(|lane| lane.spot == spot) {
-            lane.committed = lane.committed.max(offset);
+        if let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.spot == spot) {
+            cursor.committed = cursor.committed.max(offset);
         }
     }
 
-    fn fetch<M>(&mut self, world: &mut World<M>, board: &Board) {
+    fn fetch<M>(&mut self, world: &mut World<M>, shared: &SharedState) {
         if self.is_fetching {
             return;
         }
+
         let mut topics: Vec<FetchTopic> = Vec::new();
-        for lane in &mut self.lanes {
-            lane.requested = lane.position;
-            let Some(fetch_offset) = lane.position else { continue };
-            let Topic { name, id, .. } = &board.topics[lane.spot.topic];
+        for cursor in &mut self.cursors {
+            cursor.requested = cursor.position;
+            let Some(fetch_offset) = cursor.position else { continue };
+
+            let Topic { name, id, .. } = &shared.topics[cursor.spot.topic];
             let part = FetchPartition {
-                partition: i32::try_from(lane.spot.partition).expect("few partitions"),
+                partition: i32::try_from(cursor.spot.partition).expect("few partitions"),
                 fetch_offset,
-                partition_max_bytes: self.habits.fetch_bytes,
+                partition_max_bytes: self.profile.fetch_bytes,
                 ..FetchPartition::default()
             };
-            let is_it = |topic: &&mut FetchTopic| topic.topic == *name && topic.topic_id == *id;
-            match topics.iter_mut().find(is_it) {
+            let is_same = |topic: &&mut FetchTopic| topic.topic == *name && topic.topic_id == *id;
+            match topics.iter_mut().find(is_same) {
                 Some(topic) => topic.partitions.push(part),
                 None => topics.push(FetchTopic {
                     topic: name.clone(),
@@ -757,6 +772,7 @@ impl Member {
         if topics.is_empty() {
             return;
         }
+
         let request = FetchRequest {
             max_wait_ms: 50,
             min_bytes: 1,
@@ -765,46 +781,52 @@ impl Member {
             topics,
             ..FetchRequest::default()
         };
+
         let link = self.fetch_link.get_or_insert_with(|| Link::connect(world));
-        let version = if board.has_namesakes() { FETCH_VERSION_OF_IDS } else { FETCH_VERSION };
+        let version = if shared.reuses_topic_name() { FETCH_VERSION_OF_IDS } else { FETCH_VERSION };
         link.send(world, &request, version);
         self.is_fetching = true;
     }
 
-    fn on_fetched(&mut self, board: &mut Board, frame: &[u8]) -> Result<(), String> {
+    fn on_fetched(&mut self, shared: &mut SharedState, frame: &[u8]) -> Result<(), String> {
         let Some(link) = &mut self.fetch_link else { return Ok(()) };
         let response = link.take::<FetchRequest>(frame)?;
+
         for data in &response.responses {
-            let topic = board.topic(&data.topic, data.topic_id);
-            let is_it = |topic: &Topic| topic.is_gone && topic.name == data.topic;
-            if topic.is_none() && board.topics.iter().any(is_it) {
-                // It is told that, or was served before.
+            let topic = shared.topic(&data.topic, data.topic_id);
+            let is_deleted = |topic: &Topic| topic.is_gone && topic.name == data.topic;
+            if topic.is_none() && shared.topics.iter().any(is_deleted) {
+                // The topic was deleted while the request was in flight.
                 continue;
             }
             let topic = topic.ok_or_else(|| format!("unasked: {}", data.topic))?;
+
             for part in &data.partitions {
                 let partition = usize::try_from(part.partition_index)
                     .map_err(|_| "a negative partition".to_owned())?;
                 let spot = Spot { topic, partition };
-                let lane = self.lanes.iter_mut().find(|lane| lane.spot == spot);
-                // It may have been given up, and given back, meanwhile.
-                let Some(lane) = lane else { continue };
-                let requested = lane.requested.take();
-                let Some(from) = lane.position.filter(|_| requested == lane.position) else {
+                let cursor = self.cursors.iter_mut().find(|cursor| cursor.spot == spot);
+                // The partition may have been revoked, or revoked and assigned again, meanwhile.
+                let Some(cursor) = cursor else { continue };
+                let Some(from) = cursor.requested.take() else { continue };
+                if cursor.position != Some(from) {
                     continue;
-                };
+                }
+
                 let error = error_of(part.error_code)?;
                 if !error.is_none() {
-                    if is_trouble(error) {
+                    if is_transient(error) {
                         continue;
                     }
                     return Err(format!("{spot:?} from {from}: {}", error.name()));
                 }
+
                 let bytes = part.records.as_deref().unwrap_or_default();
-                let to = wire::read(bytes, from).map_err(|wrong| format!("{spot:?}: {wrong}"))?;
+                let to = wire::read(bytes, from)
+                    .map_err(|violation| format!("{spot:?}: {violation}"))?;
                 if to > from {
-                    board.ledgers[self.group].on_processed(spot, from, to);
-                    lane.position = Some(to);
+                    shared.ledgers[self.group].on_processed(spot, from, to);
+                    cursor.position = Some(to);
                 }
             }
         }

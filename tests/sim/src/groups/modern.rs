@@ -9,63 +9,62 @@ use millrace_net::messages::consumer_group_heartbeat::{
 };
 use millrace_world::{Rng, World};
 
-use super::Board;
-use super::ledger::{Joins, Mark, Spot};
-use super::member::{Call, Lane, Member, Protocol, Subscription};
-use super::writer::{error_of, is_trouble};
+use super::SharedState;
+use super::ledger::{Heartbeat, Identity, Mark, Spot};
+use super::member::{Call, Cursor, Member, Protocol, Subscription};
+use super::writer::is_transient;
+use crate::link::error_of;
 use crate::plan::MS;
 
-/// All of the groups' topics match it.
+/// A regular expression that matches all of the groups' topics.
 const EVERYTHING: &str = "group-topic-.*";
 
-/// See the file's head.
+/// The state of a member with the consumer protocol.
 #[derive(Debug)]
 pub(super) struct Modern {
     version: i16,
     id: String,
-    /// 0 until it is told one.
+    /// The member epoch, which is 0 until the member has joined.
     epoch: i32,
-    /// What it is to have, as it was told last.
+    /// The latest assignment.
     target: BTreeSet<Spot>,
-    /// It was told of a topic that it does not know yet.
-    is_puzzled: bool,
-    /// The next heartbeat says everything.
-    says_all: bool,
-    /// The topics it named when it last did. What is lost it says again.
-    said: BTreeSet<usize>,
-    /// The next heartbeat says what it has.
-    says_owned: bool,
-    /// When it gives up what it is to give up, ns.
+    /// Whether the latest assignment has a topic or a partition that the clients do not know yet.
+    has_unknown_partition: bool,
+    /// Whether the next heartbeat has all fields.
+    sends_all_fields: bool,
+    /// The topics that the last such heartbeat listed.
+    sent_topics: BTreeSet<usize>,
+    /// Whether the next heartbeat reports the owned partitions.
+    reports_owned: bool,
+    /// When the pending revocation completes, in ns.
     revokes_at: Option<u64>,
-    /// How long it takes to give something up, at most, ms.
+    /// The longest time that a revocation takes.
     revoke_ms: u64,
     assignor: Option<String>,
 }
 
 impl Modern {
-    /// A member that has not joined.
+    /// Creates a member that has not joined.
     pub(super) const fn new(version: i16, revoke_ms: u64, assignor: Option<String>) -> Self {
         Self {
             version,
             id: String::new(),
             epoch: 0,
             target: BTreeSet::new(),
-            is_puzzled: false,
-            says_all: true,
-            said: BTreeSet::new(),
-            says_owned: false,
+            has_unknown_partition: false,
+            sends_all_fields: true,
+            sent_topics: BTreeSet::new(),
+            reports_owned: false,
             revokes_at: None,
             revoke_ms,
             assignor,
         }
     }
 
-    /// Its member id.
     pub(super) fn id(&self) -> &str {
         &self.id
     }
 
-    /// Its epoch.
     pub(super) const fn epoch(&self) -> i32 {
         self.epoch
     }
@@ -75,26 +74,28 @@ impl Modern {
         self.epoch > 0
     }
 
-    /// Whether it has all that it was told to have, and has said so.
-    pub(super) const fn is_in(&self) -> bool {
+    /// Whether it owns its whole assignment, and has reported that.
+    pub(super) const fn is_stable(&self) -> bool {
         self.epoch > 0
-            && !self.is_puzzled
-            && !self.says_all
-            && !self.says_owned
+            && !self.has_unknown_partition
+            && !self.sends_all_fields
+            && !self.reports_owned
             && self.revokes_at.is_none()
     }
 
-    /// For saying what is waited for.
+    /// Describes the state, for diagnostics.
     pub(super) fn describe(&self) -> String {
-        let Self { id, epoch, target, is_puzzled, says_all, says_owned, .. } = self;
+        let Self {
+            id, epoch, target, has_unknown_partition, sends_all_fields, reports_owned, ..
+        } = self;
         format!(
-            "{id} in epoch {epoch}, target {target:?}, puzzled {is_puzzled}, says all {says_all}, \
-             owned {says_owned}"
+            "{id} in epoch {epoch}, target {target:?}, puzzled {has_unknown_partition}, says all {sends_all_fields}, \
+             owned {reports_owned}"
         )
     }
 
-    pub(super) fn begin_life(&mut self, rng: &mut Rng) {
-        // From version 1 on a member names itself.
+    pub(super) fn start_process(&mut self, rng: &mut Rng) {
+        // From version 1 on, a member generates its own id.
         self.id = if self.version >= 1 { format!("m-{:016x}", rng.word()) } else { String::new() };
         self.forget();
     }
@@ -102,15 +103,15 @@ impl Modern {
     fn forget(&mut self) {
         self.epoch = 0;
         self.target.clear();
-        self.is_puzzled = false;
-        self.says_all = true;
-        self.says_owned = false;
+        self.has_unknown_partition = false;
+        self.sends_all_fields = true;
+        self.reports_owned = false;
         self.revokes_at = None;
     }
 
-    /// What it said last may not have arrived.
-    pub(super) const fn say_all(&mut self) {
-        self.says_all = true;
+    /// Makes the next heartbeat complete, because the last one may not have arrived.
+    pub(super) const fn resend_all_fields(&mut self) {
+        self.sends_all_fields = true;
     }
 }
 
@@ -125,154 +126,182 @@ impl Member {
     pub(super) fn step_modern<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
     ) -> Result<(), String> {
         let time = world.time();
-        self.reconcile(world, board);
-        let is_beating = self.waits_for(|request| matches!(request, Call::ModernBeat(_)));
+        self.reconcile(world, shared);
+
+        let is_heartbeat_in_flight =
+            self.waits_for(|request| matches!(request, Call::ModernBeat(_)));
         let modern = self.modern();
-        let is_urgent = modern.says_owned || modern.epoch == 0;
-        let is_due = is_urgent || time >= self.next_beat;
-        // What must be asked again is not asked at once.
-        if is_beating || !is_due || (time < self.next_beat && self.rng.chance(500)) {
+        let is_urgent = modern.reports_owned || modern.epoch == 0;
+        let is_due = is_urgent || time >= self.next_heartbeat;
+        // An urgent heartbeat is sometimes delayed, so that retries do not spin.
+        if is_heartbeat_in_flight || !is_due || (time < self.next_heartbeat && self.rng.chance(500))
+        {
             return Ok(());
         }
-        self.beat(world, board);
+
+        self.send_modern_heartbeat(world, shared);
         Ok(())
     }
 
-    /// Gives up first, then takes.
-    fn reconcile<M>(&mut self, world: &mut World<M>, board: &mut Board) {
+    /// Revokes the partitions that are no longer assigned, and then takes the new ones.
+    fn reconcile<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let time = world.time();
-        let owned: BTreeSet<Spot> = self.lanes.iter().map(|lane| lane.spot).collect();
+        let owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
         let modern = self.modern();
         if modern.epoch == 0 {
             return;
         }
-        let gone: Vec<Spot> = owned.difference(&modern.target).copied().collect();
-        if !gone.is_empty() {
+
+        let revoked: Vec<Spot> = owned.difference(&modern.target).copied().collect();
+        if !revoked.is_empty() {
             match modern.revokes_at {
                 None => {
                     let ms = modern.revoke_ms;
-                    let at = time + self.rng.below(ms * MS + 1);
-                    self.modern().revokes_at = Some(at);
+                    let due = time + self.rng.below(ms * MS + 1);
+                    self.modern().revokes_at = Some(due);
                 }
-                Some(at) if time >= at => {
+                Some(due) if time >= due => {
                     if self.rng.chance(700) {
-                        self.commit_for(world, board, &gone);
+                        self.commit_for(world, shared, &revoked);
                     }
-                    self.lanes.retain(|lane| !gone.contains(&lane.spot));
+                    self.cursors.retain(|cursor| !revoked.contains(&cursor.spot));
                     let modern = self.modern();
                     modern.revokes_at = None;
-                    modern.says_owned = true;
-                    // As real clients, it has taken the new ones when it says so.
-                    self.reconcile(world, board);
+                    modern.reports_owned = true;
+                    // Like a real client, it takes the new partitions before it reports the revocation.
+                    self.reconcile(world, shared);
                 }
                 Some(_) => {}
             }
             return;
         }
+
         modern.revokes_at = None;
         let new: Vec<Spot> = modern.target.difference(&owned).copied().collect();
         if !new.is_empty() {
-            modern.says_owned = true;
-            self.lanes.extend(new.into_iter().map(Lane::new));
+            modern.reports_owned = true;
+            self.cursors.extend(new.into_iter().map(Cursor::new));
         }
     }
 
-    fn beat<M>(&mut self, world: &mut World<M>, board: &mut Board) {
+    fn send_modern_heartbeat<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let time = world.time();
-        self.next_beat = time + self.habits.beat_ms * MS;
-        let owned: BTreeSet<Spot> = self.lanes.iter().map(|lane| lane.spot).collect();
-        let (names, regex) = match &self.subscription {
-            Subscription::Topics(topics) => {
-                let name = |&topic: &usize| board.topics[topic].name.clone();
-                (Some(topics.iter().map(name).collect()), Some(String::new()))
-            }
-            Subscription::Everything => (Some(Vec::new()), Some(EVERYTHING.to_owned())),
-        };
-        let rebalance_timeout_ms = i32::try_from(self.habits.rebalance_ms).expect("short");
-        let group_id = self.habits.group_id.clone();
-        let instance_id = self.habits.instance.clone();
-        let named = self.named_topics(board, false);
+        self.next_heartbeat = time + self.profile.heartbeat_ms * MS;
+
         let modern = self.modern();
-        let joins = modern.epoch == 0;
-        let says_all = modern.says_all || joins;
-        let says_owned = says_all || modern.says_owned;
-        modern.says_all = false;
-        modern.says_owned = false;
-        let (id, version) = (modern.id.clone(), modern.version);
-        // It takes what it is told to have as soon as it can.
-        let holds = owned.union(&modern.target).copied().collect();
-        let said = says_owned.then_some(&holds);
-        let ledger = &mut board.ledgers[self.group];
-        ledger.on_beat_sent(&id, said, time);
-        if says_all {
-            ledger.on_subscription_sent(&id, &named);
-        }
-        let modern = self.modern();
-        if says_all {
-            modern.said = named;
-        }
-        let request = ConsumerGroupHeartbeatRequest {
-            group_id,
-            member_id: id,
+        let version = modern.version;
+        let is_join = modern.epoch == 0;
+        let sends_all_fields = modern.sends_all_fields || is_join;
+        let reports_owned = sends_all_fields || modern.reports_owned;
+        modern.sends_all_fields = false;
+        modern.reports_owned = false;
+
+        let mut request = ConsumerGroupHeartbeatRequest {
+            member_id: modern.id.clone(),
             member_epoch: modern.epoch,
-            instance_id,
-            rebalance_timeout_ms: if says_all { rebalance_timeout_ms } else { -1 },
-            subscribed_topic_names: names.filter(|_| says_all),
-            subscribed_topic_regex: regex.filter(|_| says_all && version >= 1),
-            server_assignor: modern.assignor.clone().filter(|_| says_all),
-            topic_partitions: says_owned.then(|| reported(board, &owned)),
+            group_id: self.profile.group_id.clone(),
+            instance_id: self.profile.instance.clone(),
+            rebalance_timeout_ms: -1,
+            subscribed_topic_names: None,
+            subscribed_topic_regex: None,
+            server_assignor: None,
+            topic_partitions: None,
             ..ConsumerGroupHeartbeatRequest::default()
         };
-        self.send(world, board, Call::ModernBeat(joins), &request, version);
+
+        let mut holds = None;
+        if reports_owned {
+            let owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+            request.topic_partitions = Some(by_topic_id(shared, &owned));
+            // The member takes its assigned partitions as soon as it can.
+            holds = Some(owned.union(&self.modern().target).copied().collect());
+        }
+        shared.ledgers[self.group].on_heartbeat_sent(&request.member_id, holds.as_ref(), time);
+
+        if sends_all_fields {
+            self.add_subscription(shared, &mut request);
+        }
+        self.send(world, shared, Call::ModernBeat(is_join), &request, version);
     }
 
-    pub(super) fn on_modern_beat<M>(
+    /// Adds the subscription and the settings to a heartbeat, and records the subscription as sent.
+    fn add_subscription(
+        &mut self,
+        shared: &mut SharedState,
+        request: &mut ConsumerGroupHeartbeatRequest,
+    ) {
+        let (names, regex) = match &self.subscription {
+            Subscription::Topics(topics) => {
+                (topics.iter().map(|&topic| shared.topics[topic].name.clone()).collect(), "")
+            }
+            Subscription::Everything => (Vec::new(), EVERYTHING),
+        };
+        request.subscribed_topic_names = Some(names);
+        if self.modern().version >= 1 {
+            request.subscribed_topic_regex = Some(regex.to_owned());
+        }
+        request.rebalance_timeout_ms = i32::try_from(self.profile.rebalance_ms).expect("short");
+        request.server_assignor.clone_from(&self.modern().assignor);
+
+        let named = self.named_topics(shared, false);
+        shared.ledgers[self.group].on_subscription_sent(&request.member_id, &named);
+        self.modern().sent_topics = named;
+    }
+
+    pub(super) fn on_modern_heartbeat<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         mark: Mark,
-        joins: bool,
+        is_join: bool,
         response: &ConsumerGroupHeartbeatResponse,
     ) -> Result<(), String> {
         let time = world.time();
         let error = error_of(response.error_code)?;
         if !error.is_none() {
-            return self.on_beat_refused(world, board, mark, error);
+            return self.on_heartbeat_refused(world, shared, mark, error);
         }
-        let owned: BTreeSet<Spot> = self.lanes.iter().map(|lane| lane.spot).collect();
+
+        let owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
         let modern = self.modern();
         if let Some(id) = &response.member_id {
             modern.id.clone_from(id);
         }
         modern.epoch = response.member_epoch;
-        let reported = match &response.assignment {
+
+        let assigned = match &response.assignment {
             None => None,
             Some(assignment) => {
-                let spots = spots(board, &assignment.topic_partitions);
-                modern.is_puzzled = spots.is_none();
-                // It asks again until it knows.
-                modern.says_all |= spots.is_none();
+                let spots = spots(shared, &assignment.topic_partitions);
+                modern.has_unknown_partition = spots.is_none();
+                // A complete heartbeat makes the coordinator repeat the assignment.
+                modern.sends_all_fields |= spots.is_none();
                 spots
             }
         };
-        if let Some(reported) = &reported {
-            modern.target.clone_from(reported);
+        if let Some(assigned) = &assigned {
+            modern.target.clone_from(assigned);
         }
-        let (id, epoch, said) = (modern.id.clone(), modern.epoch, modern.said.clone());
-        let who = self.habits.instance.clone().unwrap_or_else(|| id.clone());
-        let joins = if joins { Joins::Yes } else { Joins::No };
-        self.last_ok = mark.time;
-        let ledger = &mut board.ledgers[self.group];
+
+        let id = modern.id.clone();
+        let epoch = modern.epoch;
+        let sent_topics = modern.sent_topics.clone();
+        let member = Identity { id: &id, instance: self.profile.instance.as_deref() };
+        let heartbeat =
+            Heartbeat { member, epoch, is_join, assigned: assigned.as_ref(), owned: &owned };
+        self.renewed_at = mark.time;
+
+        let ledger = &mut shared.ledgers[self.group];
         let requested = ledger.requested_since(&id).unwrap_or(mark.time);
-        ledger.on_beat(mark, (&id, &who, epoch), joins, reported.as_ref(), &owned, time);
-        if response.assignment.is_some() && reported.is_none() {
-            // What it cannot read is as good as lost: its time to give something up may be running.
-            ledger.on_beat_sent(&id, None, requested);
+        ledger.on_heartbeat(mark, heartbeat, time);
+        if response.assignment.is_some() && assigned.is_none() {
+            // An unusable assignment counts as a lost response, which may have started a revocation.
+            ledger.on_heartbeat_sent(&id, None, requested);
         }
-        ledger.on_subscribed(mark, &id, &said, time);
+        ledger.on_subscribed(mark, &id, &sent_topics, time);
         Ok(())
     }
 
@@ -280,68 +309,70 @@ impl Member {
         clippy::wildcard_enum_match_arm,
         reason = "the codes are Kafka's, most are wrong here"
     )]
-    fn on_beat_refused<M>(
+    fn on_heartbeat_refused<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         mark: Mark,
         error: ErrorCode,
     ) -> Result<(), String> {
         let time = world.time();
         let id = self.modern().id.clone();
         let was_member = self.modern().is_member();
-        // Whatever was said may not have been heard.
-        self.modern().says_all = true;
+        // The coordinator may not have applied the request.
+        self.modern().sends_all_fields = true;
+
         match error {
             ErrorCode::FencedMemberEpoch
             | ErrorCode::UnknownMemberId
             | ErrorCode::GroupIdNotFound
                 if was_member =>
             {
-                board.ledgers[self.group].on_beat_refused(mark, &id, error, time);
-                board.ledgers[self.group].on_gone(&id);
-                self.commit_in_vain(world, board);
-                self.lanes.clear();
+                shared.ledgers[self.group].on_heartbeat_refused(mark, &id, error, time);
+                shared.ledgers[self.group].on_gone(&id);
+                self.maybe_commit_lost_partitions(world, shared);
+                self.cursors.clear();
                 self.modern().forget();
                 Ok(())
             }
             ErrorCode::UnreleasedInstanceId => {
-                self.next_beat = time + self.rng.between(20, 200) * MS;
+                self.next_heartbeat = time + self.rng.between(20, 200) * MS;
                 Ok(())
             }
             ErrorCode::FencedInstanceId => {
-                self.become_fenced(board);
+                self.become_fenced(shared);
                 Ok(())
             }
-            error if is_trouble(error) => Ok(()),
+            error if is_transient(error) => Ok(()),
             error => Err(format!("ConsumerGroupHeartbeat: {}", error.name())),
         }
     }
 
-    pub(super) fn leave_modern<M>(&mut self, world: &mut World<M>, board: &mut Board) {
-        let instance_id = self.habits.instance.clone();
-        let group_id = self.habits.group_id.clone();
+    pub(super) fn leave_modern<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        let instance_id = self.profile.instance.clone();
+        let group_id = self.profile.group_id.clone();
         let modern = self.modern();
         if modern.epoch == 0 {
             return;
         }
+
         let version = modern.version;
         let request = ConsumerGroupHeartbeatRequest {
             group_id,
             member_id: modern.id.clone(),
-            // A static member is away for a while, its place stays.
+            // A static member leaves only temporarily, and keeps its assignment.
             member_epoch: if instance_id.is_some() { -2 } else { -1 },
             instance_id,
             ..ConsumerGroupHeartbeatRequest::default()
         };
-        self.send(world, board, Call::Leave, &request, version);
+        self.send(world, shared, Call::Leave, &request, version);
     }
 }
 
-fn reported(board: &Board, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
+fn by_topic_id(shared: &SharedState, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
     let mut topics: Vec<TopicPartitions> = Vec::new();
     for spot in owned {
-        let topic_id = board.topics[spot.topic].id;
+        let topic_id = shared.topics[spot.topic].id;
         let index = i32::try_from(spot.partition).expect("few partitions");
         match topics.iter_mut().find(|topic| topic.topic_id == topic_id) {
             Some(topic) => topic.partitions.push(index),
@@ -351,14 +382,14 @@ fn reported(board: &Board, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
     topics
 }
 
-/// `None` with a topic or a partition of which the clients do not know yet.
-fn spots(board: &Board, reported: &[TopicPartitions]) -> Option<BTreeSet<Spot>> {
+/// Resolves an assignment. Returns `None` if the clients do not know one of its partitions yet.
+fn spots(shared: &SharedState, assigned: &[TopicPartitions]) -> Option<BTreeSet<Spot>> {
     let mut spots = BTreeSet::new();
-    for topics in reported {
-        let topic = board.topics.iter().position(|topic| topic.id == topics.topic_id)?;
-        for &partition in &topics.partitions {
+    for entry in assigned {
+        let topic = shared.topics.iter().position(|topic| topic.id == entry.topic_id)?;
+        for &partition in &entry.partitions {
             let partition = usize::try_from(partition).ok()?;
-            if partition >= board.topics[topic].ends.len() {
+            if partition >= shared.topics[topic].ends.len() {
                 return None;
             }
             spots.insert(Spot { topic, partition });

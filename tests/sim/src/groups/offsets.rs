@@ -12,36 +12,33 @@ use millrace_net::messages::offset_fetch::{
 use millrace_wire::Uuid;
 use millrace_world::World;
 
-use super::Board;
-use super::ledger::{Epoch, Mark, Spot};
+use super::SharedState;
+use super::ledger::{Epoch, Identity, Mark, Spot};
 use super::member::{Call, Member, Protocol};
-use super::writer::{error_of, is_trouble};
+use super::writer::is_transient;
+use crate::link::error_of;
 use crate::plan::Plant;
 
 /// From this version of OffsetFetch on a request names many groups.
 const GROUPS_FROM: i16 = 8;
 
-/// From this version of OffsetCommit on it says who a static member is.
+/// The first version of OffsetCommit with an instance id.
 const STATIC_FROM: i16 = 7;
-/// From these versions on members of the consumer protocol can be told apart.
+/// The first version of both requests that supports the consumer protocol.
 const EPOCHS_FROM: i16 = 9;
 
-/// One partition of an answer to OffsetFetch, in any version.
+/// One partition of an OffsetFetch response, in any version.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
-    /// Which.
+pub(super) struct FetchedOffset {
     pub(super) spot: Spot,
-    /// What is committed, -1 for nothing.
+    /// The committed offset, or -1.
     pub(super) offset: i64,
-    /// What was committed with it.
     pub(super) metadata: String,
 }
 
-/// A look-up of one group's offsets.
-///
-/// - `member`: its id and its epoch, for a member of the consumer protocol.
-pub(super) fn look_up(
-    board: &Board,
+/// Builds an OffsetFetch request. A `member` of the consumer protocol adds its id and epoch.
+pub(super) fn fetch_request(
+    shared: &SharedState,
     group_id: &str,
     member: Option<(&str, i32)>,
     spots: &[Spot],
@@ -50,14 +47,15 @@ pub(super) fn look_up(
     let mut topics: Vec<(usize, Vec<i32>)> = Vec::new();
     for spot in spots {
         let index = i32::try_from(spot.partition).expect("few partitions");
-        match topics.iter_mut().find(|topic| topic.0 == spot.topic) {
-            Some(topic) => topic.1.push(index),
+        match topics.iter_mut().find(|(topic, _)| *topic == spot.topic) {
+            Some((_, indexes)) => indexes.push(index),
             None => topics.push((spot.topic, vec![index])),
         }
     }
+
     if version < GROUPS_FROM {
         let topic = |(topic, partition_indexes): (usize, Vec<i32>)| OffsetFetchRequestTopic {
-            name: board.topics[topic].name.clone(),
+            name: shared.topics[topic].name.clone(),
             partition_indexes,
         };
         return OffsetFetchRequest {
@@ -66,9 +64,10 @@ pub(super) fn look_up(
             ..OffsetFetchRequest::default()
         };
     }
+
     let topic = |(topic, partition_indexes): (usize, Vec<i32>)| OffsetFetchRequestTopics {
-        name: board.topics[topic].name.clone(),
-        topic_id: board.topics[topic].id,
+        name: shared.topics[topic].name.clone(),
+        topic_id: shared.topics[topic].id,
         partition_indexes,
     };
     let group = OffsetFetchRequestGroup {
@@ -80,41 +79,58 @@ pub(super) fn look_up(
     OffsetFetchRequest { groups: vec![group], ..OffsetFetchRequest::default() }
 }
 
-/// What a look-up found, or the error of the whole group.
-pub(super) fn found(
-    board: &Board,
+/// Returns the offsets in a response, or the error of the whole group.
+pub(super) fn fetched_offsets(
+    shared: &SharedState,
     response: &OffsetFetchResponse,
-) -> Result<Vec<Found>, ErrorCode> {
-    let whole = |code| match ErrorCode::from_code(code) {
+) -> Result<Vec<FetchedOffset>, ErrorCode> {
+    let check_group = |code| match ErrorCode::from_code(code) {
         Some(error) if error.is_none() => Ok(()),
         error => Err(error.unwrap_or(ErrorCode::UnknownServerError)),
     };
-    let mut all = Vec::new();
+
+    let mut offsets = Vec::new();
     let mut add = |topic: Option<usize>, index: i32, offset, metadata: &Option<String>, code| {
         if let (Some(topic), Ok(partition), 0) = (topic, usize::try_from(index), code) {
             let spot = Spot { topic, partition };
-            all.push(Found { spot, offset, metadata: metadata.clone().unwrap_or_default() });
+            offsets.push(FetchedOffset {
+                spot,
+                offset,
+                metadata: metadata.clone().unwrap_or_default(),
+            });
         }
     };
-    whole(response.error_code)?;
+
+    check_group(response.error_code)?;
     for topic in &response.topics {
-        let at = board.topic(&topic.name, Uuid::ZERO);
+        let index = shared.topic(&topic.name, Uuid::ZERO);
         for part in &topic.partitions {
-            let (index, offset) = (part.partition_index, part.committed_offset);
-            add(at, index, offset, &part.metadata, part.error_code);
+            add(
+                index,
+                part.partition_index,
+                part.committed_offset,
+                &part.metadata,
+                part.error_code,
+            );
         }
     }
+
     for group in &response.groups {
-        whole(group.error_code)?;
+        check_group(group.error_code)?;
         for topic in &group.topics {
-            let at = board.topic(&topic.name, topic.topic_id);
+            let index = shared.topic(&topic.name, topic.topic_id);
             for part in &topic.partitions {
-                let (index, offset) = (part.partition_index, part.committed_offset);
-                add(at, index, offset, &part.metadata, part.error_code);
+                add(
+                    index,
+                    part.partition_index,
+                    part.committed_offset,
+                    &part.metadata,
+                    part.error_code,
+                );
             }
         }
     }
-    Ok(all)
+    Ok(offsets)
 }
 
 impl Member {
@@ -122,44 +138,45 @@ impl Member {
     pub(super) fn send_commit<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         due: &[(Spot, i64)],
     ) {
-        let version = self.habits.offset_versions.0;
-        let (id, epoch, said, instance, version) = match &self.protocol {
+        let (id, protocol_epoch) = match &self.protocol {
             Protocol::Classic(classic) => {
-                let epoch = classic.held_in();
-                let instance = self.habits.instance.clone();
-                let version = if instance.is_some() { version.max(STATIC_FROM) } else { version };
-                (classic.id().to_owned(), epoch, Epoch::Classic(epoch), instance, version)
+                (classic.id().to_owned(), Epoch::Classic(classic.assigned_generation()))
             }
-            Protocol::Modern(modern) => {
-                let epoch = modern.epoch();
-                let version = version.max(EPOCHS_FROM);
-                (modern.id().to_owned(), epoch, Epoch::Modern(epoch), None, version)
-            }
+            Protocol::Modern(modern) => (modern.id().to_owned(), Epoch::Modern(modern.epoch())),
         };
-        // Topic by topic, as the request and its answer are.
+        let (Epoch::Classic(epoch) | Epoch::Modern(epoch)) = protocol_epoch;
+
+        let mut version = self.profile.offset_versions.commit;
+        let mut instance = None;
+        if matches!(self.protocol, Protocol::Modern(_)) {
+            version = version.max(EPOCHS_FROM);
+        } else if self.profile.instance.is_some() {
+            version = version.max(STATIC_FROM);
+            instance.clone_from(&self.profile.instance);
+        }
+
+        // The numbers must have the order of the response, which is grouped by topic.
         let mut due = due.to_vec();
         due.sort_by_key(|(spot, _)| spot.topic);
         let mut numbers = Vec::new();
         let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
         for (spot, offset) in due {
-            let ledger = &mut board.ledgers[self.group];
-            let number = ledger.on_commit_sent(
-                (spot, offset),
-                (&id, instance.as_deref()),
-                said,
-                world.time(),
-            );
+            let ledger = &mut shared.ledgers[self.group];
+            let member = Identity { id: &id, instance: instance.as_deref() };
+            let number = ledger.on_commit_sent(spot, offset, member, protocol_epoch, world.time());
             numbers.push(number);
+
             let part = OffsetCommitRequestPartition {
                 partition_index: i32::try_from(spot.partition).expect("few partitions"),
                 committed_offset: offset,
                 committed_metadata: Some(number.to_string()),
                 ..OffsetCommitRequestPartition::default()
             };
-            let (name, topic_id) = (&board.topics[spot.topic].name, board.topics[spot.topic].id);
+            let name = &shared.topics[spot.topic].name;
+            let topic_id = shared.topics[spot.topic].id;
             match topics.iter_mut().find(|topic| topic.name == *name) {
                 Some(topic) => topic.partitions.push(part),
                 None => topics.push(OffsetCommitRequestTopic {
@@ -169,84 +186,88 @@ impl Member {
                 }),
             }
         }
+
         let mut request = OffsetCommitRequest {
-            group_id: self.habits.group_id.clone(),
+            group_id: self.profile.group_id.clone(),
             generation_id_or_member_epoch: epoch,
             member_id: id,
             group_instance_id: instance,
             topics,
             ..OffsetCommitRequest::default()
         };
-        if board.plant == Plant::OldGeneration {
-            board.ledgers[self.group].forge(&mut request);
+        if shared.plant == Plant::OldGeneration {
+            shared.ledgers[self.group].forge(&mut request);
         }
-        self.send(world, board, Call::Commit(numbers), &request, version);
+        self.send(world, shared, Call::Commit(numbers), &request, version);
     }
 
     pub(super) fn on_committed(
         &mut self,
         time: u64,
-        board: &mut Board,
+        shared: &mut SharedState,
         numbers: &[usize],
         response: &OffsetCommitResponse,
     ) -> Result<(), String> {
-        let mut left = numbers.iter();
+        let mut remaining = numbers.iter();
         for part in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let number = *left.next().ok_or("more partitions than were committed")?;
+            let number = *remaining.next().ok_or("more partitions than were committed")?;
             let error = error_of(part.error_code)?;
-            let ledger = &mut board.ledgers[self.group];
+            let ledger = &mut shared.ledgers[self.group];
             let (spot, offset) = ledger.commit(number);
-            ledger.on_commit_responded(number, error, time);
+            ledger.on_commit_response(number, error, time);
+
             if error.is_none() {
                 self.on_commit_done(spot, offset);
-            } else if !is_trouble(error) && !is_about_membership(error) {
+            } else if !is_transient(error) && !is_about_membership(error) {
                 return Err(format!("{spot:?}: a commit is answered with {}", error.name()));
             } else if error == ErrorCode::FencedInstanceId {
-                self.become_fenced(board);
+                self.become_fenced(shared);
                 return Ok(());
             }
         }
-        if left.next().is_some() {
+
+        if remaining.next().is_some() {
             return Err("fewer partitions than were committed".to_owned());
         }
         Ok(())
     }
 
-    pub(super) fn send_look_up<M>(
+    pub(super) fn send_offset_fetch<M>(
         &mut self,
         world: &mut World<M>,
-        board: &mut Board,
+        shared: &mut SharedState,
         spots: &[Spot],
     ) {
-        let version = self.habits.offset_versions.1;
+        let version = self.profile.offset_versions.fetch;
         let member = match &self.protocol {
             Protocol::Classic(_) => None,
             Protocol::Modern(modern) if modern.is_member() => Some((modern.id(), modern.epoch())),
             Protocol::Modern(_) => return,
         };
         let version = if member.is_some() { version.max(EPOCHS_FROM) } else { version };
-        let request = look_up(board, &self.habits.group_id, member, spots, version);
-        self.send(world, board, Call::Offsets, &request, version);
+
+        let request = fetch_request(shared, &self.profile.group_id, member, spots, version);
+        self.send(world, shared, Call::Offsets, &request, version);
     }
 
     pub(super) fn on_offsets(
         &mut self,
         time: u64,
-        board: &mut Board,
+        shared: &mut SharedState,
         mark: Mark,
         response: &OffsetFetchResponse,
     ) -> Result<(), String> {
-        match found(board, response) {
-            Ok(all) => {
-                for Found { spot, offset, metadata } in all {
-                    let ledger = &mut board.ledgers[self.group];
-                    ledger.on_offset(spot, (offset, &metadata), mark, time);
+        match fetched_offsets(shared, response) {
+            Ok(offsets) => {
+                for FetchedOffset { spot, offset, metadata } in offsets {
+                    let ledger = &mut shared.ledgers[self.group];
+                    ledger.on_offset(spot, offset, &metadata, mark, time);
                     self.on_offset(spot, offset);
                 }
                 Ok(())
             }
-            // It hears of it with its next heartbeat.
-            Err(error) if is_trouble(error) || is_about_membership(error) => Ok(()),
+            // The next heartbeat reports a membership error too.
+            Err(error) if is_transient(error) || is_about_membership(error) => Ok(()),
             Err(error) => Err(format!("a look-up is answered with {}", error.name())),
         }
     }

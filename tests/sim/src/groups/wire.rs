@@ -7,16 +7,14 @@ use bytes::Bytes;
 use millrace_engine::{BatchIter, OpenBatch};
 use millrace_wire::{Reader, WireError, Writer};
 
-/// Most bytes that a batch unpacks to.
+/// The largest decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Partitions by topic name.
-pub(super) type Named = BTreeMap<String, BTreeSet<i32>>;
+pub(super) type PartitionsByName = BTreeMap<String, BTreeSet<i32>>;
 
-/// A subscription as consumers write it.
-///
-/// - `owned`: what it has, and keeps while it joins.
-pub(crate) fn subscription(topics: &[String], owned: &Named) -> Bytes {
+/// Encodes a consumer's subscription, with the partitions that it keeps while it joins.
+pub(crate) fn subscription(topics: &[String], owned: &PartitionsByName) -> Bytes {
     let mut writer = Writer::new();
     // Version 1: topics, user data, owned partitions.
     writer.i16(1);
@@ -29,7 +27,7 @@ pub(crate) fn subscription(topics: &[String], owned: &Named) -> Bytes {
     Bytes::from(writer.into_vec())
 }
 
-fn write_named(writer: &mut Writer, named: &Named) {
+fn write_named(writer: &mut Writer, named: &PartitionsByName) {
     writer.array_count(Some(named.len()));
     for (topic, partitions) in named {
         writer.nullable_string(Some(topic));
@@ -40,11 +38,12 @@ fn write_named(writer: &mut Writer, named: &Named) {
     }
 }
 
-/// The topics of a subscription.
+/// Decodes the topics of a subscription.
 pub(super) fn subscribed(metadata: &[u8]) -> Result<Vec<String>, WireError> {
     let mut reader = Reader::new(metadata);
     reader.i16()?;
     let count = reader.array_count(2)?.unwrap_or(0);
+
     let mut topics = Vec::new();
     for _ in 0..count {
         topics.push(reader.nullable_string()?.unwrap_or_default().to_owned());
@@ -52,8 +51,8 @@ pub(super) fn subscribed(metadata: &[u8]) -> Result<Vec<String>, WireError> {
     Ok(topics)
 }
 
-/// An assignment as consumers write it.
-pub(super) fn assignment(named: &Named) -> Bytes {
+/// Encodes a consumer's assignment.
+pub(super) fn assignment(named: &PartitionsByName) -> Bytes {
     let mut writer = Writer::new();
     writer.i16(1);
     write_named(&mut writer, named);
@@ -61,12 +60,13 @@ pub(super) fn assignment(named: &Named) -> Bytes {
     Bytes::from(writer.into_vec())
 }
 
-/// The partitions of an assignment; nothing at all is none.
-pub(super) fn assigned(bytes: &[u8]) -> Result<Named, WireError> {
-    let mut named = Named::new();
+/// Decodes an assignment. An empty buffer assigns nothing.
+pub(super) fn assigned(bytes: &[u8]) -> Result<PartitionsByName, WireError> {
+    let mut named = PartitionsByName::new();
     if bytes.is_empty() {
         return Ok(named);
     }
+
     let mut reader = Reader::new(bytes);
     reader.i16()?;
     for _ in 0..reader.array_count(6)?.unwrap_or(0) {
@@ -80,25 +80,28 @@ pub(super) fn assigned(bytes: &[u8]) -> Result<Named, WireError> {
     Ok(named)
 }
 
-/// Reads a fetched slice from an offset on, and returns where it ends. The record at each offset
-/// must say so itself: a topic's only writer numbers them.
+/// Checks fetched records from an offset on, and returns the offset after them. Each record's value
+/// must be its offset.
 pub(super) fn read(bytes: &[u8], from: i64) -> Result<i64, String> {
     let mut next = from;
     for batch in BatchIter::new(bytes) {
-        let at = batch.header.base_offset;
+        let base_offset = batch.header.base_offset;
         if !batch.is_crc_right() {
-            return Err(format!("the CRC of the batch at {at:?} is wrong"));
+            return Err(format!("the CRC of the batch at {base_offset:?} is wrong"));
         }
+
         let open = OpenBatch::open(&batch, BODY_BYTES_MAX);
-        let open = open.map_err(|error| format!("the batch at {at:?}: {error:?}"))?;
+        let open = open.map_err(|error| format!("the batch at {base_offset:?}: {error:?}"))?;
         for record in open.records() {
-            let record = record.map_err(|error| format!("the batch at {at:?}: {error}"))?;
+            let record =
+                record.map_err(|error| format!("the batch at {base_offset:?}: {error}"))?;
             let offset = record.offset.0;
             let value = record.record.value.unwrap_or_default();
-            let said = value.try_into().map(i64::from_be_bytes).ok();
-            if said != Some(offset) {
+            let stored_offset = value.try_into().map(i64::from_be_bytes).ok();
+            if stored_offset != Some(offset) {
                 return Err(format!("the record at {offset} says {value:?}"));
             }
+
             if offset < next {
                 continue;
             }
@@ -116,11 +119,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn subscriptions_and_assignments_round_trip() {
         let topics = ["a".to_owned(), "b".to_owned()];
-        let named = Named::from([("a".to_owned(), BTreeSet::from([0, 3]))]);
+        let named = PartitionsByName::from([("a".to_owned(), BTreeSet::from([0, 3]))]);
+
         assert_eq!(subscribed(&subscription(&topics, &named)), Ok(topics.to_vec()));
         assert_eq!(assigned(&assignment(&named)), Ok(named));
-        assert_eq!(assigned(&[]), Ok(Named::new()));
+        assert_eq!(assigned(&[]), Ok(PartitionsByName::new()));
     }
 }

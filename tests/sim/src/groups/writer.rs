@@ -20,40 +20,48 @@ use millrace_wire::Uuid;
 use millrace_world::{Rng, World};
 
 use super::ledger::Spot;
-use crate::link::Link;
+use crate::link::{Link, error_of};
 use crate::plan::MS;
 
-/// Timestamp of all records: before the world begins, whatever its clock does.
+/// The timestamp of all records. It is in the past even after the wall clock is set back.
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;
 
 /// A topic of the groups.
 #[derive(Clone, Debug)]
 pub(super) struct Topic {
-    /// Its name.
     pub(super) name: String,
     /// Its id; zero until it is known to exist.
     pub(super) id: Uuid,
-    /// Records by partition, all of them acknowledged. As many as there are partitions for sure.
+    /// The acknowledged end of each partition that is known to exist.
     pub(super) ends: Vec<i64>,
     /// It is being deleted, or was.
     pub(super) is_gone: bool,
 }
 
 impl Topic {
-    /// Partitions that there are for sure; none once it is being deleted.
+    /// Returns the number of partitions that are known to exist, which is 0 once a deletion has begun.
     pub(super) const fn partitions(&self) -> usize {
         if self.is_gone { 0 } else { self.ends.len() }
     }
 }
 
-/// Something to do to a topic, by its index.
+/// Returns all partitions that are known to exist.
+pub(super) fn existing_partitions(topics: &[Topic]) -> Vec<Spot> {
+    let mut spots = Vec::new();
+    for (index, topic) in topics.iter().enumerate() {
+        spots.extend((0..topic.partitions()).map(|partition| Spot { topic: index, partition }));
+    }
+    spots
+}
+
+/// A change to the topic with the given index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
-    /// Create it with so many partitions.
+    /// Create it with this many partitions.
     Create(usize, usize),
-    /// Find out its id.
+    /// Wait until it has this many partitions, and learn its id.
     Identify(usize, usize),
-    /// Give it so many partitions.
+    /// Increase its partition count to this number.
     Grow(usize, usize),
     /// Delete it.
     Delete(usize),
@@ -73,14 +81,14 @@ struct Batch {
     bytes: Bytes,
 }
 
-/// See the file's head.
+/// The client that creates the groups' topics and writes to them.
 #[derive(Debug)]
 pub(super) struct Writer {
     rng: Rng,
     link: Option<Link>,
     in_flight: Option<Call>,
     wake: u64,
-    /// By time, ns.
+    /// The tasks with their times in ns, in order.
     tasks: VecDeque<(u64, Task)>,
     /// The task was sent before.
     is_repeat: bool,
@@ -92,7 +100,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// A writer that has not begun; `tasks` are in order of their times.
+    /// Creates a writer. `tasks` must be sorted by time.
     pub(super) fn new(tasks: Vec<(u64, Task)>, pause_max: u64, rng: Rng) -> Self {
         Self {
             rng,
@@ -118,7 +126,7 @@ impl Writer {
         self.link.as_ref()
     }
 
-    /// From now on it does at once what is left to do to topics, and appends nothing new.
+    /// Makes the remaining tasks due at once, and starts no new batch.
     pub(super) fn drain(&mut self) {
         self.is_draining = true;
         for (at, _) in &mut self.tasks {
@@ -143,9 +151,7 @@ impl Writer {
         self.on_disconnected(world);
     }
 
-    /// Its time has come.
-    ///
-    /// Returns the topic that it begins to delete, if any.
+    /// Sends the next request. Returns the topic that it deletes, if any.
     pub(super) fn on_wake<M>(
         &mut self,
         world: &mut World<M>,
@@ -155,9 +161,11 @@ impl Writer {
         if self.in_flight.is_some() || self.is_done() {
             return None;
         }
+
         let mut link = self.link.take().unwrap_or_else(|| Link::connect(world));
         self.in_flight = self.request(world, &mut link, topics);
         self.link = Some(link);
+
         let Some(Call::Task(Task::Delete(topic))) = self.in_flight else { return None };
         topics[topic].is_gone = true;
         Some(topic)
@@ -176,7 +184,8 @@ impl Writer {
             send_task(world, link, topics, task);
             return Some(Call::Task(task));
         }
-        let Some(identity) = self.identity else {
+
+        let Some((id, epoch)) = self.identity else {
             let request = InitProducerIdRequest {
                 transactional_id: None,
                 transaction_timeout_ms: 60_000,
@@ -185,10 +194,12 @@ impl Writer {
             link.send(world, &request, 4);
             return Some(Call::Identity);
         };
+
         if self.current.is_none() && !self.is_draining {
-            self.current = self.batch(topics, identity);
+            self.current = self.batch(topics, id, epoch);
         }
         let batch = self.current.clone()?;
+
         let index = i32::try_from(batch.spot.partition).expect("few partitions");
         let data = PartitionProduceData { index, records: Some(batch.bytes.clone()) };
         let name = topics[batch.spot.topic].name.clone();
@@ -203,18 +214,17 @@ impl Writer {
         Some(Call::Produce(batch))
     }
 
-    /// A new batch for some partition that is there.
-    fn batch(&mut self, topics: &[Topic], (id, epoch): (ProducerId, i16)) -> Option<Batch> {
-        let mut spots = Vec::new();
-        for (topic, known) in topics.iter().enumerate().filter(|(_, it)| !it.is_gone) {
-            spots.extend((0..known.ends.len()).map(|partition| Spot { topic, partition }));
-        }
+    /// Builds the next batch of a random partition, if any exists.
+    fn batch(&mut self, topics: &[Topic], id: ProducerId, epoch: i16) -> Option<Batch> {
+        let spots = existing_partitions(topics);
         if spots.is_empty() {
             return None;
         }
+
         let spot = spots[self.rng.index(spots.len())];
         let end = topics[spot.topic].ends[spot.partition];
         let count = i64::try_from(self.rng.between(1, 6)).expect("few");
+
         let base_sequence = i32::try_from(end).expect("few records");
         let producer = ProducerStamp { id, epoch, base_sequence };
         let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
@@ -226,7 +236,7 @@ impl Writer {
     }
 
     /// Handles incoming data or a closed connection.
-    pub(super) fn on_news<M>(
+    pub(super) fn on_readable<M>(
         &mut self,
         world: &mut World<M>,
         topics: &mut [Topic],
@@ -234,8 +244,10 @@ impl Writer {
         while let Some(link) = &mut self.link
             && let Some(frame) = link.receive(world)
         {
-            self.on_response(world, topics, &frame).map_err(|wrong| format!("writer: {wrong}"))?;
+            self.on_response(world, topics, &frame)
+                .map_err(|violation| format!("writer: {violation}"))?;
         }
+
         if self.link.as_ref().is_some_and(|link| link.has_ended(world)) {
             self.on_disconnected(world);
         }
@@ -276,10 +288,11 @@ impl Writer {
                 let topic = response.responses.first().ok_or("no topic in the answer")?;
                 let part = topic.partition_responses.first().ok_or("no partition")?;
                 let error = error_of(part.error_code)?;
-                if is_trouble(error) || error == ErrorCode::UnknownTopicOrPartition {
+                if is_transient(error) || error == ErrorCode::UnknownTopicOrPartition {
                     self.back_off(world);
                     return Ok(());
                 }
+
                 let end = &mut topics[batch.spot.topic].ends[batch.spot.partition];
                 let is_right = error.is_none() && part.base_offset == *end;
                 if !is_right && error != ErrorCode::DuplicateSequenceNumber {
@@ -287,6 +300,7 @@ impl Writer {
                     let name = error.name();
                     return Err(format!("{:?}: {name}, offset {base}, not {end}", batch.spot));
                 }
+
                 *end += batch.count;
                 self.current = None;
                 Ok(())
@@ -316,14 +330,16 @@ impl Writer {
             }
             Task::Identify(topic, count) => {
                 let response = link.take::<MetadataRequest>(frame)?;
-                let found = response.topics.first().ok_or("no topic in the answer")?;
-                let error = error_of(found.error_code)?;
-                let is_old = topics.iter().any(|it| it.is_gone && it.id == found.topic_id);
+                let listed = response.topics.first().ok_or("no topic in the answer")?;
+                let error = error_of(listed.error_code)?;
+
+                let is_old =
+                    topics.iter().any(|other| other.is_gone && other.id == listed.topic_id);
                 let has_all = !is_old
-                    && found.partitions.len() == count
-                    && found.partitions.iter().all(|partition| partition.leader_id >= 0);
+                    && listed.partitions.len() == count
+                    && listed.partitions.iter().all(|partition| partition.leader_id >= 0);
                 if error.is_none() && has_all {
-                    topics[topic].id = found.topic_id;
+                    topics[topic].id = listed.topic_id;
                     topics[topic].ends.resize(count, 0);
                 }
                 let error = if has_all { error } else { ErrorCode::LeaderNotAvailable };
@@ -347,20 +363,22 @@ impl Writer {
                 }
             }
         };
+
         if error.is_none() {
             self.is_repeat = false;
-            if let Some(front) = self.tasks.front_mut()
+            if let Some((_, current)) = self.tasks.front_mut()
                 && let Some(next) = next
             {
-                front.1 = next;
+                *current = next;
             } else {
                 self.tasks.pop_front();
             }
             return Ok(());
         }
+
         self.is_repeat |= !matches!(task, Task::Identify(..));
         self.back_off(world);
-        if is_trouble(error) || error == ErrorCode::UnknownTopicOrPartition {
+        if is_transient(error) || error == ErrorCode::UnknownTopicOrPartition {
             return Ok(());
         }
         Err(format!("{task:?}: {}", error.name()))
@@ -421,13 +439,8 @@ fn send_task<M>(world: &mut World<M>, link: &mut Link, topics: &[Topic], task: T
     }
 }
 
-/// The error of a code.
-pub(super) fn error_of(code: i16) -> Result<ErrorCode, String> {
-    ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
-}
-
 /// Whether the error comes from an injected fault and not from an invalid request.
-pub(super) fn is_trouble(error: ErrorCode) -> bool {
+pub(super) fn is_transient(error: ErrorCode) -> bool {
     let is_corrupt = error == ErrorCode::CorruptMessage;
     !is_corrupt && error.is_retriable() || error == ErrorCode::KafkaStorageError
 }

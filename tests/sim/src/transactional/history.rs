@@ -31,58 +31,67 @@ const COMPLETE_ABORT: i8 = Status::CompleteAbort as i8;
 /// A batch of a transaction, or its marker.
 #[derive(Clone, Copy, Debug)]
 struct Written {
-    /// Its place among all that was written.
+    /// Its position in the order of all appends.
     order: u64,
     id: i64,
     epoch: i16,
     marker: Option<TxnOutcome>,
 }
 
-/// Whose segment a file is.
+/// The log that a segment file belongs to.
 #[derive(Clone, Copy, Debug)]
 enum Owner {
     Ledger(i32),
     Coordinator,
 }
 
-/// What a plain reading of a partition comes to.
+/// A partition's transaction state, as a plain scan of its batches derives it.
 #[derive(Debug, Default)]
 pub(super) struct Model {
-    /// Where transactions begin that are open, by producer.
+    /// The first offset of each producer's open transaction.
     pub(super) open: BTreeMap<i64, i64>,
-    /// Producers, and the offsets from the first batch up to the marker.
+    /// The producer of each aborted transaction, and its offsets up to the marker.
     pub(super) aborted: Vec<(i64, Range<i64>)>,
     /// The last epoch of each producer.
     pub(super) epochs: BTreeMap<i64, i16>,
 }
 
+/// A log is compared again when one of these values changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LogExtent {
+    end: i64,
+    high_watermark: i64,
+    size_bytes: u64,
+}
+
 /// The batches that the broker has appended for the transactional workload.
 #[derive(Debug, Default)]
 pub struct History {
-    /// By the files' ids.
+    /// The owner of each file, by file id.
     owners: BTreeMap<u64, Option<Owner>>,
-    /// By partition and offset.
+    /// The transactional batches of the workload's topic, by partition and offset.
     ledger: BTreeMap<i32, BTreeMap<i64, Written>>,
-    /// By offset, with their places among all that was written.
+    /// The coordinator's states by offset, with their positions in the order of all appends.
     states: BTreeMap<i64, (u64, TransactionLogValue)>,
     written: u64,
     is_ending: bool,
-    /// By partition, as it was last compared: its end, high watermark and size.
-    compared: BTreeMap<i32, (i64, i64, u64)>,
-    /// Where the logs end that hold batches which their files have not got yet, by folder.
+    /// The extent of each partition when it was last compared.
+    compared: BTreeMap<i32, LogExtent>,
+    /// The ends of the logs that hold batches which their files lack so far, by directory.
     held_ends: BTreeMap<PathBuf, i64>,
 }
 
 impl History {
     /// Records the batches that a shard is about to append.
-    pub fn see<M>(&mut self, world: &World<M>, ops: &[Op<M>], held: &[Appended]) {
-        for it in held {
-            if let Some(owner) = owner_of_directory(&wire::directory((&it.topic, it.index))) {
-                BatchIter::new(&it.bytes).for_each(|batch| self.add(owner, &batch));
+    pub fn record_appends<M>(&mut self, world: &World<M>, ops: &[Op<M>], held: &[Appended]) {
+        for append in held {
+            if let Some(owner) = owner_of_directory(&wire::directory(&append.topic, append.index)) {
+                BatchIter::new(&append.bytes).for_each(|batch| self.add(owner, &batch));
             }
         }
+
         for op in ops {
-            // What a start writes once more is one piece, and old.
+            // A write with a single chunk repeats old batches during startup.
             if let Op::Write { file, chunks, .. } = op
                 && chunks.len() > 1
                 && let Some(owner) =
@@ -97,18 +106,22 @@ impl History {
         self.written += 1;
         let header = &batch.header;
         let offset = header.base_offset.0;
+
+        // An append replaces whatever a crash has lost from its offset on.
         let Owner::Ledger(index) = owner else {
             self.states.split_off(&offset);
             self.states.extend(state_of(batch).map(|state| (offset, (self.written, state))));
             return;
         };
+
         let log = self.ledger.entry(index).or_default();
         log.split_off(&offset);
-        let marker = header.is_control().then(|| end_txn_of(batch).ok().flatten()).flatten();
+        let marker = if header.is_control() { end_txn_of(batch).ok().flatten() } else { None };
         self.is_ending |= marker.is_some();
         if header.is_transactional() {
-            let (id, epoch) = (header.producer_id.0, header.producer_epoch);
-            let marker = marker.map(|it| it.outcome);
+            let id = header.producer_id.0;
+            let epoch = header.producer_epoch;
+            let marker = marker.map(|marker| marker.outcome);
             log.insert(offset, Written { order: self.written, id, epoch, marker });
         }
     }
@@ -124,13 +137,16 @@ impl History {
     pub fn compare(
         &mut self,
         disk: &Disk,
-        (topic, index, log): (&str, i32, &Log),
+        topic: &str,
+        index: i32,
+        log: &Log,
     ) -> Result<(), String> {
         if log.held().is_some() {
-            self.held_ends.insert(wire::directory((topic, index)), log.written_offset().0);
+            self.held_ends.insert(wire::directory(topic, index), log.written_offset().0);
         } else if !self.held_ends.is_empty() {
-            self.held_ends.remove(&wire::directory((topic, index)));
+            self.held_ends.remove(&wire::directory(topic, index));
         }
+
         if topic != TOPIC {
             return Ok(());
         }
@@ -138,29 +154,40 @@ impl History {
             self.compared.remove(&index);
             return Ok(());
         }
-        let (start, end) = (log.log_start_offset().0, log.log_end_offset().0);
-        let standing = (end, log.high_watermark().0, log.size_bytes());
-        if self.compared.insert(index, standing) == Some(standing) {
+
+        let start = log.log_start_offset().0;
+        let end = log.log_end_offset().0;
+        let high_watermark = log.high_watermark().0;
+        let extent = LogExtent { end, high_watermark, size_bytes: log.size_bytes() };
+        if self.compared.insert(index, extent) == Some(extent) {
             return Ok(());
         }
+
         let model = self.model(index, start..end);
-        let wrong = |known: &dyn std::fmt::Debug| {
-            Err(format!("partition {index}, {start} to {end}, has {model:?} and knows {known:?}"))
+        let mismatch = |actual: &dyn std::fmt::Debug| {
+            Err(format!("partition {index}, {start} to {end}, has {model:?} and knows {actual:?}"))
         };
-        let due = model.epochs.iter().map(|(id, epoch)| (*id, *epoch, model.open.get(id).copied()));
-        let known = log.producers().iter();
-        if !known.map(|(id, it)| (id.0, it.epoch, it.txn_first_offset.map(|at| at.0))).eq(due) {
-            return wrong(log.producers());
+
+        let expected =
+            model.epochs.iter().map(|(id, epoch)| (*id, *epoch, model.open.get(id).copied()));
+        let producers = log
+            .producers()
+            .iter()
+            .map(|(id, entry)| (id.0, entry.epoch, entry.txn_first_offset.map(|first| first.0)));
+        if !producers.eq(expected) {
+            return mismatch(log.producers());
         }
-        let undecided = self.model(index, start..standing.1).open.into_values().min();
-        if log.last_stable_offset().0 != undecided.unwrap_or(standing.1) {
-            return wrong(&log.last_stable_offset());
+
+        let undecided = self.model(index, start..high_watermark).open.into_values().min();
+        if log.last_stable_offset().0 != undecided.unwrap_or(high_watermark) {
+            return mismatch(&log.last_stable_offset());
         }
+
         let Some(aborted) = log.aborted_transactions() else { return Ok(()) };
-        if is_index_right(disk, index, &model, &aborted) { Ok(()) } else { wrong(&aborted) }
+        if is_index_right(disk, index, &model, &aborted) { Ok(()) } else { mismatch(&aborted) }
     }
 
-    /// Reads a range of a partition.
+    /// Derives the transaction state from a range of a partition.
     pub(super) fn model(&self, index: i32, range: Range<i64>) -> Model {
         let mut model = Model::default();
         for (offset, written) in self.batches(index, range) {
@@ -180,37 +207,47 @@ impl History {
         self.ledger.get(&index).map(|log| log.range(range)).into_iter().flatten()
     }
 
-    /// Holds all that has lasted to the rules, once nothing is under way.
-    ///
-    /// - `given`: ids and epochs that processes were told to be.
+    /// Checks all surviving states and batches, once no write is in flight. `issued` has the producer
+    /// ids and epochs that processes have received.
     pub(super) fn check(
         &self,
         disk: &Disk,
-        mut given: impl Iterator<Item = (i64, i16)>,
+        mut issued: impl Iterator<Item = (i64, i16)>,
     ) -> Result<(), String> {
         let is_stored = |producer: &(i64, i16)| {
-            self.states.values().any(|(_, it)| (it.producer_id, it.producer_epoch) == *producer)
+            self.states
+                .values()
+                .any(|(_, state)| (state.producer_id, state.producer_epoch) == *producer)
         };
-        if let Some(producer) = given.find(|it| !is_stored(it)) {
+        if let Some(producer) = issued.find(|producer| !is_stored(producer)) {
             return Err(format!("{producer:?} was given out, and is in no state"));
         }
-        let lasted = |partition| {
-            let on_disk = lasted(disk, partition);
-            on_disk.start..*self.held_ends.get(&wire::directory(partition)).unwrap_or(&on_disk.end)
+
+        let surviving = |topic, index| {
+            let on_disk = offsets_on_disk(disk, topic, index);
+            on_disk.start
+                ..*self.held_ends.get(&wire::directory(topic, index)).unwrap_or(&on_disk.end)
         };
-        let states = self.states.range(lasted(wire::coordinator()));
+        let (state_topic, state_partition) = wire::coordinator();
+        let states = self.states.range(surviving(state_topic, state_partition));
         let states: Vec<_> = states.map(|(_, state)| state).collect();
-        if let Some(two) = states.windows(2).find(|two| !may_follow(&two[0].1, &two[1].1)) {
-            return Err(format!("a state that cannot follow: {:?}, then {:?}", two[0].1, two[1].1));
+        for pair in states.windows(2) {
+            if let [(_, previous), (_, next)] = pair
+                && !may_follow(previous, next)
+            {
+                return Err(format!("a state that cannot follow: {previous:?}, then {next:?}"));
+            }
         }
+
         for index in 0..PARTITIONS {
             let mut epochs = BTreeMap::new();
-            for (offset, written) in self.batches(index, lasted((TOPIC, index))) {
+            for (offset, written) in self.batches(index, surviving(TOPIC, index)) {
                 if epochs.insert(written.id, written.epoch) > Some(written.epoch) {
                     return Err(format!(
                         "{written:?} at {index}/{offset} is behind a higher epoch"
                     ));
                 }
+
                 let before = states.partition_point(|(order, _)| *order < written.order);
                 if let Some((_, state)) = states[..before].last()
                     && !allows(state, index, written)
@@ -223,36 +260,44 @@ impl History {
     }
 }
 
-/// An index has the aborted transactions and no others. One that was rebuilt leaves out what compaction had taken.
-fn is_index_right(disk: &Disk, index: i32, model: &Model, known: &[AbortedTxn]) -> bool {
-    let mut known = known.iter().peekable();
+/// Whether an index has exactly the aborted transactions. A rebuilt one omits compacted records.
+fn is_index_right(disk: &Disk, index: i32, model: &Model, entries: &[AbortedTxn]) -> bool {
+    let mut entries = entries.iter().peekable();
     let has_all = model.aborted.iter().all(|(id, range)| {
-        let entry = known.next_if(|it| (it.producer_id.0, it.last_offset.0) == (*id, range.end));
-        let first = entry.map_or(range.end, |it| it.first_offset.0);
+        let entry =
+            entries.next_if(|entry| (entry.producer_id.0, entry.last_offset.0) == (*id, range.end));
+        let first = entry.map_or(range.end, |entry| entry.first_offset.0);
         first == range.start
             || first > range.start && !has_records(disk, index, *id, &(range.start..first))
     });
-    has_all && known.next().is_none()
+    has_all && entries.next().is_none()
 }
 
 /// Whether a partition's files have records of a producer within some offsets.
 fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bool {
     let directory = moves::directory(disk, &format!("{TOPIC}-{index}"));
-    let paths =
-        disk.list(&directory).unwrap_or_default().into_iter().map(|it| directory.join(it.name));
-    let logs = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    let paths = disk
+        .list(&directory)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|entry| directory.join(entry.name));
+    let logs = paths.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+
     let batches = logs.flat_map(|path| BatchIter::new(disk.content(path).unwrap_or_default()));
-    batches.map(|it| it.header).any(|it| {
-        it.producer_id.0 == producer && it.record_count > 0 && range.contains(&it.base_offset.0)
+    batches.map(|batch| batch.header).any(|header| {
+        header.producer_id.0 == producer
+            && header.record_count > 0
+            && range.contains(&header.base_offset.0)
     })
 }
 
-/// The coordinator's table of states, with what each step does to id and epoch.
+/// Whether a transition of the coordinator is valid, including its change of the id and the epoch.
 fn may_follow(before: &TransactionLogValue, next: &TransactionLogValue) -> bool {
     let rise = i32::from(next.producer_epoch) - i32::from(before.producer_epoch);
     let rise = (next.producer_id == before.producer_id).then_some(rise);
     let is_renewed =
         rise.is_none() && next.producer_epoch == 0 && before.producer_epoch >= i16::MAX - 1;
+
     match (before.transaction_status, next.transaction_status) {
         (EMPTY | COMPLETE_COMMIT | COMPLETE_ABORT, EMPTY) => {
             is_renewed || matches!(rise, Some(0 | 1))
@@ -272,29 +317,33 @@ fn may_follow(before: &TransactionLogValue, next: &TransactionLogValue) -> bool 
 /// Whether something may be written to a partition while its coordinator's log ends with `state`.
 fn allows(state: &TransactionLogValue, index: i32, written: &Written) -> bool {
     let mut topics = state.transaction_partitions.iter().flatten();
-    let is_in = topics.any(|it| it.topic == TOPIC && it.partition_ids.contains(&index));
-    let behind = i32::from(state.producer_epoch) - i32::from(written.epoch);
-    let is_due = match (state.transaction_status, written.marker) {
+    let has_partition =
+        topics.any(|topic| topic.topic == TOPIC && topic.partition_ids.contains(&index));
+
+    let epoch_lag = i32::from(state.producer_epoch) - i32::from(written.epoch);
+    let is_permitted = match (state.transaction_status, written.marker) {
         (ONGOING, None)
         | (PREPARE_COMMIT, Some(TxnOutcome::Committed))
-        | (PREPARE_ABORT, Some(TxnOutcome::Aborted)) => behind == 0,
-        // Its marker is on the way.
-        (PREPARE_ABORT, None) => matches!(behind, 0 | 1),
+        | (PREPARE_ABORT, Some(TxnOutcome::Aborted)) => epoch_lag == 0,
+        // The abort marker has not been written yet.
+        (PREPARE_ABORT, None) => matches!(epoch_lag, 0 | 1),
         _ => false,
     };
-    is_in && is_due && state.producer_id == written.id
+    has_partition && is_permitted && state.producer_id == written.id
 }
 
 fn owner_of<M>(world: &World<M>, file: &FileRef) -> Option<Owner> {
-    let path = world.path_of(file).filter(|it| it.extension().is_some_and(|end| end == "log"))?;
+    let path = world
+        .path_of(file)
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))?;
     owner_of_directory(&Path::new(LOG_DIR).join(path.parent()?.file_name()?))
 }
 
 fn owner_of_directory(directory: &Path) -> Option<Owner> {
-    if directory == wire::directory(wire::coordinator()) {
+    if directory == wire::coordinator_directory() {
         return Some(Owner::Coordinator);
     }
-    (0..PARTITIONS).find(|index| directory == wire::directory((TOPIC, *index))).map(Owner::Ledger)
+    (0..PARTITIONS).find(|index| directory == wire::directory(TOPIC, *index)).map(Owner::Ledger)
 }
 
 fn state_of(batch: &BatchView<'_>) -> Option<TransactionLogValue> {
@@ -304,13 +353,15 @@ fn state_of(batch: &BatchView<'_>) -> Option<TransactionLogValue> {
     TransactionLogValue::decode(&mut reader, version).ok()
 }
 
-/// The offsets of a log as it lies on the disk.
-fn lasted(disk: &Disk, partition: (&str, i32)) -> Range<i64> {
-    let directory = moves::directory(disk, &format!("{}-{}", partition.0, partition.1));
+/// Returns the range of offsets that a log's files hold.
+fn offsets_on_disk(disk: &Disk, topic: &str, index: i32) -> Range<i64> {
+    let directory = moves::directory(disk, &format!("{topic}-{index}"));
     let names = disk.list(&directory).unwrap_or_default();
-    let bases = names.iter().filter_map(|it| it.name.strip_suffix(".log")?.parse::<i64>().ok());
+    let bases =
+        names.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse::<i64>().ok());
+
     let last = bases.clone().max().unwrap_or(0);
     let content = disk.content(directory.join(format!("{last:020}.log"))).unwrap_or_default();
-    let end = BatchIter::new(content).last().map_or(last, |it| it.header.next_offset().0);
+    let end = BatchIter::new(content).last().map_or(last, |batch| batch.header.next_offset().0);
     bases.min().unwrap_or(0)..end
 }

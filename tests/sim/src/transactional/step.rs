@@ -12,16 +12,16 @@ use millrace_net::messages::offset_commit::OffsetCommitRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_net::messages::txn_offset_commit::TxnOffsetCommitRequest;
 
-use super::line::{Line, Machines};
-use super::wire::{self, ID, TOPIC, error_of};
-use crate::link::Link;
+use super::connection::{Connection, Machines};
+use super::wire::{self, ID, TOPIC};
+use crate::link::{Link, error_of};
 
-/// What a process speaks.
+/// The variant of the transaction protocol that a process uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
     /// KIP-98.
     V1,
-    /// The same with a TxnOffsetCommit that knows no coordinator that is loading.
+    /// KIP-98 with a version of TxnOffsetCommit that cannot handle a loading coordinator.
     Old,
     /// KIP-890.
     V2,
@@ -32,19 +32,19 @@ pub(super) enum Dialect {
 /// One request of a transaction.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// Its partitions are told.
+    /// AddPartitionsToTxn.
     Add(Vec<i32>),
-    /// A batch goes to a partition: the transaction's number, or one that only follows that.
+    /// A batch with the transaction's number, or a filler batch that follows it.
     Write { partition: i32, sequence: i32, number: Option<u64> },
-    /// Its group is told.
+    /// AddOffsetsToTxn.
     AddGroup,
-    /// Its number becomes the group's offset.
+    /// TxnOffsetCommit, with the transaction's number as the offset.
     Commit(u64),
-    /// Whether it is to count.
+    /// EndTxn, and whether it commits.
     End(bool),
 }
 
-/// A step as somebody sends it.
+/// A step with the identity and the protocol of its sender.
 #[derive(Clone, Debug)]
 pub(super) struct Sent {
     pub(super) step: Step,
@@ -54,27 +54,29 @@ pub(super) struct Sent {
     pub(super) is_loose: bool,
 }
 
-/// What is said to a step.
+/// The result of a step.
 pub(super) struct Reply {
     pub(super) error: ErrorCode,
-    /// Id and epoch with which the process goes on, if it was told any.
-    pub(super) given: Option<(i64, i16)>,
+    /// The producer id and epoch for the next transaction, if the response has them.
+    pub(super) issued: Option<(i64, i16)>,
 }
 
 impl Sent {
-    /// Puts it on the line.
-    pub(super) fn send<A>(&self, machines: &mut dyn Machines, line: &mut Line<A>) {
+    /// Sends the step's request.
+    pub(super) fn send<A>(&self, machines: &mut dyn Machines, connection: &mut Connection<A>) {
         let (producer_id, producer_epoch) = self.producer;
         let transactional_id = ID.to_owned();
-        let (produce, commit, end) = match self.dialect {
+        let (produce_version, commit_version, end_version) = match self.dialect {
             Dialect::V1 => (11, 4, 3),
             Dialect::Old => (7, 1, 1),
             Dialect::V2 => (12, 5, 5),
             Dialect::Mixed => (12, 5, 4),
         };
+
         match self.step {
             Step::Add(ref partitions) => {
-                let (name, partitions) = (TOPIC.to_owned(), partitions.clone());
+                let name = TOPIC.to_owned();
+                let partitions = partitions.clone();
                 let request = AddPartitionsToTxnRequest {
                     v3_and_below_transactional_id: transactional_id,
                     v3_and_below_producer_id: producer_id,
@@ -82,7 +84,7 @@ impl Sent {
                     v3_and_below_topics: vec![AddPartitionsToTxnTopic { name, partitions }],
                     ..AddPartitionsToTxnRequest::default()
                 };
-                line.send(machines, &request, 3);
+                connection.send(machines, &request, 3);
             }
             Step::Write { partition, sequence: base_sequence, number } => {
                 let stamp = ProducerStamp {
@@ -90,8 +92,9 @@ impl Sent {
                     epoch: producer_epoch,
                     base_sequence,
                 };
-                let request = wire::write(partition, number, (!self.is_loose).then_some(stamp));
-                line.send(machines, &request, produce);
+                let stamp = if self.is_loose { None } else { Some(stamp) };
+                let request = wire::produce_request(partition, number, stamp);
+                connection.send(machines, &request, produce_version);
             }
             Step::AddGroup => {
                 let group_id = wire::GROUP.to_owned();
@@ -101,25 +104,27 @@ impl Sent {
                     producer_epoch,
                     group_id,
                 };
-                line.send(machines, &request, 3);
+                connection.send(machines, &request, 3);
             }
             Step::Commit(number) if self.is_loose => {
-                line.send(machines, &wire::loose_commit(number.cast_signed()), 8);
+                connection.send(machines, &wire::plain_commit_request(number.cast_signed()), 8);
             }
             Step::Commit(number) => {
-                line.send(machines, &wire::commit(self.producer, number.cast_signed()), commit);
+                let request =
+                    wire::commit_request(producer_id, producer_epoch, number.cast_signed());
+                connection.send(machines, &request, commit_version);
             }
             Step::End(committed) => {
                 let request =
                     EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
-                line.send(machines, &request, end);
+                connection.send(machines, &request, end_version);
             }
         }
     }
 
-    /// Reads its answer.
+    /// Decodes the step's response.
     pub(super) fn reply(&self, link: &mut Link, frame: &[u8]) -> Result<Reply, String> {
-        let mut given = None;
+        let mut issued = None;
         let code = match self.step {
             Step::Add(_) => {
                 let response = link.take::<AddPartitionsToTxnRequest>(frame)?;
@@ -150,11 +155,13 @@ impl Sent {
             }
             Step::End(_) => {
                 let response = link.take::<EndTxnRequest>(frame)?;
-                let is_reported = response.error_code == 0 && self.dialect == Dialect::V2;
-                given = is_reported.then_some((response.producer_id, response.producer_epoch));
+                if response.error_code == 0 && self.dialect == Dialect::V2 {
+                    issued = Some((response.producer_id, response.producer_epoch));
+                }
                 response.error_code
             }
         };
-        Ok(Reply { error: error_of(code)?, given })
+
+        Ok(Reply { error: error_of(code)?, issued })
     }
 }

@@ -27,49 +27,54 @@ use millrace_transactions::records::transaction_log_key::TransactionLogKey;
 use millrace_transactions::records::transaction_log_value::TransactionLogValue;
 use millrace_wire::Writer;
 
-use super::Habits;
+use super::Profile;
 use crate::setup::LOG_DIR;
 
 /// The topic's name.
 pub(super) const TOPIC: &str = "ledger";
-/// Its partitions.
+/// The topic's partition count.
 pub(super) const PARTITIONS: i32 = 3;
 /// The transactional id that all processes have.
 pub(super) const ID: &str = "bookkeeper";
 /// The group whose offset is committed in transactions.
 pub(super) const GROUP: &str = "books";
-/// Where transactional ids live, and groups' offsets: made here, so that they are as durable as the ledger.
+/// The internal topics. The workload creates them, so that they are as durable as its own.
 const STATES: &str = "__transaction_state";
 const OFFSETS: &str = "__consumer_offsets";
 /// The group commits the numbers of transactions, which may exceed the end of any log. An unclean
 /// election would move them back for every topic but an internal one.
 const COMMITTED_TOPIC: &str = OFFSETS;
 const STATE_PARTITIONS: i32 = 2;
-/// The producer id of [`heritage`]; no run gives out as many.
+/// The producer id of [`initial_segment`]; no run gives out as many.
 pub(super) const OLD_PRODUCER: i64 = 900_000_000;
-/// Key and value of a record that only follows another.
+/// The key and the value of a filler record.
 pub(super) const FILLER: &str = "-";
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;
 const FETCH_BYTES: i32 = 1 << 20;
 
-/// The partition in which the transactional id lives.
+/// Returns the partition that stores the transactional id.
 pub(super) fn coordinator() -> (&'static str, i32) {
     (STATES, partition_of(ID, STATE_PARTITIONS))
 }
 
-/// That of the group, among so many.
+/// Returns the partition that stores the group, if the offsets topic has this many.
 pub(super) fn group_coordinator(partitions: Option<i32>) -> (&'static str, i32) {
     (OFFSETS, partition_of(GROUP, partitions.unwrap_or(1)))
 }
 
-/// Where a partition lies.
-pub(super) fn directory((topic, index): (&str, i32)) -> PathBuf {
+pub(super) fn coordinator_directory() -> PathBuf {
+    let (topic, index) = coordinator();
+    directory(topic, index)
+}
+
+/// Returns a partition's path in the first log directory.
+pub(super) fn directory(topic: &str, index: i32) -> PathBuf {
     format!("{LOG_DIR}/{topic}-{index}").into()
 }
 
-/// All topics.
-pub(super) fn topics(habits: &Habits) -> CreateTopicsRequest {
-    let min_isr = if habits.replicas > 1 { "2" } else { "1" };
+/// Builds the request that creates all topics of the workload.
+pub(super) fn create_topics_request(profile: &Profile) -> CreateTopicsRequest {
+    let min_isr = if profile.replicas > 1 { "2" } else { "1" };
     let common = [("millrace.durability", "group-commit"), ("min.insync.replicas", min_isr)];
     let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
         name: (*name).to_owned(),
@@ -78,25 +83,30 @@ pub(super) fn topics(habits: &Habits) -> CreateTopicsRequest {
     let topic = |name: &str, num_partitions: i32, own: &[(&str, &str)]| CreatableTopic {
         name: name.to_owned(),
         num_partitions,
-        replication_factor: habits.replicas,
+        replication_factor: profile.replicas,
         configs: common.iter().chain(own).map(config).collect(),
         ..CreatableTopic::default()
     };
+
     let compact = ("cleanup.policy", "compact");
     let busy = [compact, ("segment.ms", "150"), ("min.cleanable.dirty.ratio", "0")];
-    let ledger = if habits.is_compacted { &busy[..] } else { &[] };
+    let ledger = if profile.is_compacted { &busy[..] } else { &[] };
     let mut states = topic(STATES, STATE_PARTITIONS, &[compact]);
-    states.configs.retain(|it| habits.are_states_synced || it.name != "millrace.durability");
+    states
+        .configs
+        .retain(|config| profile.are_states_synced || config.name != "millrace.durability");
     let mut topics = vec![states, topic(TOPIC, PARTITIONS, ledger)];
-    topics.extend(habits.offsets.map(|partitions| topic(OFFSETS, partitions, &[compact])));
+    topics.extend(profile.offsets.map(|partitions| topic(OFFSETS, partitions, &[compact])));
     CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false }
 }
 
-/// A first segment for the coordinator, by which the id has come to an epoch.
-pub(super) fn heritage(producer_epoch: i16) -> (PathBuf, Vec<u8>) {
-    let (mut key, mut value) = (Writer::new(), Writer::new());
+/// Returns the path and the content of a coordinator segment in which the id has this epoch.
+pub(super) fn initial_segment(producer_epoch: i16) -> (PathBuf, Vec<u8>) {
+    let mut key = Writer::new();
+    let mut value = Writer::new();
     key.i16(TransactionLogKey::TYPE);
     TransactionLogKey { transactional_id: ID.to_owned() }.encode(&mut key, 0);
+
     let state = TransactionLogValue {
         producer_id: OLD_PRODUCER,
         producer_epoch,
@@ -105,14 +115,15 @@ pub(super) fn heritage(producer_epoch: i16) -> (PathBuf, Vec<u8>) {
     };
     value.i16(1);
     state.encode(&mut value, 1);
+
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(TIMESTAMP_MS, Some(&key.into_vec()), Some(&value.into_vec()), &[]);
-    let path = directory(coordinator()).join(format!("{:020}.log", 0));
+    let path = coordinator_directory().join(format!("{:020}.log", 0));
     (path, builder.build().expect("no codec").to_vec())
 }
 
-/// A process begins, as what it was or as a stranger.
-pub(super) fn begin(before: Option<(i64, i16)>, timeout_ms: i32) -> InitProducerIdRequest {
+/// Builds an InitProducerId request, with the previous id and epoch if there are any.
+pub(super) fn init_request(before: Option<(i64, i16)>, timeout_ms: i32) -> InitProducerIdRequest {
     let (producer_id, producer_epoch) = before.unwrap_or((-1, -1));
     InitProducerIdRequest {
         transactional_id: Some(ID.to_owned()),
@@ -122,8 +133,8 @@ pub(super) fn begin(before: Option<(i64, i16)>, timeout_ms: i32) -> InitProducer
     }
 }
 
-/// `transaction.version` goes down to 1, or up to 2.
-pub(super) fn level(level: i16) -> UpdateFeaturesRequest {
+/// Builds the request that lowers `transaction.version` to 1, or raises it to 2.
+pub(super) fn version_request(level: i16) -> UpdateFeaturesRequest {
     let update = FeatureUpdateKey {
         feature: "transaction.version".to_owned(),
         max_version_level: level,
@@ -133,14 +144,14 @@ pub(super) fn level(level: i16) -> UpdateFeaturesRequest {
     UpdateFeaturesRequest { feature_updates: vec![update], ..UpdateFeaturesRequest::default() }
 }
 
-/// What a partition knows of its producers.
-pub(super) fn producers(partition: i32) -> DescribeProducersRequest {
+/// Builds the request that describes a partition's producers.
+pub(super) fn describe_producers_request(partition: i32) -> DescribeProducersRequest {
     let topic = TopicRequest { name: TOPIC.to_owned(), partition_indexes: vec![partition] };
     DescribeProducersRequest { topics: vec![topic] }
 }
 
-/// One record of a transaction, or of none.
-pub(super) fn write(
+/// Builds a Produce request with one record. Without a `stamp`, it is outside any transaction.
+pub(super) fn produce_request(
     partition: i32,
     number: Option<u64>,
     stamp: Option<ProducerStamp>,
@@ -150,9 +161,10 @@ pub(super) fn write(
         producer: stamp.unwrap_or_default(),
         ..BatchSpec::default()
     });
-    let text = number.map_or_else(|| FILLER.to_owned(), |it| it.to_string());
+    let text = number.map_or_else(|| FILLER.to_owned(), |number| number.to_string());
     builder.append(TIMESTAMP_MS, Some(text.as_bytes()), Some(text.as_bytes()), &[]);
     let records = Some(builder.build().expect("no codec"));
+
     let partition_data = vec![PartitionProduceData { index: partition, records }];
     let data =
         TopicProduceData { name: TOPIC.to_owned(), partition_data, ..TopicProduceData::default() };
@@ -164,9 +176,10 @@ pub(super) fn write(
     }
 }
 
-/// The group's offset, in a transaction.
-pub(super) fn commit(
-    (producer_id, producer_epoch): (i64, i16),
+/// Builds a transactional commit of the group's offset.
+pub(super) fn commit_request(
+    producer_id: i64,
+    producer_epoch: i16,
     offset: i64,
 ) -> TxnOffsetCommitRequest {
     let part = TxnOffsetCommitRequestPartition {
@@ -190,8 +203,8 @@ pub(super) fn commit(
     }
 }
 
-/// The same in no transaction.
-pub(super) fn loose_commit(offset: i64) -> OffsetCommitRequest {
+/// Builds a commit of the group's offset outside any transaction.
+pub(super) fn plain_commit_request(offset: i64) -> OffsetCommitRequest {
     let part = OffsetCommitRequestPartition {
         committed_offset: offset,
         committed_leader_epoch: -1,
@@ -211,8 +224,8 @@ pub(super) fn loose_commit(offset: i64) -> OffsetCommitRequest {
     }
 }
 
-/// What the group has committed, once nothing is under way.
-pub(super) fn look_up() -> OffsetFetchRequest {
+/// Builds the request for the group's stable offset.
+pub(super) fn offset_fetch_request() -> OffsetFetchRequest {
     let topic =
         OffsetFetchRequestTopic { name: COMMITTED_TOPIC.to_owned(), partition_indexes: vec![0] };
     OffsetFetchRequest {
@@ -223,8 +236,8 @@ pub(super) fn look_up() -> OffsetFetchRequest {
     }
 }
 
-/// Where a partition begins.
-pub(super) fn earliest(partition: i32) -> ListOffsetsRequest {
+/// Builds the request for a partition's log start offset.
+pub(super) fn log_start_request(partition: i32) -> ListOffsetsRequest {
     let part = ListOffsetsPartition {
         partition_index: partition,
         timestamp: -2,
@@ -234,8 +247,8 @@ pub(super) fn earliest(partition: i32) -> ListOffsetsRequest {
     ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..ListOffsetsRequest::default() }
 }
 
-/// Committed records from an offset on.
-pub(super) fn fetch(partition: i32, fetch_offset: i64) -> FetchRequest {
+/// Builds a `read_committed` fetch.
+pub(super) fn fetch_request(partition: i32, fetch_offset: i64) -> FetchRequest {
     let part = FetchPartition {
         partition,
         fetch_offset,
@@ -253,13 +266,8 @@ pub(super) fn fetch(partition: i32, fetch_offset: i64) -> FetchRequest {
     }
 }
 
-/// The error of an answer.
-pub(super) fn error_of(code: i16) -> Result<ErrorCode, String> {
-    ErrorCode::from_code(code).ok_or_else(|| format!("error code {code}"))
-}
-
-/// The machine's troubles, a coordinator that is busy, or a topic that is not everywhere yet.
-pub(super) fn is_passing(error: ErrorCode) -> bool {
+/// Whether the error comes from an injected fault, a busy coordinator or a topic that is still new.
+pub(super) fn is_transient(error: ErrorCode) -> bool {
     let is_corrupt = error == ErrorCode::CorruptMessage;
     !is_corrupt && error.is_retriable()
         || matches!(

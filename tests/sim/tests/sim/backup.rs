@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_replication::loss::is_share_state_suspected;
-use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED};
+use millrace_sim::cluster::tier::{COMPACTED, Checked, PerTopic, Run, TIERED};
+use millrace_sim::consumer::{EARLIEST, LATEST};
 use millrace_tier::format::{Entry, Manifest, ObjectId};
 use millrace_tier::restore::{Mode, Options, Outcome};
 
@@ -62,7 +63,7 @@ fn restored_topic_keeps_its_retention_even_if_that_is_unknown() -> Checked {
 
         restore(&mut run, take_over())?;
         run.settle()?;
-        assert_eq!(run.list_offset(TIERED, -2)?, 0);
+        assert_eq!(run.list_offset(TIERED, EARLIEST)?, 0);
     }
     Ok(())
 }
@@ -80,9 +81,10 @@ fn records_that_expired_during_the_outage_are_listed_and_can_be_kept() -> Checke
     run.allow_deletion(run.end());
     run.pass(100)?;
     assert!(has_warning(&mut run, "--keep-expired")?);
+
     restore(&mut run, Options { keeps_expired: true, ..take_over() })?;
     run.settle()?;
-    assert_eq!(run.list_offset(TIERED, -2)?, 0);
+    assert_eq!(run.list_offset(TIERED, EARLIEST)?, 0);
     Ok(())
 }
 
@@ -109,6 +111,7 @@ fn node_on_an_old_disk_writes_only_after_the_operator_has_chosen_it() -> Checked
     run.supersede_backup()?;
     run.settle()?;
     assert!(!run.is_failing());
+
     for bytes in 200_000..200_015 {
         run.configure(&[("max.message.bytes", &bytes.to_string())])?;
         run.pass(500)?;
@@ -118,6 +121,7 @@ fn node_on_an_old_disk_writes_only_after_the_operator_has_chosen_it() -> Checked
     let plan = restore(&mut run, Options { backup: Some(newest), ..take_over() })?.plan;
     assert_eq!(plan.catalog.image.topic_config(TIERED).unwrap()["retention.ms"], "-1");
     assert!(plan.warnings.iter().any(|warning| warning.contains("has other settings")));
+
     run.produce(5)?;
     run.settle()?;
     run.read_all()
@@ -132,6 +136,7 @@ fn old_disk_that_lacks_no_change_keeps_its_backups_current() -> Checked {
     run.start_on(&old_disk)?;
     run.configure(&[("retention.ms", "-1")])?;
     run.settle()?;
+
     assert_eq!(
         run.plan_restore()?.catalog.image.topic_config(TIERED).unwrap()["retention.ms"],
         "-1"
@@ -179,8 +184,9 @@ fn rehearsal_serves_the_records_and_changes_nothing() -> Checked {
 
     restore(&mut run, Run::restore_options(Mode::Rehearsal))?;
     run.read_all()?;
-    run.look_up(0)?;
-    assert_eq!(run.list_offset(COMPACTED, -1)?, 5);
+    run.check_timestamp_search(0)?;
+    assert_eq!(run.list_offset(COMPACTED, LATEST)?, 5);
+
     run.produce(10)?;
     run.delete_records(run.end())?;
     run.configure(&[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")])?;
@@ -205,7 +211,7 @@ fn copy_without_the_newest_objects_restores_up_to_the_last_complete_entry() -> C
         assert!(has_warning(&mut run, &format!("from {} on are lost", last.id.base))?);
 
         restore(&mut run, Run::restore_options(mode))?;
-        assert_eq!(run.list_offset(TIERED, -1)?, last.id.base.0);
+        assert_eq!(run.list_offset(TIERED, LATEST)?, last.id.base.0);
         run.read_all()?;
     }
     Ok(())
@@ -220,6 +226,7 @@ fn copy_with_an_outdated_manifest_or_without_a_page_restores_everything() -> Che
         (0..40).try_for_each(|_| run.produce_batch(0, NOW_MS))?;
         run.settle()?;
         let end = run.end();
+
         if lacks_page {
             remove_objects(&run, manifest(&run).pages[1].id);
         } else {
@@ -242,16 +249,20 @@ fn missing_object_never_costs_the_later_ones_without_consent() -> Checked {
     run.produce_keyed(30)?;
     run.settle()?;
     for survey in run.plan_restore()?.partitions {
-        survey.manifest.entries().nth(1).inspect(|entry| remove_objects(&run, entry.id));
+        if let Some(entry) = survey.manifest.entries().nth(1) {
+            remove_objects(&run, entry.id);
+        }
     }
 
     let before = objects(&run);
-    assert!(run.run_restore(take_over()).is_err_and(|why| why.contains("--discard-after-gap")));
+    assert!(
+        run.run_restore(take_over()).is_err_and(|message| message.contains("--discard-after-gap"))
+    );
     assert_eq!(objects(&run), before);
     assert!(has_warning(&mut run, "until their objects are put back")?);
 
     let (outcome, _) = run.run_restore(Options { discards_after_gap: true, ..take_over() })?;
-    assert!(outcome.partitions.iter().any(|it| it.manifest.end.0 == run.end()));
+    assert!(outcome.partitions.iter().any(|survey| survey.manifest.end.0 == run.end()));
     Ok(())
 }
 
@@ -267,7 +278,7 @@ fn gap_without_a_manifest_never_costs_the_later_objects_without_consent() -> Che
         run.store.lock().objects.remove(&stored.prefix.manifest());
 
         let before = objects(&run);
-        assert!(run.run_restore(take_over()).is_err_and(|why| why.contains("tier repair")));
+        assert!(run.run_restore(take_over()).is_err_and(|message| message.contains("tier repair")));
         assert_eq!(objects(&run), before);
     }
     Ok(())
@@ -336,7 +347,7 @@ fn group_does_not_skip_the_records_that_an_old_disk_took_without_the_store() -> 
 
     run.store.lock().faults.unavailable = 1_000;
     run.replace_logs(old_disk, false);
-    run.continue_from_leaders([0, 0])?;
+    run.continue_from_leaders(PerTopic::default())?;
     (0..6).try_for_each(|_| run.produce_batch(0, NOW_MS))?;
     run.store.lock().faults.unavailable = 0;
     run.pass(20_000)?;
@@ -362,8 +373,10 @@ fn group_returns_to_its_last_commit_before_the_lost_records() -> Checked {
     run.produce_batch(1, NOW_MS)?;
     run.commit_and_upload(30)?;
     let uploaded = objects(&run);
+
     restore(&mut run, take_over())?;
     run.settle()?;
+
     let mut mixed = objects(&run);
     mixed.retain(|key, _| !key.starts_with("topics/"));
     mixed.extend(uploaded.into_iter().filter(|(key, _)| key.starts_with("topics/")));
@@ -396,7 +409,7 @@ fn truncated_last_index_ends_the_partition_before_its_entry() -> Checked {
     }
 
     restore(&mut run, take_over())?;
-    assert_eq!(run.list_offset(TIERED, -1)?, last.base.0);
+    assert_eq!(run.list_offset(TIERED, LATEST)?, last.base.0);
     Ok(())
 }
 

@@ -7,7 +7,7 @@ const SEEDS: u64 = 60;
 /// How many seeds a planted bug may survive.
 const PLANT_SEEDS: u64 = 500;
 
-/// - `flag`: by which `millrace-sim` plays such terms.
+/// Runs the first seeds of a mode. `flag` selects that mode on the command line.
 fn assert_clean(terms: fn(u64, Plant) -> Terms, flag: &str) {
     let mut acked_count = 0;
     for seed in 0..SEEDS {
@@ -17,16 +17,17 @@ fn assert_clean(terms: fn(u64, Plant) -> Terms, flag: &str) {
         assert_eq!(outcome.violation, None, "{replay}");
         acked_count += outcome.acked_count;
     }
+
     assert!(acked_count > 25 * SEEDS, "{acked_count} records in all: nothing was at stake");
 }
 
 #[test]
-fn brokers_whose_machines_die_lose_nothing_and_become_whole() {
+fn brokers_whose_machines_die_lose_nothing_and_recover() {
     assert_clean(Terms::of_brokers, "--cluster");
 }
 
 #[test]
-fn nodes_that_elect_their_controller_lose_nothing_and_become_whole() {
+fn nodes_that_elect_their_controller_lose_nothing_and_recover() {
     assert_clean(Terms::of_quorum, "--quorum");
 }
 
@@ -50,7 +51,10 @@ fn unnoticed_disk_stall_is_found() {
     let mut terms =
         (0..50).map(|seed| Terms::of_brokers(seed, Plant::CachedProbe).with_sick_node());
     let violation = terms.find_map(|terms| play(terms, None).violation);
-    assert!(violation.as_ref().is_some_and(|it| it.contains("still in an ISR")), "{violation:?}");
+    assert!(
+        violation.as_ref().is_some_and(|violation| violation.contains("still in an ISR")),
+        "{violation:?}"
+    );
 }
 
 #[test]
@@ -68,6 +72,7 @@ fn a_share_group_delivers_each_record_until_it_is_acknowledged() {
         assert_eq!(outcome.violation, None, "millrace-sim --share --seeds 1 --start {seed}");
         confirmed += outcome.read_count;
     }
+
     assert!(confirmed > 20 * SEEDS, "only {confirmed} acknowledgements were confirmed");
 }
 
@@ -81,16 +86,17 @@ fn a_mirror_has_the_sources_batches_and_offsets_after_its_promotion() {
         assert_eq!(outcome.violation, None, "millrace-sim --mirror --seeds 1 --start {seed}");
         records += outcome.acked_count;
     }
+
     assert!(records > 10 * SEEDS, "the sources had only {records} records");
 }
 
-/// Its disk is full while the last batches of the leader before are on their way there.
+/// The new leader's disk is full while it writes the previous leader's last batches.
 #[test]
 fn a_new_leader_that_loses_its_end_gets_its_followers_back() {
     assert_eq!(play(Terms::of_brokers(150_870_985_358_607, Plant::None), None).violation, None);
 }
 
-/// The restored node was the leader, so it notes its epoch at the end of its shorter log.
+/// The restored node was the leader, so it records its epoch at the end of its shorter log.
 #[test]
 fn a_restored_leader_that_follows_has_the_epochs_of_its_records() {
     for seed in [2_001_720, 2_003_063] {
@@ -134,13 +140,13 @@ fn the_same_seed_gives_the_same_cluster_twice() {
     }
 }
 
-/// - `words`: one of them is in what is found.
+/// Asserts that a seed finds a violation that contains one of the `words`.
 fn assert_found(plant: Plant, words: &[&str]) {
     let mut others = Vec::new();
     for seed in 0..PLANT_SEEDS {
         match play(Terms::of_brokers(seed, plant), None).violation {
             None => {}
-            Some(found) if words.iter().any(|word| found.contains(word)) => {
+            Some(violation) if words.iter().any(|word| violation.contains(word)) => {
                 return println!("{plant:?}: seed {seed}");
             }
             Some(other) => others.push(other),
@@ -150,7 +156,7 @@ fn assert_found(plant: Plant, words: &[&str]) {
 }
 
 #[test]
-fn what_only_the_leader_has_is_missed_once_it_is_gone() {
+fn an_acknowledgement_before_replication_is_found() {
     assert_found(Plant::HastyAck, &["OutOfOrderSequenceNumber", "is due", "not whole"]);
 }
 
@@ -160,10 +166,10 @@ fn planted_bugs_under_overload_are_found() {
         (Plant::PausedPeers, "load alone changed epochs"),
         (Plant::UncountedFrames, "exceeds its memory bound"),
     ] {
-        let all = (0..PLANT_SEEDS).map(|seed| Terms::of_quorum(seed, plant));
-        let mut found =
-            all.filter(Terms::has_overload).filter_map(|terms| play(terms, None).violation);
-        assert!(found.any(|violation| violation.contains(words)), "{plant:?} was not found");
+        let all_terms = (0..PLANT_SEEDS).map(|seed| Terms::of_quorum(seed, plant));
+        let mut violations =
+            all_terms.filter(Terms::has_overload).filter_map(|terms| play(terms, None).violation);
+        assert!(violations.any(|violation| violation.contains(words)), "{plant:?} was not found");
     }
 }
 
@@ -176,7 +182,7 @@ fn a_voter_that_runs_alone_is_found() {
 }
 
 #[test]
-fn logs_that_part_unseen_are_found() {
+fn undetected_log_divergence_is_found() {
     assert_found(Plant::ForgottenEpoch, &["differ", "is due", "OutOfOrderSequenceNumber"]);
 }
 
@@ -186,6 +192,6 @@ fn a_smaller_isr_that_only_the_leader_knows_is_found() {
 }
 
 #[test]
-fn another_process_in_the_isr_than_had_caught_up_is_found() {
+fn an_isr_expansion_with_a_stale_broker_epoch_is_found() {
     assert_found(Plant::AnyBrokerEpoch, &["is in sync with"]);
 }

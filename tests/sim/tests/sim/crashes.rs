@@ -6,20 +6,16 @@ use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
 use millrace_world::Faults;
 
-use crate::log_dirs::{call, create_with, end, produce, produce_value, run};
+use crate::single_broker::{call, create_topic, high_watermark, produce, produce_value, run_for};
 
 const LOGS: i32 = 100;
 const LAST: i32 = LOGS - 1;
-
-fn pass(machine: &mut Machine, ms: u64) {
-    run(machine, machine.world.time() + ms * MS);
-}
 
 fn start(seed: u64) -> Machine {
     let plan =
         Plan { faults: Faults::none(), shards: 1, wal_bytes: 1 << 20, ..Plan::of_seed(seed) };
     let mut machine = Machine::new(&plan);
-    pass(&mut machine, 2_000);
+    run_for(&mut machine, 2_000);
     machine
 }
 
@@ -31,8 +27,9 @@ fn slow_down(machine: &mut Machine) {
 /// log makes durable.
 fn loaded(seed: u64) -> Machine {
     let mut machine = start(seed);
-    create_with(&mut machine, "t", LOGS);
-    pass(&mut machine, 6_000);
+    create_topic(&mut machine, "t", LOGS);
+    run_for(&mut machine, 6_000);
+
     for index in (0..LOGS).flat_map(|index| [index; 3]) {
         assert_eq!(produce(&mut machine, "t", index), 0);
     }
@@ -51,6 +48,7 @@ fn a_broker_that_is_killed_during_every_recovery_serves_and_loses_nothing() {
     for seed in 0..6 {
         let mut machine = loaded(seed);
         let wals = files(&machine, ".wal");
+
         for _ in 0..3 {
             machine.kill();
             let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
@@ -59,13 +57,19 @@ fn a_broker_that_is_killed_during_every_recovery_serves_and_loses_nothing() {
             assert!(machine.open_logs() < 80, "seed {seed}: the requests waited for other logs");
             assert_eq!(files(&machine, ".wal"), wals);
         }
-        pass(&mut machine, seed * seed * 400);
+
+        run_for(&mut machine, seed * seed * 400);
         assert!(seed < 5 || files(&machine, ".wal").is_empty());
+
         machine.lose_power();
         machine.world.set_faults(Faults::none());
         for index in 0..LOGS {
             let records = if index == LAST { 6 } else { 3 };
-            assert_eq!(end(&mut machine, "t", index), Ok(records), "seed {seed}, {index}");
+            assert_eq!(
+                high_watermark(&mut machine, "t", index),
+                Ok(records),
+                "seed {seed}, {index}"
+            );
         }
     }
 }
@@ -74,10 +78,13 @@ fn a_broker_that_is_killed_during_every_recovery_serves_and_loses_nothing() {
 fn a_diverged_log_waits_until_the_files_that_describe_its_lost_records_are_gone() {
     let mut machine = loaded(0);
     let wal = files(&machine, ".wal").remove(0);
+
     machine.kill();
     machine.world.disk_mut().erase("/data/t-0/00000000000000000000.log");
+
     assert_eq!(produce(&mut machine, "t", LAST), 0);
     assert_eq!(files(&machine, &wal).len(), 1);
+
     assert_eq!(produce(&mut machine, "t", 0), 0);
     assert_eq!(files(&machine, &wal).len(), 0);
 }
@@ -86,10 +93,12 @@ fn a_diverged_log_waits_until_the_files_that_describe_its_lost_records_are_gone(
 fn a_large_topic_is_created_before_its_ids_are_stored_but_deleted_only_afterwards() {
     let mut machine = start(0);
     slow_down(&mut machine);
-    create_with(&mut machine, "other", 1);
-    create_with(&mut machine, "t", LOGS);
+    create_topic(&mut machine, "other", 1);
+
+    create_topic(&mut machine, "t", LOGS);
     assert_eq!(produce(&mut machine, "t", LAST), 0);
     assert!(files(&machine, "partition.metadata").len() < 50);
+
     let topic_names = vec!["other".to_owned()];
     let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
     assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
@@ -99,15 +108,19 @@ fn a_large_topic_is_created_before_its_ids_are_stored_but_deleted_only_afterward
 #[test]
 fn heavy_writes_cause_a_checkpoint_before_its_interval_ends() {
     let mut machine = start(0);
-    create_with(&mut machine, "t", 1);
+    create_topic(&mut machine, "t", 1);
     let value = vec![1; 1_000_000];
-    let checkpoint =
-        |it: &Machine| it.world.disk().content("/data/millrace-shard-0.checkpoint").map(Vec::from);
-    let (begun, mut versions) = (machine.world.time(), vec![checkpoint(&machine)]);
+    let checkpoint = |machine: &Machine| {
+        machine.world.disk().content("/data/millrace-shard-0.checkpoint").map(Vec::from)
+    };
+
+    let begun = machine.world.time();
+    let mut versions = vec![checkpoint(&machine)];
     for _ in 0..220 {
         assert_eq!(produce_value(&mut machine, "t", 0, &value), 0);
         versions.push(checkpoint(&machine));
     }
+
     versions.dedup();
     let intervals = (machine.world.time() - begun).div_ceil(1_000 * MS);
     let count = versions.len() as u64 - 1;

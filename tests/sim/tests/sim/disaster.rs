@@ -35,8 +35,9 @@ fn planted_bugs_in_the_operators_steps_are_found() {
         (Plant::ShareGroupAhead, "the share group gets"),
         (Plant::SweptBackup, "the bucket no longer has"),
     ] {
-        let is_found =
-            |seed| play(seed, plant, None).0.violation.is_some_and(|it| it.contains(symptom));
+        let is_found = |seed| {
+            play(seed, plant, None).0.violation.is_some_and(|violation| violation.contains(symptom))
+        };
         let seed = (0..PLANT_SEEDS).find(|seed| is_found(*seed));
         let seed = seed.unwrap_or_else(|| panic!("{plant:?} is not found"));
         assert_eq!(play(seed, Plant::None, None).0.violation, None, "seed {seed} fails anyway");

@@ -2,19 +2,12 @@
 //! free file descriptors.
 
 use millrace_sim::machine::Machine;
-use millrace_sim::plan::{MS, Plan};
+use millrace_sim::plan::Plan;
 use millrace_world::{Faults, Next};
 
-const PROPERTIES: &str = "/data/meta.properties";
+use crate::single_broker::run_for;
 
-fn run(machine: &mut Machine, ms: u64) {
-    let until = machine.world.time() + ms * MS;
-    while machine.world.time() < until && !machine.has_finished() {
-        if let Next::Shard(shard) = machine.advance(until) {
-            machine.step(shard);
-        }
-    }
-}
+const PROPERTIES: &str = "/data/meta.properties";
 
 fn directories(machine: &Machine) -> Vec<String> {
     let entries = machine.world.disk().list("/data").expect("the log dir");
@@ -27,13 +20,14 @@ fn properties(machine: &Machine) -> String {
 }
 
 #[test]
-fn a_start_on_a_full_disk_serves_and_does_later_what_needs_room() {
+fn startup_on_a_full_disk_serves_and_defers_its_writes() {
     for seed in 0..20 {
         let plan = Plan { faults: Faults::none(), shards: 2, ..Plan::of_seed(seed) };
         let mut machine = Machine::new(&plan);
-        run(&mut machine, 2_000);
+        run_for(&mut machine, 2_000);
         assert!(machine.is_serving(), "seed {seed}: {:?}", machine.failure());
-        // A folder of no partition; and properties as an older Kafka wrote them, without an id.
+
+        // The directory belongs to no partition, and the properties lack an id, as in an older Kafka.
         let old: Vec<String> = properties(&machine)
             .lines()
             .filter(|line| !line.starts_with("directory.id"))
@@ -42,14 +36,16 @@ fn a_start_on_a_full_disk_serves_and_does_later_what_needs_room() {
         let disk = machine.world.disk_mut();
         disk.put("/data/ghost-0/00000000000000000000.log", b"of somebody".to_vec());
         disk.put(PROPERTIES, old.concat().into_bytes());
+
         machine.world.set_faults(Faults { disk_bytes_max: 0, ..Faults::none() });
         machine.kill();
-        run(&mut machine, 20_000);
+        run_for(&mut machine, 20_000);
         assert!(machine.is_serving(), "seed {seed}: {:?}", machine.failure());
         assert!(directories(&machine).contains(&"ghost-0".to_owned()), "seed {seed}");
         assert!(!properties(&machine).contains("directory.id"), "seed {seed}");
+
         machine.world.set_faults(Faults::none());
-        run(&mut machine, 20_000);
+        run_for(&mut machine, 20_000);
         assert!(machine.is_serving(), "seed {seed}");
         assert!(properties(&machine).contains("directory.id"), "seed {seed}");
         let directories = directories(&machine);
@@ -63,12 +59,13 @@ fn a_start_on_a_full_disk_serves_and_does_later_what_needs_room() {
 fn a_start_whose_logs_have_taken_all_descriptors_waits_for_one() {
     let plan = Plan { faults: Faults::none(), shards: 2, ..Plan::of_seed(0) };
     let mut waited = 0;
-    // There is none left from each turn of the start on, in turn.
+    // The descriptors run out at each turn of the startup, on a new machine each time.
     for turns in 0.. {
         let mut machine = Machine::new(&plan);
-        run(&mut machine, 2_000);
+        run_for(&mut machine, 2_000);
         machine.world.disk_mut().put("/data/millrace-shard-7.checkpoint", Vec::new());
         machine.kill();
+
         for _ in 0..turns {
             if let Next::Shard(shard) = machine.advance(u64::MAX) {
                 machine.step(shard);
@@ -77,13 +74,16 @@ fn a_start_whose_logs_have_taken_all_descriptors_waits_for_one() {
         if machine.is_serving() {
             break;
         }
+
         machine.world.set_faults(Faults { open_exhausted: 1_000, ..Faults::none() });
-        run(&mut machine, 500);
+        run_for(&mut machine, 500);
         waited += u32::from(machine.failure().is_none() && !machine.is_serving());
+
         machine.world.set_faults(Faults::none());
-        run(&mut machine, 3_000);
-        // Before any log is open there is nothing that could give one back.
-        let is_early = machine.failure().is_some_and(|why| why.contains("raise LimitNOFILE"));
+        run_for(&mut machine, 3_000);
+
+        // Before any log is open, no descriptor can be freed.
+        let is_early = machine.failure().is_some_and(|reason| reason.contains("raise LimitNOFILE"));
         assert!(machine.is_serving() || is_early, "from turn {turns}: {:?}", machine.failure());
     }
     assert!(waited > 0, "no start had to wait");

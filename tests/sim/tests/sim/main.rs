@@ -11,6 +11,7 @@ mod gaps;
 mod log_dirs;
 mod moves;
 mod seeds;
+mod single_broker;
 mod stops;
 mod tier;
 mod tier_store;

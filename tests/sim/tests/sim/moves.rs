@@ -4,17 +4,18 @@ use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::moves::{self, LOG_DIRS};
-use millrace_sim::plan::{MS, Plan};
+use millrace_sim::plan::Plan;
 use millrace_world::{Broken, Faults, Next};
 
-use crate::log_dirs::{call, create_with, end, produce, produce_value, run};
+use crate::single_broker::{
+    STORAGE_ERROR, call, create_topic, high_watermark, produce, produce_value, run_for,
+};
 
 const TOPIC: &str = "moved";
 const RECORDS: i64 = 3;
-const STORAGE_ERROR: i16 = 56;
 
 fn pass(machine: &mut Machine, ms: u64) {
-    run(machine, machine.world.time() + ms * MS);
+    run_for(machine, ms);
     assert_eq!(machine.failure(), None);
 }
 
@@ -28,8 +29,8 @@ fn run_turns(machine: &mut Machine, turns: u64) {
 }
 
 fn directories(machine: &Machine) -> Vec<String> {
-    let all = moves::entries(machine.world.disk(), |name| name.starts_with(TOPIC));
-    all.iter().map(|it| it.display().to_string()).collect()
+    let paths = moves::entries(machine.world.disk(), |name| name.starts_with(TOPIC));
+    paths.iter().map(|path| path.display().to_string()).collect()
 }
 
 fn request_move(machine: &mut Machine, to: usize) {
@@ -50,25 +51,30 @@ fn at_every_turn(to: usize, interrupt: impl Fn(&mut Machine, u64)) {
         millrace_sim::setup::mount_second_disk(machine.world.disk_mut());
         machine.set_log_dirs(&LOG_DIRS);
         machine.kill();
+
         request_move(&mut machine, 1 - to);
         pass(&mut machine, 300);
-        create_with(&mut machine, TOPIC, 1);
+        create_topic(&mut machine, TOPIC, 1);
         for _ in 0..RECORDS {
             assert_eq!(produce_value(&mut machine, TOPIC, 0, &[7; 3_000]), 0);
         }
+
         request_move(&mut machine, to);
         run_turns(&mut machine, turns);
         if directories(&machine) == [format!("{}/{TOPIC}-0", LOG_DIRS[to])] {
             return assert!(turns > 30, "the move took only {turns} turns");
         }
         assert!(turns < 500, "the move does not end");
+
         interrupt(&mut machine, turns);
         pass(&mut machine, 2_000);
-        assert_eq!(end(&mut machine, TOPIC, 0), Ok(RECORDS), "turn {turns}");
+
+        assert_eq!(high_watermark(&mut machine, TOPIC, 0), Ok(RECORDS), "turn {turns}");
         assert_eq!(produce(&mut machine, TOPIC, 0), 0, "turn {turns}");
         assert_eq!(directories(&machine).len(), 1, "turn {turns}: {:?}", directories(&machine));
+
         machine.lose_power();
-        assert_eq!(end(&mut machine, TOPIC, 0), Ok(RECORDS + 1), "turn {turns}");
+        assert_eq!(high_watermark(&mut machine, TOPIC, 0), Ok(RECORDS + 1), "turn {turns}");
     }
 }
 
@@ -92,8 +98,12 @@ fn a_missing_disk_never_leaves_a_moved_partition_empty_or_incomplete() {
             machine.set_log_dirs(&LOG_DIRS[..1]);
             machine.kill();
             pass(machine, 1_000);
-            let found = end(machine, TOPIC, 0);
-            assert!([Ok(RECORDS), Err(STORAGE_ERROR)].contains(&found), "turn {turns}: {found:?}");
+            let result = high_watermark(machine, TOPIC, 0);
+            assert!(
+                [Ok(RECORDS), Err(STORAGE_ERROR)].contains(&result),
+                "turn {turns}: {result:?}"
+            );
+
             machine.set_log_dirs(&LOG_DIRS);
             machine.kill();
         });
@@ -109,6 +119,7 @@ fn a_move_can_be_cancelled_or_stopped_at_every_turn() {
         pass(machine, 2_000);
         assert_eq!(directories(machine), ["/data/moved-0"], "turn {turns}");
     });
+
     at_every_turn(1, |machine, _| {
         machine.stop();
         pass(machine, 20_000);
@@ -125,7 +136,8 @@ fn a_topic_can_be_deleted_and_created_again_at_every_turn() {
             ..Default::default()
         };
         assert_eq!(call(machine, &request, 5).responses[0].error_code, 0);
-        create_with(machine, TOPIC, 1);
+
+        create_topic(machine, TOPIC, 1);
         pass(machine, 500);
         (0..RECORDS).for_each(|_| assert_eq!(produce(machine, TOPIC, 0), 0));
     });
@@ -137,10 +149,12 @@ fn a_full_or_failing_destination_loses_nothing() {
         let disk_bytes_max = machine.world.disk().used_bytes();
         machine.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
         pass(machine, 500);
-        assert_eq!(end(machine, TOPIC, 0), Ok(RECORDS), "turn {turns}");
+        assert_eq!(high_watermark(machine, TOPIC, 0), Ok(RECORDS), "turn {turns}");
+
         machine.world.set_faults(Faults::none());
         pass(machine, 10_000);
     });
+
     at_every_turn(1, |machine, _| {
         machine.world.break_once(Broken::Sync, LOG_DIRS[1]);
         pass(machine, 500);

@@ -4,12 +4,11 @@ use millrace_sim::log_run;
 use millrace_sim::plan::{Plan, Plant};
 use millrace_sim::run::{run, run_seed};
 
-/// Seeds of the whole broker.
+/// The number of seeds of the whole broker.
 const SEEDS: u64 = 60;
-/// Seeds of a log alone.
+/// The number of seeds of a single log.
 const LOG_SEEDS: u64 = 300;
-/// Seeds that found something once; what a seed means changes with the simulator, so that most of
-/// them tell another story now.
+/// Seeds that once found a bug in a log. Most run differently now, because the simulator has changed.
 const LOG_SEEDS_FIXED: &[u64] = &[
     708,
     1198,
@@ -26,9 +25,9 @@ const LOG_SEEDS_FIXED: &[u64] = &[
     9745,
     146_858_915_506_412,
 ];
-/// The same of transactions: compaction took the marker by which a producer was fenced.
+/// In this seed, compaction removed the marker that had fenced a producer.
 const TRANSACTION_SEED_FIXED: u64 = 35_859;
-/// The same of the whole broker.
+/// Seeds that once found a bug in the whole broker.
 const SEEDS_FIXED: &[u64] = &[
     50,
     1100,
@@ -47,10 +46,16 @@ const SEEDS_FIXED: &[u64] = &[
 
 #[test]
 fn seeds_of_the_whole_broker_find_nothing() {
-    let (mut acked_count, mut compacted_count) = (0, 0);
-    let (mut commit_count, mut fenced_count, mut offsets_removed) = (0, 0, 0);
+    let mut acked_count = 0;
+    let mut compacted_count = 0;
+    let mut commit_count = 0;
+    let mut fenced_count = 0;
+    let mut offsets_removed = 0;
     let mut transaction_count = 0;
-    let (mut forgotten_count, mut states_compared, mut snapshots_compared) = (0, 0, 0);
+    let mut forgotten_count = 0;
+    let mut states_compared = 0;
+    let mut snapshots_compared = 0;
+
     for seed in (0..SEEDS).chain(SEEDS_FIXED.iter().copied()) {
         let outcome = run_seed(seed);
         let replay = format!("cargo run -p millrace-sim --release -- --seeds 1 --start {seed}");
@@ -65,6 +70,7 @@ fn seeds_of_the_whole_broker_find_nothing() {
         states_compared += outcome.states_compared;
         snapshots_compared += outcome.snapshots_compared;
     }
+
     assert!(acked_count > 10_000, "{acked_count} records in all: nothing was at stake");
     assert!(compacted_count > 1_000, "{compacted_count} records in all were compacted away");
     assert!(commit_count > 1_000, "{commit_count} commits in all: nothing was at stake");
@@ -101,18 +107,18 @@ fn assert_found(plant: Plant) {
     assert_found_as(plant, &[]);
 }
 
-/// - `words`: one of them is in what is found; none for anything, an assertion of the broker's own
-///   included, which finds it as well as a checker does.
+/// Asserts that a seed finds a violation that contains one of the `words`. Without words, any
+/// violation counts, and so does a failed assertion in the broker.
 fn assert_found_as(plant: Plant, words: &[&str]) {
     let mut others = Vec::new();
     for seed in 0..PLANT_SEEDS {
-        let found = std::panic::catch_unwind(|| run(Plan { plant, ..Plan::of_seed(seed) }));
-        let found = found.map(|outcome| outcome.violation);
-        match found {
+        let result = std::panic::catch_unwind(|| run(Plan { plant, ..Plan::of_seed(seed) }));
+        let result = result.map(|outcome| outcome.violation);
+        match result {
             Ok(None) => {}
-            Err(_) | Ok(Some(_)) if words.is_empty() => return say_found(plant, seed),
-            Ok(Some(what)) if words.iter().any(|word| what.contains(word)) => {
-                return say_found(plant, seed);
+            Err(_) | Ok(Some(_)) if words.is_empty() => return print_seed(plant, seed),
+            Ok(Some(violation)) if words.iter().any(|word| violation.contains(word)) => {
+                return print_seed(plant, seed);
             }
             other => others.push(other),
         }
@@ -120,8 +126,8 @@ fn assert_found_as(plant: Plant, words: &[&str]) {
     panic!("{plant:?} was not found within {PLANT_SEEDS} seeds, but {others:?}");
 }
 
-/// For whoever asks, with `--nocapture`, how much is left of [`PLANT_SEEDS`].
-fn say_found(plant: Plant, seed: u64) {
+/// Prints the seed, which shows with `--nocapture` how close it is to [`PLANT_SEEDS`].
+fn print_seed(plant: Plant, seed: u64) {
     println!("{plant:?}: seed {seed}");
 }
 
@@ -136,32 +142,32 @@ fn a_sync_that_does_nothing_is_found() {
 }
 
 #[test]
-fn a_spoiled_byte_under_acknowledged_records_is_found() {
+fn a_corrupt_byte_in_acknowledged_records_is_found() {
     assert_found(Plant::CorruptedByte);
 }
 
 #[test]
-fn a_recovery_that_cuts_too_much_is_found() {
+fn a_recovery_that_truncates_too_much_is_found() {
     assert_found(Plant::ShortRecovery);
 }
 
 #[test]
-fn a_crc_that_produce_does_not_check_is_found_by_who_sent_it() {
+fn a_skipped_crc_check_is_found_by_the_producer() {
     assert_found(Plant::SkippedCrc);
 }
 
 #[test]
-fn a_crc_that_produce_does_not_check_is_found_by_who_reads_it() {
+fn a_skipped_crc_check_is_found_by_a_consumer() {
     assert_found(Plant::SkippedCrcUnminded);
 }
 
 #[test]
-fn a_commit_of_an_old_generation_that_is_taken_is_found() {
+fn an_accepted_commit_of_an_old_generation_is_found() {
     assert_found_as(Plant::OldGeneration, &["was taken after", "is seen;"]);
 }
 
 #[test]
-fn a_member_of_a_moved_group_that_keeps_what_it_had_is_found() {
+fn a_stale_assignment_after_a_protocol_change_is_found() {
     assert_found_as(Plant::StaleShare, &["is told to"]);
 }
 
@@ -176,7 +182,7 @@ fn an_offset_that_expires_before_its_time_is_found() {
 }
 
 #[test]
-fn a_snapshot_that_knows_what_the_log_has_lost_is_found() {
+fn a_snapshot_that_is_newer_than_its_log_is_found() {
     assert_found_as(Plant::NewerSnapshot, &["the log tells"]);
 }
 
@@ -186,7 +192,7 @@ fn a_commit_acknowledged_before_its_write_is_found() {
 }
 
 #[test]
-fn a_tombstone_that_goes_before_its_time_is_found() {
+fn a_tombstone_that_is_removed_too_early_is_found() {
     assert_found_as(Plant::HastyTombstones, &["is lost"]);
 }
 
@@ -204,17 +210,17 @@ fn a_transaction_that_is_seen_in_part_is_found() {
 }
 
 #[test]
-fn a_fenced_process_whose_records_are_taken_is_found() {
+fn an_accepted_write_of_a_fenced_producer_is_found() {
     assert_found_as(Plant::ZombieWrite, &["Aborted: "]);
 }
 
 #[test]
-fn an_offset_that_counts_though_its_transaction_does_not_is_found() {
+fn a_visible_offset_of_an_aborted_transaction_is_found() {
     assert_found_as(Plant::LooseOffset, &["the group's offset is"]);
 }
 
 #[test]
-fn a_marker_that_says_the_opposite_is_found() {
+fn an_inverted_transaction_marker_is_found() {
     assert_found_as(Plant::TurnedMarker, &["the log tells", "which there never was"]);
 }
 
@@ -225,9 +231,10 @@ fn power_losses_find_nothing_but_the_bugs_that_are_planted_in_write_ahead_logs()
         let replay = "cargo run -p millrace-sim --release -- --power --seeds 1 --start";
         assert_eq!(play(Plant::None, seed), None, "{replay} {seed}");
     }
+
     for plant in [Plant::AckBeforeWalSync, Plant::HastyHead, Plant::TornGroup] {
         let seed = (0..SEEDS).find(|seed| play(plant, *seed).is_some());
-        say_found(plant, seed.unwrap_or_else(|| panic!("{plant:?} was not found")));
+        print_seed(plant, seed.unwrap_or_else(|| panic!("{plant:?} was not found")));
     }
 }
 
@@ -240,5 +247,6 @@ fn short_runs_with_transactions_find_nothing() {
         assert_eq!(outcome.violation, None, "{replay} {seed}");
         committed += outcome.transaction_count;
     }
+
     assert!(committed > 1_000, "{committed} transactions in all were committed");
 }

@@ -18,16 +18,16 @@ use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
 use millrace_world::{Faults, Next};
 
-/// Starts that are interrupted.
+/// The number of startups to interrupt.
 const STARTS: u64 = 300;
-/// Stops of brokers whose offsets topic is new.
+/// The number of brokers to stop while their offsets topic is being created.
 const STOPS: u64 = 1000;
 /// COORDINATOR_LOAD_IN_PROGRESS.
 const LOADING: i16 = 14;
-/// Requests of a client that are under way.
+/// The number of commits that a client keeps in flight.
 const COMMITS_AHEAD: usize = 3;
 
-/// Lets the machine run until `until`, or until it has made so many steps.
+/// Runs the machine up to the time `until`, for at most `steps_max` steps.
 fn run(machine: &mut Machine, until: u64, steps_max: u64) {
     let mut steps = 0;
     while machine.world.time() < until && steps < steps_max && !machine.has_finished() {
@@ -38,27 +38,29 @@ fn run(machine: &mut Machine, until: u64, steps_max: u64) {
     }
 }
 
-/// A stop that came in the same turn as the last that the start waited for was forgotten: the broker
-/// went on to serve. One that found some shards serving and others not left those waiting for a word.
+/// A stop was once lost if it arrived in the turn that completed the startup. If only some shards
+/// were serving, the others waited forever.
 #[test]
-fn a_stop_during_a_start_is_heeded() {
+fn a_stop_during_startup_ends_the_broker() {
     for seed in 0..STARTS {
-        // Shards that come late find much in one turn.
+        // A stalled shard gets many completions in one turn.
         let faults = Faults { stall: 700, stall_ms_max: 20, ..Faults::none() };
         let shards = u16::try_from(1 + seed % 3).expect("small");
         let plan = Plan { faults, shards, ..Plan::of_seed(seed) };
         let mut machine = Machine::new(&plan);
         run(&mut machine, 500 * MS, u64::MAX);
+
         machine.kill();
         run(&mut machine, u64::MAX, seed % 60);
         machine.stop();
         let until = machine.world.time() + 30_000 * MS;
         run(&mut machine, until, u64::MAX);
+
         assert!(machine.has_finished(), "seed {seed}: still there after half a minute");
     }
 }
 
-/// Somebody who commits for a group one number after the other, some ahead of the answers.
+/// A client that commits increasing offsets for a group, with several requests in flight.
 struct Committer {
     group: String,
     link: Link,
@@ -81,6 +83,7 @@ impl Committer {
                 self.acknowledged = self.responded;
             }
         }
+
         while self.link.waiting() < COMMITS_AHEAD && !self.link.has_ended(&machine.world) {
             self.sent += 1;
             let part = OffsetCommitRequestPartition {
@@ -100,8 +103,8 @@ impl Committer {
         }
     }
 
-    /// What the broker that runs now knows of the group; nothing while it cannot say.
-    fn look_up(&mut self, machine: &mut Machine) -> Option<i64> {
+    /// Fetches the group's offset. Returns `None` if the broker responds with an error.
+    fn fetch_offset(&mut self, machine: &mut Machine) -> Option<i64> {
         let topic =
             OffsetFetchRequestTopic { name: "topic".to_owned(), partition_indexes: vec![0] };
         let request = OffsetFetchRequest {
@@ -109,9 +112,13 @@ impl Committer {
             topics: Some(vec![topic]),
             ..OffsetFetchRequest::default()
         };
+
         let frame = call(machine, &mut self.link, &request, 7);
         let response = self.link.take::<OffsetFetchRequest>(&frame).expect("readable");
-        (response.error_code == 0).then(|| response.topics[0].partitions[0].committed_offset)
+        if response.error_code != 0 {
+            return None;
+        }
+        Some(response.topics[0].partitions[0].committed_offset)
     }
 }
 
@@ -129,17 +136,19 @@ fn call<R: Request>(machine: &mut Machine, link: &mut Link, request: &R, version
     }
 }
 
-/// A partition that came to a shard when that had begun to close its logs was made, took appends and
-/// was not closed: the checkpoint of the clean stop said that it was empty.
+/// A partition that reached a shard during its shutdown once accepted appends and was never closed.
+/// The checkpoint of the clean stop then showed it as empty.
 #[test]
-fn what_a_group_commits_while_its_topic_is_made_and_the_broker_stops_is_there_afterwards() {
-    let (mut acknowledged, mut stopped_before) = (0, 0);
+fn commits_survive_a_stop_during_the_creation_of_the_offsets_topic() {
+    let mut acknowledged = 0;
+    let mut stopped_before = 0;
     for seed in 0..STOPS {
         let faults = Faults { stall: 300, stall_ms_max: 100, ..Faults::none() };
         let settings = vec![("offsets.topic.num.partitions", "6".to_owned())];
         let plan = Plan { faults, shards: 3, settings, ..Plan::of_seed(seed) };
         let mut machine = Machine::new(&plan);
         run(&mut machine, 500 * MS, u64::MAX);
+
         let mut link = Link::connect(&mut machine.world);
         let topic = CreatableTopic {
             name: "topic".to_owned(),
@@ -149,11 +158,13 @@ fn what_a_group_commits_while_its_topic_is_made_and_the_broker_stops_is_there_af
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
         call(&mut machine, &mut link, &request, 5);
+
         let mut committers: Vec<Committer> =
-            (0..6).map(|at| Committer::new(&mut machine, format!("group-{at}"))).collect();
-        // This has the offsets topic made.
+            (0..6).map(|index| Committer::new(&mut machine, format!("group-{index}"))).collect();
+        // This request makes the broker create the offsets topic.
         let request = FindCoordinatorRequest::default();
         link.send(&mut machine.world, &request, 3);
+
         let mut stop_at = Some(machine.world.time() + seed % 97 * MS);
         let end = machine.world.time() + 30_000 * MS;
         while !machine.has_finished() && machine.world.time() < end {
@@ -166,32 +177,40 @@ fn what_a_group_commits_while_its_topic_is_made_and_the_broker_stops_is_there_af
             }
         }
         assert!(machine.has_finished(), "seed {seed}: still there after half a minute");
+
         machine.world.set_faults(Faults::none());
         machine.restart();
         let until = machine.world.time() + 3_000 * MS;
         run(&mut machine, until, u64::MAX);
+
         for committer in &mut committers {
             acknowledged += u64::from(committer.acknowledged > 0);
             stopped_before += u64::from(committer.acknowledged == 0);
             if committer.acknowledged > 0 {
                 committer.link = Link::connect(&mut machine.world);
-                let found = committer.look_up(&mut machine).expect("it is loaded");
+                let committed = committer.fetch_offset(&mut machine).expect("it is loaded");
                 let range = committer.acknowledged..=committer.sent;
-                assert!(range.contains(&found), "seed {seed}, {}: {found}", committer.group);
+                assert!(
+                    range.contains(&committed),
+                    "seed {seed}, {}: {committed}",
+                    committer.group
+                );
             }
         }
     }
+
     println!("{acknowledged} groups had commits at their stop, {stopped_before} had none");
     assert!(acknowledged > 100 && stopped_before > 100, "stops came too early or too late");
 }
 
-/// What a producer of the first protocol asks in a transaction with one partition, and the answers' errors.
-struct Payer {
+/// A KIP-98 producer whose transactions have one partition. Each method returns its error code.
+struct TransactionalProducer {
     link: Link,
-    producer: (i64, i16),
+    producer_id: i64,
+    producer_epoch: i16,
 }
 
-impl Payer {
+impl TransactionalProducer {
     const ID: &str = "payments";
 
     fn begin(&mut self, machine: &mut Machine) -> i16 {
@@ -200,9 +219,11 @@ impl Payer {
             transaction_timeout_ms: 60_000,
             ..InitProducerIdRequest::default()
         };
+
         let frame = call(machine, &mut self.link, &request, 4);
         let response = self.link.take::<InitProducerIdRequest>(&frame).expect("readable");
-        self.producer = (response.producer_id, response.producer_epoch);
+        self.producer_id = response.producer_id;
+        self.producer_epoch = response.producer_epoch;
         response.error_code
     }
 
@@ -210,11 +231,12 @@ impl Payer {
         let topic = AddPartitionsToTxnTopic { name: "topic".to_owned(), partitions: vec![0] };
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: Self::ID.to_owned(),
-            v3_and_below_producer_id: self.producer.0,
-            v3_and_below_producer_epoch: self.producer.1,
+            v3_and_below_producer_id: self.producer_id,
+            v3_and_below_producer_epoch: self.producer_epoch,
             v3_and_below_topics: vec![topic],
             ..AddPartitionsToTxnRequest::default()
         };
+
         let frame = call(machine, &mut self.link, &request, 3);
         let response = self.link.take::<AddPartitionsToTxnRequest>(&frame).expect("readable");
         response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
@@ -223,23 +245,25 @@ impl Payer {
     fn commit(&mut self, machine: &mut Machine) -> i16 {
         let request = EndTxnRequest {
             transactional_id: Self::ID.to_owned(),
-            producer_id: self.producer.0,
-            producer_epoch: self.producer.1,
+            producer_id: self.producer_id,
+            producer_epoch: self.producer_epoch,
             committed: true,
         };
+
         let frame = call(machine, &mut self.link, &request, 3);
         self.link.take::<EndTxnRequest>(&frame).expect("readable").error_code
     }
 }
 
-/// Asks until the answer is no error.
-fn request_again(machine: &mut Machine, mut request: impl FnMut(&mut Machine) -> i16) {
+/// Retries a request until it succeeds.
+fn retry(machine: &mut Machine, mut request: impl FnMut(&mut Machine) -> i16) {
     let end = machine.world.time() + 30_000 * MS;
     loop {
         let error = request(machine);
         if error == 0 {
             return;
         }
+
         let error = ErrorCode::from_code(error).expect("a code");
         assert!(error.is_retriable() && machine.world.time() < end, "{error:?}");
         let until = machine.world.time() + 50 * MS;
@@ -247,17 +271,18 @@ fn request_again(machine: &mut Machine, mut request: impl FnMut(&mut Machine) ->
     }
 }
 
-/// A slow disk, and clients that are back before the coordinator is: what it does not know yet is neither denied nor
-/// done, and the transaction that they have open goes on.
+/// On a slow disk, a client returns before the coordinator has loaded. Its request must get a
+/// retriable error, and its open transaction must continue.
 #[test]
-fn clients_of_a_coordinator_that_loads_are_told_so_and_go_on_when_it_has() {
+fn an_open_transaction_continues_after_its_coordinator_has_loaded() {
     let mut reported = 0;
     for seed in 0..50 {
         let plan = Plan { faults: Faults::none(), shards: 2, ..Plan::of_seed(seed) };
         let mut machine = Machine::new(&plan);
         run(&mut machine, 500 * MS, u64::MAX);
         let link = Link::connect(&mut machine.world);
-        let mut payer = Payer { link, producer: (-1, -1) };
+        let mut producer = TransactionalProducer { link, producer_id: -1, producer_epoch: -1 };
+
         let topic = CreatableTopic {
             name: "topic".to_owned(),
             num_partitions: 1,
@@ -265,44 +290,49 @@ fn clients_of_a_coordinator_that_loads_are_told_so_and_go_on_when_it_has() {
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        let frame = call(&mut machine, &mut payer.link, &request, 5);
-        payer.link.take::<CreateTopicsRequest>(&frame).expect("readable");
-        // This has the coordinators' topic made; no address of this machine is a broker's.
+        let frame = call(&mut machine, &mut producer.link, &request, 5);
+        producer.link.take::<CreateTopicsRequest>(&frame).expect("readable");
+
+        // This creates the coordinator's topic. The response is useless, as the broker has no endpoint.
         let request = FindCoordinatorRequest {
             key_type: 1,
-            key: Payer::ID.to_owned(),
+            key: TransactionalProducer::ID.to_owned(),
             ..FindCoordinatorRequest::default()
         };
-        let frame = call(&mut machine, &mut payer.link, &request, 3);
-        payer.link.take::<FindCoordinatorRequest>(&frame).expect("readable");
-        request_again(&mut machine, |machine| payer.begin(machine));
-        request_again(&mut machine, |machine| payer.add(machine));
+        let frame = call(&mut machine, &mut producer.link, &request, 3);
+        producer.link.take::<FindCoordinatorRequest>(&frame).expect("readable");
+
+        retry(&mut machine, |machine| producer.begin(machine));
+        retry(&mut machine, |machine| producer.add(machine));
 
         machine.world.set_faults(Faults { spike: 1000, spike_ms_max: 1_000, ..Faults::none() });
         machine.kill();
         while !machine.is_serving() {
             run(&mut machine, u64::MAX, 1);
         }
-        payer.link = Link::connect(&mut machine.world);
-        let first = payer.commit(&mut machine);
+
+        producer.link = Link::connect(&mut machine.world);
+        let first = producer.commit(&mut machine);
         assert!([0, LOADING].contains(&first), "seed {seed}: {first}");
         reported += u64::from(first == LOADING);
+
         machine.world.set_faults(Faults::none());
-        request_again(&mut machine, |machine| payer.commit(machine));
-        request_again(&mut machine, |machine| payer.add(machine));
-        request_again(&mut machine, |machine| payer.commit(machine));
+        retry(&mut machine, |machine| producer.commit(machine));
+        retry(&mut machine, |machine| producer.add(machine));
+        retry(&mut machine, |machine| producer.commit(machine));
     }
     assert!(reported > 10, "only {reported} of 50 came before the coordinator");
 }
 
-/// Whoever connects to a listener with logins and never ends its own would hold a place for ten minutes.
+/// A client that never completes its login would otherwise hold a connection for ten minutes.
 #[test]
-fn a_login_that_is_never_ended_is_closed_after_half_a_minute() {
-    let plan = Plan { is_secured: true, faults: Faults::none(), ..Plan::of_seed(1) };
+fn an_incomplete_login_is_closed_after_half_a_minute() {
+    let plan = Plan { uses_tls: true, faults: Faults::none(), ..Plan::of_seed(1) };
     let mut machine = Machine::new(&plan);
     run(&mut machine, 500 * MS, u64::MAX);
+
     let mut honest = Link::connect(&mut machine.world);
-    let mut silent = Link::silent(&mut machine.world);
+    let mut silent = Link::connect_without_login(&mut machine.world);
     let begun = machine.world.time();
     for ms in (0..=31_000).step_by(100) {
         run(&mut machine, begun + ms * MS, u64::MAX);
@@ -310,6 +340,7 @@ fn a_login_that_is_never_ended_is_closed_after_half_a_minute() {
         silent.receive(&mut machine.world);
         assert!(ms > 29_000 || !silent.has_ended(&machine.world), "it has time");
     }
+
     assert!(silent.has_ended(&machine.world), "it never logged in");
     assert!(!honest.has_ended(&machine.world), "it did");
 }

@@ -5,6 +5,9 @@ use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
+use millrace_sim::consumer::{
+    EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
+};
 use millrace_tier::format::{LOG, Manifest, ObjectId};
 
 /// The time at which the simulation begins.
@@ -54,13 +57,15 @@ fn size_retention_counts_no_byte_twice() -> Checked {
     let mut run = filled(3)?;
     let limit = (manifest(&run).size().1 + 3_000).to_string();
     run.configure(&[("retention.bytes", &limit), ("local.retention.bytes", "-2")])?;
+
     run.store.lock().faults.lost_response = 600;
     run.produce(12)?;
     run.kill(run.leader(TIERED))?;
     run.pass(5_000)?;
     run.configure(&[("local.retention.bytes", "300")])?;
     run.settle()?;
-    assert_eq!(run.list_offset(TIERED, -2)?, 0);
+
+    assert_eq!(run.list_offset(TIERED, EARLIEST)?, 0);
     Ok(())
 }
 
@@ -73,13 +78,21 @@ fn retention_frees_everything_after_replicas_have_rolled_differently() -> Checke
         run.produce(10)?;
         run.settle()?;
     }
+
     let end = run.end();
     run.allow_deletion(end);
     run.configure(&[("retention.ms", "1")])?;
     run.settle()?;
+
     assert_eq!(manifest(&run).size(), (0, 0));
     assert!(run.logs().all(|log| log.size_bytes() == 0));
-    for (timestamp, offset) in [(-2, end), (-4, end), (-5, -1), (-6, end), (0, -1)] {
+    for (timestamp, offset) in [
+        (EARLIEST, end),
+        (EARLIEST_LOCAL, end),
+        (LATEST_TIERED, -1),
+        (EARLIEST_PENDING_UPLOAD, end),
+        (0, -1),
+    ] {
         assert_eq!(run.list_offset(TIERED, timestamp)?, offset, "{timestamp}");
     }
     Ok(())
@@ -90,12 +103,13 @@ fn retention_frees_everything_after_replicas_have_rolled_differently() -> Checke
 fn a_fetch_that_races_a_deletion_gets_records_or_the_new_start() -> Checked {
     let mut run = filled(1)?;
     run.store.lock().faults.latency_ms_max = 200;
+
     for offset in (5..50).step_by(5) {
         run.read(offset - 1)?;
         run.delete_records(offset)?;
         assert_eq!(error_at(&mut run, offset - 1)?, Some(ErrorCode::OffsetOutOfRange));
         run.produce(3)?;
-        let local_start = run.list_offset(TIERED, -4)?;
+        let local_start = run.list_offset(TIERED, EARLIEST_LOCAL)?;
         assert_eq!(error_at(&mut run, local_start)?, Some(ErrorCode::None));
     }
     run.settle()
@@ -107,13 +121,15 @@ fn the_log_start_survives_an_election_and_a_restore() -> Checked {
     let mut run = filled(3)?;
     let first_page = manifest(&run).pages[0].clone();
     let start = first_page.entries[first_page.entries.len() - 1].end.0 + 1;
+
     run.delete_records(start)?;
     run.kill(run.leader(TIERED))?;
     run.settle()?;
     assert!(!manifest(&run).pages.contains(&first_page));
-    assert_eq!(run.list_offset(TIERED, -2)?, start);
+    assert_eq!(run.list_offset(TIERED, EARLIEST)?, start);
+
     run.restore()?;
-    assert_eq!(run.list_offset(TIERED, -2)?, start);
+    assert_eq!(run.list_offset(TIERED, EARLIEST)?, start);
     run.read_all()
 }
 
@@ -123,21 +139,25 @@ fn reads_continue_across_the_gaps_of_a_once_compacted_log() -> Checked {
     let mut run = started(1)?;
     run.produce_keyed(60)?;
     run.pass(3_000)?;
+
     let first_batches = |run: &mut Run| -> Checked<Vec<i64>> {
         let base = |records: &[u8]| {
-            BatchIter::new(records).next().map_or(-1, |it| it.header.base_offset.0)
+            BatchIter::new(records).next().map_or(-1, |batch| batch.header.base_offset.0)
         };
         (0..60).map(|offset| Ok(base(&run.fetch_records(COMPACTED, offset)?))).collect()
     };
+
     run.configure_topic(COMPACTED, &[("cleanup.policy", "delete")])?;
     let local = first_batches(&mut run)?;
     assert!(local[0] > 0, "nothing was compacted");
+
     run.configure_topic(
         COMPACTED,
         &[("remote.storage.enable", "true"), ("local.retention.bytes", "1")],
     )?;
     run.pass(3_000)?;
-    assert!(run.list_offset(COMPACTED, -4)? > local[0]);
+
+    assert!(run.list_offset(COMPACTED, EARLIEST_LOCAL)? > local[0]);
     assert_eq!(first_batches(&mut run)?, local);
     Ok(())
 }
@@ -148,12 +168,13 @@ fn local_and_remote_partitions_share_the_size_limit() -> Checked {
     let mut run = filled(1)?;
     run.produce_keyed(3)?;
     run.fetch_records(TIERED, 0)?;
+
     for order in [[(TIERED, 0), (COMPACTED, 0)], [(COMPACTED, 0), (TIERED, 0)]] {
         for limit in [1_u16, 350] {
             let records: Vec<_> = run
                 .fetch(0, &order, limit.into(), false)?
                 .into_iter()
-                .filter_map(|it| it.records)
+                .filter_map(|data| data.records)
                 .collect();
             let records = records.concat();
             let count = BatchIter::new(&records).count();
@@ -170,10 +191,11 @@ fn a_committed_read_makes_few_requests_however_far_the_marker_is() -> Checked {
     (0..80).try_for_each(|_| run.produce_batch(1, NOW_MS))?;
     run.pass(1_000)?;
     assert_eq!(run.tier_end(), 0, "an open transaction is not uploaded");
+
     run.settle()?;
     let before = run.store.lock().requests;
     let data = run.fetch(0, &[(TIERED, 0)], 1, true)?.remove(0);
-    assert_eq!(data.aborted_transactions.map(|it| it.len()), Some(1));
+    assert_eq!(data.aborted_transactions.map(|aborted| aborted.len()), Some(1));
     assert!(run.store.lock().requests - before <= 4);
     Ok(())
 }
@@ -183,13 +205,16 @@ fn a_committed_read_makes_few_requests_however_far_the_marker_is() -> Checked {
 fn an_outage_stops_neither_produce_nor_tail_reads_and_deletes_nothing() -> Checked {
     let mut run = filled(3)?;
     let uploaded = run.end();
+
     set_store_down(&run);
     run.kill(run.leader(TIERED))?;
     run.produce(40)?;
     error_at(&mut run, 0)?;
     run.pass(3_000)?;
-    assert!(run.list_offset(TIERED, -4)? <= uploaded);
+
+    assert!(run.list_offset(TIERED, EARLIEST_LOCAL)? <= uploaded);
     assert_eq!(error_at(&mut run, 0)?, Some(ErrorCode::KafkaStorageError));
+
     run.settle()?;
     run.read_all()
 }
@@ -207,10 +232,18 @@ fn a_store_that_is_slower_than_the_fetch_still_gives_progress() -> Checked {
 fn an_idle_segment_with_a_future_timestamp_leaves_the_disk() -> Checked {
     let mut run = started(1)?;
     run.configure(&[("local.retention.ms", "1000")])?;
+
     run.produce_batch(0, NOW_MS + 3_000_000)?;
     run.settle()?;
+
     let end = run.end();
-    for (timestamp, offset) in [(-2, 0), (-3, 0), (-4, end), (-5, end - 1), (-6, end)] {
+    for (timestamp, offset) in [
+        (EARLIEST, 0),
+        (MAX_TIMESTAMP, 0),
+        (EARLIEST_LOCAL, end),
+        (LATEST_TIERED, end - 1),
+        (EARLIEST_PENDING_UPLOAD, end),
+    ] {
         assert_eq!(run.list_offset(TIERED, timestamp)?, offset, "{timestamp}");
     }
     Ok(())
@@ -222,6 +255,7 @@ fn deleting_records_frees_the_disk_even_if_they_are_not_uploaded() -> Checked {
     let mut run = filled(1)?;
     set_store_down(&run);
     run.produce(40)?;
+
     run.delete_records(run.end())?;
     run.wait("the segments are deleted", |run| run.logs().all(|log| log.segment_count() == 1))?;
     run.settle()
@@ -232,6 +266,7 @@ fn deleting_records_frees_the_disk_even_if_they_are_not_uploaded() -> Checked {
 fn uploads_progress_although_many_fail() -> Checked {
     let mut run = started(1)?;
     run.store.lock().faults.rejected = 100;
+
     run.produce(80)?;
     run.end_transactions()?;
     run.wait("everything is uploaded", |run| run.tier_end() == run.end())?;
@@ -244,11 +279,13 @@ fn a_cluster_whose_store_was_taken_over_changes_nothing_in_it() -> Checked {
     let mut run = filled(1)?;
     run.take_over()?;
     let before = manifest(&run);
+
     run.delete_records(run.end())?;
     run.produce(20)?;
     run.pass(3_000)?;
     run.kill(0)?;
     run.pass(3_000)?;
+
     assert_eq!(manifest(&run), before);
     Ok(())
 }
@@ -257,9 +294,11 @@ fn a_cluster_whose_store_was_taken_over_changes_nothing_in_it() -> Checked {
 fn a_store_that_ignores_conditions_is_not_used() -> Checked {
     let mut run = Run::new(0, 1, false);
     run.store.lock().faults.ignores_conditions = true;
+
     run.begin(1)?;
     run.produce(20)?;
     run.pass(3_000)?;
+
     assert_eq!(run.store.lock().objects.keys().collect::<Vec<_>>(), ["probe"]);
     Ok(())
 }
@@ -269,9 +308,11 @@ fn a_missing_manifest_is_not_replaced() -> Checked {
     let mut run = filled(1)?;
     let key = manifest(&run).prefix.manifest();
     let (key, removed) = run.store.lock().objects.remove_entry(&key).expect("it exists");
+
     run.kill(0)?;
     run.pass(3_000)?;
     assert_eq!(error_at(&mut run, 0)?, Some(ErrorCode::KafkaStorageError));
+
     assert_eq!(run.store.lock().objects.insert(key, removed), None);
     run.read_all()
 }
@@ -288,8 +329,9 @@ fn a_corrupt_object_fails_its_own_reads_only() -> Checked {
             .lock()
             .objects
             .entry(key)
-            .and_modify(|it| it.0 = [&[1], &it.0[1..]].concat().into());
+            .and_modify(|(content, _)| *content = [&[1], &content[1..]].concat().into());
     }
+
     assert_eq!(error_at(&mut run, 0)?, Some(ErrorCode::KafkaStorageError));
     run.fetch_records(TIERED, entries[0].end.0)?;
     run.produce_batch(0, NOW_MS)?;
@@ -300,6 +342,7 @@ fn a_corrupt_object_fails_its_own_reads_only() -> Checked {
 fn a_read_only_tier_and_a_copy_lag_hold_uploads_back() -> Checked {
     let mut run = filled(1)?;
     let uploaded = run.end();
+
     for settings in [
         [("remote.log.copy.disable", "true"), ("local.retention.bytes", "-2")],
         [("remote.log.copy.disable", "false"), ("remote.copy.lag.ms", "86400000")],
@@ -310,6 +353,7 @@ fn a_read_only_tier_and_a_copy_lag_hold_uploads_back() -> Checked {
         run.pass(2_000)?;
         assert_eq!(run.tier_end(), uploaded, "{settings:?}");
     }
+
     run.configure(&[("remote.copy.lag.bytes", "1")])?;
     run.wait("sealed segments are uploaded", |run| run.tier_end() > uploaded)?;
     run.read_all()
@@ -338,6 +382,7 @@ fn a_deletion_that_timed_out_is_not_applied_when_the_controller_returns() -> Che
     let mut run = filled(3)?;
     let request =
         DeleteTopicsRequest { topic_names: vec![TIERED.to_owned()], ..Default::default() };
+
     assert_eq!(run.without(0, |run| run.call(1, &request, 5))?, None);
     run.pass(20_000)?;
     run.read_all()
@@ -357,6 +402,7 @@ fn a_sweep_keeps_the_objects_of_the_next_commit() -> Checked {
     let manifest = manifest(&filled(1)?);
     let key =
         |sequence| manifest.prefix.object(ObjectId { base: manifest.end, sequence, nonce: 1 }, LOG);
+
     assert!(manifest.is_garbage(&key(manifest.sequence)));
     assert!(!manifest.is_garbage(&key(manifest.sequence + 1)));
     Ok(())

@@ -5,7 +5,8 @@ use millrace_io::StoreErrorKind::{ConditionFailed, Rejected};
 use millrace_io::{Condition, StoreAction};
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED};
+use millrace_sim::cluster::tier::{COMPACTED, Checked, PerTopic, Run, TIERED};
+use millrace_sim::consumer::{EARLIEST_LOCAL, LATEST};
 use millrace_tier::format::{Entry, LOG, Manifest};
 
 use crate::tier::{NOW_MS, error_at, filled, manifest, set_store_down, started};
@@ -31,6 +32,7 @@ fn a_store_that_fails_true_conditions_is_not_used() -> Checked {
         matches!(request.action, StoreAction::Put(_, Condition::Version(_)))
             .then_some(ConditionFailed)
     });
+
     run.begin(1)?;
     run.pass(3_000)?;
     assert_eq!(run.store.lock().objects.keys().collect::<Vec<_>>(), ["probe"]);
@@ -61,6 +63,7 @@ fn a_slow_purge_uses_bulk_deletion_and_delays_no_backup() -> Checked {
     };
     run.call(0, &request, 5)?;
     run.pass(1_500)?;
+
     let newest_backup = |run: &Run| {
         run.store.lock().objects.keys().rfind(|key| key.starts_with("metadata/")).cloned()
     };
@@ -115,7 +118,7 @@ fn a_missing_object_alerts_without_a_consumer_until_it_is_repaired() -> Checked 
     remove(&mut run, &entry.batches_key(manifest.prefix));
 
     run.pass(41_000)?;
-    assert!(run.is_alerting());
+    assert!(run.is_failing());
     assert_eq!(error_at(&mut run, entry.id.base.0)?, Some(ErrorCode::KafkaStorageError));
 
     let losses = run.repair(None)?;
@@ -127,12 +130,13 @@ fn a_missing_object_alerts_without_a_consumer_until_it_is_repaired() -> Checked 
 fn a_refused_read_alerts_for_as_long_as_its_cause_lasts() -> Checked {
     let mut run = filled(1)?;
     run.store.lock().refusal = Some(|request| request.key.ends_with(LOG).then_some(Rejected));
+
     error_at(&mut run, 0)?;
     run.pass(5_000)?;
-    assert!(run.is_alerting());
+    assert!(run.is_failing());
 
     run.store.lock().refusal = None;
-    run.wait("the alert ends", |run| !run.is_alerting())
+    run.wait("the alert ends", |run| !run.is_failing())
 }
 
 #[test]
@@ -188,13 +192,14 @@ fn an_outdated_copy_of_the_store_causes_no_gap_unless_the_operator_accepts_it() 
         run.kill(0)?;
         run.produce(20)?;
         run.pass(3_000)?;
+
         assert_eq!(error_at(&mut run, copied.end.0)?, Some(ErrorCode::KafkaStorageError));
         assert_eq!(run.verify(&copied)?.0, copied);
-        assert!(run.is_alerting());
+        assert!(run.is_failing());
 
         let mut losses = Vec::new();
         if is_accepted {
-            let local_start = run.list_offset(TIERED, -4)?;
+            let local_start = run.list_offset(TIERED, EARLIEST_LOCAL)?;
             losses = run.repair(Some(Offset(local_start)))?;
         } else {
             run.store.lock().objects = original;
@@ -225,13 +230,13 @@ fn an_old_disk_that_was_written_during_an_outage_does_not_continue_the_backup() 
 
     set_store_down(&run);
     run.replace_logs(old_disk, false);
-    run.continue_from_leaders([0, 0])?;
+    run.continue_from_leaders(PerTopic::default())?;
     run.produce_keyed(6)?;
     run.without(0, |run| run.store.lock().faults.unavailable = 0);
     run.pass(3_000)?;
 
     assert_eq!(run.backup(), backup.as_ref());
-    assert!(run.is_alerting());
+    assert!(run.is_failing());
     Ok(())
 }
 
@@ -250,7 +255,7 @@ fn a_removed_directory_comes_back_and_no_offset_is_assigned_twice() -> Checked {
     run.read_all()?;
     run.pass(1_000)?;
 
-    assert_eq!(run.list_offset(COMPACTED, -1)?, 22);
+    assert_eq!(run.list_offset(COMPACTED, LATEST)?, 22);
     Ok(())
 }
 

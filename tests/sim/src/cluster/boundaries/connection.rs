@@ -14,7 +14,7 @@ use super::message::{Layout, Value};
 use crate::cluster::terms::Control;
 use crate::cluster::tier::Checked;
 use crate::cluster::{Cluster, MS, Plant};
-use crate::link::Link;
+use crate::link::{Link, Socket};
 
 /// The client gives up after this long, because boundary values make some requests wait for weeks.
 const TIMEOUT_NS: u64 = 500 * MS;
@@ -94,6 +94,7 @@ impl Connections {
         if !cluster.nodes[node].is_up() {
             return Ok(None);
         }
+
         let has_controller_listener = cluster.terms.control == Control::Configured;
         let is_for_controller =
             advertised(key).is_some_and(|row| row.listeners == Listeners::Controller);
@@ -122,7 +123,7 @@ impl Connections {
             link
         });
         world.client_send(link.client(), frame);
-        cluster.scripted = Some((node, link.client()));
+        cluster.scripted = Some(Socket { node, client: link.client() });
 
         let start = cluster.now;
         while cluster.now < start + TIMEOUT_NS && !link.has_ended(&cluster.nodes[node].world) {

@@ -43,16 +43,16 @@ impl Value {
 
     /// Returns an error code of a response, or 0 if it has no error.
     pub(super) fn error_code(&mut self) -> i16 {
-        let mut found = 0;
+        let mut first_error = 0;
         self.visit(&mut |field, value| {
             if let Self::Int(code) = *value
                 && field.name.ends_with("error_code")
-                && found == 0
+                && first_error == 0
             {
-                found = i16::try_from(code).expect("an error code has 16 bits");
+                first_error = i16::try_from(code).expect("an error code has 16 bits");
             }
         });
-        found
+        first_error
     }
 }
 
@@ -167,8 +167,8 @@ impl Layout {
         }
         if self.form() == Form::Compact {
             reader.tagged_fields(|tag, reader| {
-                let known = self.fields(kind).find(|field| field.tag == Some(tag));
-                known.map_or(Ok(()), |field| read(reader, field))
+                let tagged = self.fields(kind).find(|field| field.tag == Some(tag));
+                tagged.map_or(Ok(()), |field| read(reader, field))
             })?;
         }
         Ok(Value::Struct(fields))

@@ -101,7 +101,9 @@ impl Session {
             }
             (_, "generation_id") => self.set("member_epoch", value.clone()),
             (ApiKey::ListTransactions, _) => {}
-            (_, name) if LEARNED.split(' ').any(|it| it == name) => self.set(name, value.clone()),
+            (_, name) if LEARNED.split(' ').any(|learned| learned == name) => {
+                self.set(name, value.clone());
+            }
             _ => {}
         });
     }
@@ -128,10 +130,14 @@ impl Session {
         if !["null", "[]"].contains(&text) {
             return self.value(template, name, &field.kind, text);
         }
+
         let mut contained = layout.nested_fields(&field.kind).into_iter().chain([field]);
-        if template.target.is_some_and(|target| contained.any(|it| std::ptr::eq(it, target))) {
+        if template.target.is_some_and(|target| contained.any(|inner| std::ptr::eq(inner, target)))
+        {
             self.value(template, name, &field.kind, "")
-        } else if text == "null" && field.null.is_some_and(|it| it.holds(layout.version)) {
+        } else if text == "null"
+            && field.null.is_some_and(|versions| versions.holds(layout.version))
+        {
             Value::Null
         } else {
             Value::List(Vec::new())
@@ -145,7 +151,9 @@ impl Session {
             (Type::Array(inner), _) => Value::List(vec![self.value(template, name, inner, text)]),
             (Type::Struct(_), _) => {
                 let fields = template.layout.fields(kind);
-                Value::Struct(fields.map(|it| (it, self.field(template, name, it))).collect())
+                Value::Struct(
+                    fields.map(|field| (field, self.field(template, name, field))).collect(),
+                )
             }
             (_, Some(value)) => value,
             (Type::Text, None) => Value::Text(text.to_owned()),
@@ -161,6 +169,7 @@ impl Session {
         let image = template.image;
         let topic = self.text("topic");
         let partition = image.partition(topic, 0);
+
         Some(match name {
             "nodes" => Value::Int(image.live_brokers().count() as i64),
             "topic_id" => Value::Uuid(image.topic(topic)?.id),
@@ -185,7 +194,10 @@ impl Session {
     fn batch(&self, transactional: bool) -> Value {
         let producer = self.number("producer_id").map(|id| ProducerStamp {
             id: ProducerId(id),
-            epoch: self.number("producer_epoch").and_then(|it| it.try_into().ok()).unwrap_or(0),
+            epoch: self
+                .number("producer_epoch")
+                .and_then(|epoch| epoch.try_into().ok())
+                .unwrap_or(0),
             base_sequence: self.sequence,
         });
         let mut builder = BatchBuilder::new(BatchSpec {
@@ -209,7 +221,8 @@ fn subscription(topic: &str) -> Value {
 }
 
 /// Returns the features of the first broker, for a registration.
-fn features(Template { layout, image, .. }: Template<'_>) -> Option<Value> {
+fn features(template: Template<'_>) -> Option<Value> {
+    let Template { layout, image, .. } = template;
     let list = layout.fields(&layout.request()).find(|field| field.name == "features")?;
     let features = image.broker(BrokerId(1))?.features.iter().map(|feature| {
         let values = [Value::Text(feature.name.clone()), Value::Int(0), Value::Int(99)];

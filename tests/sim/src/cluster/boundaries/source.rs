@@ -8,7 +8,7 @@ use millrace_world::Rng;
 
 use super::message::{Layout, Value};
 use super::values::{mutate, pick};
-use crate::cluster::network::Link;
+use crate::link::Socket;
 
 /// A proxy between the two clusters. It takes frames without a length, and returns them with one.
 pub(in crate::cluster) struct SourceProxy {
@@ -16,7 +16,7 @@ pub(in crate::cluster) struct SourceProxy {
     rate: u32,
     pub changed_count: u64,
     /// The requests in flight, by the mirror's end of their connection.
-    in_flight: BTreeMap<Link, VecDeque<Layout>>,
+    in_flight: BTreeMap<Socket, VecDeque<Layout>>,
     rng: Rng,
 }
 
@@ -25,17 +25,20 @@ impl SourceProxy {
         Self { rate, changed_count: 0, in_flight: BTreeMap::new(), rng }
     }
 
-    pub(in crate::cluster) fn on_request(&mut self, link: Link, frame: &[u8]) -> Vec<u8> {
+    pub(in crate::cluster) fn on_request(&mut self, socket: Socket, frame: &[u8]) -> Vec<u8> {
         let header = RequestHeader::decode(&mut Reader::new(frame)).expect("a node has sent it");
-        self.in_flight.entry(link).or_default().push_back(Layout::new(header.key, header.version));
+        self.in_flight
+            .entry(socket)
+            .or_default()
+            .push_back(Layout::new(header.key, header.version));
 
         let mut writer = Writer::new();
         writer.nullable_bytes(Some(frame));
         writer.into_vec()
     }
 
-    pub(in crate::cluster) fn on_response(&mut self, link: Link, frame: &[u8]) -> Vec<u8> {
-        let layout = self.in_flight.get_mut(&link).and_then(VecDeque::pop_front);
+    pub(in crate::cluster) fn on_response(&mut self, socket: Socket, frame: &[u8]) -> Vec<u8> {
+        let layout = self.in_flight.get_mut(&socket).and_then(VecDeque::pop_front);
         let layout = layout.expect("a response follows its request");
         let mut reader = Reader::new(frame);
         let correlation_id = decode_response_header(&mut reader, layout.key, layout.version)

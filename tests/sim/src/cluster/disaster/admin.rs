@@ -101,7 +101,8 @@ impl Site {
         }];
 
         let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
-        self.retry(Side::Main, TIERED, &request, 1, |it| it.responses[0].error_code).map(drop)
+        self.retry(Side::Main, TIERED, &request, 1, |response| response.responses[0].error_code)
+            .map(drop)
     }
 
     /// Makes the cluster create [`OFFSETS`] or [`TRANSACTIONS`] if it lacks that topic.
@@ -119,7 +120,7 @@ impl Site {
     }
 }
 
-/// Treats the error as a success that says that an earlier attempt has had the effect.
+/// Returns 0 for the `harmless` error, which means that an earlier attempt has had the effect.
 pub(super) fn unless(harmless: ErrorCode, code: i16) -> i16 {
     if code == harmless.code() { 0 } else { code }
 }

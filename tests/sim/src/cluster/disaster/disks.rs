@@ -131,7 +131,7 @@ impl Run {
 
     /// Starts a node and lets it lead, so that the checks read its replicas.
     fn bring_back(&mut self, node: usize) -> Checked {
-        self.site.cluster.nodes[node].pause(0);
+        self.site.cluster.nodes[node].resume();
         self.site.await_health()?;
         self.site.make_leader(node)
     }

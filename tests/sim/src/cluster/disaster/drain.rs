@@ -23,7 +23,8 @@ impl Run {
         let node = self.site.any_node();
         let id = id_of(node);
         let quorum = self.site.cluster.nodes[node].quorum();
-        let voter = quorum.and_then(|it| it.voters().all.iter().find(|voter| voter.id == id));
+        let voter =
+            quorum.and_then(|quorum| quorum.voters().all.iter().find(|voter| voter.id == id));
         let voter_directory_id = voter.expect("all nodes of a healthy cluster vote").directory_id;
 
         let host = |index| Host { id: id_of(index).0, rack: None, is_up: true };
@@ -34,6 +35,7 @@ impl Run {
         self.site.maybe_inject_fault();
         self.site.configure(ResourceType::Broker, "", &[(DRAINED_NODES, &id.to_string())])?;
         self.site.reassign(&plan::drain(&others, &self.site.placements(), id.0))?;
+
         let request =
             RemoveRaftVoterRequest { cluster_id: None, voter_id: id.0, voter_directory_id };
         self.site.retry(Side::Main, TIERED, &request, 0, |response| {

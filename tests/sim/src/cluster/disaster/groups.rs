@@ -183,7 +183,10 @@ impl Group {
         };
 
         site.until(&format!("group {} commits", self.id()), |site| {
-            let member = self.member.take().map_or_else(|| self.join(site, side), Ok)?;
+            let member = match self.member.take() {
+                Some(member) => member,
+                None => self.join(site, side)?,
+            };
             request.member_id.clone_from(&member.id);
             request.generation_id_or_member_epoch = member.epoch;
 
@@ -244,7 +247,8 @@ impl Group {
             protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata }],
             ..Default::default()
         };
-        let joined = site.retry(Side::Main, OFFSETS, &request, 5, |it| it.error_code)?;
+        let joined =
+            site.retry(Side::Main, OFFSETS, &request, 5, |response| response.error_code)?;
 
         // If this request fails, so does the commit, and the member joins again.
         let request = SyncGroupRequest {
@@ -266,7 +270,8 @@ impl Group {
             topic_partitions: Some(Vec::new()),
             ..Default::default()
         };
-        let joined = site.retry(Side::Main, OFFSETS, &request, 1, |it| it.error_code)?;
+        let joined =
+            site.retry(Side::Main, OFFSETS, &request, 1, |response| response.error_code)?;
         Ok(Member { id: request.member_id, epoch: joined.member_epoch })
     }
 
@@ -284,7 +289,8 @@ impl Group {
             process_id: Some(MEMBER.to_owned()),
             ..Default::default()
         };
-        let joined = site.retry(Side::Main, OFFSETS, &request, 0, |it| it.error_code)?;
+        let joined =
+            site.retry(Side::Main, OFFSETS, &request, 0, |response| response.error_code)?;
         Ok(Member { id: request.member_id, epoch: joined.member_epoch })
     }
 }

@@ -126,7 +126,10 @@ impl Ledger {
 
     /// Returns the start of the last committed transaction that begins below `offset`.
     pub(super) fn transaction_before(&self, topic: Topic, offset: i64) -> Option<i64> {
-        self.stored(topic).filter_map(|it| it.transaction_start).filter(|it| *it < offset).last()
+        self.stored(topic)
+            .filter_map(|entry| entry.transaction_start)
+            .filter(|start| *start < offset)
+            .last()
     }
 
     fn stored(&self, topic: Topic) -> impl Iterator<Item = &Entry> {
@@ -144,9 +147,9 @@ impl Ledger {
     }
 
     /// Compares everything that a consumer has found in a topic with what was acknowledged.
-    pub(super) fn audit(&mut self, topic: Topic, found: &[Record]) -> Checked {
+    pub(super) fn audit(&mut self, topic: Topic, served: &[Record]) -> Checked {
         let history = self.history(topic);
-        for record in found {
+        for record in served {
             match history.entries.get(&record.id) {
                 None => return Err(format!("{topic} serves {record:?}, which was aborted")),
                 Some(entry) if entry.record != *record => {
@@ -161,13 +164,14 @@ impl Ledger {
 
         // A mirror never gets what its source has compacted, so it cannot fall back on that record.
         let lost = history.entries.values().filter(|entry| {
-            topic == MIRRORED && entry.status != Status::Stored && !found.contains(&entry.record)
+            topic == MIRRORED && entry.status != Status::Stored && !served.contains(&entry.record)
         });
-        let last_lost: BTreeMap<_, _> = lost.map(|it| (it.record.key, it.record.id)).collect();
+        let last_lost: BTreeMap<_, _> =
+            lost.map(|entry| (entry.record.key, entry.record.id)).collect();
 
         for entry in history.entries.values_mut() {
             let record = entry.record;
-            entry.is_missing = !found.contains(&record);
+            entry.is_missing = !served.contains(&record);
             if entry.status == Status::Reported {
                 entry.status = if entry.is_missing { Status::Lost } else { Status::Stored };
             }
@@ -181,8 +185,10 @@ impl Ledger {
             if last_lost.get(&record.key).is_some_and(|id| *id > record.id) {
                 continue;
             }
-            let latest = found.iter().rfind(|other| other.key == record.key);
-            if let Some(stale) = latest.filter(|it| it.id < record.id && !it.is_tombstone) {
+            let latest = served.iter().rfind(|other| other.key == record.key);
+            if let Some(stale) =
+                latest.filter(|latest| latest.id < record.id && !latest.is_tombstone)
+            {
                 return Err(format!("{topic} serves {stale:?} instead of {record:?}"));
             }
         }
@@ -206,6 +212,7 @@ impl Ledger {
     }
 
     pub(super) fn compacted_count(&self) -> u64 {
-        self.entries().filter(|it| it.is_missing && it.status == Status::Stored).count() as u64
+        self.entries().filter(|entry| entry.is_missing && entry.status == Status::Stored).count()
+            as u64
     }
 }

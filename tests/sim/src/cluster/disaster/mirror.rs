@@ -25,7 +25,7 @@ impl Source {
     /// Adds the source's node to the site.
     pub(super) fn new(site: &mut Site) -> Self {
         let terms = Terms { control: Control::First, ..site.cluster.terms };
-        let mut node = Node::new(site.node_count(), terms, site.rng().word(), site.reports());
+        let mut node = Node::new(site.node_count(), terms, site.rng().word(), site.is_traced());
         node.world.coarsen();
 
         let settings = Settings {
@@ -58,8 +58,8 @@ impl Run {
         }
 
         site.mirror(Action::Create(source.settings.clone(), SourceSecurity::default()))?;
-        site.wait("the mirror creates its topic", |it| {
-            it.cluster.image().topic(MIRRORED).is_some()
+        site.wait("the mirror creates its topic", |site| {
+            site.cluster.image().topic(MIRRORED).is_some()
         })?;
         site.configure(ResourceType::Topic, MIRRORED, &settings)
     }
@@ -82,7 +82,7 @@ impl Run {
         let result = self.site.until("the mirror catches up", |site| {
             Ok((site.latest_offset(Side::Main, MIRRORED)? >= end).then_some(()))
         });
-        result.map_err(|what| format!("{what}: {:?}", self.site.mirror(Action::Describe)))
+        result.map_err(|violation| format!("{violation}: {:?}", self.site.mirror(Action::Describe)))
     }
 
     /// Repeats what the operator had done to the mirror, after a step that has lost metadata.
@@ -113,7 +113,9 @@ impl Run {
     pub(super) fn force_promote(&mut self) -> Checked {
         self.maybe_disconnect_source();
         self.work()?;
-        if let Some(source) = self.source.as_mut().filter(|_| self.site.rng().chance(400)) {
+        if let Some(source) = &mut self.source
+            && self.site.rng().chance(400)
+        {
             source.producers.abandon_transaction(&mut self.site, &mut self.ledger, &[MIRRORED])?;
         }
 
@@ -134,8 +136,11 @@ impl Run {
         let (_, _, progress) = partition.ok_or("the mirror's status lacks its partition")?;
         self.site.log(format_args!("the mirror reports {progress:?}"));
 
-        let open = self.ledger.transaction_before(MIRRORED, progress.end);
-        let first_lost = open.filter(|_| progress.in_transaction).unwrap_or(progress.end);
+        let first_lost = if progress.in_transaction {
+            self.ledger.transaction_before(MIRRORED, progress.end).unwrap_or(progress.end)
+        } else {
+            progress.end
+        };
         self.ledger.report_loss(MIRRORED, first_lost);
         Ok(())
     }
@@ -146,7 +151,7 @@ impl Run {
             let until = self.site.cluster.now + self.rng().below(2 * SECOND);
             let source = self.site.node_count();
             for node in 0..source {
-                self.site.cluster.network.cut((source, node), until);
+                self.site.cluster.network.partition(source, node, until);
             }
         }
     }
@@ -167,7 +172,7 @@ impl Site {
     fn promote(&mut self, action: Action) -> Checked {
         self.mirror(action)?;
         let result = self.wait("the mirror is promoted", |site| !site.is_mirroring());
-        result.map_err(|what| format!("{what}: {:?}", self.mirror(Action::Describe)))
+        result.map_err(|violation| format!("{violation}: {:?}", self.mirror(Action::Describe)))
     }
 
     /// Sends the request of a `millrace mirror` command until it succeeds.

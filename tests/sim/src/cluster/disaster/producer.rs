@@ -41,7 +41,8 @@ impl Session {
             transaction_timeout_ms: TRANSACTION_TIMEOUT_MS,
             ..Default::default()
         };
-        let response = site.retry(side, TRANSACTIONS, &request, 5, |it| it.error_code)?;
+        let response =
+            site.retry(side, TRANSACTIONS, &request, 5, |response| response.error_code)?;
 
         Ok(Self {
             side,
@@ -101,7 +102,8 @@ impl Session {
             producer_epoch: self.epoch,
             committed,
         };
-        let response = site.retry(self.side, TRANSACTIONS, &request, 5, |it| it.error_code)?;
+        let response =
+            site.retry(self.side, TRANSACTIONS, &request, 5, |response| response.error_code)?;
         site.log(format_args!("{request:?} has succeeded"));
 
         self.id = response.producer_id;
@@ -154,6 +156,7 @@ impl Producers {
         for &topic in topics {
             batches.push((topic, session.send(site, ledger, topic)?));
         }
+
         let commits = site.rng().chance(600);
         session.end_transaction(site, commits)?;
 

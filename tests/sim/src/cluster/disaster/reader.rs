@@ -13,10 +13,7 @@ use super::producer::value_of;
 use super::site::{Side, Site};
 use super::{Checked, Topic};
 use crate::cluster::tier::EARLY_MS;
-
-/// The timestamps with which ListOffsets requests either end of a log.
-const EARLIEST: i64 = -2;
-const LATEST: i64 = -1;
+use crate::consumer::{EARLIEST, LATEST};
 
 /// An offset for each topic.
 pub(super) type Offsets = BTreeMap<Topic, i64>;
@@ -43,24 +40,26 @@ pub(super) fn records_of(batch: &BatchView<'_>) -> Checked<Vec<Record>> {
     records.collect::<Option<_>>().ok_or_else(corrupt)
 }
 
-/// Adds the committed records of a response to `found`. Returns the next offset to fetch.
+/// Adds the committed records of a response to `records`. Returns the next offset to fetch.
 fn collect_committed(
     data: PartitionData,
     mut offset: i64,
-    found: &mut Vec<Record>,
+    records: &mut Vec<Record>,
 ) -> Checked<i64> {
     let mut listed = data.aborted_transactions.unwrap_or_default();
     let mut aborted = BTreeSet::new();
 
     for batch in BatchIter::new(data.records.as_deref().unwrap_or_default()) {
         let header = batch.header;
-        let begun = listed.extract_if(.., |it| it.first_offset < header.next_offset().0);
+        let begun =
+            listed.extract_if(.., |transaction| transaction.first_offset < header.next_offset().0);
         aborted.extend(begun.map(|transaction| transaction.producer_id));
 
         if header.is_control() {
             aborted.remove(&header.producer_id.0);
         } else if !header.is_transactional() || !aborted.contains(&header.producer_id.0) {
-            found.extend(records_of(&batch)?.into_iter().filter(|record| record.offset >= offset));
+            records
+                .extend(records_of(&batch)?.into_iter().filter(|record| record.offset >= offset));
         }
         offset = header.next_offset().0;
     }
@@ -77,16 +76,16 @@ impl Site {
     /// Reads the topics up to `ends`, and compares them with the ledger.
     pub(super) fn audit(&mut self, ledger: &mut Ledger, ends: &Offsets) -> Checked {
         for (&topic, &end) in ends {
-            let found = self.read(topic, end)?;
-            self.log(format_args!("{topic} ends at {end} and serves {found:?}"));
-            ledger.audit(topic, &found)?;
+            let records = self.read(topic, end)?;
+            self.log(format_args!("{topic} ends at {end} and serves {records:?}"));
+            ledger.audit(topic, &records)?;
         }
         Ok(())
     }
 
     /// Returns the committed records up to `end`. It waits for open transactions.
     fn read(&mut self, topic: Topic, end: i64) -> Checked<Vec<Record>> {
-        let mut found = Vec::new();
+        let mut records = Vec::new();
         // The start moves if a segment that compaction has emptied is removed. No record is lost then.
         let mut offset = self.list_offset(Side::Main, topic, EARLIEST)?;
         while offset < end {
@@ -94,16 +93,16 @@ impl Site {
             let result = self.until("a consumer gets further", |site| {
                 let Some(data) = site.fetch(Side::Main, topic, offset)? else { return Ok(None) };
                 last_state = Some([data.error_code.into(), data.last_stable_offset]);
-                let next = collect_committed(data, offset, &mut found)?;
+                let next = collect_committed(data, offset, &mut records)?;
                 Ok((next > offset).then_some(next))
             });
-            offset = result.map_err(|what| {
+            offset = result.map_err(|violation| {
                 format!(
-                    "{topic} at {offset} has the error and stable offset {last_state:?}: {what}"
+                    "{topic} at {offset} has the error and stable offset {last_state:?}: {violation}"
                 )
             })?;
         }
-        Ok(found)
+        Ok(records)
     }
 
     /// Fetches once. Returns `None` if the leader is down.
@@ -140,8 +139,9 @@ impl Site {
         let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
         let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
 
-        let response =
-            self.retry(side, topic, &request, 5, |it| it.topics[0].partitions[0].error_code)?;
+        let response = self.retry(side, topic, &request, 5, |response| {
+            response.topics[0].partitions[0].error_code
+        })?;
         Ok(response.topics[0].partitions[0].offset)
     }
 }

@@ -50,12 +50,12 @@ impl Run {
         }
 
         self.site.cluster.rules = Rules::default();
-        self.site.cluster.nodes[survivor].pause(0);
+        self.site.cluster.nodes[survivor].resume();
         self.site.wait("the survivor serves", |site| site.cluster.nodes[survivor].is_serving())?;
         self.supersede_newer_backup()?;
 
         for node in self.site.nodes_mut() {
-            node.pause(0);
+            node.resume();
         }
         self.site.await_health()?;
         self.repair_mirror()?;
@@ -71,12 +71,12 @@ impl Run {
         self.site.latest_offset(Side::Main, topic)?;
         let topics = vec![TopicRequest { name: topic.to_owned(), partition_indexes: vec![0] }];
         let request = DescribeProducersRequest { topics };
-        let response = self
-            .site
-            .retry(Side::Main, topic, &request, 0, |it| it.topics[0].partitions[0].error_code)?;
+        let response = self.site.retry(Side::Main, topic, &request, 0, |response| {
+            response.topics[0].partitions[0].error_code
+        })?;
 
         let producers = &response.topics[0].partitions[0].active_producers;
-        for producer in producers.iter().filter(|it| it.current_txn_start_offset >= 0) {
+        for producer in producers.iter().filter(|producer| producer.current_txn_start_offset >= 0) {
             self.site.log(format_args!("{topic} has a hanging transaction: {producer:?}"));
             self.ledger.report_loss(topic, producer.current_txn_start_offset);
 

@@ -85,7 +85,7 @@ impl Site {
         self.destroy();
         replace_disk(&mut self.cluster.nodes[0], &restoration.files);
         for node in self.nodes_mut() {
-            node.pause(0);
+            node.resume();
         }
         self.await_health()
     }
@@ -130,7 +130,7 @@ impl Run {
         self.site.destroy();
         self.site.cluster.nodes[0].preset_cluster_id = Some(cluster_id);
         for node in self.site.nodes_mut() {
-            node.pause(0);
+            node.resume();
         }
 
         self.site.await_health()?;
@@ -146,19 +146,20 @@ impl Run {
 
         let node = &mut self.site.cluster.nodes[0];
         replace_disk(node, &copy.files);
-        node.pause(0);
+        node.resume();
         self.site.pause(2_500)
     }
 
     /// Restores a copy of the bucket on a machine of its own, and checks what that node serves.
     pub(super) fn rehearse_restore(&mut self) -> Checked {
         let mut copy =
-            Site::new(self.rng().word(), 1, self.site.cluster.terms.plant, self.site.reports());
+            Site::new(self.rng().word(), 1, self.site.cluster.terms.plant, self.site.is_traced());
         copy.cluster.set_time(self.site.cluster.now);
         *copy.store.lock() = self.site.store.lock().snapshot();
         for node in &self.site.cluster.nodes[1..] {
             copy.cluster.nodes[0].world.set_reachable(&node.host, PORT, false);
         }
+
         if self.site.has_plant(Plant::SweptBackup) {
             let topic = self.site.cluster.image().topic(COMPACTED).expect("it was created");
             let id = topic.id.to_string();
@@ -171,7 +172,7 @@ impl Run {
             self.site.log(format_args!("rehearsal: {line}"));
         }
         self.site.cluster.nodes[0].turns += node.turns;
-        result.map_err(|what| format!("in a rehearsal, {what}"))
+        result.map_err(|violation| format!("in a rehearsal, {violation}"))
     }
 
     fn check_restored(&mut self, copy: &mut Site) -> Checked {
@@ -197,7 +198,9 @@ impl Run {
             group.check(copy, &ledger, &ends)?;
         }
 
-        if let Some(key) = copy.store.lock().changed.first().filter(|_| mode == Mode::Rehearsal) {
+        if mode == Mode::Rehearsal
+            && let Some(key) = copy.store.lock().changed.first()
+        {
             return Err(format!("{key} is written"));
         }
         self.backed_up = restoration.ends;
@@ -229,6 +232,7 @@ impl Run {
                 let catalog = site.catalog()?;
                 let partition = catalog.partitions().into_iter().find(|(name, _)| **name == *topic);
                 let (_, prefix) = partition.ok_or_else(|| format!("the backup lacks {topic}"))?;
+
                 let manifest =
                     site.cluster.command(&site.store, &mut Vec::new(), |io| async move {
                         catalog.manifest(&io, prefix).await

@@ -61,6 +61,7 @@ impl ShareWorker {
         if !self.has_joined {
             join(site)?;
         }
+
         let data = fetch(site, 0, Vec::new())?.unwrap_or_default();
         site.log(format_args!(
             "share fetch: error {}, {:?}",
@@ -71,9 +72,12 @@ impl ShareWorker {
         for batch in BatchIter::new(data.records.as_deref().unwrap_or_default()) {
             for record in records_of(&batch)? {
                 let mut ranges = data.acquired_records.iter();
-                if !ranges.any(|it| (it.first_offset..=it.last_offset).contains(&record.offset)) {
+                if !ranges
+                    .any(|range| (range.first_offset..=range.last_offset).contains(&record.offset))
+                {
                     continue;
                 }
+
                 let is_new_offset = self.finished_offsets.insert(record.offset);
                 if is_new_offset || !site.has_plant(Plant::ShareGroupAhead) {
                     self.delivered.insert(record.id);

@@ -8,7 +8,7 @@ use millrace_net::{ErrorCode, Request};
 use millrace_world::{Rng, Store, StoreFaults};
 
 use super::{Checked, Topic};
-use crate::cluster::node::{Node, id_of};
+use crate::cluster::node::{Node, id_of, leader_index};
 use crate::cluster::script::Script;
 use crate::cluster::terms::{Control, Scenario};
 use crate::cluster::{Cluster, MS, Plant, SECOND, Terms, controller};
@@ -52,7 +52,7 @@ impl Script for Site {
 }
 
 impl Site {
-    pub(super) fn new(seed: u64, nodes: usize, plant: Plant, reports: bool) -> Self {
+    pub(super) fn new(seed: u64, nodes: usize, plant: Plant, is_traced: bool) -> Self {
         let terms = Terms {
             plant,
             control: if nodes > 1 { Control::Joined } else { Control::First },
@@ -60,7 +60,7 @@ impl Site {
             has_transactions: true,
             ..Terms::scripted(seed, nodes, Scenario::Disaster)
         };
-        let mut cluster = Cluster::new(terms, reports);
+        let mut cluster = Cluster::new(terms, is_traced);
 
         let store = Store::default();
         for node in &mut cluster.nodes {
@@ -91,7 +91,7 @@ impl Site {
         self.cluster.terms.plant == plant
     }
 
-    pub(super) fn reports(&self) -> bool {
+    pub(super) fn is_traced(&self) -> bool {
         self.cluster.nodes[0].world.trace().reports()
     }
 
@@ -105,7 +105,7 @@ impl Site {
     pub(super) fn maybe_inject_fault(&mut self) {
         let until = self.cluster.now + self.rng().below(SECOND);
         match self.rng().below(8) {
-            0 => self.cluster.any_trouble(until),
+            0 => self.cluster.inject_random_fault(until),
             1 => {
                 self.store.lock().faults = StoreFaults {
                     unavailable: 300,
@@ -116,6 +116,7 @@ impl Site {
             }
             _ => return,
         }
+
         self.log(format_args!("a fault lasts until {until}"));
         self.heals_at = self.heals_at.max(Some(until));
     }
@@ -179,8 +180,7 @@ impl Site {
         request: &R,
         version: i16,
     ) -> Checked<Option<R::Response>> {
-        let partition = self.cluster.image().partition(topic, 0);
-        let leader = partition.and_then(|partition| usize::try_from(partition.leader.0 - 1).ok());
+        let leader = leader_index(self.cluster.image(), topic, 0);
         let index = match side {
             Side::Main => leader.unwrap_or_else(|| self.any_node()),
             Side::Source => self.node_count(),
@@ -215,8 +215,10 @@ impl Site {
         let result = self.until("it succeeds", |site| {
             let response = site.call(side, topic, request, version)?;
             last_error = response.as_ref().map(&code_of).and_then(ErrorCode::from_code);
-            Ok(response.filter(|_| last_error == Some(ErrorCode::None)))
+            Ok(if last_error == Some(ErrorCode::None) { response } else { None })
         });
-        result.map_err(|what| format!("{:?} for {topic} got {last_error:?}: {what}", R::KEY))
+        result.map_err(|violation| {
+            format!("{:?} for {topic} got {last_error:?}: {violation}", R::KEY)
+        })
     }
 }

@@ -55,7 +55,9 @@ impl Node {
 
     /// Gives a controller the files of `kafka-storage.sh format --initial-controllers`.
     fn format(&mut self, setup: &Setup) {
-        let Some(role) = self.membership().and_then(|it| it.controller_role) else { return };
+        let Some(role) = self.membership().and_then(|membership| membership.controller_role) else {
+            return;
+        };
         let own_id = id_of(self.index);
         let voters = role.voters.into_iter().map(|(id, (host, port))| Voter {
             id,
@@ -92,8 +94,9 @@ impl Node {
             Control::Configured => self.index >= self.terms.nodes - self.terms.voters(),
         };
         // A dynamic quorum ignores the shortened list.
-        let is_alone =
-            self.quorum().is_none_or(|it| self.is_misconfigured && it.voters().all.len() == 1);
+        let is_alone = self
+            .quorum()
+            .is_none_or(|quorum| self.is_misconfigured && quorum.voters().all.len() == 1);
         needs_quorum && self.is_serving() && is_alone
     }
 }

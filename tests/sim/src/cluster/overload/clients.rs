@@ -11,7 +11,7 @@ use millrace_world::{ClientId, Rng, World};
 
 use super::TOPIC;
 use crate::cluster::SECOND;
-use crate::cluster::client::EARLIER_MS;
+use crate::cluster::tier::EARLY_MS;
 use crate::link::Link;
 
 const PRODUCE_VERSION: i16 = 9;
@@ -57,6 +57,7 @@ pub(super) fn choose(rng: &mut Rng) -> Vec<LoadClient> {
         (Behavior::NotReading, rng.index(4)),
         (Behavior::Light, 1),
     ];
+
     let behaviors = counts.into_iter().flat_map(|(behavior, count)| vec![behavior; count]);
     let client = |behavior| LoadClient {
         behavior,
@@ -161,7 +162,7 @@ impl LoadClient {
 
 fn produce(codec: Codec, value_bytes: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new(BatchSpec { codec, ..BatchSpec::default() });
-    builder.append(EARLIER_MS, None, Some(&vec![7; value_bytes]), &[]);
+    builder.append(EARLY_MS, None, Some(&vec![7; value_bytes]), &[]);
     let records = Some(builder.build().expect("the codec is included"));
 
     let topic = TopicProduceData {

@@ -55,7 +55,7 @@ impl Ledger {
         Self { limit, records: BTreeMap::new(), lost_fetches: 0 }
     }
 
-    /// `tenure` is the leader's when the response arrived.
+    /// Checks the delivery of a record. `tenure` is the leader's when the response arrived.
     pub(super) fn on_delivered(
         &mut self,
         id: RecordId,
@@ -65,6 +65,7 @@ impl Ledger {
     ) -> Result<(), String> {
         let record = self.records.entry(id).or_default();
         record.count_base = record.count_base.max(Some(i64::from(count) - sent.lost_fetches));
+
         let grace = |epoch| if sent.tenure.leader_epoch < epoch { SESSION_MS * MS } else { 0 };
         if record.confirmed.is_some_and(|(at, epoch)| at + grace(epoch) < sent.at) {
             Err(format!("record {id:?} is delivered after its acknowledgement was confirmed"))
@@ -83,7 +84,7 @@ impl Ledger {
         }
     }
 
-    /// Notes that an acceptance or a rejection was sent.
+    /// Records that an acceptance or a rejection was sent.
     pub(super) fn on_acknowledged(&mut self, id: RecordId) {
         self.records.entry(id).or_default().is_acknowledged = true;
     }
@@ -93,7 +94,7 @@ impl Ledger {
     }
 
     pub(super) fn confirmed(&self) -> u64 {
-        self.records.values().filter(|it| it.confirmed.is_some()).count() as u64
+        self.records.values().filter(|record| record.confirmed.is_some()).count() as u64
     }
 
     pub(super) fn first_delivered(&self, partition: i32) -> Option<i64> {

@@ -16,8 +16,8 @@ use super::ledger::{Ledger, RecordId, Sent, Tenure};
 use crate::cluster::controller::{PARTITIONS, TOPIC};
 use crate::cluster::node::Node;
 use crate::cluster::nodes::Nodes;
-use crate::cluster::{MS, SECOND, network};
-use crate::link::Link;
+use crate::cluster::{MS, SECOND};
+use crate::link::{Link, Socket};
 use crate::transactional::Machines as _;
 
 struct Session {
@@ -58,12 +58,12 @@ fn tenure(node: &Node, partition: i32) -> Tenure {
 fn offsets_of(data: &PartitionData) -> BTreeSet<i64> {
     let mut offsets = BTreeSet::new();
     let batches = BatchIter::new(data.records.as_deref().unwrap_or_default());
-    for batch in batches.filter_map(|it| OpenBatch::open(&it, usize::MAX).ok()) {
+    for batch in batches.filter_map(|view| OpenBatch::open(&view, usize::MAX).ok()) {
         let records = batch.records().map_while(Result::ok);
         offsets.extend(
             records
-                .filter(|it| it.record.value == Some(&it.offset.0.to_be_bytes()))
-                .map(|it| it.offset.0),
+                .filter(|entry| entry.record.value == Some(&entry.offset.0.to_be_bytes()))
+                .map(|entry| entry.offset.0),
         );
     }
     offsets
@@ -78,8 +78,10 @@ impl Worker {
         self.is_draining = true;
     }
 
-    pub(super) fn has(&self, end: network::Link) -> bool {
-        self.session.as_ref().is_some_and(|it| (it.node, it.link.client()) == end)
+    pub(super) fn has(&self, socket: Socket) -> bool {
+        self.session.as_ref().is_some_and(|session| {
+            session.node == socket.node && session.link.client() == socket.client
+        })
     }
 
     fn disconnect(&mut self, nodes: &mut Nodes<'_>, ledger: &mut Ledger) {
@@ -92,11 +94,14 @@ impl Worker {
 
     pub(super) fn on_wake(&mut self, nodes: &mut Nodes<'_>, ledger: &mut Ledger) {
         let node = nodes.leader(TOPIC, self.partition);
-        let is_stuck =
-            self.session.as_ref().map_or(!nodes.all[node].is_up(), |it| it.link.waiting() > 0);
+        let is_stuck = match &self.session {
+            Some(session) => session.link.waiting() > 0,
+            None => !nodes.all[node].is_up(),
+        };
         if is_stuck || !self.is_draining && self.rng.chance(30) {
             return self.disconnect(nodes, ledger);
         }
+
         let mut session = self.session.take().unwrap_or_else(|| Session {
             node,
             link: nodes.link(node),
@@ -109,28 +114,31 @@ impl Worker {
         });
         let request = self.request(&mut session);
         session.finishing.iter().for_each(|id| ledger.on_acknowledged(*id));
-        let (at, lost_fetches) = (nodes.now, ledger.lost_fetches);
+
+        let at = nodes.now;
+        let lost_fetches = ledger.lost_fetches;
         let sent =
             |index| Sent { at, tenure: tenure(&nodes.all[session.node], index), lost_fetches };
         session.sent = (0..PARTITIONS).map(sent).collect();
         session.link.send(nodes.world(session.node), &request, 2);
+
         let dies_soon = !self.is_draining && self.rng.chance(15);
         self.wake = at + if dies_soon { self.rng.below(5 * MS) } else { 2 * SECOND };
         self.session = Some(session);
     }
 
-    fn request(&mut self, session: &mut Session) -> ShareFetchRequest {
-        let (rng, is_draining) = (&mut self.rng, self.is_draining);
-        let is_renew_ack = !session.held.is_empty() && rng.chance(100);
+    /// Decides what happens to each held record. Returns the partitions with their acknowledgements.
+    fn acknowledge(&mut self, session: &mut Session, is_renew_ack: bool) -> Vec<FetchPartition> {
         let partition = |partition_index| FetchPartition {
             partition_index,
             acknowledgement_batches: Vec::new(),
         };
         let mut partitions: Vec<_> = (0..PARTITIONS).map(partition).collect();
+
         session.finishing.clear();
         session.held.retain(|&id @ (index, offset)| {
-            let kind = match rng.below(20) {
-                _ if is_draining => Acknowledgement::Accept,
+            let kind = match self.rng.below(20) {
+                _ if self.is_draining => Acknowledgement::Accept,
                 // The lock of a forgotten record times out.
                 0 => return false,
                 1..=3 if is_renew_ack => Acknowledgement::Renew,
@@ -141,11 +149,12 @@ impl Worker {
                 _ if offset % 13 == 5 => Acknowledgement::Release,
                 _ => Acknowledgement::Accept,
             };
-            session.finishing.extend(
-                matches!(kind, Acknowledgement::Accept | Acknowledgement::Reject).then_some(id),
-            );
+            if matches!(kind, Acknowledgement::Accept | Acknowledgement::Reject) {
+                session.finishing.push(id);
+            }
+
             let batches = &mut partitions[index as usize].acknowledgement_batches;
-            match batches.last_mut().filter(|it| it.last_offset + 1 == offset) {
+            match batches.last_mut().filter(|batch| batch.last_offset + 1 == offset) {
                 Some(batch) => {
                     batch.last_offset = offset;
                     batch.acknowledge_types.push(kind as i8);
@@ -158,13 +167,24 @@ impl Worker {
             }
             kind == Acknowledgement::Renew
         });
+        partitions
+    }
+
+    fn request(&mut self, session: &mut Session) -> ShareFetchRequest {
+        let is_renew_ack = !session.held.is_empty() && self.rng.chance(100);
+        let partitions = self.acknowledge(session, is_renew_ack);
+
+        let rng = &mut self.rng;
         if session.epoch > 0 && rng.chance(30) {
             session.epoch = CLOSING_EPOCH;
         }
+
         let is_strict = rng.chance(500);
+        // A request that renews locks must not fetch.
         let mut pick = |values: [i32; 3]| if is_renew_ack { 0 } else { values[rng.index(3)] };
         let max_records = pick([1, 4, 500]);
         session.records_max = if is_strict { max_records.into() } else { i64::MAX };
+
         ShareFetchRequest {
             group_id: Some(GROUP.to_owned()),
             member_id: Some(session.member_id.clone()),
@@ -181,29 +201,32 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_news(
+    pub(super) fn on_readable(
         &mut self,
         nodes: &mut Nodes<'_>,
         ledger: &mut Ledger,
     ) -> Result<(), String> {
         let Some(session) = &mut self.session else { return Ok(()) };
         let frame = session.link.receive(nodes.world(session.node));
-        let mut is_over = session.link.has_ended(nodes.world(session.node));
+        let mut has_ended = session.link.has_ended(nodes.world(session.node));
         if let Some(frame) = frame {
             let response = session.link.take::<ShareFetchRequest>(&frame)?;
             if response.error_code != 0 {
                 return Err(format!("a share session was refused: {response:?}"));
             }
-            for data in response.responses.iter().flat_map(|it| &it.partitions) {
+
+            for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
                 session.on_partition(nodes, ledger, data)?;
-                is_over |= data.partition_index == self.partition && data.error_code != 0;
+                has_ended |= data.partition_index == self.partition && data.error_code != 0;
             }
-            is_over |= session.epoch == CLOSING_EPOCH;
+
+            has_ended |= session.epoch == CLOSING_EPOCH;
             session.epoch += 1;
             self.wake =
                 nodes.now + self.rng.below(if self.is_draining { 10 * MS } else { 200 * MS });
         }
-        if is_over {
+
+        if has_ended {
             self.disconnect(nodes, ledger);
         }
         Ok(())
@@ -217,13 +240,16 @@ impl Session {
         ledger: &mut Ledger,
         data: &PartitionData,
     ) -> Result<(), String> {
-        let (index, offsets) = (data.partition_index, offsets_of(data));
-        let newest_epoch = nodes.image.partition(TOPIC, index).map_or(0, |it| it.leader_epoch);
-        for id in
-            self.finishing.iter().filter(|id| id.0 == index && data.acknowledge_error_code == 0)
-        {
-            ledger.on_confirmed(*id, nodes.now, newest_epoch);
+        let index = data.partition_index;
+        let offsets = offsets_of(data);
+        let newest_epoch =
+            nodes.image.partition(TOPIC, index).map_or(0, |partition| partition.leader_epoch);
+        if data.acknowledge_error_code == 0 {
+            for id in self.finishing.iter().filter(|(partition, _)| *partition == index) {
+                ledger.on_confirmed(*id, nodes.now, newest_epoch);
+            }
         }
+
         let tenure = tenure(&nodes.all[self.node], index);
         for range in &data.acquired_records {
             for id in (range.first_offset..=range.last_offset).map(|offset| (index, offset)) {
@@ -234,6 +260,7 @@ impl Session {
                 if !offsets.contains(&id.1) {
                     return Err(format!("record {id:?} is acquired, but is not in the response"));
                 }
+
                 ledger.on_delivered(id, range.delivery_count, self.sent[index as usize], tenure)?;
                 self.held.insert(id);
             }

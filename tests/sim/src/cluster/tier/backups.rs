@@ -35,7 +35,7 @@ impl Run {
     /// Runs a restore, and returns its files instead of starting a node on them.
     pub fn run_restore(&mut self, options: Options) -> Checked<(Outcome, Files)> {
         let outcome = self.command(|io| async move { restore::run(&io, &options).await })?;
-        let files = std::mem::take(&mut self.seen.files).into_iter();
+        let files = std::mem::take(&mut self.checks.files).into_iter();
         Ok((
             outcome,
             files.map(|(path, bytes)| (path.display().to_string(), bytes.into())).collect(),
@@ -56,9 +56,9 @@ impl Run {
 
     /// Makes the checks expect a restore that has shortened the tiered topic, or left it out.
     pub fn expect_end(&mut self, outcome: &Outcome) {
-        let restored = outcome.partitions.iter().find(|it| &*it.topic == TIERED);
-        self.model.truncate(restored.map_or(0, |it| it.manifest.end.0));
-        self.seen.manifests[0] = restored.map(|it| it.manifest.clone());
+        let restored = outcome.partitions.iter().find(|survey| &*survey.topic == TIERED);
+        self.model.truncate(restored.map_or(0, |survey| survey.manifest.end.0));
+        self.checks.manifests.tiered = restored.map(|survey| survey.manifest.clone());
     }
 
     /// Takes the store from one node.
@@ -70,12 +70,15 @@ impl Run {
 
     /// Returns whether a node reports that it cannot use the store.
     pub fn is_failing(&self) -> bool {
-        self.cluster.nodes.iter().flat_map(Node::counters).any(|it| it.tier_failing.get() > 0)
+        self.cluster.nodes.iter().flat_map(Node::counters).any(|shard| shard.tier_failing.get() > 0)
     }
 
     /// Returns whether every node reports that its cluster was replaced.
     pub fn is_replaced(&self) -> bool {
-        self.cluster.nodes.iter().all(|node| node.counters().any(|it| it.tier_replaced.get() > 0))
+        self.cluster
+            .nodes
+            .iter()
+            .all(|node| node.counters().any(|shard| shard.tier_replaced.get() > 0))
     }
 
     /// Chooses the cluster's metadata over the newest backup.
@@ -91,13 +94,15 @@ impl Run {
         let resource = AlterConfigsResource { resource_type: 4, resource_name: id.into(), configs };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        self.retry(TIERED, &request, 1, |it| (it.responses[0].error_code == 0).then_some(()))
+        self.retry(TIERED, &request, 1, |response| {
+            (response.responses[0].error_code == 0).then_some(())
+        })
     }
 
     /// Commits an offset of the tiered topic, and waits until the store has the commit.
     pub fn commit_and_upload(&mut self, committed_offset: i64) -> Checked {
         let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
-        let id = self.retry(TIERED, &find, 3, |it| usize::try_from(it.node_id).ok())?;
+        let id = self.retry(TIERED, &find, 3, |response| usize::try_from(response.node_id).ok())?;
         let before = self.uploaded_commits()?;
 
         let partitions =
@@ -111,8 +116,9 @@ impl Run {
         };
         self.until("the offset is committed", |run| {
             let response = run.call(id - 1, &request, 8)?;
-            Ok(response.filter(|it| it.topics[0].partitions[0].error_code == 0))
+            Ok(response.filter(|response| response.topics[0].partitions[0].error_code == 0))
         })?;
+
         self.until("the commit is uploaded", |run| {
             Ok((run.uploaded_commits()? > before).then_some(()))
         })
@@ -126,13 +132,15 @@ impl Run {
             topics: Some(vec![topic]),
             ..Default::default()
         };
-        let response = self.retry(TIERED, &request, 7, |it| (it.error_code == 0).then_some(it))?;
+        let response = self.retry(TIERED, &request, 7, |response| {
+            (response.error_code == 0).then_some(response)
+        })?;
         Ok(response.topics[0].partitions[0].committed_offset)
     }
 
     fn uploaded_commits(&mut self) -> Checked<i64> {
         let partitions = self.plan_restore()?.partitions.into_iter();
-        let groups = partitions.filter(|it| millrace_tier::has_group_state(&it.topic));
+        let groups = partitions.filter(|survey| millrace_tier::has_group_state(&survey.topic));
         Ok(groups.map(|survey| survey.manifest.end.0).sum())
     }
 }

@@ -9,6 +9,7 @@ use super::{Checked, EARLY_MS, Run, TIERED};
 use crate::cluster::MS;
 use crate::cluster::boundaries::values::{overwrite_integer, pick};
 use crate::cluster::script::Script as _;
+use crate::consumer::{EARLIEST, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP};
 use crate::outcome::Outcome;
 
 /// The size of an object's magic number, its version and the length of its key.
@@ -41,6 +42,7 @@ impl Run {
                 follower.lose_power(self.cluster.now);
                 follower.erase_disk(|name| !name.contains(TIERED));
             }
+
             self.cluster.restart()?;
             self.cluster.wait_for_nodes()?;
             (0..8).try_for_each(|_| self.use_tier())?;
@@ -59,8 +61,11 @@ impl Run {
             if content.starts_with(b"MILLRTIR") && rng.chance(rate) {
                 *content = with_boundary(rng, key, content).into();
             }
-            if let Some(directory) = directory.filter(|_| rng.chance(200)) {
-                let [base, sequence] = [(); 2].map(|()| pick(rng, &[0, i64::MIN, i64::MAX]));
+            if let Some(directory) = directory
+                && rng.chance(200)
+            {
+                let base = pick(rng, &[0, i64::MIN, i64::MAX]);
+                let sequence = pick(rng, &[0, i64::MIN, i64::MAX]);
                 strays.push(format!("{directory}{base}-{sequence}-0.log"));
                 strays.push(format!("{directory}{}", "€".repeat(11_000)));
             }
@@ -90,7 +95,16 @@ impl Run {
         };
         self.cluster.call_node(leader, &request, 11)?;
 
-        let timestamp = pick(self.rng(), &[-2, -3, -5, -6, EARLY_MS + fetch_offset]);
+        let timestamp = pick(
+            self.rng(),
+            &[
+                EARLIEST,
+                MAX_TIMESTAMP,
+                LATEST_TIERED,
+                EARLIEST_PENDING_UPLOAD,
+                EARLY_MS + fetch_offset,
+            ],
+        );
         let partitions =
             vec![list_offsets::ListOffsetsPartition { timestamp, ..Default::default() }];
         let topics = vec![list_offsets::ListOffsetsTopic { name: name.clone(), partitions }];

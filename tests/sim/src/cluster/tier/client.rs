@@ -1,6 +1,7 @@
 //! The client's requests. Each is retried until it succeeds, and its response is checked.
 
 use bytes::Bytes;
+use millrace_engine::batch::MAGIC_AT;
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchIter, BatchSpec, ProducerId, ProducerStamp, RecordIter,
 };
@@ -24,10 +25,11 @@ use millrace_net::messages::write_txn_markers::{
 };
 use millrace_net::{ErrorCode, Request};
 
-use super::model::{EARLY_MS, is_aborted};
+use super::model::{EARLY_MS, KeyedRecord, is_aborted};
 use super::{COMPACTED, Checked, Run, TIERED};
-use crate::cluster::node::id_of;
+use crate::cluster::node::{id_of, leader_index};
 use crate::cluster::script::Script as _;
+use crate::consumer::{EARLIEST, LATEST, MAX_TIMESTAMP};
 
 /// The ids of the transactional producers. Producer 0 is only idempotent.
 const TRANSACTIONAL: [i64; 2] = [1, 2];
@@ -45,8 +47,7 @@ impl Run {
 
     /// Returns the machine that leads a topic, or else the first.
     pub fn leader(&self, topic: &str) -> usize {
-        let partition = self.cluster.image().partition(topic, 0);
-        partition.and_then(|it| usize::try_from(it.leader.0 - 1).ok()).unwrap_or(0)
+        leader_index(self.cluster.image(), topic, 0).unwrap_or(0)
     }
 
     /// Sends a request to a topic's leader until `accept` returns a value for the response.
@@ -71,17 +72,18 @@ impl Run {
         // This creates the coordinators' topic, without which transactional writes are rejected.
         let find =
             FindCoordinatorRequest { key: "sim".to_owned(), key_type: 1, ..Default::default() };
-        self.retry(TIERED, &find, 3, |it| (it.error_code == 0).then_some(()))?;
+        self.retry(TIERED, &find, 3, |response| (response.error_code == 0).then_some(()))?;
         self.create_topics(replicas)
     }
 
     /// Creates those of the two topics that do not exist.
     pub fn create_topics(&mut self, replicas: usize) -> Checked {
         let broker_ids: Vec<i32> =
-            (0..self.cluster.terms.nodes).rev().take(replicas).map(|it| id_of(it).0).collect();
+            (0..self.cluster.terms.nodes).rev().take(replicas).map(|node| id_of(node).0).collect();
         // A follower that is away for longer than this misses tombstones, with or without a tier.
         let tombstone_ms = if broker_ids.len() == 1 { "1500" } else { "86400000" };
         let min_isr = if broker_ids.len() == 3 { "2" } else { "1" };
+
         for (name, own) in [
             (TIERED, [("remote.storage.enable", "true"), ("local.retention.bytes", "300")]),
             (COMPACTED, [("cleanup.policy", "compact"), ("delete.retention.ms", tombstone_ms)]),
@@ -91,9 +93,9 @@ impl Run {
                 ("min.insync.replicas", min_isr),
                 ("file.delete.delay.ms", "0"),
             ];
-            let configs = own.iter().chain(&shared).map(|it| CreatableTopicConfig {
-                name: it.0.to_owned(),
-                value: Some(it.1.to_owned()),
+            let configs = own.iter().chain(&shared).map(|&(name, value)| CreatableTopicConfig {
+                name: name.to_owned(),
+                value: Some(value.to_owned()),
             });
             let assignments = vec![CreatableReplicaAssignment {
                 partition_index: 0,
@@ -106,12 +108,14 @@ impl Run {
                 assignments,
                 configs: configs.collect(),
             };
+
             let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
             let exists = [0, ErrorCode::TopicAlreadyExists.code()];
-            self.retry(name, &request, 5, |it| {
-                exists.contains(&it.topics[0].error_code).then_some(())
+            self.retry(name, &request, 5, |response| {
+                exists.contains(&response.topics[0].error_code).then_some(())
             })?;
         }
+
         self.wait_for_replicas()
     }
 
@@ -126,10 +130,10 @@ impl Run {
         topic: &str,
         settings: &[(&str, &str)],
     ) -> Checked<Option<String>> {
-        let configs = settings.iter().map(|it| AlterableConfig {
-            name: it.0.to_owned(),
+        let configs = settings.iter().map(|&(name, value)| AlterableConfig {
+            name: name.to_owned(),
             config_operation: 0,
-            value: Some(it.1.to_owned()),
+            value: Some(value.to_owned()),
         });
         let resource = AlterConfigsResource {
             resource_type: 2,
@@ -138,14 +142,19 @@ impl Run {
         };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        if let Some((_, bytes)) = settings.iter().find(|it| it.0 == "retention.bytes") {
+
+        if let Some((_, bytes)) = settings.iter().find(|(name, _)| *name == "retention.bytes") {
             self.model.retention_bytes = bytes.parse().ok();
             self.model.apply_retention();
         }
-        self.retry(TIERED, &request, 1, |mut it| {
-            let result = it.responses.remove(0);
-            let is_final = [0, ErrorCode::InvalidConfig.code()].contains(&result.error_code);
-            is_final.then_some(result.error_message.filter(|_| result.error_code != 0))
+
+        self.retry(TIERED, &request, 1, |mut response| {
+            let result = response.responses.remove(0);
+            match ErrorCode::from_code(result.error_code) {
+                Some(ErrorCode::None) => Some(None),
+                Some(ErrorCode::InvalidConfig) => Some(result.error_message),
+                _ => None,
+            }
         })
     }
 
@@ -184,23 +193,29 @@ impl Run {
             builder.append(timestamp, Some(&[]), Some(&value), &[]);
         }
         let batch = builder.build().expect("it is not compressed");
+
         let offset = self.append(TIERED, &batch, flags.transactional)?;
         self.read_up_to(offset + 1)?;
-        let is_stored = self.model.from(offset)[0].bytes[16..] == batch[16..];
-        is_stored
-            .then_some(())
-            .ok_or(format!("offset {offset} has another batch than the acknowledged one"))
+
+        // The broker sets the offset and the leader epoch, which precede the magic byte.
+        if self.model.batches_from(offset)[0].bytes[MAGIC_AT..] != batch[MAGIC_AT..] {
+            return Err(format!("offset {offset} has another batch than the acknowledged one"));
+        }
+        Ok(())
     }
 
     /// Appends values and tombstones to the compacted topic.
     pub fn produce_keyed(&mut self, count: usize) -> Checked {
         for _ in 0..count {
             let [key, value, ..] = self.rng().word().to_be_bytes();
-            let (key, value) = (key % 5, (value % 4 > 0).then_some(value));
+            let key = key % 5;
+            let value = (value % 4 > 0).then_some(value);
+
             let base_sequence = i32::try_from(self.model.keyed.len()).expect("there are few");
             let producer = ProducerStamp { id: ProducerId(0), epoch: 0, base_sequence };
             let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
             builder.append(EARLY_MS, Some(&[key]), value.as_ref().map(std::slice::from_ref), &[]);
+
             let offset =
                 self.append(COMPACTED, &builder.build().expect("it is not compressed"), false)?;
             self.model.keyed.push((offset, key, value));
@@ -218,8 +233,9 @@ impl Run {
             timeout_ms: 2_000,
             topic_data,
         };
-        self.retry(topic, &request, 9, |it| {
-            let result = &it.responses[0].partition_responses[0];
+
+        self.retry(topic, &request, 9, |response| {
+            let result = &response.responses[0].partition_responses[0];
             (result.error_code == 0).then_some(result.base_offset)
         })
     }
@@ -240,16 +256,17 @@ impl Run {
             topics,
             ..Default::default()
         };
+
         let request = WriteTxnMarkersRequest { markers: vec![marker] };
-        self.retry(TIERED, &request, 1, |it| {
-            (it.markers[0].topics[0].partitions[0].error_code == 0).then_some(())
+        self.retry(TIERED, &request, 1, |response| {
+            (response.markers[0].topics[0].partitions[0].error_code == 0).then_some(())
         })?;
         self.catch_up()
     }
 
     /// Adds the markers at the end of the log to the model.
     pub(super) fn catch_up(&mut self) -> Checked {
-        let end = self.list_offset(TIERED, -1)?;
+        let end = self.list_offset(TIERED, LATEST)?;
         self.read_up_to(end)
     }
 
@@ -265,7 +282,7 @@ impl Run {
     pub fn fetch_records(&mut self, topic: &str, offset: i64) -> Checked<Bytes> {
         self.until(&format!("offset {offset} of {topic} is read"), |run| {
             let data = run.fetch(run.leader(topic), &[(topic, offset)], 1 << 20, false)?.pop();
-            Ok(data.and_then(|it| it.records).filter(|it| !it.is_empty()))
+            Ok(data.and_then(|data| data.records).filter(|records| !records.is_empty()))
         })
     }
 
@@ -295,23 +312,23 @@ impl Run {
             topics: topics.collect(),
             ..Default::default()
         };
-        Ok(self
-            .call(node, &request, 12)?
-            .into_iter()
-            .flat_map(|it| it.responses)
-            .flat_map(|it| it.partitions)
-            .collect())
+
+        let Some(response) = self.call(node, &request, 12)? else { return Ok(Vec::new()) };
+        Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
     }
 
     /// Fetches once from any replica, and checks the result. Returns the next offset to read.
     pub fn read(&mut self, offset: i64) -> Checked<i64> {
-        let (leader, nodes) = (self.leader(TIERED), self.cluster.terms.nodes);
+        let leader = self.leader(TIERED);
+        let nodes = self.cluster.terms.nodes;
         let node = if self.rng().chance(300) { self.rng().index(nodes) } else { leader };
-        let (max_bytes, is_committed) = (100 << self.rng().index(6), self.rng().chance(700));
+        let max_bytes = 100 << self.rng().index(6);
+        let is_committed = self.rng().chance(700);
         let Some(data) = self.fetch(node, &[(TIERED, offset)], max_bytes, is_committed)?.pop()
         else {
             return Ok(offset);
         };
+
         let is_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code()
             && node == leader
             && node == self.leader(TIERED);
@@ -322,6 +339,7 @@ impl Run {
                 "records within retention are deleted: {data:?} for offset {offset}"
             ));
         }
+
         if is_committed {
             self.model.check_aborted(&data)?;
         }
@@ -330,34 +348,43 @@ impl Run {
 
     /// Reads the whole tiered topic, which must have no open transaction, and checks ListOffsets.
     pub fn read_all(&mut self) -> Checked {
-        let mut offset = self.list_offset(TIERED, -2)?.max(self.model.deletable);
+        let mut offset = self.list_offset(TIERED, EARLIEST)?.max(self.model.deletable);
         while offset < self.end() {
             offset = self.until("a remote read succeeds", |run| {
-                Ok(Some(run.read(offset)?).filter(|it| *it > offset))
+                let next = run.read(offset)?;
+                Ok((next > offset).then_some(next))
             })?;
         }
-        self.look_up(self.model.timestamp_near(self.end() / 2))?;
-        let largest = self.model.batches.iter().rev().max_by_key(|it| it.header.max_timestamp);
-        let expected = largest.map_or(-1, |it| it.header.base_offset.0);
-        if expected >= self.model.deletable && self.list_offset(TIERED, -3)? != expected {
+
+        self.check_timestamp_search(self.model.timestamp_near(self.end() / 2))?;
+        let largest =
+            self.model.batches.iter().rev().max_by_key(|batch| batch.header.max_timestamp);
+        let expected = largest.map_or(-1, |batch| batch.header.base_offset.0);
+        if expected >= self.model.deletable && self.list_offset(TIERED, MAX_TIMESTAMP)? != expected
+        {
             return Err(format!("the largest timestamp is not found at offset {expected}"));
         }
         Ok(())
     }
 
     /// Returns the offset, key and value of every record of the compacted topic.
-    pub(super) fn read_keyed(&mut self, end: i64) -> Checked<Vec<(i64, u8, Option<u8>)>> {
-        let (mut found, mut offset) = (Vec::new(), 0);
+    pub(super) fn read_keyed(&mut self, end: i64) -> Checked<Vec<KeyedRecord>> {
+        let mut keyed = Vec::new();
+        let mut offset = 0;
         while offset < end {
             for batch in BatchIter::new(&self.fetch_records(COMPACTED, offset)?) {
                 let records = RecordIter::new(batch.records(), batch.header.record_count).flatten();
-                found.extend(records.filter_map(|it| {
-                    Some((batch.header.base_offset.0, it.key?[0], it.value.map(|it| it[0])))
+                keyed.extend(records.filter_map(|record| {
+                    Some((
+                        batch.header.base_offset.0,
+                        record.key?[0],
+                        record.value.map(|value| value[0]),
+                    ))
                 }));
                 offset = batch.header.next_offset().0;
             }
         }
-        Ok(found)
+        Ok(keyed)
     }
 
     /// Returns the offset for a timestamp, or for one of the special values.
@@ -368,34 +395,42 @@ impl Run {
             topic,
             &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() },
             11,
-            |it| {
-                let found = &it.topics[0].partitions[0];
-                (found.error_code == 0).then_some(found.offset)
+            |response| {
+                let partition = &response.topics[0].partitions[0];
+                (partition.error_code == 0).then_some(partition.offset)
             },
         )
     }
 
     /// Checks a search by time. A record that may be deleted may also be skipped.
-    pub fn look_up(&mut self, timestamp: i64) -> Checked {
-        let found = self.list_offset(TIERED, timestamp)?;
+    pub fn check_timestamp_search(&mut self, timestamp: i64) -> Checked {
+        let listed = self.list_offset(TIERED, timestamp)?;
         let first_from = |offset: i64| {
-            let batch =
-                self.model.from(offset).iter().find(|it| it.header.max_timestamp >= timestamp);
-            batch.map_or(-1, |it| it.header.base_offset.0.max(offset))
+            let batch = self
+                .model
+                .batches_from(offset)
+                .iter()
+                .find(|batch| batch.header.max_timestamp >= timestamp);
+            batch.map_or(-1, |batch| batch.header.base_offset.0.max(offset))
         };
-        let is_right = (0..=self.model.deletable).any(|start| first_from(start) == found);
-        is_right.then_some(()).ok_or_else(|| {
-            format!("timestamp {timestamp} is found at offset {found}, not {}", first_from(0))
-        })
+
+        if !(0..=self.model.deletable).any(|start| first_from(start) == listed) {
+            return Err(format!(
+                "timestamp {timestamp} is found at offset {listed}, not {}",
+                first_from(0)
+            ));
+        }
+        Ok(())
     }
 
     /// Deletes the records below `offset`.
     pub fn delete_records(&mut self, offset: i64) -> Checked {
         self.allow_deletion(offset);
+
         let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
         let topics = vec![DeleteRecordsTopic { name: TIERED.to_owned(), partitions }];
-        self.retry(TIERED, &DeleteRecordsRequest { topics, timeout_ms: 1_000 }, 1, |it| {
-            (it.topics[0].partitions[0].error_code == 0).then_some(())
+        self.retry(TIERED, &DeleteRecordsRequest { topics, timeout_ms: 1_000 }, 1, |response| {
+            (response.topics[0].partitions[0].error_code == 0).then_some(())
         })
     }
 }

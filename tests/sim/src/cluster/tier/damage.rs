@@ -11,23 +11,18 @@ use millrace_tier::inspect::{self, Catalog};
 use millrace_tier::{manifest, repair};
 
 use super::model::latest_values;
-use super::{COMPACTED, Checked, Node, Run, TIERED};
+use super::{COMPACTED, Checked, PerTopic, Run, TIERED};
+use crate::consumer::{EARLIEST, LATEST};
 
 impl Run {
-    /// Returns whether `millrace_tier_failing` is above zero on any node.
-    pub fn is_alerting(&self) -> bool {
-        let mut counters = self.cluster.nodes.iter().flat_map(Node::counters);
-        counters.any(|shard| shard.tier_failing.get() > 0)
-    }
-
     /// Returns the manifest of the compacted topic.
     pub const fn backup(&self) -> Option<&Manifest> {
-        self.seen.manifests[1].as_ref()
+        self.checks.manifests.compacted.as_ref()
     }
 
     /// Stops the checks of the store, which the caller is about to damage.
     pub const fn allow_damage(&mut self) {
-        self.seen.is_damaged = true;
+        self.checks.is_damaged = true;
     }
 
     /// Returns the files of both topics on a single node.
@@ -46,6 +41,7 @@ impl Run {
         } else {
             node.lose_power(self.cluster.now);
         }
+
         node.erase_disk(|name| {
             !is_of_topics(name) && (keeps_checkpoints || !name.contains("millrace-shard-"))
         });
@@ -64,6 +60,7 @@ impl Run {
         {
             return Ok(());
         }
+
         self.heal();
         let files = if self.rng().chance(500) { self.copy_logs() } else { Vec::new() };
         self.produce(6)?;
@@ -72,7 +69,7 @@ impl Run {
         self.pass(pause_ms)?;
 
         // With its checkpoints, the node skips the offsets that were not uploaded.
-        let ends = [self.end(), self.list_offset(COMPACTED, -1)?];
+        let ends = PerTopic { tiered: self.end(), compacted: self.list_offset(COMPACTED, LATEST)? };
         let keeps_checkpoints = self.uploaded() == ends && self.rng().chance(700);
         self.replace_logs(files, keeps_checkpoints);
         if self.rng().chance(500) {
@@ -80,25 +77,27 @@ impl Run {
             self.pass(pause_ms)?;
             self.cluster.nodes[0].lose_power(self.cluster.now);
         }
+
         self.continue_from_leaders(self.uploaded())?;
         self.check_keyed()
     }
 
     /// Checks that the compacted topic has the latest value of every key.
     pub fn check_keyed(&mut self) -> Checked {
-        let end = self.list_offset(COMPACTED, -1)?;
-        let found = self.read_keyed(end)?;
-        if latest_values(&found) != latest_values(&self.model.keyed) {
-            return Err(format!("the refilled topic has {found:?} of {:?}", self.model.keyed));
+        let end = self.list_offset(COMPACTED, LATEST)?;
+        let records = self.read_keyed(end)?;
+        if latest_values(&records) != latest_values(&self.model.keyed) {
+            return Err(format!("the refilled topic has {records:?} of {:?}", self.model.keyed));
         }
         Ok(())
     }
 
     /// Deletes or alters any one object of the tiered topic, and repairs the store.
     pub fn damage_and_repair(&mut self) -> Checked {
-        let Some(before) = self.manifest().cloned().filter(|it| it.size().0 > 1) else {
+        let Some(before) = self.manifest().cloned().filter(|manifest| manifest.size().0 > 1) else {
             return Ok(());
         };
+
         self.allow_damage();
         let mut keys: Vec<String> = super::store::keys_of(&before).collect();
         keys.push(before.prefix.manifest());
@@ -116,9 +115,9 @@ impl Run {
         }
 
         let losses = self.repair(None)?;
-        let entry = before.entries().find(|it| it.keys(before.prefix).any(|own| own == key));
+        let entry = before.entries().find(|entry| entry.keys(before.prefix).any(|own| own == key));
         let is_within = |lost: &Range<Offset>| {
-            entry.is_some_and(|it| it.id.base <= lost.start && lost.end <= it.end)
+            entry.is_some_and(|entry| entry.id.base <= lost.start && lost.end <= entry.end)
         };
         if !losses.iter().all(is_within) {
             return Err(format!("the repair of {key} loses {losses:?}"));
@@ -136,8 +135,8 @@ impl Run {
     }
 
     /// Returns the stored version of a manifest, and what `millrace tier verify` finds in it.
-    pub fn verify(&mut self, known: &Manifest) -> Checked<(Manifest, Vec<String>)> {
-        let prefix = known.prefix;
+    pub fn verify(&mut self, previous: &Manifest) -> Checked<(Manifest, Vec<String>)> {
+        let prefix = previous.prefix;
         self.command(|io| async move {
             let manifest = manifest::load(&io, prefix, &[]).await?;
             let findings = inspect::verify(&io, &manifest).await?;
@@ -150,18 +149,23 @@ impl Run {
         self.produce(2)?;
         self.end_transactions()?;
 
-        let mut offset = self.list_offset(TIERED, -2)?;
+        let mut offset = self.list_offset(TIERED, EARLIEST)?;
         if offset > self.model.deletable {
             return Err(format!("the log starts at {offset} after a repair"));
         }
+
         offset = self.model.deletable;
         while offset < self.end() {
             let data = self.until("the repaired log is readable", |run| {
                 let data = run.fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, true)?.pop();
-                Ok(data.filter(|it| it.records.as_ref().is_some_and(|it| !it.is_empty())))
+                Ok(data.filter(|data| {
+                    data.records.as_ref().is_some_and(|records| !records.is_empty())
+                }))
             })?;
+
             let records = data.records.as_deref().unwrap_or_default();
-            let first = BatchIter::new(records).next().map_or(offset, |it| it.header.base_offset.0);
+            let first =
+                BatchIter::new(records).next().map_or(offset, |batch| batch.header.base_offset.0);
             if losses.iter().any(|lost| lost.start.0 <= offset && first <= lost.end.0) {
                 offset = offset.max(first);
             }
@@ -169,10 +173,10 @@ impl Run {
             offset = self.model.check_records(offset, records)?;
         }
 
-        let known = self.manifest().ok_or("nothing is uploaded")?.clone();
+        let previous = self.manifest().ok_or("nothing is uploaded")?.clone();
         self.until("the repaired tier is intact and complete", |run| {
-            let (manifest, damage) = run.verify(&known)?;
-            Ok((damage.is_empty() && manifest.end.0 >= run.end() && !run.is_alerting())
+            let (manifest, damage) = run.verify(&previous)?;
+            Ok((damage.is_empty() && manifest.end.0 >= run.end() && !run.is_failing())
                 .then_some(()))
         })
     }

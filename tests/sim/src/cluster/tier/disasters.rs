@@ -6,9 +6,10 @@ use millrace_replication::controller::tier::Deletion;
 use millrace_tier::restore::{self, Options};
 
 use super::model::latest_values;
-use super::{COMPACTED, Checked, Run, TIERED};
+use super::{COMPACTED, Checked, PerTopic, Run, TIERED};
 use crate::cluster::SECOND;
 use crate::cluster::rules::Rules;
+use crate::consumer::LATEST;
 use crate::setup::LOG_DIR;
 
 impl Run {
@@ -16,7 +17,7 @@ impl Run {
     pub fn without<T>(&mut self, node: usize, meanwhile: impl FnOnce(&mut Self) -> T) -> T {
         self.cluster.nodes[node].kill(u64::MAX);
         let result = meanwhile(self);
-        self.cluster.nodes[node].pause(0);
+        self.cluster.nodes[node].resume();
         result
     }
 
@@ -37,22 +38,32 @@ impl Run {
         if self.model.deletable > 0 {
             return Ok(());
         }
+
         self.cluster.nodes[0].lose_power(self.cluster.now);
         self.continue_from_leaders(self.uploaded())
     }
 
-    pub(super) fn uploaded(&self) -> [i64; 2] {
-        self.seen.manifests.each_ref().map(|it| it.as_ref().map_or(0, |it| it.end.0))
+    /// Returns the first offset of each topic that is not uploaded.
+    pub(super) fn uploaded(&self) -> PerTopic<i64> {
+        PerTopic {
+            tiered: self.tier_end(),
+            compacted: self.backup().map_or(0, |manifest| manifest.end.0),
+        }
     }
 
     /// Shortens the model to what the leaders have, which must reach `least` in both topics.
-    pub fn continue_from_leaders(&mut self, least: [i64; 2]) -> Checked {
-        let ends = [self.list_offset(TIERED, -1)?, self.list_offset(COMPACTED, -1)?];
-        if ends[0] < least[0] || ends[1] < least[1] {
-            return Err(format!("the logs end at {ends:?}, but {least:?} were uploaded"));
+    pub fn continue_from_leaders(&mut self, least: PerTopic<i64>) -> Checked {
+        let tiered = self.list_offset(TIERED, LATEST)?;
+        let compacted = self.list_offset(COMPACTED, LATEST)?;
+        if tiered < least.tiered || compacted < least.compacted {
+            return Err(format!(
+                "the logs end at [{tiered}, {compacted}], but [{}, {}] were uploaded",
+                least.tiered, least.compacted
+            ));
         }
-        self.model.truncate(ends[0]);
-        self.model.keyed.retain(|it| it.0 < ends[1]);
+
+        self.model.truncate(tiered);
+        self.model.keyed.retain(|(offset, _, _)| *offset < compacted);
         self.catch_up()
     }
 
@@ -64,28 +75,32 @@ impl Run {
         self.produce_keyed(1)?;
         self.wait_for_replicas()?;
         self.configure(&[("unclean.leader.election.enable", "true")])?;
+
         self.cluster.nodes[1].kill(u64::MAX);
         self.produce(10)?;
         self.produce_keyed(4)?;
         self.end_transactions()?;
         let pause_ms = self.rng().below(1_000);
         self.pass(pause_ms)?;
+
         self.cluster.nodes[2].kill(u64::MAX);
-        self.cluster.nodes[1].pause(0);
-        let least = if is_store_down { [0, 0] } else { self.uploaded() };
-        (self.store.lock().faults.unavailable, self.seen.may_truncate) =
-            (1_000 * u32::from(is_store_down), true);
+        self.cluster.nodes[1].resume();
+        let least = if is_store_down { PerTopic::default() } else { self.uploaded() };
+        self.store.lock().faults.unavailable = if is_store_down { 1_000 } else { 0 };
+        self.checks.may_truncate = true;
+
         let request =
             ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
         self.until("the lagging replica is elected", |run| {
             run.call(0, &request, 2)?;
             Ok((run.leader(TIERED) == 1 && run.leader(COMPACTED) == 1).then_some(()))
         })?;
+
         self.continue_from_leaders(least)?;
         self.produce(3)?;
-        self.cluster.nodes[2].pause(0);
+        self.cluster.nodes[2].resume();
         self.settle()?;
-        self.seen.may_truncate = false;
+        self.checks.may_truncate = false;
         Ok(())
     }
 
@@ -107,30 +122,31 @@ impl Run {
         }
         self.wait("both topics have a manifest", |run| {
             (!is_trimmed || run.tier_end() > run.model.deletable)
-                && run
-                    .seen
-                    .manifests
-                    .iter()
-                    .all(|it| it.as_ref().is_some_and(|it| it.version.is_some()))
+                && run.manifest().is_some_and(|manifest| manifest.version.is_some())
+                && run.backup().is_some_and(|manifest| manifest.version.is_some())
         })?;
+
         self.cluster.nodes.iter_mut().for_each(|node| node.lose_power(u64::MAX));
         self.take_over()?;
         let uploaded = self.uploaded();
         self.heal();
         self.pass(2_500)?;
+
         for node in &mut self.cluster.nodes {
             node.erase_disk(|_| false);
-            for (path, content) in std::mem::take(&mut self.seen.files) {
+            // The first node takes all files, and the others start empty.
+            for (path, content) in std::mem::take(&mut self.checks.files) {
                 node.world.disk_mut().put(path, content.to_vec());
             }
-            node.pause(0);
+            node.resume();
         }
         self.cluster.rules = Rules::default();
-        self.model.truncate(uploaded[0]);
+
+        self.model.truncate(uploaded.tiered);
         self.continue_from_leaders(uploaded)?;
-        let found = self.read_keyed(uploaded[1])?;
-        if latest_values(&found) != latest_values(&self.model.keyed) {
-            return Err(format!("the compacted topic has {found:?} of {:?}", self.model.keyed));
+        let records = self.read_keyed(uploaded.compacted)?;
+        if latest_values(&records) != latest_values(&self.model.keyed) {
+            return Err(format!("the compacted topic has {records:?} of {:?}", self.model.keyed));
         }
         self.wait_for_replicas()
     }
@@ -142,7 +158,8 @@ impl Run {
             ("remote.storage.enable", "false"),
             ("remote.log.delete.on.disable", "true"),
         ])?;
-        self.seen.manifests[0] = None;
+        self.checks.manifests.tiered = None;
+
         self.configure(&[("remote.storage.enable", "true")])?;
         self.produce(12)?;
         self.settle()?;
@@ -153,6 +170,7 @@ impl Run {
     pub fn delete_topics(&mut self) -> Checked {
         self.produce(6)?;
         self.allow_deletion(self.end());
+
         let request = DeleteTopicsRequest {
             topic_names: vec![TIERED.to_owned(), COMPACTED.to_owned()],
             timeout_ms: 1_000,
@@ -160,10 +178,11 @@ impl Run {
         };
         self.retry(TIERED, &request, 5, Some)?;
         self.kill(0)?;
+
         self.wait("the store has nothing of the deleted topics", |run| {
             let bucket = run.store.lock();
             let is_empty = bucket.uploads.is_empty()
-                && !bucket.objects.keys().any(|it| it.starts_with("topics/"));
+                && !bucket.objects.keys().any(|key| key.starts_with("topics/"));
             is_empty && Deletion::all(run.cluster.image()).next().is_none()
         })
     }

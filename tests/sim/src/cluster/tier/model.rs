@@ -11,6 +11,9 @@ use super::Checked;
 /// The first timestamp. It is half a day early, so that a clock that is set back rejects nothing.
 pub(crate) const EARLY_MS: i64 = 1_767_182_400_000;
 
+/// The offset, the key and the value of a record of the compacted topic.
+pub(super) type KeyedRecord = (i64, u8, Option<u8>);
+
 /// All records of a batch have the same timestamp.
 pub(super) struct Batch {
     pub header: BatchHeader,
@@ -30,81 +33,93 @@ pub(super) struct Model {
     /// The records below this offset may be deleted.
     pub deletable: i64,
     pub retention_bytes: Option<usize>,
-    /// The offset, key and value of each record of the compacted topic.
-    pub keyed: Vec<(i64, u8, Option<u8>)>,
+    /// The records of the compacted topic.
+    pub keyed: Vec<KeyedRecord>,
 }
 
 impl Model {
     pub(super) fn end(&self) -> i64 {
-        self.batches.last().map_or(0, |it| it.header.next_offset().0)
+        self.batches.last().map_or(0, |batch| batch.header.next_offset().0)
     }
 
-    pub(super) fn from(&self, offset: i64) -> &[Batch] {
-        &self.batches[self.batches.partition_point(|it| it.header.next_offset().0 <= offset)..]
+    /// Returns the batch that contains `offset`, and all later ones.
+    pub(super) fn batches_from(&self, offset: i64) -> &[Batch] {
+        &self.batches
+            [self.batches.partition_point(|batch| batch.header.next_offset().0 <= offset)..]
     }
 
-    fn of(&self, producer: i64) -> impl Iterator<Item = &Batch> {
-        self.batches.iter().rev().filter(move |it| it.header.producer_id.0 == producer)
+    /// Returns a producer's batches, the newest first.
+    fn batches_of(&self, producer: i64) -> impl Iterator<Item = &Batch> {
+        self.batches.iter().rev().filter(move |batch| batch.header.producer_id.0 == producer)
     }
 
     pub(super) fn next_sequence(&self, producer: i64) -> i32 {
-        self.of(producer)
-            .find(|it| !it.header.is_control())
-            .map_or(0, |it| it.header.last_sequence() + 1)
+        self.batches_of(producer)
+            .find(|batch| !batch.header.is_control())
+            .map_or(0, |batch| batch.header.last_sequence() + 1)
     }
 
     /// Returns whether a replica may have a producer's marker but none of its batches. As in Kafka,
     /// it then expects sequence 0, and a real producer would start a new epoch.
     pub(super) fn may_forget(&self, producer: i64) -> bool {
-        let last = self.of(producer).find(|it| !it.header.is_control());
-        last.is_some_and(|it| it.header.base_offset.0 < self.deletable)
+        let last = self.batches_of(producer).find(|batch| !batch.header.is_control());
+        last.is_some_and(|batch| batch.header.base_offset.0 < self.deletable)
     }
 
     pub(super) fn open_transaction(&self, producer: i64) -> Option<i64> {
-        self.of(producer).next()?.transaction
+        self.batches_of(producer).next()?.transaction
     }
 
     pub(super) fn timestamp_near(&self, offset: i64) -> i64 {
-        self.from(offset).first().map_or(EARLY_MS, |it| it.header.max_timestamp + offset % 2)
+        self.batches_from(offset)
+            .first()
+            .map_or(EARLY_MS, |batch| batch.header.max_timestamp + offset % 2)
     }
 
     /// Appends batches that were read from the end of the log.
     pub(super) fn extend(&mut self, records: &Bytes) -> Checked {
         for batch in BatchIter::new(records) {
-            let (header, producer) = (batch.header, batch.header.producer_id.0);
+            let header = batch.header;
+            let producer = batch.header.producer_id.0;
             let is_data = !header.is_control();
             if header.base_offset.0 != self.end()
                 || is_data && header.base_sequence != self.next_sequence(producer)
             {
                 return Err(format!("a batch is lost or duplicated before {header:?}"));
             }
-            let transaction = (is_data && header.is_transactional())
-                .then(|| self.open_transaction(producer).unwrap_or(self.end()));
+
+            let transaction = if is_data && header.is_transactional() {
+                Some(self.open_transaction(producer).unwrap_or(self.end()))
+            } else {
+                None
+            };
             self.batches.push(Batch { header, bytes: records.slice_ref(batch.bytes), transaction });
         }
+
         self.apply_retention();
         Ok(())
     }
 
     pub(super) fn apply_retention(&mut self) {
         let mut kept = 0;
-        let oldest = self.batches.iter().rev().find(|it| {
-            kept += it.bytes.len();
+        let oldest = self.batches.iter().rev().find(|batch| {
+            kept += batch.bytes.len();
             self.retention_bytes.is_some_and(|limit| kept >= limit)
         });
-        self.deletable = self.deletable.max(oldest.map_or(0, |it| it.header.base_offset.0));
+        self.deletable = self.deletable.max(oldest.map_or(0, |batch| batch.header.base_offset.0));
     }
 
     /// Forgets the records from `end` on, which a disaster has taken.
     pub(super) fn truncate(&mut self, end: i64) {
-        self.batches.retain(|it| it.header.next_offset().0 <= end);
+        self.batches.retain(|batch| batch.header.next_offset().0 <= end);
     }
 
     /// Checks that `records` continue the log at `offset`. Returns the offset after them.
     pub(super) fn check_records(&self, mut offset: i64, records: &[u8]) -> Checked<i64> {
         for batch in BatchIter::new(records) {
             let base = batch.header.base_offset.0;
-            let Some(expected) = self.from(offset.max(base.min(self.deletable))).first() else {
+            let Some(expected) = self.batches_from(offset.max(base.min(self.deletable))).first()
+            else {
                 break;
             };
             if expected.bytes != batch.bytes {
@@ -123,13 +138,18 @@ impl Model {
         let mut listed = data.aborted_transactions.clone().unwrap_or_default();
         let mut skipped = BTreeSet::new();
         for batch in BatchIter::new(data.records.as_deref().unwrap_or_default()) {
-            let (offset, producer) = (batch.header.base_offset.0, batch.header.producer_id.0);
+            let offset = batch.header.base_offset.0;
+            let producer = batch.header.producer_id.0;
             skipped.extend(
-                listed.extract_if(.., |it| it.first_offset <= offset).map(|it| it.producer_id),
+                listed
+                    .extract_if(.., |aborted| aborted.first_offset <= offset)
+                    .map(|aborted| aborted.producer_id),
             );
+
             if batch.header.is_control() {
                 skipped.remove(&producer);
-            } else if let Some(first) = self.from(offset).first().and_then(|it| it.transaction)
+            } else if let Some(first) =
+                self.batches_from(offset).first().and_then(|expected| expected.transaction)
                 && offset >= self.deletable
                 && skipped.contains(&producer) != is_aborted(first)
             {
@@ -141,16 +161,19 @@ impl Model {
 
     /// Checks that a replica knows the producers and the epochs, even of records that it never had.
     pub(super) fn check_replica(&self, log: &Log) -> Checked {
-        for Batch { header, .. } in
-            self.from(self.deletable).iter().skip(1).filter(|it| !it.header.is_control())
+        for Batch { header, .. } in self
+            .batches_from(self.deletable)
+            .iter()
+            .skip(1)
+            .filter(|batch| !batch.header.is_control())
         {
             let ProducerId(id) = header.producer_id;
-            let known = log
+            let state = log
                 .producers()
                 .entry(header.producer_id)
-                .map(|it| (it.last_sequence() + 1, it.txn_first_offset));
-            if known != Some((self.next_sequence(id), None)) {
-                return Err(format!("a replica has {known:?} for producer {id}"));
+                .map(|entry| (entry.last_sequence() + 1, entry.txn_first_offset));
+            if state != Some((self.next_sequence(id), None)) {
+                return Err(format!("a replica has {state:?} for producer {id}"));
             }
             if log.epoch_of(header.base_offset) != Some(header.leader_epoch) {
                 return Err(format!("a replica has {:?} for {header:?}", log.epochs()));
@@ -161,7 +184,7 @@ impl Model {
 }
 
 /// Returns the latest value of each key that is not deleted.
-pub(super) fn latest_values(records: &[(i64, u8, Option<u8>)]) -> BTreeMap<u8, u8> {
+pub(super) fn latest_values(records: &[KeyedRecord]) -> BTreeMap<u8, u8> {
     let latest: BTreeMap<_, _> = records.iter().map(|(_, key, value)| (*key, *value)).collect();
     latest.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
 }

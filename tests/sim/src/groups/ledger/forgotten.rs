@@ -13,74 +13,84 @@ use super::{Commit, Fate, Ledger, Mark, Spot};
 use crate::plan::MS;
 
 impl Ledger {
-    /// The wall clock shows so many ms beyond the world's time.
-    pub(in super::super) fn see_wall(&mut self, time: u64, beyond_ms: i64) {
-        if self.walls.last().is_none_or(|last| last.1 != beyond_ms) {
-            self.walls.push((time, beyond_ms));
+    /// Records that the wall clock is `lead_ms` ahead of the simulated time.
+    pub(in super::super) fn observe_wall_clock(&mut self, time: u64, lead_ms: i64) {
+        if self.wall_clock_leads.last().is_none_or(|(_, previous_ms)| *previous_ms != lead_ms) {
+            self.wall_clock_leads.push((time, lead_ms));
         }
     }
 
-    /// Whether an offset that was committed may have expired by now. When the broker took it is known
-    /// only as far as when it was sent and answered.
+    /// Whether a committed offset may have expired by now. The broker applied the commit at some time
+    /// between its request and its response.
     ///
-    /// Its time begins with the commit. In a group that is empty and had members of the classic protocol
-    /// it begins when the last one left, which is later, and nevertheless ends earlier if the clock was
-    /// set back in between.
+    /// Retention starts with the commit. In an empty classic group, it starts when the last member
+    /// left. That is later, but it can end earlier if the clock was set back in between.
     fn may_have_expired(&self, commit: &Commit, time: u64) -> bool {
         let from = commit.sent.time;
-        let until = if self.terms.may_be_classic { time } else { commit.over_at.unwrap_or(time) };
+        let until = if self.spec.may_be_classic { time } else { commit.over_at.unwrap_or(time) };
         let ms = |time: u64| i64::try_from(time / MS).expect("worlds are short");
-        let retention_ms = i64::try_from(self.terms.retention_ms).unwrap_or(i64::MAX);
-        let ends = self.walls.iter().skip(1).map(|next| next.0).chain([u64::MAX]);
-        let mut earliest = i64::MAX;
-        for (&(since, beyond), end) in self.walls.iter().zip(ends) {
-            let (first, last) = (from.max(since), time.min(end));
+        let retention_ms = i64::try_from(self.spec.retention_ms).unwrap_or(i64::MAX);
+
+        // Each period has one lead of the wall clock, and ends when the next begins.
+        let ends = self.wall_clock_leads.iter().skip(1).map(|(since, _)| *since).chain([u64::MAX]);
+        let mut earliest_start_ms = i64::MAX;
+        for (&(since, beyond), end) in self.wall_clock_leads.iter().zip(ends) {
+            let first = from.max(since);
+            let last = time.min(end);
             if first > last {
                 continue;
             }
             if first <= until {
-                earliest = earliest.min(ms(first) + beyond);
+                earliest_start_ms = earliest_start_ms.min(ms(first) + beyond);
             }
-            if ms(last) + beyond >= earliest.saturating_add(retention_ms) {
+            if ms(last) + beyond >= earliest_start_ms.saturating_add(retention_ms) {
                 return true;
             }
         }
         false
     }
 
-    /// Whether a member has subscribed to its topic for as long as it may have been forgotten.
+    /// Whether a member has subscribed to the commit's topic ever since the offset was last known to exist.
     fn is_guarded(&self, commit: &Commit, time: u64) -> bool {
         self.views.values().any(|view| {
-            view.is_safe(&self.terms, &self.claims, time)
-                && view.subscribed_since(commit.spot.topic).is_some_and(|at| at <= commit.alive_at)
+            view.is_certainly_member(&self.spec, &self.claims, time)
+                && view
+                    .subscribed_since(commit.spot.topic)
+                    .is_some_and(|since| since <= commit.alive_at)
         })
     }
 
-    /// A look-up found nothing.
-    pub(super) fn on_none(&mut self, spot: Spot, mark: Mark, time: u64) {
-        let book = self.books.entry(spot).or_default();
-        let alive = book.dead.iter().filter(|(_, dead)| **dead >= mark.clock).map(|(it, _)| *it);
-        let seen: Vec<usize> = book.candidates.iter().copied().chain(alive).collect();
-        let commit = |&number: &usize| number.checked_sub(1).map(|at| &self.commits[at]);
-        let is_none = seen.iter().any(|it| commit(it).is_none_or(Commit::forgets));
-        // A deletion that is still under way need not be what took the offset, and may be refused yet.
-        let is_sure =
-            |it: &usize| commit(it).is_none_or(|it| it.forgets() && it.fate == Fate::Applied);
-        let is_surely_none = seen.iter().any(is_sure);
-        let is_expired = seen.iter().filter_map(commit).any(|it| {
-            it.fenced.is_none() && self.may_have_expired(it, time) && !self.is_guarded(it, time)
+    /// Checks a fetch that returned no offset.
+    pub(super) fn on_no_offset(&mut self, spot: Spot, mark: Mark, time: u64) {
+        let history = self.histories.entry(spot).or_default();
+        let recent =
+            history.superseded.iter().filter(|(_, superseded_at)| **superseded_at >= mark.clock);
+        let visible: Vec<usize> =
+            history.candidates.iter().chain(recent.map(|(number, _)| number)).copied().collect();
+        let may_be_uncommitted = visible.contains(&0);
+        let commits =
+            || visible.iter().filter(|number| **number > 0).map(|number| &self.commits[number - 1]);
+
+        let may_be_absent = may_be_uncommitted || commits().any(Commit::is_deletion);
+        // A deletion in flight need not be what removed the offset, and may still be refused.
+        let is_explained = may_be_uncommitted
+            || commits().any(|commit| commit.is_deletion() && commit.fate == Fate::Applied);
+        let may_have_expired = commits().any(|commit| {
+            commit.fenced.is_none()
+                && self.may_have_expired(commit, time)
+                && !self.is_guarded(commit, time)
         });
-        if !is_none && !is_expired {
-            self.fail(&format!("{spot:?}: no offset, but one of commits {seen:?} is due"));
+        if !may_be_absent && !may_have_expired {
+            self.fail(&format!("{spot:?}: no offset, but one of commits {visible:?} is due"));
             return;
         }
-        if is_expired && !is_surely_none {
-            self.forgotten_count += u64::from(!is_none);
-            let by = "expiry".to_owned();
+
+        if may_have_expired && !is_explained {
+            self.forgotten_count += u64::from(!may_be_absent);
             self.add_commit(Commit {
                 spot,
                 offset: -1,
-                by,
+                by: "expiry".to_owned(),
                 fenced: None,
                 sent: mark,
                 alive_at: time,
@@ -92,41 +102,37 @@ impl Ledger {
         self.on_current(spot, None, mark.clock);
     }
 
-    /// Somebody who is no member is about to commit a partition's beginning. Returns the commit's number.
-    pub(in super::super) fn on_lone_commit_sent(&mut self, spot: Spot, time: u64) -> usize {
-        self.on_lone_sent(spot, 0, time)
+    /// Records a commit of offset 0 that a client outside the group is about to send. Returns its number.
+    pub(in super::super) fn on_external_commit_sent(&mut self, spot: Spot, time: u64) -> usize {
+        self.on_external_sent(spot, 0, time)
     }
 
-    /// Somebody is about to ask that an offset be forgotten. Returns the number of that, as of a
-    /// commit.
+    /// Records a deletion that is about to be sent. Returns its number among the commits.
     pub(in super::super) fn on_deletion_sent(&mut self, spot: Spot, time: u64) -> usize {
-        self.on_lone_sent(spot, -1, time)
+        self.on_external_sent(spot, -1, time)
     }
 
-    fn on_lone_sent(&mut self, spot: Spot, offset: i64, time: u64) -> usize {
+    fn on_external_sent(&mut self, spot: Spot, offset: i64, time: u64) -> usize {
         let sent = self.mark(time);
-        let by = "nobody of the group".to_owned();
-        let (fenced, fate) = (None, Fate::Open);
-        let (over, over_at) = (None, None);
-        let commit = Commit { spot, offset, by, fenced, sent, alive_at: time, over, over_at, fate };
-        self.add_commit(commit)
+        self.add_commit(Commit::in_flight(spot, offset, "nobody of the group", sent))
     }
 
-    /// One of the two was answered.
-    pub(in super::super) fn on_lone_responded(
+    /// Handles the response to a commit or a deletion from outside the group.
+    pub(in super::super) fn on_external_response(
         &mut self,
         number: usize,
         error: ErrorCode,
         time: u64,
     ) {
-        let is_deletion = self.commits[number - 1].forgets();
+        let is_deletion = self.commits[number - 1].is_deletion();
         self.forgotten_count += u64::from(error.is_none() && is_deletion);
-        self.on_commit_responded(number, error, time);
+        self.on_commit_response(number, error, time);
+
         if error == ErrorCode::GroupIdNotFound && is_deletion {
-            // Of a group that there is not, nothing is known.
+            // A group that does not exist has no offsets.
             let Commit { spot, sent, .. } = self.commits[number - 1];
             if sent.losses == self.losses {
-                self.on_none(spot, sent, time);
+                self.on_no_offset(spot, sent, time);
             }
         }
     }

@@ -11,72 +11,79 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_net::ErrorCode;
 
-use super::{Joins, Ledger, Mark, Spot, Terms};
+use super::{GroupSpec, Heartbeat, Identity, Ledger, Mark, MemberEpoch, Spot};
 use crate::plan::MS;
 
-/// Requests by which processes take an instance id's place, by that id: how many may take effect yet,
-/// of the classic protocol and of the consumer protocol.
-pub(super) type Claims = BTreeMap<String, (u32, u32)>;
+/// The pending claims of each instance id.
+pub(super) type Claims = BTreeMap<String, PendingClaims>;
+
+/// The number of requests in each protocol with which a new process may still take an instance id.
+#[derive(Debug, Default)]
+pub(super) struct PendingClaims {
+    classic: u32,
+    modern: u32,
+}
 
 /// The protocol of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Speaks {
+pub(in super::super) enum ProtocolKind {
     /// JoinGroup.
     Classic,
     /// ConsumerGroupHeartbeat.
     Modern,
 }
 
-impl Speaks {
-    const fn of(self, claims: &mut (u32, u32)) -> &mut u32 {
-        match self {
-            Self::Classic => &mut claims.0,
-            Self::Modern => &mut claims.1,
+impl PendingClaims {
+    const fn count_mut(&mut self, protocol: ProtocolKind) -> &mut u32 {
+        match protocol {
+            ProtocolKind::Classic => &mut self.classic,
+            ProtocolKind::Modern => &mut self.modern,
         }
     }
 }
 
 /// A member, as the coordinator must see it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct View {
-    /// The last that it was told.
+pub(super) struct MemberView {
+    /// The latest epoch or generation that the member has received.
     pub(super) epoch: i32,
     /// Its instance id, for a static member.
     instance: Option<String>,
-    /// What it may have, as far as the coordinator was told.
+    /// The partitions that it may own, as far as the coordinator knows.
     holds: BTreeSet<Spot>,
-    /// What it was last told to have.
+    /// The latest assignment that it has received.
     target: BTreeSet<Spot>,
     /// When the last request was sent that renewed its session, ns.
-    last_ok: u64,
-    /// When another was last given what it had, ns: answers to what it sent before do not show that it is in.
+    renewed_at: u64,
+    /// When one of its partitions last went to another member, in ns. Responses to earlier requests do
+    /// not prove that it is still a member.
     doubted_at: u64,
-    /// Since when it has something to give up, or is to join again, ns.
+    /// Since when it must revoke partitions or rejoin, in ns.
     revoking_since: Option<u64>,
-    /// When the first request was sent that was not answered yet, ns: the answer that is lost may
-    /// have told it to give something up.
+    /// When its oldest request without a response was sent, in ns. A lost response may have started
+    /// a revocation.
     requested_since: Option<u64>,
-    /// The topics that its group knows it to subscribe to by their names, and since when at the latest,
-    /// ns.
+    /// The topics that the group knows it to subscribe to by name, and since when at the latest, in ns.
     subscribed: BTreeMap<usize, u64>,
-    /// Whether it speaks the classic protocol: its group may wait for it at any time, and not for
-    /// long.
+    /// Whether it uses the classic protocol, in which a rebalance timeout may start at any time.
     is_classic: bool,
 }
 
-impl View {
-    /// Whether neither its session nor its time to give something up can be over, and nobody can have
-    /// taken its place.
-    pub(super) fn is_safe(&self, terms: &Terms, claims: &Claims, time: u64) -> bool {
+impl MemberView {
+    /// Whether it is certainly still a member: neither its session nor its revocation can have timed
+    /// out, and no process can have taken its instance id.
+    pub(super) fn is_certainly_member(&self, spec: &GroupSpec, claims: &Claims, time: u64) -> bool {
         let claims = self.instance.as_ref().and_then(|instance| claims.get(instance));
-        if claims.is_some_and(|(joins, beats)| *joins > 0 || self.is_classic && *beats > 0) {
+        if claims.is_some_and(|claims| claims.classic > 0 || self.is_classic && claims.modern > 0) {
             return false;
         }
-        let (session, rebalance) = (terms.session_ms * MS, terms.rebalance_ms * MS);
+
+        let session = spec.session_ms * MS;
+        let rebalance = spec.rebalance_ms * MS;
         let session = if self.is_classic { session.min(rebalance) } else { session };
         let in_time = |since: Option<u64>| since.is_none_or(|since| time < since + rebalance);
-        self.last_ok >= self.doubted_at
-            && time < self.last_ok + session
+        self.renewed_at >= self.doubted_at
+            && time < self.renewed_at + session
             && in_time(self.revoking_since)
             && in_time(self.requested_since)
     }
@@ -88,152 +95,155 @@ impl View {
 }
 
 impl Ledger {
-    /// The group's state is lost, and members go on with what they have.
-    pub(super) fn note_holders(&mut self) {
+    /// Records the partitions that members keep although the group's state is lost.
+    pub(super) fn record_stale_owners(&mut self) {
         for (id, view) in &self.views {
             for spot in &view.holds {
-                self.books.entry(*spot).or_default().had_before.insert(id.clone());
+                self.histories.entry(*spot).or_default().stale_owners.insert(id.clone());
             }
         }
     }
 
-    /// The group was empty and begins with its first epoch.
+    /// Records that the group was empty and starts again with its first epoch.
     pub(super) fn restart(&mut self) {
-        self.report(format_args!("it restarts"));
+        self.log(format_args!("it restarts"));
         self.era += 1;
         self.reported = 0;
-        self.led = 0;
+        self.leader_generation = 0;
         self.joined = 0;
         self.refuted.clear();
         self.instances.clear();
         self.views.clear();
         self.owners.clear();
         self.newest = None;
-        for book in self.books.values_mut() {
-            book.last_reported = None;
+        for history in self.histories.values_mut() {
+            history.last_owner = None;
         }
     }
 
-    /// The broker writes that the group ends; whoever joins next begins it anew. From the outside
-    /// that shows only if a lower epoch than one of before is told. Answers of before may be on their
-    /// way, and members may come as far as others did before: what both are told need not go together.
+    /// Records that the broker is writing the group's deletion. Clients cannot always detect that:
+    /// old responses may be in flight, and the new group may reach the same epochs with other owners.
     ///
-    /// - `was_consumer`: nobody can have joined since it was decided. A classic group is out of
-    ///   memory at once, so that the next one of its name may have members before this is written.
-    pub(in super::super) fn on_ended(&mut self, was_consumer: bool, time: u64) {
-        let is_in = |(_, view): &(&String, &View)| view.is_safe(&self.terms, &self.claims, time);
-        let left = self.views.iter().find(is_in);
-        match left.map(|(id, _)| id.clone()) {
+    /// If the group `was_consumer`, no member can have joined since the decision. A classic group
+    /// leaves memory at once, so its successor may have members before the deletion is written.
+    pub(in super::super) fn on_group_deleted(&mut self, was_consumer: bool, time: u64) {
+        let is_member = |(_, view): &(&String, &MemberView)| {
+            view.is_certainly_member(&self.spec, &self.claims, time)
+        };
+        let remaining = self.views.iter().find(is_member);
+        match remaining.map(|(id, _)| id.clone()) {
             None => self.restart(),
             Some(id) if was_consumer => self.fail(&format!("it ends, and {id} is in it")),
             Some(_) => {}
         }
     }
 
-    /// A member that enters is told of an earlier epoch than others were. True if nobody may have been
-    /// left in the group: then it has begun anew.
+    /// Restarts the epochs if the group may have had no member other than `id`. Returns whether it did.
     pub(super) fn maybe_restart(&mut self, id: &str, time: u64) -> bool {
-        let Self { terms, claims, .. } = &*self;
-        let is_in =
-            |(other, view): (&String, &View)| other != id && view.is_safe(terms, claims, time);
-        if self.views.iter().any(is_in) {
+        let Self { spec, claims, .. } = &*self;
+        let is_member = |(other, view): (&String, &MemberView)| {
+            other != id && view.is_certainly_member(spec, claims, time)
+        };
+        if self.views.iter().any(is_member) {
             return false;
         }
+
         self.restart();
         true
     }
 
-    /// Members of a group in which one of them assigns have what they were given in its last
-    /// generation, and nothing of before.
-    pub(super) fn forget_claims_below(&mut self, generation: i32) {
+    /// Ends the ownerships of earlier generations, once a leader assigns in this one.
+    pub(super) fn end_ownerships_below(&mut self, generation: i32) {
         for view in self.views.values_mut().filter(|view| view.epoch < generation) {
             view.holds.clear();
-            // It may have been put out for not giving up in time, which a late answer must not undo.
-            if let Some(requested) = view.requested_since.filter(|_| view.revoking_since.is_some())
+            // It may have been evicted for a late revocation, which a delayed response must not undo.
+            if view.revoking_since.is_some()
+                && let Some(requested) = view.requested_since
             {
                 view.doubted_at = view.doubted_at.max(requested + 1);
             }
         }
     }
 
-    /// Nobody else was told of these partitions in the same epoch, unless the group has begun anew and
-    /// come as far.
+    /// Checks that no other member got these partitions in the same epoch, unless the epochs restarted.
     pub(super) fn check_one_owner(
         &mut self,
         epoch: i32,
-        (who, id): (&str, &str),
+        member: Identity<'_>,
         spots: &BTreeSet<Spot>,
         time: u64,
     ) {
-        let other = |spot: &Spot| self.owners.get(&(epoch, *spot)).filter(|other| *other != who);
+        let name = member.name();
+        let other = |spot: &Spot| self.owners.get(&(epoch, *spot)).filter(|other| *other != name);
         let other = spots.iter().find_map(|spot| Some((*spot, other(spot)?.clone())));
         if let Some((spot, other)) = other
-            && !self.maybe_restart(id, time)
+            && !self.maybe_restart(member.id, time)
         {
-            self.fail(&format!("{spot:?} is told to {who} and to {other} in epoch {epoch}"));
+            self.fail(&format!("{spot:?} is told to {name} and to {other} in epoch {epoch}"));
         }
-        self.owners.extend(spots.iter().map(|spot| ((epoch, *spot), who.to_owned())));
+
+        self.owners.extend(spots.iter().map(|spot| ((epoch, *spot), name.to_owned())));
     }
 
-    /// The broker has given a member partitions.
-    pub(super) fn note_reported(
+    /// Records and checks an assignment that the broker has computed.
+    pub(super) fn record_assignment(
         &mut self,
-        (id, epoch): (&str, i32),
+        id: &str,
+        epoch: i32,
         spots: &BTreeSet<Spot>,
         mark: Mark,
         time: u64,
     ) {
-        // Whoever is not heard of for so long may have been replaced by now.
-        let is_alive = time < mark.time + self.terms.session_ms.min(self.terms.rebalance_ms) * MS;
+        // A member whose response is this late may have been replaced by now.
+        let is_alive = time < mark.time + self.spec.session_ms.min(self.spec.rebalance_ms) * MS;
         for &spot in spots {
             if is_alive {
                 self.check_owners(id, spot, time);
             }
-            let book = self.books.entry(spot).or_default();
-            book.had_before.remove(id);
-            if book.last_reported.as_ref().is_none_or(|last| last.0 <= epoch) {
-                book.last_reported = Some((epoch, id.to_owned()));
+
+            let history = self.histories.entry(spot).or_default();
+            history.stale_owners.remove(id);
+            if history.last_owner.as_ref().is_none_or(|owner| owner.epoch <= epoch) {
+                history.last_owner = Some(MemberEpoch { id: id.to_owned(), epoch });
             }
         }
     }
 
-    /// What was asked before the group began anew is answered: in which of its lives these partitions were
-    /// given away cannot be told, and so nobody knows who had them last.
-    pub(super) fn forget_reported<'a>(&mut self, spots: impl Iterator<Item = &'a Spot>) {
+    /// Forgets the last owners of partitions after a response to a request from before the epochs
+    /// restarted. It may come from the old group or from the new one.
+    pub(super) fn forget_last_owners<'a>(&mut self, spots: impl Iterator<Item = &'a Spot>) {
         for spot in spots {
-            self.books.entry(*spot).or_default().last_reported = None;
+            self.histories.entry(*spot).or_default().last_owner = None;
         }
     }
 
     // Static members.
 
-    /// A process that is no member yet is about to join as an instance id. It takes the place of
-    /// whoever has it, also if the request is delayed until its process has died and the next one of
-    /// that name is in: that one is not known any more then. Only where both speak the consumer
-    /// protocol must the place have been given up.
-    pub(in super::super) fn on_claim_sent(&mut self, instance: &str, protocol: Speaks) {
-        *protocol.of(self.claims.entry(instance.to_owned()).or_default()) += 1;
+    /// Records that a new process is about to join with an instance id. The request evicts the current
+    /// holder, even if it is delayed until its sender has died and a successor has joined. Only if both
+    /// use the consumer protocol must the holder leave first.
+    pub(in super::super) fn on_claim_sent(&mut self, instance: &str, protocol: ProtocolKind) {
+        *self.claims.entry(instance.to_owned()).or_default().count_mut(protocol) += 1;
     }
 
-    /// It was answered.
-    pub(in super::super) fn on_claim_responded(&mut self, instance: &str, protocol: Speaks) {
+    /// Records the response to a claim.
+    pub(in super::super) fn on_claim_response(&mut self, instance: &str, protocol: ProtocolKind) {
         if let Some(counts) = self.claims.get_mut(instance) {
-            let count = protocol.of(counts);
+            let count = counts.count_mut(protocol);
             *count = count.saturating_sub(1);
         }
     }
 
     // Subscriptions.
 
-    /// A member is about to say what it subscribes to: by the topics' names, those of an expression are
-    /// not known.
+    /// Records a subscription that is about to be sent. `topics` excludes those of a regular expression.
     pub(in super::super) fn on_subscription_sent(&mut self, id: &str, topics: &BTreeSet<usize>) {
         if let Some(view) = self.views.get_mut(id) {
             view.subscribed.retain(|topic, _| topics.contains(topic));
         }
     }
 
-    /// It was answered well.
+    /// Records that the coordinator has accepted a subscription.
     pub(in super::super) fn on_subscribed(
         &mut self,
         mark: Mark,
@@ -244,6 +254,7 @@ impl Ledger {
         if mark.era != self.era {
             return;
         }
+
         if let Some(view) = self.views.get_mut(id) {
             for &topic in topics {
                 view.subscribed.entry(topic).or_insert(time);
@@ -253,25 +264,23 @@ impl Ledger {
 
     // Members of the classic protocol.
 
-    /// A JoinGroup was answered well. It makes a member of whoever is none, under the id that it says:
-    /// one whose session may have been over before is another member since then, and its group may have
-    /// had nobody who subscribes to its topics in between.
+    /// Handles a successful JoinGroup of an existing id. If the session may have expired, the request
+    /// created a new member, and its topics may have had no subscriber in between.
     pub(super) fn on_joined_again(&mut self, id: &str, time: u64) {
-        let Self { terms, claims, views, books, .. } = self;
+        let Self { spec, claims, views, histories, .. } = self;
         if let Some(view) = views.get_mut(id)
-            && !view.is_safe(terms, claims, time)
+            && !view.is_certainly_member(spec, claims, time)
         {
             view.subscribed.clear();
             // With Kafka, too, a new member of an old id may be given the epoch that the old one had.
             for spot in &view.holds {
-                books.entry(*spot).or_default().had_before.insert(id.to_owned());
+                histories.entry(*spot).or_default().stale_owners.insert(id.to_owned());
             }
         }
     }
 
-    /// A member is about to join, or to say that it lives.
-    ///
-    /// - `owned`: what it says it has, if it joins. It keeps no more than that.
+    /// Records a JoinGroup or Heartbeat request that is about to be sent. A member that joins keeps
+    /// only the `owned` partitions.
     pub(in super::super) fn on_classic_sent(
         &mut self,
         id: &str,
@@ -280,42 +289,49 @@ impl Ledger {
     ) {
         let Some(view) = self.views.get_mut(id) else { return };
         view.requested_since.get_or_insert(time);
+
         if let Some(owned) = owned {
-            self.report(format_args!("{id} joins and says {owned:?}"));
+            self.log(format_args!("{id} joins and says {owned:?}"));
             if let Some(view) = self.views.get_mut(id) {
                 view.holds.retain(|spot| owned.contains(spot));
             }
         }
     }
 
-    /// A member was told its partitions.
+    /// Updates the view of a member that has received its assignment.
     pub(super) fn on_classic_view(
         &mut self,
-        (who, id): (&str, &str),
+        member: Identity<'_>,
         generation: i32,
         spots: &BTreeSet<Spot>,
         mark: Mark,
     ) {
-        let is_newest = generation >= self.led;
-        let view = self.views.entry(id.to_owned()).or_default();
-        view.instance = (who != id).then(|| who.to_owned());
+        let is_newest = generation >= self.leader_generation;
+        let view = self.views.entry(member.id.to_owned()).or_default();
+        view.instance = member.instance.map(str::to_owned);
         view.is_classic = true;
         view.epoch = view.epoch.max(generation);
         view.holds = if is_newest { spots.clone() } else { BTreeSet::new() };
-        view.last_ok = view.last_ok.max(mark.time);
+        view.renewed_at = view.renewed_at.max(mark.time);
         view.revoking_since = None;
         view.requested_since = None;
     }
 
-    /// A Heartbeat was answered: well, or with the wish that the member joins again.
-    pub(in super::super) fn on_classic_beat(&mut self, mark: Mark, id: &str, error: ErrorCode) {
+    /// Handles a Heartbeat response with no error or with `REBALANCE_IN_PROGRESS`.
+    pub(in super::super) fn on_classic_heartbeat(
+        &mut self,
+        mark: Mark,
+        id: &str,
+        error: ErrorCode,
+    ) {
         if mark.era != self.era {
             return;
         }
+
         let Some(view) = self.views.get_mut(id) else { return };
         let since = view.requested_since.take().unwrap_or(mark.time);
         if error.is_none() {
-            view.last_ok = view.last_ok.max(mark.time);
+            view.renewed_at = view.renewed_at.max(mark.time);
         } else {
             view.revoking_since.get_or_insert(since);
         }
@@ -323,20 +339,21 @@ impl Ledger {
 
     // The consumer protocol.
 
-    /// A heartbeat is about to be sent; `owned` is what the member says it has, if it says it.
-    /// Of what it is told to have it gives nothing up.
-    pub(in super::super) fn on_beat_sent(
+    /// Records a heartbeat that is about to be sent. If it reports the member's partitions, `owned` has
+    /// those and the assigned ones, which a member never revokes.
+    pub(in super::super) fn on_heartbeat_sent(
         &mut self,
         id: &str,
         owned: Option<&BTreeSet<Spot>>,
         time: u64,
     ) {
-        self.report(format_args!("{id} says {owned:?}"));
-        for (spot, book) in &mut self.books {
+        self.log(format_args!("{id} says {owned:?}"));
+        for (spot, history) in &mut self.histories {
             if owned.is_some_and(|owned| !owned.contains(spot)) {
-                book.had_before.remove(id);
+                history.stale_owners.remove(id);
             }
         }
+
         let Some(view) = self.views.get_mut(id) else { return };
         view.requested_since.get_or_insert(time);
         if let Some(owned) = owned {
@@ -344,113 +361,118 @@ impl Ledger {
         }
     }
 
-    /// A heartbeat was answered well.
-    ///
-    /// - `who`: its instance id, or else its member id, which is `id`.
-    /// - `reported`: what the member is assigned, if an assignment was sent.
-    /// - `owned`: what it has at this time.
-    pub(in super::super) fn on_beat(
+    /// Checks a successful heartbeat response.
+    pub(in super::super) fn on_heartbeat(
         &mut self,
         mark: Mark,
-        (id, who, epoch): (&str, &str, i32),
-        joins: Joins,
-        reported: Option<&BTreeSet<Spot>>,
-        owned: &BTreeSet<Spot>,
+        heartbeat: Heartbeat<'_>,
         time: u64,
     ) {
-        self.report(format_args!("{id} in epoch {epoch} is assigned {reported:?}, has {owned:?}"));
+        let Heartbeat { member, epoch, is_join, assigned, owned } = heartbeat;
+        let id = member.id;
+        self.log(format_args!("{id} in epoch {epoch} is assigned {assigned:?}, has {owned:?}"));
         if mark.era != self.era {
-            self.forget_reported(reported.into_iter().flatten());
+            self.forget_last_owners(assigned.into_iter().flatten());
             return;
         }
-        let floor = match joins {
-            // A generation that is not in the log counts as well while its process lives.
-            Joins::Yes => mark.reported.max(mark.joined),
-            Joins::No => 0,
-        };
+
+        // A generation that is not in the log also counts while its broker process runs.
+        let floor = if is_join { mark.reported.max(mark.joined) } else { 0 };
         let floor = floor.max(self.views.get(id).map_or(0, |view| view.epoch));
-        if epoch < floor && !(joins == Joins::Yes && self.maybe_restart(id, time)) {
+        if epoch < floor && !(is_join && self.maybe_restart(id, time)) {
             self.fail(&format!("{id} is told epoch {epoch}, {floor} was told before"));
             return;
         }
-        if let Some(reported) = reported {
-            self.check_one_owner(epoch, (who, id), reported, time);
+        if let Some(assigned) = assigned {
+            self.check_one_owner(epoch, member, assigned, time);
         }
-        // Of one that goes on although a power loss may have taken the group's state, the log may yet
-        // tell that it has something to give up: its time for that began when the log was loaded.
-        let goes_on = joins == Joins::No && !self.views.contains_key(id);
-        let requested_max = if goes_on { self.incarnation_since } else { u64::MAX };
+
+        // If a power loss may have lost the group's state, the log may still show a pending
+        // revocation of this member. Its timeout began when the log was loaded.
+        let outlived_state = !is_join && !self.views.contains_key(id);
+        let requested_max = if outlived_state { self.incarnation_since } else { u64::MAX };
+
         let view = self.views.entry(id.to_owned()).or_default();
-        view.instance = (who != id).then(|| who.to_owned());
+        view.instance = member.instance.map(str::to_owned);
         view.is_classic = false;
-        if joins == Joins::Yes {
+        if is_join {
             view.subscribed.clear();
         }
         view.epoch = epoch;
-        view.last_ok = view.last_ok.max(mark.time);
+        view.renewed_at = view.renewed_at.max(mark.time);
         let since = view.requested_since.take().unwrap_or(mark.time).min(requested_max);
-        if let Some(reported) = reported {
-            view.holds.extend(reported.iter().chain(owned).copied());
-            view.target.clone_from(reported);
+        if let Some(assigned) = assigned {
+            view.holds.extend(assigned.iter().chain(owned).copied());
+            view.target.clone_from(assigned);
         }
-        // What it has given up since it asked, the coordinator hears with its next heartbeat.
-        let has_to_give_up = !view.holds.is_subset(&view.target);
-        view.revoking_since = has_to_give_up.then(|| view.revoking_since.unwrap_or(since));
+
+        // The coordinator learns of a revocation only with the next heartbeat.
+        if view.holds.is_subset(&view.target) {
+            view.revoking_since = None;
+        } else {
+            view.revoking_since.get_or_insert(since);
+        }
+
         self.reported = self.reported.max(epoch);
-        if let Some(reported) = reported {
-            self.note_reported((id, epoch), reported, mark, time);
+        if let Some(assigned) = assigned {
+            self.record_assignment(id, epoch, assigned, mark, time);
         }
     }
 
-    /// When the oldest request of a member was sent of whose answer it knows nothing, ns.
+    /// Returns when a member's oldest request without a response was sent, in ns.
     pub(in super::super) fn requested_since(&self, id: &str) -> Option<u64> {
         self.views.get(id)?.requested_since
     }
 
-    /// Nobody else may have a partition that a member is told to have.
+    /// Checks that no other member certainly owns a partition that is assigned to `id`.
     fn check_owners(&mut self, id: &str, spot: Spot, time: u64) {
-        let Self { terms, claims, views, books, .. } = self;
-        let wrong = views.iter_mut().find_map(|(other, view)| {
+        let Self { spec, claims, views, histories, .. } = self;
+        let other_owner = views.iter_mut().find_map(|(other, view)| {
             // The coordinator may not know of what a member had before the group's state was lost.
-            let is_lost = books.get(&spot).is_some_and(|book| book.had_before.contains(other));
+            let is_lost =
+                histories.get(&spot).is_some_and(|history| history.stale_owners.contains(other));
             if *other == id || is_lost || !view.holds.contains(&spot) {
                 return None;
             }
-            let is_safe = view.is_safe(terms, claims, time);
-            if !is_safe {
-                view.holds.remove(&spot);
-                view.doubted_at = time;
+            if view.is_certainly_member(spec, claims, time) {
+                return Some(other.clone());
             }
-            is_safe.then(|| other.clone())
+
+            // The other member may have been evicted.
+            view.holds.remove(&spot);
+            view.doubted_at = time;
+            None
         });
-        if let Some(other) = wrong {
+
+        if let Some(other) = other_owner {
             self.fail(&format!("{spot:?} is told to {id}, and {other} still has it"));
         }
     }
 
-    /// A member does not know of any partition any more: it leaves, or it is fenced.
+    /// Records that a member has dropped all its partitions, because it leaves or is fenced.
     pub(in super::super) fn on_gone(&mut self, id: &str) {
-        self.report(format_args!("{id} is gone"));
+        self.log(format_args!("{id} is gone"));
         self.views.remove(id);
-        for book in self.books.values_mut() {
-            book.had_before.remove(id);
+        for history in self.histories.values_mut() {
+            history.stale_owners.remove(id);
         }
     }
 
-    /// A heartbeat of a member in an epoch was refused.
-    pub(in super::super) fn on_beat_refused(
+    /// Checks that the coordinator has not forgotten a member whose session cannot have expired.
+    pub(in super::super) fn on_heartbeat_refused(
         &mut self,
         mark: Mark,
         id: &str,
         error: ErrorCode,
         time: u64,
     ) {
-        self.report(format_args!("{id} gets {}", error.name()));
+        self.log(format_args!("{id} gets {}", error.name()));
         let Some(view) = self.views.get(id) else { return };
-        let is_safe = view.is_safe(&self.terms, &self.claims, time);
+
+        let is_certainly_member = view.is_certainly_member(&self.spec, &self.claims, time);
         let is_forgotten = matches!(error, ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound);
-        if is_safe && is_forgotten && mark.era == self.era {
-            let ms = (time - view.last_ok) / MS;
+        if is_certainly_member && is_forgotten && mark.era == self.era {
+            let ms = (time - view.renewed_at) / MS;
             self.fail(&format!("{id} is told {} {ms} ms after its heartbeat", error.name()));
         }
     }

@@ -17,7 +17,7 @@ pub(crate) struct DriverRig {
     clients: Vec<Client>,
     pool: BufferPool,
     directory: tempfile::TempDir,
-    /// Keeps what the shards share.
+    /// This keeps the state that the shards share alive.
     _mesh: Mesh<u32>,
 }
 
@@ -33,6 +33,7 @@ impl DriverRig {
         let mut mesh = Mesh::new(&config).expect("descriptors and threads");
         let seats = mesh.take_seats().into_iter();
         let mut drivers: Vec<_> = seats.map(|seat| seat.into_driver().expect("a driver")).collect();
+
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let (_, listener) = drivers[0].listen(address).expect("a free port");
         Self {
@@ -83,22 +84,24 @@ impl Rig for DriverRig {
         match stream.write(bytes) {
             Ok(count) => count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
-            // Closed by the other side: as good as sent.
+            // The other side has closed the connection, so the bytes count as sent.
             Err(_) => bytes.len(),
         }
     }
 
     fn client_receive(&mut self, client: usize) -> Vec<u8> {
         let client = &mut self.clients[client];
-        let (mut got, mut piece) = (Vec::new(), vec![0; 65_536]);
-        let Some(stream) = &mut client.stream else { return got };
-        while got.len() < 1 << 20 {
+        let mut received = Vec::new();
+        let mut piece = vec![0; 65_536];
+        let Some(stream) = &mut client.stream else { return received };
+
+        while received.len() < 1 << 20 {
             match stream.read(&mut piece) {
                 Ok(0) => {
                     client.has_ended = true;
                     break;
                 }
-                Ok(count) => got.extend_from_slice(&piece[..count]),
+                Ok(count) => received.extend_from_slice(&piece[..count]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => {
                     client.has_ended = true;
@@ -106,7 +109,7 @@ impl Rig for DriverRig {
                 }
             }
         }
-        got
+        received
     }
 
     fn client_ended(&mut self, client: usize) -> bool {

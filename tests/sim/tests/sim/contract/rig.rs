@@ -11,9 +11,9 @@ use millrace_world::{ClientId, Faults, Rng, World, WorldConfig};
 
 pub(crate) type Completions = Vec<Completion<u32>>;
 
-/// A driver with a folder of its own and one listener, and clients that connect to it.
+/// A driver with its own directory and one listener, and clients that connect to it.
 pub(crate) trait Rig {
-    /// One turn; waits up to `wait_ms` for something to happen.
+    /// Runs one turn, which waits up to `wait_ms` for a completion.
     fn turn(
         &mut self,
         shard: ShardId,
@@ -21,15 +21,15 @@ pub(crate) trait Rig {
         wait_ms: u64,
         completions: &mut Completions,
     ) -> Now;
-    /// An empty folder.
+    /// Returns a directory that is initially empty.
     fn root(&self) -> PathBuf;
-    /// Where receive buffers come from.
+    /// Returns the pool of receive buffers.
     fn pool(&self) -> BufferPool;
-    /// Connects a client and numbers it.
+    /// Connects a client and returns its number.
     fn connect(&mut self) -> usize;
-    /// Sends as much as the connection takes now, and says how much.
+    /// Sends as many bytes as the connection accepts now, and returns their count.
     fn client_send(&mut self, client: usize, bytes: &[u8]) -> usize;
-    /// What has arrived at the client, without waiting.
+    /// Returns the bytes that have arrived at the client, without waiting.
     fn client_receive(&mut self, client: usize) -> Vec<u8>;
     /// Whether the client has seen the end of its connection, all bytes before it received.
     fn client_ended(&mut self, client: usize) -> bool;
@@ -40,14 +40,14 @@ pub(crate) trait Rig {
 }
 
 pub(crate) const SHARD: ShardId = ShardId(0);
-/// Turns, of up to 5 ms each where time is real, after which a scenario gives up.
+/// The number of turns after which a scenario fails. Each takes up to 5 ms on a real driver.
 const TURNS_MAX: usize = 2000;
 
 pub(crate) fn token(seq: u32) -> Token {
     Token { owner: 7, seq }
 }
 
-/// Takes turns until `enough` says so of all that has completed since the call.
+/// Submits operations, and runs turns until the completions so far are `enough`.
 pub(crate) fn turns_until(
     rig: &mut dyn Rig,
     mut ops: Vec<Op<u32>>,
@@ -64,7 +64,7 @@ pub(crate) fn turns_until(
     panic!("not within {TURNS_MAX} turns; {} completions came", completions.len());
 }
 
-/// Takes `turns` turns in which nothing is asked for; returns what came nevertheless.
+/// Runs turns without operations, and returns any completions.
 pub(crate) fn idle(rig: &mut dyn Rig, turns: usize) -> Completions {
     let mut completions = Vec::new();
     for _ in 0..turns {
@@ -102,7 +102,7 @@ pub(crate) fn open(
     }
 }
 
-/// Makes a file in the rig's folder and opens it.
+/// Creates and opens a file in the rig's directory.
 pub(crate) fn create(rig: &mut dyn Rig, name: &str) -> FileRef {
     let path = rig.root().join(name);
     open(rig, path, OpenMode::Create).expect("a new file opens").0
@@ -139,11 +139,11 @@ pub(crate) fn connect(rig: &mut dyn Rig) -> (usize, SocketId) {
 }
 
 /// All bytes of `Received` completions for the socket, in order.
-pub(crate) fn received(completions: &[Completion<u32>], of: SocketId) -> Vec<u8> {
+pub(crate) fn received(completions: &[Completion<u32>], wanted: SocketId) -> Vec<u8> {
     let mut bytes = Vec::new();
     for completion in completions {
         if let Completion::Received { socket, data } = completion
-            && *socket == of
+            && *socket == wanted
         {
             assert!(!data.is_empty(), "at least one byte");
             bytes.extend_from_slice(data);
@@ -160,7 +160,7 @@ pub(crate) fn is_closed(completion: &Completion<u32>) -> bool {
     matches!(completion, Completion::Closed { .. })
 }
 
-/// Bytes in which every stretch is recognisable.
+/// Returns pseudorandom bytes, in which a misplaced range is detectable.
 pub(crate) fn pattern(length: usize, salt: u64) -> Vec<u8> {
     let mut rng = Rng::new(salt);
     let mut bytes = Vec::with_capacity(length + 8);
@@ -178,16 +178,17 @@ pub(crate) struct WorldRig {
 }
 
 impl WorldRig {
-    /// A world that delays, splits and trickles, but breaks nothing.
+    /// Creates a world that delays and splits streams, but resets none.
     pub(crate) fn new(seed: u64, shards: u16) -> Self {
         let mut rng = Rng::new(seed);
         let faults = Faults { reset: 0, ..Faults::swarm(&mut rng) };
         let config = WorldConfig { shards, listening: shards, faults, ..WorldConfig::new(seed) };
         let mut world = World::new(config);
         world.disk_mut().put("root/x", Vec::new());
+
         let mut rig = Self { world, clients: Vec::new() };
-        let gone = Op::Remove { token: token(0), path: "root/x".into() };
-        done(&mut rig, gone).expect("removed");
+        let removal = Op::Remove { token: token(0), path: "root/x".into() };
+        done(&mut rig, removal).expect("removed");
         rig
     }
 }

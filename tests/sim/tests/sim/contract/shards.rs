@@ -4,13 +4,13 @@ use millrace_io::{Completion, Op, ShardId};
 
 use crate::contract::rig::{Completions, Rig, SHARD, received, turns_until};
 
-pub(crate) fn messages_to_oneself_arrives_in_order(rig: &mut dyn Rig) {
+pub(crate) fn messages_to_the_same_shard_arrive_in_order(rig: &mut dyn Rig) {
     let ops = (0..300).map(|message_batch| Op::MessageBatch { to: SHARD, message_batch }).collect();
     let completions = turns_until(rig, ops, |completions| completions.len() == 300);
     assert_eq!(batches(&completions, SHARD), (0..300).collect::<Vec<_>>());
 }
 
-pub(crate) fn a_turn_ends_at_its_deadline_and_time_goes_on(rig: &mut dyn Rig) {
+pub(crate) fn an_idle_turn_lasts_until_its_deadline(rig: &mut dyn Rig) {
     let mut last = rig.turn(SHARD, &mut Vec::new(), 0, &mut Vec::new()).mono;
     for wait_ms in [0, 1, 5, 20] {
         let now = rig.turn(SHARD, &mut Vec::new(), wait_ms, &mut Vec::new()).mono;
@@ -19,25 +19,26 @@ pub(crate) fn a_turn_ends_at_its_deadline_and_time_goes_on(rig: &mut dyn Rig) {
     }
 }
 
-/// For a rig of two shards.
-pub(crate) fn messages_between_shards_keeps_its_order(rig: &mut dyn Rig) {
+pub(crate) fn messages_between_shards_keep_their_order(rig: &mut dyn Rig) {
     let mut ops: Vec<_> =
         (0..1000).map(|message_batch| Op::MessageBatch { to: ShardId(1), message_batch }).collect();
-    let (mut here, mut there) = (Completions::new(), Completions::new());
+    let mut at_sender = Completions::new();
+    let mut at_receiver = Completions::new();
+
     for _ in 0..2000 {
-        // A part in each turn: what is posted later arrives later.
-        let mut some = ops.drain(..ops.len().min(70)).collect();
-        rig.turn(SHARD, &mut some, 0, &mut here);
-        rig.turn(ShardId(1), &mut Vec::new(), 1, &mut there);
-        if there.len() == 1000 {
+        // Each turn sends a part, so that the order is also checked across turns.
+        let mut part = ops.drain(..ops.len().min(70)).collect();
+        rig.turn(SHARD, &mut part, 0, &mut at_sender);
+        rig.turn(ShardId(1), &mut Vec::new(), 1, &mut at_receiver);
+        if at_receiver.len() == 1000 {
             break;
         }
     }
-    assert!(here.is_empty(), "{here:?}");
-    assert_eq!(batches(&there, SHARD), (0..1000).collect::<Vec<_>>());
+
+    assert!(at_sender.is_empty(), "{at_sender:?}");
+    assert_eq!(batches(&at_receiver, SHARD), (0..1000).collect::<Vec<_>>());
 }
 
-/// For a rig of two shards.
 pub(crate) fn a_connection_is_handed_over_with_all_its_bytes(rig: &mut dyn Rig) {
     for _ in 0..8 {
         let client = rig.connect();
@@ -51,6 +52,7 @@ pub(crate) fn a_connection_is_handed_over_with_all_its_bytes(rig: &mut dyn Rig) 
                 }
             }
         };
+
         let to = ShardId(1 - from.0);
         rig.turn(from, &mut vec![Op::HandOver { socket, to }], 0, &mut completions);
         let socket = loop {
@@ -63,6 +65,7 @@ pub(crate) fn a_connection_is_handed_over_with_all_its_bytes(rig: &mut dyn Rig) 
                 Some(other) => panic!("{other:?}"),
             }
         };
+
         let mut ops = vec![Op::Receive { socket }];
         for _ in 0..2000 {
             rig.turn(to, &mut ops, 1, &mut completions);

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use millrace::shard::MessageBatch;
 use millrace_net::Request;
-use millrace_world::{ClientId, Rng, World};
+use millrace_world::{Rng, World};
 
-use crate::link::Link;
+use crate::link::{Link, Socket};
 
 /// The machines that the brokers run on: a single one or a cluster.
 pub trait Machines {
@@ -38,33 +38,35 @@ impl Machines for World<MessageBatch> {
     }
 }
 
-/// - `A`: what was asked for.
+/// A connection that follows a partition's leader. `A` describes the request in flight.
 #[derive(Debug)]
-pub(super) struct Line<A> {
+pub(super) struct Connection<A> {
     /// The connection, if there is one, and where it goes.
     link: Option<Link>,
     node: usize,
-    /// What was asked for and not answered.
-    pub(super) requested: Option<A>,
-    /// When the client wants to move by itself.
+    /// The request in flight.
+    pub(super) in_flight: Option<A>,
+    /// When the client next acts, in ns.
     pub(super) wake: u64,
 }
 
-impl<A> Line<A> {
-    /// Without a connection.
+impl<A> Connection<A> {
     pub(super) const fn new() -> Self {
-        Self { link: None, node: 0, requested: None, wake: 0 }
+        Self { link: None, node: 0, in_flight: None, wake: 0 }
     }
 
     /// Whether a connection is this one.
-    pub(super) fn has(&self, (node, client): (usize, ClientId)) -> bool {
-        self.node == node && self.link.as_ref().is_some_and(|link| link.client() == client)
+    pub(super) fn has(&self, socket: Socket) -> bool {
+        self.node == socket.node
+            && self.link.as_ref().is_some_and(|link| link.client() == socket.client)
     }
 
-    /// What is sent next goes to the leader of a partition.
-    pub(super) fn turn_to(&mut self, machines: &mut dyn Machines, (topic, index): (&str, i32)) {
+    /// Directs the next requests to the leader of a partition.
+    pub(super) fn route_to(&mut self, machines: &mut dyn Machines, topic: &str, index: i32) {
         let leader = machines.leader(topic, index);
-        if let Some(link) = self.link.take_if(|_| leader != self.node) {
+        if leader != self.node
+            && let Some(link) = self.link.take()
+        {
             machines.world(self.node).client_close(link.client());
         }
         self.node = leader;
@@ -81,17 +83,17 @@ impl<A> Line<A> {
         link.send(machines.world(self.node), request, version);
     }
 
-    /// The next answer, with the connection on which it came and what had been asked.
+    /// Returns the next response, with its link and its request.
     pub(super) fn receive(&mut self, machines: &mut dyn Machines) -> Option<(Bytes, &mut Link, A)> {
         let link = self.link.as_mut()?;
         let frame = link.receive(machines.world(self.node))?;
-        Some((frame, link, self.requested.take()?))
+        Some((frame, link, self.in_flight.take()?))
     }
 
-    /// The client is gone, and its connection is left as it is: what is under way on it may arrive.
+    /// Drops the connection without closing it, so that requests in flight may still arrive.
     pub(super) fn abandon(&mut self) {
         self.link = None;
-        self.requested = None;
+        self.in_flight = None;
     }
 
     /// Handles a power loss of the broker's machine.
@@ -100,19 +102,19 @@ impl<A> Line<A> {
             machines.world(self.node).client_reset(link.client());
         }
         self.abandon();
-        self.rest(machines.time(), rng);
+        self.back_off(machines.time(), rng);
     }
 
     /// Forgets a connection that has ended.
-    pub(super) fn see_end(&mut self, machines: &mut dyn Machines, rng: &mut Rng) {
+    pub(super) fn drop_if_closed(&mut self, machines: &mut dyn Machines, rng: &mut Rng) {
         if self.link.as_ref().is_some_and(|link| link.has_ended(machines.world(self.node))) {
             self.abandon();
-            self.rest(machines.time(), rng);
+            self.back_off(machines.time(), rng);
         }
     }
 
-    /// Waits a while, mostly a short one.
-    pub(super) fn rest(&mut self, time: u64, rng: &mut Rng) {
+    /// Delays the next request by a random time, which is usually short.
+    pub(super) fn back_off(&mut self, time: u64, rng: &mut Rng) {
         let longest = if rng.chance(200) { 100_000_000 } else { 10_000_000 };
         self.wake = time + rng.between(100_000, longest);
     }

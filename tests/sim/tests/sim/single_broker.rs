@@ -1,0 +1,108 @@
+//! Runs a single simulated broker, and sends it one request at a time.
+
+use bytes::Bytes;
+use millrace_engine::{BatchBuilder, BatchSpec};
+use millrace_net::Request;
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_sim::link::Link;
+use millrace_sim::machine::Machine;
+use millrace_sim::plan::MS;
+use millrace_world::Next;
+
+/// KAFKA_STORAGE_ERROR.
+pub(crate) const STORAGE_ERROR: i16 = 56;
+
+/// Runs the broker until a time in ns, or until it has stopped.
+pub(crate) fn run_until(machine: &mut Machine, until: u64) {
+    while machine.world.time() < until && !machine.has_finished() {
+        if let Next::Shard(shard) = machine.advance(until) {
+            machine.step(shard);
+        }
+    }
+}
+
+pub(crate) fn run_for(machine: &mut Machine, ms: u64) {
+    run_until(machine, machine.world.time() + ms * MS);
+}
+
+/// Sends a request on a new connection, and runs the broker until it responds.
+pub(crate) fn call<R: Request>(machine: &mut Machine, request: &R, version: i16) -> R::Response {
+    let mut link = Link::connect(&mut machine.world);
+    link.send(&mut machine.world, request, version);
+
+    let end = machine.world.time() + 30_000 * MS;
+    loop {
+        run_for(machine, 1);
+        if let Some(frame) = link.receive(&mut machine.world) {
+            return link.take::<R>(&frame).expect("readable");
+        }
+        assert!(!machine.has_finished(), "the broker has exited: {:?}", machine.failure());
+        assert!(machine.world.time() < end, "no response within half a minute");
+    }
+}
+
+/// Creates a topic that syncs every record.
+pub(crate) fn create_topic(machine: &mut Machine, name: &str, num_partitions: i32) {
+    let config =
+        CreatableTopicConfig { name: "flush.messages".to_owned(), value: Some("1".to_owned()) };
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor: 1,
+        configs: vec![config],
+        ..CreatableTopic::default()
+    };
+
+    let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+    assert_eq!(call(machine, &request, 5).topics[0].error_code, 0);
+}
+
+/// Produces one record, and returns the error code.
+pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
+    produce_value(machine, topic, index, b"value")
+}
+
+pub(crate) fn produce_value(machine: &mut Machine, topic: &str, index: i32, value: &[u8]) -> i16 {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(0, None, Some(value), &[]);
+    let records: Option<Bytes> = Some(builder.build().expect("no codec"));
+
+    let topic = TopicProduceData {
+        name: topic.to_owned(),
+        partition_data: vec![PartitionProduceData { index, records }],
+        ..TopicProduceData::default()
+    };
+    let topic_data = vec![topic];
+    let request =
+        ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..ProduceRequest::default() };
+
+    call(machine, &request, 9).responses[0].partition_responses[0].error_code
+}
+
+/// Returns a partition's high watermark, or the error code of the fetch.
+pub(crate) fn high_watermark(
+    machine: &mut Machine,
+    topic: &str,
+    partition: i32,
+) -> Result<i64, i16> {
+    let partition =
+        FetchPartition { partition, partition_max_bytes: 1, ..FetchPartition::default() };
+    let topic = FetchTopic {
+        topic: topic.to_owned(),
+        partitions: vec![partition],
+        ..FetchTopic::default()
+    };
+    let request = FetchRequest {
+        max_bytes: 1,
+        session_epoch: -1,
+        topics: vec![topic],
+        ..FetchRequest::default()
+    };
+
+    let data = call(machine, &request, 11).responses.remove(0).partitions.remove(0);
+    if data.error_code == 0 { Ok(data.high_watermark) } else { Err(data.error_code) }
+}

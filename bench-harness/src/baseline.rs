@@ -101,8 +101,10 @@ pub fn run(options: &Options, port: u16) -> Result<()> {
         (Loop::Epoll, _) => false,
         (Loop::Threads, _) => true,
     };
+
     let listener = TcpListener::bind(addr).with_context(|| format!("cannot listen on {addr}"))?;
     announce(listener.local_addr()?)?;
+
     match options.kind {
         Kind::Source if has_threads => source::run_threads(&listener, &SourceOptions::of(options)),
         Kind::Source => source::run_epoll(&listener, &SourceOptions::of(options)),

@@ -10,9 +10,9 @@ use anyhow::Result;
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
-use crate::baseline::{Files, Kind, Loop};
+use crate::baseline::{Files, Kind};
 use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::server::{Place, Server, Spec};
+use crate::server::{Placement, Server, Spec};
 
 /// The canary measurements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,17 +31,17 @@ pub struct Canaries {
     pub echo_us: f64,
 }
 
-/// Bytes each memory canary touches.
+/// The number of bytes that each memory or file canary touches.
 const BYTES: usize = 256 << 20;
-/// One write.
+/// The size of one write.
 const WRITE_BYTES: usize = 256 << 10;
-/// Bytes copied.
+/// The size of the copy.
 const COPY_BYTES: usize = 64 << 20;
-/// Round trips.
+/// The number of round trips.
 const ECHOES: u64 = 5_000;
 
 /// Measures all canaries, which takes about a second.
-pub fn take(place: &Place) -> Result<Canaries> {
+pub fn measure(placement: &Placement) -> Result<Canaries> {
     let per_gb = |ns: u64, bytes: usize| ns as f64 / bytes as f64;
     let mut memory: Vec<u8> = Vec::new();
     let fresh_memory = timed(|| {
@@ -51,16 +51,18 @@ pub fn take(place: &Place) -> Result<Canaries> {
     let warm_memory = timed(|| touch(&mut memory, 2));
     let (from, to) = memory.split_at_mut(BYTES / 2);
     let memcpy = timed(|| to[..COPY_BYTES].copy_from_slice(&from[..COPY_BYTES]));
-    let file = tempfile::tempfile_in(&place.dir)?;
+
+    let file = tempfile::tempfile_in(&placement.dir)?;
     let fresh_file = write_all(&file, &memory[..WRITE_BYTES])?;
     let warm_file = write_all(&file, &memory[..WRITE_BYTES])?;
+
     Ok(Canaries {
         fresh_memory: per_gb(fresh_memory, BYTES),
         warm_memory: per_gb(warm_memory, BYTES),
         fresh_file: per_gb(fresh_file, BYTES),
         warm_file: per_gb(warm_file, BYTES),
         memcpy: per_gb(memcpy, COPY_BYTES),
-        echo_us: echo_us(place)?,
+        echo_us: echo_us(placement)?,
     })
 }
 
@@ -69,8 +71,8 @@ pub fn take(place: &Place) -> Result<Canaries> {
 pub fn warm_up(dir: &Path, bytes: usize) -> Result<()> {
     let file = tempfile::tempfile_in(dir)?;
     let chunk = vec![1; WRITE_BYTES];
-    for at in (0..bytes).step_by(WRITE_BYTES) {
-        sys::write_vectored_at(file.as_fd(), &[IoSlice::new(&chunk)], at as u64)?;
+    for position in (0..bytes).step_by(WRITE_BYTES) {
+        sys::write_vectored_at(file.as_fd(), &[IoSlice::new(&chunk)], position as u64)?;
     }
     Ok(())
 }
@@ -93,20 +95,21 @@ fn touch(memory: &mut [u8], value: u8) {
 
 fn write_all(file: &File, chunk: &[u8]) -> Result<u64> {
     let before = cpu_ns();
-    for at in (0..BYTES).step_by(WRITE_BYTES) {
-        sys::write_vectored_at(file.as_fd(), &[IoSlice::new(chunk)], at as u64)?;
+    for position in (0..BYTES).step_by(WRITE_BYTES) {
+        sys::write_vectored_at(file.as_fd(), &[IoSlice::new(chunk)], position as u64)?;
     }
     Ok(cpu_ns() - before)
 }
 
-fn echo_us(place: &Place) -> Result<f64> {
-    let (serve, files) = (Loop::Epoll, Files::Nowhere);
-    let spec = Spec::Baseline { kind: Kind::Sink, serve, files, fetch_bytes: 0 };
-    let server = Server::start(&spec, place)?;
+fn echo_us(placement: &Placement) -> Result<f64> {
+    let spec = Spec::epoll_baseline(Kind::Sink, Files::Nowhere);
+    let server = Server::start(&spec, placement)?;
+
     let batch = BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 };
     let shape = ProduceShape { topic: "echo".to_owned(), partitions: 1, batch, acks: 1 };
     let mut plan = ProducePlan::new(&shape)?;
     let options = RunOptions { connections: 1, depth: 1, requests: ECHOES, pace: Pace::Closed };
+
     let outcome = load::run(server.addr(), &mut plan, options)?;
     Ok(outcome.latency.value_at_quantile(0.5) as f64 / 1000.0)
 }

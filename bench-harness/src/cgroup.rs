@@ -94,6 +94,7 @@ impl Cgroup {
         cores.map(check_quota).transpose()?;
         let quota = cores.map(|cores| format!("{:.0}", cores * f64::from(PERIOD_US)));
         let member = &self.members[0];
+
         if member.hierarchy.is_v2 {
             return member
                 .write("cpu.max", &format!("{} {PERIOD_US}", quota.as_deref().unwrap_or("max")));
@@ -110,13 +111,15 @@ impl Cgroup {
             let value = value.and_then(|value| value.parse::<u64>().ok());
             value.with_context(|| format!("cpu.stat has no {name}"))
         };
+
         let accounting = &self.members[self.members.len() - 1];
         let cpu_s = if accounting.hierarchy.is_v2 {
             field("usage_usec")? as f64 / 1e6
         } else {
             accounting.read("cpuacct.usage")?.trim().parse::<f64>()? / 1e9
         };
-        let (periods, throttled_periods) = (field("nr_periods")?, field("nr_throttled")?);
+        let periods = field("nr_periods")?;
+        let throttled_periods = field("nr_throttled")?;
         Ok(CpuUsage { cpu_s, periods, throttled_periods })
     }
 
@@ -155,6 +158,7 @@ impl Member {
             let enabled = fs::read_to_string(group.join("cgroup.subtree_control"));
             enabled.is_ok_and(|list| list.split_whitespace().any(|name| name == controller))
         };
+
         let parent = hierarchy
             .groups()
             .find(|group| !hierarchy.is_v2 || delegates(group))
@@ -165,6 +169,7 @@ impl Member {
                     hierarchy.mount.display()
                 )
             })?;
+
         // The name is random, because containers can share a hierarchy and have equal process IDs.
         let created = tempfile::Builder::new().prefix("millrace-bench-").tempdir_in(parent);
         let path = created.with_context(|| format!("cannot create a cgroup; {PERMISSION}"))?.keep();
@@ -218,11 +223,13 @@ mod tests {
         let group = Cgroup { members: vec![Member::create(&hierarchy, "cpu").unwrap()] };
         let member = &group.members[0];
         assert_eq!(member.path.parent(), Some(slice.as_path()));
+
         for (cores, text) in [(Some(0.25), "25000 100000"), (None, "max 100000")] {
             group.set_quota(cores).unwrap();
             assert_eq!(member.read("cpu.max").unwrap(), text);
         }
         assert!([0.0, f64::NAN].iter().all(|cores| group.set_quota(Some(*cores)).is_err()));
+
         member.write("cpu.stat", "usage_usec 1500000\nnr_periods 8\nnr_throttled 6\n").unwrap();
         let expected = CpuUsage { cpu_s: 1.5, periods: 8, throttled_periods: 6 };
         assert_eq!(group.usage().unwrap(), expected);

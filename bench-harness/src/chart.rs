@@ -85,8 +85,8 @@ const POINTS_MAX: usize = 400;
 const LABEL_PIXELS: u32 = 56;
 
 impl Scale {
-    /// Where a value lies, in units that are even on the page.
-    fn place(self, value: f64) -> f64 {
+    /// Maps a value to its position on the axis, in units that are evenly spaced on the page.
+    fn position(self, value: f64) -> f64 {
         match self {
             Self::Linear => value,
             Self::Log => value.max(f64::MIN_POSITIVE).log10(),
@@ -94,7 +94,7 @@ impl Scale {
         }
     }
 
-    /// Values between two places that are worth a label, about `count` of them.
+    /// Returns about `count` round values between two positions.
     fn ticks(self, low: f64, high: f64, count: usize) -> Vec<f64> {
         let span = (high - low).max(1e-12);
         match self {
@@ -115,8 +115,8 @@ impl Scale {
                 while decade <= high {
                     let values = factors.iter().map(|factor| factor * 10.0_f64.powf(decade));
                     ticks.extend(values.filter(|value| {
-                        let place = value.log10();
-                        place >= low - 1e-9 && place <= high + 1e-9
+                        let position = value.log10();
+                        position >= low - 1e-9 && position <= high + 1e-9
                     }));
                     decade += every;
                 }
@@ -124,17 +124,17 @@ impl Scale {
             }
             Self::Nines => {
                 let all = [0.0, 90.0, 99.0, 99.9, 99.99, 99.999, 99.9999];
-                all.into_iter().filter(|tick| self.place(*tick) <= high + 1e-9).collect()
+                all.into_iter().filter(|tick| self.position(*tick) <= high + 1e-9).collect()
             }
         }
     }
 }
 
-/// Thins a line out; peaks stay.
+/// Reduces a line to at most [`POINTS_MAX`] points, and keeps its peaks.
 fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let group = points.len().div_ceil(POINTS_MAX).max(1);
     let highest = |group: &[(f64, f64)]| {
-        group.iter().copied().max_by(|one, other| one.1.total_cmp(&other.1)).unwrap_or_default()
+        group.iter().copied().max_by(|(_, a), (_, b)| a.total_cmp(b)).unwrap_or_default()
     };
     points.chunks(group).map(highest).collect()
 }
@@ -142,17 +142,17 @@ fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 /// The visible part of an axis, as a `plotters` coordinate.
 struct Span {
     scale: Scale,
-    /// The ends, in the units of [`Scale::place`].
-    ends: (f64, f64),
+    /// The ends, in the units of [`Scale::position`].
+    ends: Range<f64>,
     ticks: Vec<f64>,
 }
 
 impl Span {
     /// Selects about `count` ticks that are at least `gap` apart, as a fraction of the axis.
-    fn new(scale: Scale, ends: (f64, f64), count: usize, gap: f64) -> Self {
-        let mut ticks = scale.ticks(ends.0, ends.1, count);
+    fn new(scale: Scale, ends: Range<f64>, count: usize, gap: f64) -> Self {
+        let mut ticks = scale.ticks(ends.start, ends.end, count);
         ticks.dedup_by(|tick, last| {
-            scale.place(*tick) - scale.place(*last) < gap * (ends.1 - ends.0)
+            scale.position(*tick) - scale.position(*last) < gap * (ends.end - ends.start)
         });
         Self { scale, ends, ticks }
     }
@@ -167,7 +167,8 @@ impl Ranged for Span {
         reason = "the result is between two pixel positions"
     )]
     fn map(&self, value: &f64, (from, to): (i32, i32)) -> i32 {
-        let share = (self.scale.place(*value) - self.ends.0) / (self.ends.1 - self.ends.0);
+        let share =
+            (self.scale.position(*value) - self.ends.start) / (self.ends.end - self.ends.start);
         from + (share.clamp(0.0, 1.0) * f64::from(to - from)).round() as i32
     }
 
@@ -191,12 +192,13 @@ impl Chart {
     }
 
     fn draw(&self, root: DrawingArea<SVGBackend<'_>, Shift>, frame: Frame) -> Drawn {
-        let (left, right, low, high) = self.edges();
         let width = root.dim_in_pixel().0;
         let gap = f64::from(LABEL_PIXELS) / f64::from(width);
-        let x = Span::new(self.x.scale, (left, right), if width > 500 { 8 } else { 4 }, gap);
-        let y = Span::new(self.y.scale, (low, high), 5, 0.0);
-        let (font, is_standalone) = (("sans-serif", 15), frame == Frame::Standalone);
+        let x = Span::new(self.x.scale, self.x_range(), if width > 500 { 8 } else { 4 }, gap);
+        let y = Span::new(self.y.scale, self.y_range(), 5, 0.0);
+
+        let font = ("sans-serif", 15);
+        let is_standalone = frame == Frame::Standalone;
         let mut builder = ChartBuilder::on(&root);
         builder.margin_top(8).margin_right(26).x_label_area_size(24).y_label_area_size(62);
         if is_standalone {
@@ -204,10 +206,12 @@ impl Chart {
             builder.caption(&self.title, ("sans-serif", 22)).margin_left(12).x_label_area_size(50);
         }
         let mut chart = builder.build_cartesian_2d(x, y)?;
+
         if let Some(end) = self.shaded_to {
             let corners = [(f64::MIN, f64::MAX), (end, f64::MIN)];
             chart.draw_series([Rectangle::new(corners, SHADE.filled())])?;
         }
+
         chart
             .configure_mesh()
             .disable_x_mesh()
@@ -218,12 +222,14 @@ impl Chart {
             .x_label_formatter(&|value| (self.x.label)(*value))
             .y_label_formatter(&|value| (self.y.label)(*value))
             .draw()?;
-        for (number, (at, _)) in (1..).zip(&self.marks) {
-            chart.draw_series([PathElement::new([(*at, f64::MIN), (*at, f64::MAX)], MARK)])?;
+
+        for (number, (time, _)) in (1..).zip(&self.marks) {
+            chart.draw_series([PathElement::new([(*time, f64::MIN), (*time, f64::MAX)], MARK)])?;
             // The numbers are staggered, so that those of adjacent marks do not overlap.
             let label = Text::new(format!("{number}"), (3, 12 * ((number - 1) % 6)), font);
-            chart.draw_series([EmptyElement::at((*at, f64::MAX)) + label])?;
+            chart.draw_series([EmptyElement::at((*time, f64::MAX)) + label])?;
         }
+
         for (series, colour) in self.series.iter().zip(COLOURS.iter().cycle()) {
             let style = colour.stroke_width(2);
             chart
@@ -231,6 +237,7 @@ impl Chart {
                 .label(&series.name)
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], style));
         }
+
         if is_standalone {
             chart
                 .configure_series_labels()
@@ -243,29 +250,30 @@ impl Chart {
         Ok(root.present()?)
     }
 
-    /// The edges: left, right, low, high, as places.
-    fn edges(&self) -> (f64, f64, f64, f64) {
-        let points = || self.series.iter().flat_map(|series| &series.points);
-        let fold = |values: &mut dyn Iterator<Item = f64>| {
-            values.fold((f64::MAX, f64::MIN), |(low, high), it| (low.min(it), high.max(it)))
-        };
-        let (mut left, mut right) = fold(&mut points().map(|point| self.x.scale.place(point.0)));
-        let (mut low, mut high) = fold(&mut points().map(|point| self.y.scale.place(point.1)));
-        if points().next().is_none() {
-            (left, right, low, high) = (0.0, 1.0, 0.0, 1.0);
-        }
+    /// Returns the visible positions of the horizontal axis.
+    fn x_range(&self) -> Range<f64> {
+        let data = self.extent(|&(x, _)| self.x.scale.position(x));
+        let left = if self.x.scale == Scale::Nines { 0.0 } else { data.start };
+        left..data.end.max(left + 1e-6)
+    }
+
+    /// Returns the visible positions of the vertical axis, which include a margin.
+    fn y_range(&self) -> Range<f64> {
+        let data = self.extent(|&(_, y)| self.y.scale.position(y));
         match self.y.scale {
-            Scale::Log => (low, high) = (low - 0.05, high + 0.05),
-            Scale::Linear | Scale::Nines => {
-                low = 0.0;
-                high = if high > 0.0 { high * 1.06 } else { 1.0 };
-            }
+            Scale::Log => data.start - 0.05..data.end + 0.05,
+            Scale::Linear | Scale::Nines if data.end > 0.0 => 0.0..data.end * 1.06,
+            Scale::Linear | Scale::Nines => 0.0..1.0,
         }
-        if self.x.scale == Scale::Nines {
-            left = 0.0;
+    }
+
+    /// Returns the lowest and highest coordinate of all points, or `0..1` without points.
+    fn extent(&self, coordinate: impl Fn(&(f64, f64)) -> f64) -> Range<f64> {
+        let values = || self.series.iter().flat_map(|series| &series.points).map(&coordinate);
+        if values().next().is_none() {
+            return 0.0..1.0;
         }
-        right = right.max(left + 1e-6);
-        (left, right, low, high)
+        values().fold(f64::MAX, f64::min)..values().fold(f64::MIN, f64::max)
     }
 }
 
@@ -291,12 +299,13 @@ mod tests {
 
     #[test]
     fn every_nine_has_the_same_width() {
-        let [one, two, three] = [90.0, 99.0, 99.9].map(|at| Scale::Nines.place(at));
+        let [one, two, three] =
+            [90.0, 99.0, 99.9].map(|percentile| Scale::Nines.position(percentile));
         assert!(((three - two) - (two - one)).abs() < 1e-9);
     }
 
     #[test]
-    fn the_style_sheet_knows_every_colour() {
+    fn style_sheet_has_a_selector_for_every_colour() {
         for RGBColor(red, green, blue) in COLOURS.into_iter().chain([GRID, SHADE, MARK]) {
             let selector = format!("=\"#{red:02X}{green:02X}{blue:02X}\"]");
             assert!(include_str!("html/style.css").contains(&selector), "{selector}");

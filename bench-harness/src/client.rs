@@ -80,6 +80,7 @@ impl Client {
             }],
             ..CreateTopicsRequest::default()
         };
+
         let response = self.call(&request, 5)?;
         let result = response.topics.first().context("the response has no result")?;
         if result.error_code != 0 {
@@ -93,10 +94,12 @@ impl Client {
     pub fn leaders(&mut self, name: &str) -> Result<Vec<Leader>> {
         let response = self.call(&metadata_of(name), 9)?;
         let topic = response.topics.first().context("the response has no topic")?;
+
         let mut leaders = Vec::new();
         for broker in &response.brokers {
-            let led = topic.partitions.iter().filter(|one| one.leader_id == broker.node_id);
-            let partitions: Vec<i32> = led.map(|one| one.partition_index).collect();
+            let led =
+                topic.partitions.iter().filter(|partition| partition.leader_id == broker.node_id);
+            let partitions: Vec<i32> = led.map(|partition| partition.partition_index).collect();
             if !partitions.is_empty() {
                 let host = broker.host.parse().context("invalid broker address")?;
                 let addr = SocketAddr::new(host, u16::try_from(broker.port)?);
@@ -109,19 +112,20 @@ impl Client {
 
     /// Waits until every partition of a topic has a leader that responds.
     pub fn await_leaders(&mut self, name: &str, partitions: i32) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let request = metadata_of(name);
         loop {
             let response = self.call(&request, 9)?;
             let topic = response.topics.first().context("the response has no topic")?;
-            let led = topic.partitions.iter().filter(|one| one.leader_id >= 0).count();
+            let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0).count();
             let ready = topic.error_code == 0 && i32::try_from(led) == Ok(partitions);
             // Metadata may name a leader before that broker has applied the change.
             if ready && self.end_offsets(name, partitions)?.is_some() {
                 return Ok(());
             }
+
             ensure!(
-                begun.elapsed() < TIMEOUT,
+                started.elapsed() < TIMEOUT,
                 "only {led} of the {partitions} partitions of topic {name} have a leader"
             );
             std::thread::sleep(Duration::from_millis(10));
@@ -143,14 +147,15 @@ impl Client {
             }],
             ..ListOffsetsRequest::default()
         };
+
         let response = self.call(&request, 5)?;
         let responses = response.topics.iter().flat_map(|topic| &topic.partitions);
-        Ok(responses.map(|it| (it.error_code == 0).then_some(it.offset)).sum())
+        Ok(responses.map(|partition| (partition.error_code == 0).then_some(partition.offset)).sum())
     }
 
     /// Changes the configuration of a topic or a running broker.
-    pub fn set_configs(&mut self, of: ConfigOf<'_>, configs: &[(&str, &str)]) -> Result<()> {
-        let (resource_type, name) = match of {
+    pub fn set_configs(&mut self, resource: ConfigOf<'_>, configs: &[(&str, &str)]) -> Result<()> {
+        let (resource_type, name) = match resource {
             ConfigOf::Topic(name) => (2, name),
             ConfigOf::Broker(id) => (4, id),
         };
@@ -167,6 +172,7 @@ impl Client {
             }],
             validate_only: false,
         };
+
         let response = self.call(&request, 1)?;
         let result = response.responses.first().context("the response has no result")?;
         let message = result.error_message.as_deref().unwrap_or("");
@@ -181,6 +187,7 @@ impl Client {
             timeout_ms: 30_000,
             ..DeleteTopicsRequest::default()
         };
+
         let response = self.call(&request, 5)?;
         let result = response.responses.first().context("the response has no result")?;
         ensure!(
@@ -204,13 +211,13 @@ fn metadata_of(topic: &str) -> MetadataRequest {
 
 /// Waits until a server responds to ApiVersions, and returns how long that took.
 pub fn await_response(addr: SocketAddr, timeout: Duration) -> Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let response = Client::connect(addr)
             .and_then(|mut client| client.call(&ApiVersionsRequest::default(), 0));
         match response {
-            Ok(_) => return Ok(begun.elapsed()),
-            Err(error) if begun.elapsed() > timeout => {
+            Ok(_) => return Ok(started.elapsed()),
+            Err(error) if started.elapsed() > timeout => {
                 return Err(error).context(format!("no response from {addr}"));
             }
             Err(_) => std::thread::sleep(Duration::from_micros(500)),

@@ -30,6 +30,7 @@ use millrace_bench::run::content::{Content, Sizes, check_log};
 use millrace_bench::run::fault::Fault;
 use millrace_bench::run::headers::Headers;
 use millrace_bench::run::keys::Keys;
+use millrace_bench::run::recording::record_trace;
 use millrace_bench::run::schedule::{Arrivals, Step};
 use millrace_bench::run::setup::{AssignmentMode, Client, Pace, Plan, codec_named};
 use millrace_bench::run::text::plan_line;
@@ -39,9 +40,9 @@ use millrace_bench::workloads;
 use target::TargetArgs;
 use workload_file::WorkloadFile;
 
-use crate::{say, warn};
+use crate::{print_line, warn};
 
-/// What is done. Without a value, the workload's counts.
+/// The flags that override a workload's settings.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PlanArgs {
     /// The clients that generate the load. Stock clients use consumer groups and their default
@@ -196,7 +197,7 @@ pub(crate) fn load_named(name: &str, timing: impl Fn(Plan) -> Plan) -> Result<Lo
         let Plan { warmup_s, duration_s, .. } = timing(file.over(Plan::default())?);
         let plan = file.over(Plan { warmup_s, duration_s, ..Plan::default() })?;
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Load { name: file.name.unwrap_or(stem), why: file.description, plan })
+        Ok(Load { name: file.name.unwrap_or(stem), description: file.description, plan })
     };
     read().with_context(|| format!("cannot read the workload {name}"))
 }
@@ -217,11 +218,11 @@ pub(crate) fn workloads_command(args: &WorkloadsArgs) -> Result<()> {
     let mut descriptions = Vec::new();
     for name in names {
         let load = load_named(name, identity)?;
-        let mut lines = vec![load.name, load.why, plan_line(&load.plan)];
+        let mut lines = vec![load.name, load.description, plan_line(&load.plan)];
         lines.retain(|line| !line.is_empty());
         descriptions.push(lines.join("\n  "));
     }
-    say(&descriptions.join("\n\n"))
+    print_line(&descriptions.join("\n\n"))
 }
 
 /// A smaller payload file repeats within a batch of librdkafka's default size.
@@ -259,13 +260,14 @@ pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
 
     let target = args.target.target()?;
     let trace =
-        Trace::record(&target.bootstrap, &target.security, &args.topic, args.last, args.records)?;
+        record_trace(&target.bootstrap, &target.security, &args.topic, args.last, args.records)?;
     output::write(&args.file, &trace.text())?;
-    let (records, seconds) = (trace.entries().len(), trace.seconds());
-    say(&format!("recorded {records} records over {seconds:.1} s: {}", args.file.display()))
+    let records = trace.entries().len();
+    let seconds = trace.seconds();
+    print_line(&format!("recorded {records} records over {seconds:.1} s: {}", args.file.display()))
 }
 
-/// What comes before it.
+/// The flag for the warm-up time.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WarmupArgs {
     /// The warm-up time in whole seconds [default: 5 of `run`, 2 of each run of `max`].
@@ -274,7 +276,7 @@ pub(crate) struct WarmupArgs {
 }
 
 impl WarmupArgs {
-    /// `base` with what was given.
+    /// Returns `base` with this flag applied.
     pub(crate) fn over(self, base: Plan) -> Plan {
         Plan { warmup_s: self.warmup.map_or(base.warmup_s, f64::ceil), ..base }
     }
@@ -289,11 +291,12 @@ fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
     texts.iter().map(pair).collect()
 }
 
+/// Parses a rate in records or bytes per second, and returns it in records per second.
 fn rate(text: &str, plan: &Plan) -> Result<f64> {
     let lower = text.trim_end_matches("/s").to_ascii_lowercase();
     let units = [("gb", 1e9), ("mb", 1e6), ("kb", 1e3)];
-    let found = units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(unit)?, *bytes)));
-    let rate = match found {
+    let in_bytes = units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(unit)?, *bytes)));
+    let rate = match in_bytes {
         Some((count, bytes)) => {
             let count: f64 =
                 count.trim().parse().with_context(|| format!("invalid rate {text}"))?;
@@ -302,11 +305,25 @@ fn rate(text: &str, plan: &Plan) -> Result<f64> {
         }
         None => lower.parse().with_context(|| format!("invalid rate {text}"))?,
     };
+
     if rate > 0.0 && rate < 1e9 {
         Ok(rate)
     } else {
         bail!("invalid rate {text}: it must be above 0 and below 10^9, or `max`")
     }
+}
+
+/// Parses `RATE:SECONDS,...`.
+fn parse_steps(text: &str, plan: &Plan) -> Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    for part in text.split(',') {
+        let (per_s, seconds) =
+            part.split_once(':').with_context(|| format!("expected RATE:SECONDS, got {part}"))?;
+        let seconds: f64 = seconds.parse().with_context(|| part.to_owned())?;
+        let rate = if per_s == "0" { 0.0 } else { rate(per_s, plan)? };
+        steps.push(Step { rate, seconds });
+    }
+    Ok(steps)
 }
 
 fn arrivals(text: &str) -> Result<Arrivals> {
@@ -327,11 +344,13 @@ impl PlanArgs {
         let trace = Trace::read(path)?;
         let speed = self.speed.unwrap_or(1.0);
         ensure!(speed > 0.0 && speed.is_finite(), "--speed must be above 0, got {speed}");
-        let (least, most) = trace.bounds();
+
+        let (min, max) = trace.bounds();
         let stamp = plan.stamp_bytes();
-        // Shorter records become as long as what consumers know them by.
-        plan.sizes = Sizes::Range(least.max(stamp), most.max(stamp));
-        // The last record is within.
+        // Shorter records are extended to hold their stamp.
+        plan.sizes = Sizes::Range(min.max(stamp), max.max(stamp));
+
+        // The extra millisecond includes the last record.
         let seconds = trace.seconds() / speed + 0.001;
         plan.warmup_s = plan.warmup_s.min((seconds / 5.0).floor());
         plan.duration_s = seconds - plan.warmup_s;
@@ -339,7 +358,7 @@ impl PlanArgs {
         Ok(())
     }
 
-    /// The plan: `base` with what was given.
+    /// Returns `base` with these flags applied.
     pub(crate) fn over(&self, base: Plan) -> Result<Plan> {
         let mut plan = base;
         if self.topic.is_some() {
@@ -359,6 +378,7 @@ impl PlanArgs {
             "--late must be a fraction between 0 and 1, got {}",
             plan.late
         );
+
         plan.duration_s = self.duration.unwrap_or(plan.duration_s);
         plan.content = self.content.clone().unwrap_or(plan.content);
         plan.sizes = self.record_size.clone().unwrap_or(plan.sizes);
@@ -387,12 +407,14 @@ impl PlanArgs {
         plan.until_stable_s = self.until_stable.unwrap_or(plan.until_stable_s);
         plan.fault = self.fault.or(plan.fault);
         plan.counts_calls |= self.syscalls;
+
         if let Some(text) = &self.arrivals {
             plan.arrivals = arrivals(text)?;
         }
         if let Some(text) = &self.acks {
             plan.acks = if text == "all" { -1 } else { text.parse().context("--acks")? };
         }
+
         match (self.rate.as_deref(), &self.steps) {
             (Some("max"), _) => plan.pace = Pace::Closed,
             (Some(text), _) => {
@@ -400,17 +422,9 @@ impl PlanArgs {
                 plan.pace = Pace::constant(rate);
             }
             (None, Some(text)) => {
-                let mut steps = Vec::new();
-                for part in text.split(',') {
-                    let (per_s, seconds) = part
-                        .split_once(':')
-                        .with_context(|| format!("expected RATE:SECONDS, got {part}"))?;
-                    let seconds: f64 = seconds.parse().with_context(|| part.to_owned())?;
-                    let rate = if per_s == "0" { 0.0 } else { rate(per_s, &plan)? };
-                    steps.push(Step { rate, seconds });
-                }
-                let all: f64 = steps.iter().map(|step| step.seconds).sum();
-                plan.duration_s = (all - plan.warmup_s).max(0.0);
+                let steps = parse_steps(text, &plan)?;
+                let total_s: f64 = steps.iter().map(|step| step.seconds).sum();
+                plan.duration_s = (total_s - plan.warmup_s).max(0.0);
                 plan.pace = Pace::Open(steps);
             }
             (None, None) => {}
@@ -418,9 +432,10 @@ impl PlanArgs {
         if let Some(path) = &self.playback {
             self.play_back(path, &mut plan)?;
         }
-        for (what, seconds) in [("--warmup", plan.warmup_s), ("--duration", plan.duration_s)] {
+
+        for (flag, seconds) in [("--warmup", plan.warmup_s), ("--duration", plan.duration_s)] {
             if !(0.0..=1e7).contains(&seconds) {
-                bail!("{what} {seconds}");
+                bail!("{flag} {seconds}");
             }
         }
         Ok(plan)

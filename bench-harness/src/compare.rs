@@ -1,8 +1,5 @@
-//! Compares several servers on one workload.
-//!
-//! Each server is an *arm*, and a round runs every arm once. Odd rounds use the reverse order (A-B,
-//! B-A, A-B), so that machine drift affects all arms equally. Ratios are computed within a round,
-//! and their median is reported with a bootstrap interval.
+//! Compares the CPU cost of several servers on one workload of prebuilt requests, in the order of
+//! [`crate::rounds`].
 
 use std::collections::BTreeMap;
 
@@ -17,8 +14,9 @@ use crate::load::{
     ProducePlan, ProduceShape, RunOptions, build_batch,
 };
 use crate::meter::{self, Machine, Memory};
-use crate::server::{Place, Server, Spec};
-use crate::stats::{Estimate, estimate, median};
+use crate::rounds::Rounds;
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{Estimate, median_by, paired_ratio};
 
 /// The work that every arm performs.
 #[derive(Clone, Debug)]
@@ -59,11 +57,11 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// The same with more requests.
+    /// Returns this workload with `times` as many requests.
     fn times(&self, times: u64) -> Self {
-        let mut more = self.clone();
-        more.run_mut().requests *= times;
-        more
+        let mut longer = self.clone();
+        longer.run_mut().requests *= times;
+        longer
     }
 
     /// Returns the connections, pipeline depth, request count and pace.
@@ -74,8 +72,8 @@ impl Workload {
     }
 }
 
-/// The run in which system calls are counted is longer, so that what surrounds it (making and
-/// deleting its topic) does not show.
+/// The run that counts system calls is this many times longer, so that creating and deleting its
+/// topic is negligible.
 const COUNTED_TIMES: u64 = 4;
 
 /// The result of one arm in one round.
@@ -139,11 +137,11 @@ pub struct SuiteResult {
 impl ArmResult {
     /// Returns the median of one figure over all rounds.
     pub fn median_of(&self, figure: impl Fn(&Sample) -> f64) -> f64 {
-        median(&self.samples.iter().map(figure).collect::<Vec<f64>>())
+        median_by(&self.samples, figure)
     }
 }
 
-/// The most that is written and freed before a run.
+/// The limit on the bytes that are written and freed before a run.
 const WARM_BYTES_MAX: usize = 2 << 30;
 
 struct Arm {
@@ -151,23 +149,9 @@ struct Arm {
     samples: Vec<Sample>,
     /// The topic that is fetched from, once it is filled.
     filled: Option<String>,
-    /// The same for what is asked again and again.
+    /// The requests of a [`Workload::Chatter`], once they are prepared.
     chatter: Option<ChatterPlan>,
     syscalls: Option<f64>,
-}
-
-/// The number of warm-up rounds and measured rounds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rounds {
-    /// The number of discarded rounds, in which caches fill and a JVM compiles.
-    pub warmup: usize,
-    /// The number of measured rounds.
-    pub measured: usize,
-}
-
-/// Returns the order in which `count` servers run in a round. Odd rounds use the reverse order.
-pub(crate) fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
-    (0..count).map(move |turn| if round.is_multiple_of(2) { turn } else { count - 1 - turn })
 }
 
 /// Runs `workload` over all `specs`, in rounds of alternating order.
@@ -175,36 +159,36 @@ pub fn compare(
     specs: &[Spec],
     workload: &Workload,
     rounds: Rounds,
-    place: &Place,
+    placement: &Placement,
     title: &str,
 ) -> Result<Vec<ArmResult>> {
     let mut arms = Vec::new();
     for spec in specs {
-        let server = Server::start(spec, place)?;
+        let server = Server::start(spec, placement)?;
         arms.push(Arm { server, samples: Vec::new(), filled: None, chatter: None, syscalls: None });
     }
-    let all = rounds.warmup + rounds.measured;
-    let bar = progress(all * arms.len(), title);
-    for round in 0..all {
-        for index in round_order(round, arms.len()) {
-            let arm = &mut arms[index];
-            bar.set_message(arm.server.spec().name());
-            let sample = run_once(arm, workload, round)
-                .with_context(|| format!("{title}: {}", arm.server.spec().name()))?;
-            if round >= rounds.warmup {
-                arm.samples.push(sample);
-            }
-            bar.inc(1);
+
+    let bar = progress(rounds.total() * arms.len(), title);
+    for slot in rounds.slots(arms.len()) {
+        let arm = &mut arms[slot.arm];
+        bar.set_message(arm.server.spec().name());
+        let sample = run_once(arm, workload, slot.round)
+            .with_context(|| format!("{title}: {}", arm.server.spec().name()))?;
+        if slot.is_measured {
+            arm.samples.push(sample);
         }
+        bar.inc(1);
     }
+
     for arm in &mut arms {
         let counter = meter::SyscallCounter::start(&[arm.server.pid()]);
-        let requests = run_once(arm, &workload.times(COUNTED_TIMES), all)?.requests;
-        // A server that was started again during the run was another process: nothing is told.
+        let requests = run_once(arm, &workload.times(COUNTED_TIMES), rounds.total())?.requests;
+        // There is no count if the server was restarted during the run.
         arm.syscalls = counter.finish().map(|calls| calls as f64 / requests as f64);
     }
+
     bar.finish_and_clear();
-    arms.iter().map(|arm| result(arm, &arms)).collect()
+    arms.iter().map(|arm| arm_result(arm, &arms)).collect()
 }
 
 fn progress(steps: usize, title: &str) -> ProgressBar {
@@ -214,17 +198,16 @@ fn progress(steps: usize, title: &str) -> ProgressBar {
     ProgressBar::new(steps as u64).with_style(style).with_prefix(title.to_owned())
 }
 
-fn result(arm: &Arm, all: &[Arm]) -> Result<ArmResult> {
+fn arm_result(arm: &Arm, arms: &[Arm]) -> Result<ArmResult> {
     let mut ratios = BTreeMap::new();
-    for other in all.iter().filter(|other| other.server.spec().is_baseline()) {
+    for other in arms.iter().filter(|other| other.server.spec().is_baseline()) {
         if std::ptr::eq(other, arm) {
             continue;
         }
-        let pairs = other.samples.iter().zip(&arm.samples);
-        let samples: Vec<f64> =
-            pairs.map(|(base, own)| base.cpu_us_per_request / own.cpu_us_per_request).collect();
-        ratios.insert(other.server.spec().name(), estimate(&samples));
+        let ratio = paired_ratio(&other.samples, &arm.samples, |sample| sample.cpu_us_per_request);
+        ratios.insert(other.server.spec().name(), ratio);
     }
+
     Ok(ArmResult {
         name: arm.server.spec().name(),
         baseline: arm.server.spec().is_baseline(),
@@ -236,27 +219,30 @@ fn result(arm: &Arm, all: &[Arm]) -> Result<ArmResult> {
 }
 
 fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> {
-    let broker = !arm.server.spec().is_baseline();
+    let is_broker = !arm.server.spec().is_baseline();
     match workload {
         Workload::Produce { batch, partitions, acks, run } => {
-            // Equally long names, so that all frames are equally long.
+            // The names have a fixed length, so that the frames of all rounds do too.
             let topic = format!("bench-{round:06}");
-            if broker {
+            if is_broker {
                 Client::connect(arm.server.addr())?.create_topic(&topic, *partitions, &[])?;
             }
+
             let name = topic.clone();
             let shape = ProduceShape { topic, partitions: *partitions, batch: *batch, acks: *acks };
             let leaders = leaders(&arm.server, &name, *partitions)?;
             let led: Vec<&[i32]> = leaders.iter().map(|leader| &*leader.partitions).collect();
             let mut plan = ProducePlan::over(&shape, &led)?;
-            // The hypervisor takes memory back that was free for seconds, and the first touch of
-            // such a page costs more than all else. Pages freed a moment ago are what a run gets.
+
+            // The hypervisor reclaims memory that has been free for seconds, and touching such a
+            // page dominates the cost. The run therefore gets pages that were just freed.
             let bytes = usize::try_from(run.requests)? * plan.batch_bytes();
-            canary::warm_up(&arm.server.place().dir, bytes.min(WARM_BYTES_MAX))?;
-            let sample = measured(&arm.server, || load::run_at(&leaders, &mut plan, *run))?;
-            if broker && Client::connect(arm.server.addr())?.delete_topic(&name).is_err() {
-                // A broker that cannot delete would fill the memory: it starts again, empty.
-                arm.server = Server::start(&arm.server.spec().clone(), arm.server.place())?;
+            canary::warm_up(&arm.server.placement().dir, bytes.min(WARM_BYTES_MAX))?;
+            let sample = measure(&arm.server, || load::run_at(&leaders, &mut plan, *run))?;
+
+            if is_broker && Client::connect(arm.server.addr())?.delete_topic(&name).is_err() {
+                // A broker that cannot delete topics would fill the memory, so it is replaced.
+                arm.server = Server::start(&arm.server.spec().clone(), arm.server.placement())?;
                 warm_process(&arm.server, &shape, *run)?;
             }
             Ok(sample)
@@ -266,6 +252,7 @@ fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> 
                 Some(topic) => topic.clone(),
                 None => fill(arm, *batch, *partitions, *batches)?,
             };
+
             let (bytes, records) = build_batch(*batch, 1);
             let leaders = leaders(&arm.server, &topic, *partitions)?;
             let leader_of = |partition: i32| {
@@ -274,6 +261,7 @@ fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> 
                     .position(|leader| leader.partitions.contains(&partition))
                     .unwrap_or(0)
             };
+
             let mut plan = FetchPlan::new(FetchShape {
                 topic,
                 partitions: *partitions,
@@ -284,18 +272,18 @@ fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> 
                 consume: *consume,
                 leaders: (0..*partitions).map(leader_of).collect(),
             })?;
-            measured(&arm.server, || load::run_at(&leaders, &mut plan, *run))
+            measure(&arm.server, || load::run_at(&leaders, &mut plan, *run))
         }
         Workload::Chatter { kind, run } => {
             let prepare = || ChatterPlan::prepare(*kind, arm.server.addr(), run.connections);
             let plan = arm.chatter.take().map_or_else(prepare, Ok)?;
             let plan = arm.chatter.insert(plan);
-            measured(&arm.server, || load::run_at(&plan.servers(), plan, *run))
+            measure(&arm.server, || load::run_at(&plan.servers(), plan, *run))
         }
     }
 }
 
-/// Whom a client of this server asks about each partition.
+/// Returns the leaders of a topic's partitions.
 fn leaders(server: &Server, topic: &str, partitions: i32) -> Result<Vec<Leader>> {
     match server.spec() {
         Spec::Millrace { .. } => Client::connect(server.addr())?.leaders(topic),
@@ -312,7 +300,7 @@ fn warm_process(server: &Server, shape: &ProduceShape, run: RunOptions) -> Resul
     load::run(server.addr(), &mut plan, RunOptions { requests, ..run }).map(drop)
 }
 
-/// Produces what is fetched later; every partition gets `batches` batches.
+/// Produces `batches` batches to every partition of a new topic, and returns its name.
 fn fill(arm: &mut Arm, batch: BatchShape, partitions: i32, batches: u32) -> Result<String> {
     let topic = "bench-fetch".to_owned();
     if !arm.server.spec().is_baseline() {
@@ -320,7 +308,7 @@ fn fill(arm: &mut Arm, batch: BatchShape, partitions: i32, batches: u32) -> Resu
         let shape = ProduceShape { topic: topic.clone(), partitions, batch, acks: 1 };
         let mut plan = ProducePlan::new(&shape)?;
         let requests = u64::from(batches) * u64::try_from(partitions)?;
-        // One connection goes round all partitions in turn, so each gets the same.
+        // A single connection rotates through the partitions, so each gets the same amount.
         let run = RunOptions { connections: 1, depth: 4, requests, pace: Pace::Closed };
         load::run(arm.server.addr(), &mut plan, run)?;
     }
@@ -328,28 +316,30 @@ fn fill(arm: &mut Arm, batch: BatchShape, partitions: i32, batches: u32) -> Resu
     Ok(topic)
 }
 
-fn measured(server: &Server, run: impl FnOnce() -> Result<Outcome>) -> Result<Sample> {
+fn measure(server: &Server, run: impl FnOnce() -> Result<Outcome>) -> Result<Sample> {
     let metrics = server.metrics();
     let machine = Machine::read()?;
     let before = meter::read(server.pid())?;
     let outcome = run()?;
     let used = meter::read(server.pid())?.since(before);
     let steal_percent = Machine::read()?.steal_percent_since(machine);
+
     let requests = outcome.requests as f64;
     let seconds = outcome.wall_ns as f64 / 1e9;
     let mut counters = BTreeMap::new();
     for (name, value) in server.metrics() {
-        let moved = value - metrics.get(&name).copied().unwrap_or(0.0);
-        if moved != 0.0 {
-            counters.insert(name, moved / requests);
+        let increase = value - metrics.get(&name).copied().unwrap_or(0.0);
+        if increase != 0.0 {
+            counters.insert(name, increase / requests);
         }
     }
-    let split = (used.user_ns + used.system_ns).max(1);
+
+    let ticked_ns = (used.user_ns + used.system_ns).max(1);
     Ok(Sample {
         requests: outcome.requests,
         cpu_s_per_gb: used.cpu_ns as f64 / outcome.record_bytes.max(1) as f64,
         cpu_us_per_request: used.cpu_ns as f64 / 1000.0 / requests,
-        user_percent: used.user_ns as f64 / split as f64 * 100.0,
+        user_percent: used.user_ns as f64 / ticked_ns as f64 * 100.0,
         requests_per_s: requests / seconds,
         mb_per_s: outcome.record_bytes as f64 / 1e6 / seconds,
         client_cpu_ratio: outcome.client_cpu_ns as f64 / used.cpu_ns.max(1) as f64,

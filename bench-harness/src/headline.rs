@@ -51,7 +51,7 @@ pub struct Session<'a> {
 }
 
 /// Returns a row's share of the time. JVMs need most of it, to compile.
-const fn weight((product, nodes): (Product, u8)) -> u32 {
+const fn weight(product: Product, nodes: u8) -> u32 {
     match (product, nodes) {
         (Product::Millrace | Product::RabbitmqStream, _) => 3,
         (Product::Kafka | Product::Pulsar, 1) => 4,
@@ -63,8 +63,9 @@ impl Session<'_> {
     /// Prepares the hosts. An unusable host is an error, but an unavailable product is not.
     pub fn install(&self) -> Result<Versions> {
         self.deployment.upload()?;
+
         let mut versions: Versions =
-            self.rows.iter().map(|row| (row.0, Ok(String::new()))).collect();
+            self.rows.iter().map(|&(product, _)| (product, Ok(String::new()))).collect();
         for (product, version) in &mut versions {
             *version = self.deployment.install(*product)?;
             let (Ok(text) | Err(text)) = version;
@@ -82,23 +83,29 @@ impl Session<'_> {
     ) -> Result<()> {
         // The short rows run first, and leave their unused time to the others.
         let mut rows = self.rows.clone();
-        rows.sort_by_key(|row| (weight(*row), *row));
+        rows.sort_by_key(|&(product, nodes)| (weight(product, nodes), product, nodes));
         rows.dedup();
-        let begun = Instant::now();
+
+        let started = Instant::now();
         for (index, &(product, nodes)) in rows.iter().enumerate() {
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
             (self.log)(&format!("[{}/{}] {} x {nodes}", index + 1, rows.len(), product.name()));
-            let weights: u32 = rows[index..].iter().copied().map(weight).sum();
-            let share = f64::from(weight((product, nodes))) / f64::from(weights);
-            let budget_s = (self.budget_s - begun.elapsed().as_secs_f64()) * share;
+
+            let weights: u32 =
+                rows[index..].iter().map(|&(product, nodes)| weight(product, nodes)).sum();
+            let share = f64::from(weight(product, nodes)) / f64::from(weights);
+            let budget_s = (self.budget_s - started.elapsed().as_secs_f64()) * share;
             let mut row = Row::new(product, nodes);
             let measured =
-                versions[&product].clone().map_err(|it| anyhow!(it)).and_then(|version| {
+                versions[&product].clone().map_err(|reason| anyhow!(reason)).and_then(|version| {
                     row.version = version;
                     self.measure_row(&headline.method, budget_s, &mut row)
                 });
+
             if let Err(error) = measured {
-                (self.log)(&format!("  {}", row.error.insert(format!("{error:#}"))));
+                let message = format!("{error:#}");
+                (self.log)(&format!("  {message}"));
+                row.error = Some(message);
             }
             headline.insert(row);
             save(headline)?;
@@ -107,18 +114,20 @@ impl Session<'_> {
     }
 
     fn measure_row(&self, method: &Method, budget_s: f64, row: &mut Row) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut cluster = Cluster::connect(&self.deployment, row.product, row.nodes.into())?;
         row.machines.clone_from(&cluster.machines);
         let target = cluster.start(self.stop)?;
-        let mut runner = Runner { session: self, cluster, target, begun, budget_s };
+        let mut runner = Runner { session: self, cluster, target, started, budget_s };
         runner.log("started");
+
         let (open, closed) = plans(method, row);
         // Creating the topic and draining it take about a second.
         let time_for = |runs: usize| runs as f64 * (open.load_s() + 1.0);
         let quotas = method.quotas.len();
         // A JVM compiles a method after a number of calls, which smaller batches reach sooner.
         let frequent = Plan { linger_ms: 1.0, ..open.clone() };
+
         row.warmup_s = runner.warm_up([&closed, &frequent], row.nodes, time_for(quotas + 3))?;
         runner.repeat(&open, None, time_for(quotas + 1), &mut row.fixed_rate)?;
         for (index, quota) in method.quotas.iter().enumerate() {
@@ -165,27 +174,28 @@ struct Runner<'a> {
     session: &'a Session<'a>,
     cluster: Cluster,
     target: Target,
-    begun: Instant,
+    started: Instant,
     budget_s: f64,
 }
 
 impl Runner<'_> {
     fn log(&self, text: &str) {
-        (self.session.log)(&format!("  {:>3} s  {text}", self.begun.elapsed().as_secs()));
+        (self.session.log)(&format!("  {:>3} s  {text}", self.started.elapsed().as_secs()));
     }
 
     fn has_time(&self, seconds: f64) -> bool {
-        self.begun.elapsed().as_secs_f64() + seconds < self.budget_s
+        self.started.elapsed().as_secs_f64() + seconds < self.budget_s
     }
 
     /// Alternates the workloads until the compilers are nearly idle or only `reserve_s` is left.
     /// Returns the time that this took.
     fn warm_up(&mut self, plans: [&Plan; 2], nodes: u8, reserve_s: f64) -> Result<f64> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut retries = 1..self.session.attempts;
         // On a small machine, the compilers would otherwise wait behind dozens of busy threads.
         self.cluster.set_compiler_nice(-10)?;
         self.cluster.usage()?;
+
         for plan in plans.into_iter().cycle() {
             let plan = Plan {
                 warmup_s: 0.0,
@@ -193,25 +203,29 @@ impl Runner<'_> {
                 records_max: Some(WARMUP_RECORDS / u64::from(nodes)),
                 ..plan.clone()
             };
-            let found = run(&self.target, &plan, self.session.stop, |_| {});
+            let result = run(&self.target, &plan, self.session.stop, |_| {});
             let share = compiler_share(&self.cluster.usage()?);
             ensure!(!self.session.stop.load(Ordering::Relaxed), "interrupted");
-            let found = match found {
+
+            let result = match result {
                 Err(error) if retries.next().is_some() && self.has_time(reserve_s) => {
                     self.log(&format!("warm-up: {error:#}"));
                     continue;
                 }
-                found => found?,
+                result => result?,
             };
-            ensure!(found.integrity.is_whole(), "the warm-up failed the integrity check");
-            let (records, percent) = (found.totals.acknowledged, share * 100.0);
+
+            ensure!(result.integrity.is_intact(), "the warm-up failed the integrity check");
+            let records = result.totals.acknowledged;
+            let percent = share * 100.0;
             self.log(&format!("warm-up: {records} records, {percent:.0} % of the CPU time in JIT"));
             if share <= COMPILER_SHARE_MAX / 2.0 || !self.has_time(reserve_s) {
                 break;
             }
         }
+
         self.cluster.set_compiler_nice(0)?;
-        Ok(begun.elapsed().as_secs_f64())
+        Ok(started.elapsed().as_secs_f64())
     }
 
     /// Repeats a measurement until it is valid. A retry needs `reserve_s` of remaining time.

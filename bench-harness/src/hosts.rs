@@ -41,6 +41,7 @@ impl FromStr for RemoteHost {
             !destination.is_empty() && !destination.starts_with('-') && !address.is_empty(),
             "expected [USER@]HOST or [USER@]HOST=ADDRESS"
         );
+
         let mut resolved = (address, 0).to_socket_addrs().into_iter().flatten();
         let ip = resolved.find_map(|addr| match addr.ip() {
             IpAddr::V4(ip) => Some(ip),
@@ -99,7 +100,8 @@ impl Deployment {
             "mkdir -p {PROGRAMS} && cd {PROGRAMS} && cat >part$$ && chmod +x part$$ && mv part$$ {name}"
         );
         let status = self.remote(host, &line).stdin(file).stdout(Stdio::null()).status()?;
-        let (shell, host) = (&self.remote_shell, &host.destination);
+        let shell = &self.remote_shell;
+        let host = &host.destination;
         ensure!(status.success(), "cannot copy {name} to {host}: `{shell}` ended with {status}");
         Ok(())
     }

@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 
 use crate::chart::{Axis, Chart, Scale, Series};
 use crate::figures::Figures;
-use crate::run::found::{Found, Latency, Second, State, Verdict};
+use crate::run::result::{Latency, Percentiles, RunResult, Second, State, Verdict};
 use crate::run::text::plan_line;
 use crate::units::{bytes, short, time};
 
@@ -50,47 +50,51 @@ pub fn escape(text: &str) -> String {
 }
 
 /// Returns a page for one or more runs, without a summary.
-pub fn page(found: &[Found]) -> String {
-    let title = match found {
-        [one] => one.target.clone(),
-        _ => format!("{} runs", found.len()),
+pub fn page(runs: &[RunResult]) -> String {
+    let title = match runs {
+        [run] => run.target.clone(),
+        _ => format!("{} runs", runs.len()),
     };
-    let lead = found.first().map(|one| plan_line(&one.plan)).unwrap_or_default();
-    Page { title, lead, ..Page::default() }.html(found)
+    let lead = runs.first().map(|run| plan_line(&run.plan)).unwrap_or_default();
+    Page { title, lead, ..Page::default() }.html(runs)
 }
 
 impl Page {
     /// Returns the page with a section for each run.
-    pub fn html(&self, found: &[Found]) -> String {
+    pub fn html(&self, runs: &[RunResult]) -> String {
         let mut out = head(&self.title, &self.lead);
-        // What a figure is worth stands before it, those over all runs included.
-        if let [one] = found {
-            out.push_str(&verdicts(one));
+        // The verdicts precede all figures, including the summary.
+        if let [run] = runs {
+            out.push_str(&verdicts(run));
         }
+
         for figures in &self.tables {
             out.push_str(&table(figures));
         }
         for chart in &self.charts {
             out.push_str(&chart.html());
         }
-        for one in found {
-            if found.len() > 1 {
+
+        for run in runs {
+            if runs.len() > 1 {
                 // Writing to a string does not fail.
-                let _written = write!(out, "<h2>{}</h2>", escape(&one.target));
+                let _written = write!(out, "<h2>{}</h2>", escape(&run.target));
                 let _written =
-                    write!(out, "<p class=\"soft\">{}</p>", escape(&plan_line(&one.plan)));
-                out.push_str(&verdicts(one));
+                    write!(out, "<p class=\"soft\">{}</p>", escape(&plan_line(&run.plan)));
+                out.push_str(&verdicts(run));
             }
-            out.push_str(&section(one));
+            out.push_str(&section(run));
         }
+
         out.push_str("</body></html>\n");
         out
     }
 }
 
-/// A page up to the line below its heading.
+/// Returns the start of a page, up to its introductory sentence.
 fn head(title: &str, lead: &str) -> String {
-    let (title, style) = (escape(title), include_str!("html/style.css"));
+    let title = escape(title);
+    let style = include_str!("html/style.css");
     format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title} - millrace-bench</title>\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
@@ -115,42 +119,45 @@ fn table(figures: &Figures) -> String {
     out
 }
 
-fn section(found: &Found) -> String {
-    let mut out = tiles(found);
-    for chart in charts(found) {
+fn section(result: &RunResult) -> String {
+    let mut out = tiles(result);
+    for chart in charts(result) {
         out.push_str(&chart.html());
     }
-    out.push_str(&table(&percentiles(found)));
-    out.push_str(&facts(found));
+    out.push_str(&table(&percentiles(result)));
+    out.push_str(&facts(result));
     out
 }
 
-fn verdicts(found: &Found) -> String {
+fn verdicts(result: &RunResult) -> String {
     let mut out = String::from("<ul class=\"verdicts\">");
-    if found.is_interrupted {
+    if result.is_interrupted {
         out.push_str(
             "<li class=\"unchecked\"><b>ended early</b>the results cover only the completed \
              part of the run</li>",
         );
     }
-    for verdict in &found.verdicts {
-        let is_about_records = verdict.about == "integrity";
-        let examples = if is_about_records { &found.integrity.examples[..] } else { &[] };
-        out.push_str(&verdict_item(verdict, ("first examples", examples)));
+
+    for verdict in &result.verdicts {
+        let is_about_records = verdict.check == "integrity";
+        let examples = if is_about_records { &result.integrity.examples[..] } else { &[] };
+        out.push_str(&verdict_item(verdict, "first examples", examples));
     }
     out.push_str("</ul>");
     out
 }
 
-/// A verdict, and lines that are folded behind a few words.
-fn verdict_item(verdict: &Verdict, (summary, lines): (&str, &[String])) -> String {
-    let (class, word) = match verdict.state {
-        State::Failed => ("failed", "failed"),
-        State::Unchecked => ("unchecked", "unchecked"),
-        State::Passed => ("passed", "passed"),
+/// Returns a list item for a verdict. Any `lines` are collapsed under `summary`.
+fn verdict_item(verdict: &Verdict, summary: &str, lines: &[String]) -> String {
+    let state = match verdict.state {
+        State::Failed => "failed",
+        State::Unchecked => "unchecked",
+        State::Passed => "passed",
     };
-    let (about, says) = (escape(&verdict.about), escape(&verdict.says));
-    let mut out = format!("<li class=\"{class}\"><b>{about} {word}</b>{says}");
+    let check = escape(&verdict.check);
+    let explanation = escape(&verdict.explanation);
+
+    let mut out = format!("<li class=\"{state}\"><b>{check} {state}</b>{explanation}");
     if !lines.is_empty() {
         let _written = write!(out, "<details><summary>{summary}</summary>");
         for line in lines {
@@ -158,25 +165,28 @@ fn verdict_item(verdict: &Verdict, (summary, lines): (&str, &[String])) -> Strin
         }
         out.push_str("</details>");
     }
+
     out.push_str("</li>");
     out
 }
 
-fn tiles(found: &Found) -> String {
-    let per_s = |count: u64| count as f64 / found.steady_s.max(1e-9);
-    let counts = &found.totals;
+fn tiles(result: &RunResult) -> String {
+    let per_s = |count: u64| count as f64 / result.steady_s.max(1e-9);
+    let counts = &result.totals;
     let mut tiles: Vec<(String, String)> = Vec::new();
     let mut tile = |name: &str, value: String| tiles.push((name.to_owned(), value));
-    if found.publish.count > 0 {
-        tile("publish p50", time(found.publish.p50));
-        tile("publish p99", time(found.publish.p99));
-        tile("publish p99.9", time(found.publish.p999));
-        tile("publish max", time(found.publish.max));
+
+    if result.publish.count > 0 {
+        tile("publish p50", time(result.publish.p50));
+        tile("publish p99", time(result.publish.p99));
+        tile("publish p99.9", time(result.publish.p999));
+        tile("publish max", time(result.publish.max));
     }
-    if found.end_to_end.count > 0 {
-        tile("end-to-end p50", time(found.end_to_end.p50));
-        tile("end-to-end p99", time(found.end_to_end.p99));
+    if result.end_to_end.count > 0 {
+        tile("end-to-end p50", time(result.end_to_end.p50));
+        tile("end-to-end p99", time(result.end_to_end.p99));
     }
+
     let (records, volume) = if counts.acknowledged > 0 {
         (counts.acknowledged, counts.acknowledged_bytes)
     } else {
@@ -184,13 +194,14 @@ fn tiles(found: &Found) -> String {
     };
     tile("records/s", short(per_s(records)));
     tile("throughput", format!("{}/s", bytes(per_s(volume))));
-    if let Some(process) = &found.process {
+    if let Some(process) = &result.process {
         tile("target CPU", format!("{:.2} s/GB", process.cpu_s / (volume as f64 / 1e9).max(1e-9)));
         tile("target memory", bytes(process.anonymous_max as f64));
     }
-    if let Some(seconds) = found.caught_up_s() {
+    if let Some(seconds) = result.caught_up_s() {
         tile("caught up after", format!("{seconds:.0} s"));
     }
+
     let mut out = String::from("<dl class=\"tiles\">");
     for (name, value) in tiles {
         let _written =
@@ -201,7 +212,7 @@ fn tiles(found: &Found) -> String {
 }
 
 fn seconds(value: f64) -> String {
-    // Those of a short run lie less than a second apart.
+    // The ticks of a short run are less than a second apart.
     format!("{} s", (value * 10.0).round() / 10.0)
 }
 
@@ -209,13 +220,13 @@ fn percent(value: f64) -> String {
     format!("{value} %")
 }
 
-/// A number with as many digits as it needs.
+/// Formats a number without trailing zeros.
 fn plain(value: f64) -> String {
     let text = format!("{value:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// A time in µs with as many digits as it needs.
+/// Formats a time in µs without trailing zeros.
 fn tick_time(us: f64) -> String {
     match us {
         us if us < 1e3 => format!("{} us", plain(us)),
@@ -227,64 +238,67 @@ fn tick_time(us: f64) -> String {
 const SECONDS: Axis = Axis { scale: Scale::Linear, label: seconds };
 const TIMES: Axis = Axis { scale: Scale::Log, label: tick_time };
 
-/// A line over the seconds of a run.
-fn over_time(found: &Found, name: &str, figure: impl Fn(&Second) -> Option<f64>) -> Series {
-    let points = found.seconds.iter().filter_map(|one| Some((one.second as f64, figure(one)?)));
+/// Returns a line with one point for each second of a run.
+fn over_time(result: &RunResult, name: &str, figure: impl Fn(&Second) -> Option<f64>) -> Series {
+    let points =
+        result.seconds.iter().filter_map(|second| Some((second.second as f64, figure(second)?)));
     Series { name: name.to_owned(), points: points.collect() }
 }
 
-pub(crate) fn charts(found: &Found) -> Vec<Chart> {
-    let shaded_to = Some(found.plan.warmup_s).filter(|end| *end > 0.0);
+pub(crate) fn charts(result: &RunResult) -> Vec<Chart> {
+    let shaded_to = Some(result.plan.warmup_s).filter(|end| *end > 0.0);
     let chart = |title: &str, note: &str, y: Axis, series: Vec<Series>| Chart {
         title: title.to_owned(),
         note: note.to_owned(),
         x: SECONDS,
         y,
-        series: series.into_iter().filter(|one| !one.points.is_empty()).collect(),
+        series: series.into_iter().filter(|line| !line.points.is_empty()).collect(),
         shaded_to,
         marks: Vec::new(),
     };
-    let publish = |at: usize| move |one: &Second| one.publish.map(|four| four[at]);
-    let read = |at: usize| move |one: &Second| one.end_to_end.map(|four| four[at]);
+
+    let latency_lines = |latency: fn(&Second) -> Option<Percentiles>| {
+        vec![
+            over_time(result, "p50", |second| Some(latency(second)?.p50)),
+            over_time(result, "p99", |second| Some(latency(second)?.p99)),
+            over_time(result, "max", |second| Some(latency(second)?.max)),
+        ]
+    };
     let rates = Axis { scale: Scale::Linear, label: short };
-    // Behind the load there are only the last answers.
-    let load_s = found.plan.warmup_s + found.steady_s;
-    let within = |one: &Second, value: f64| ((one.second as f64) < load_s).then_some(value);
-    let counted = |one: &Second, count: u64| within(one, count as f64).filter(|it| *it > 0.0);
+    // The seconds after the load have only the last responses, and are omitted.
+    let load_s = result.plan.warmup_s + result.steady_s;
+    let within = |second: &Second, value: f64| ((second.second as f64) < load_s).then_some(value);
+    let counted =
+        |second: &Second, count: u64| if count > 0 { within(second, count as f64) } else { None };
+
     let mut charts = vec![
         chart(
             "Latency over time",
             "Time from a record's scheduled send to its acknowledgement, per second. The \
              shaded area is the warm-up.",
             TIMES,
-            vec![
-                over_time(found, "p50", publish(0)),
-                over_time(found, "p99", publish(1)),
-                over_time(found, "max", publish(3)),
-            ],
+            latency_lines(|second| second.publish),
         ),
         chart(
             "End-to-end latency over time",
             "Time from a record's scheduled send to its arrival at a consumer.",
             TIMES,
-            vec![
-                over_time(found, "p50", read(0)),
-                over_time(found, "p99", read(1)),
-                over_time(found, "max", read(3)),
-            ],
+            latency_lines(|second| second.end_to_end),
         ),
         distribution(&[
-            ("publish", &found.publish),
-            ("end-to-end", &found.end_to_end),
-            ("generator delay", &found.lateness),
+            ("publish", &result.publish),
+            ("end-to-end", &result.end_to_end),
+            ("generator delay", &result.lateness),
         ]),
         chart(
             "Throughput",
             "Records per second.",
             rates,
             vec![
-                over_time(found, "acknowledged", |one| counted(one, one.counts.acknowledged)),
-                over_time(found, "read", |one| counted(one, one.counts.received)),
+                over_time(result, "acknowledged", |second| {
+                    counted(second, second.counts.acknowledged)
+                }),
+                over_time(result, "read", |second| counted(second, second.counts.received)),
             ],
         ),
         chart(
@@ -292,8 +306,10 @@ pub(crate) fn charts(found: &Found) -> Vec<Chart> {
             "CPUs used by the target's processes and by the load generator.",
             Axis { scale: Scale::Linear, label: plain },
             vec![
-                over_time(found, "target", |one| within(one, one.target_cpus?)),
-                over_time(found, "generator", |one| Some(counted(one, one.counts.cpu_ns)? / 1e9)),
+                over_time(result, "target", |second| within(second, second.target_cpus?)),
+                over_time(result, "generator", |second| {
+                    Some(counted(second, second.counts.cpu_ns)? / 1e9)
+                }),
             ],
         ),
     ];
@@ -302,11 +318,11 @@ pub(crate) fn charts(found: &Found) -> Vec<Chart> {
 }
 
 /// Returns a chart of latency by percentile.
-pub fn distribution(all: &[(&str, &Latency)]) -> Chart {
-    let series = all.iter().filter(|(_, latency)| latency.count > 0);
+pub fn distribution(latencies: &[(&str, &Latency)]) -> Chart {
+    let series = latencies.iter().filter(|(_, latency)| latency.count > 0);
     let series = series.map(|(name, latency)| Series {
         name: (*name).to_owned(),
-        points: latency.curve.iter().map(|(at, us)| (*at, us.max(1.0))).collect(),
+        points: latency.curve.iter().map(|(percentile, us)| (*percentile, us.max(1.0))).collect(),
     });
     Chart {
         title: "Latency by percentile".to_owned(),
@@ -319,17 +335,26 @@ pub fn distribution(all: &[(&str, &Latency)]) -> Chart {
     }
 }
 
-fn percentiles(found: &Found) -> Figures {
+fn percentiles(result: &RunResult) -> Figures {
     let columns = ["", "records", "mean", "p50", "p95", "p99", "p99.9", "p99.99", "max"];
     let rows = [
-        ("publish", &found.publish),
-        ("end-to-end", &found.end_to_end),
-        ("request only", &found.service),
-        ("generator delay", &found.lateness),
+        ("publish", &result.publish),
+        ("end-to-end", &result.end_to_end),
+        ("request only", &result.service),
+        ("generator delay", &result.lateness),
     ];
-    let rows = rows.into_iter().filter(|(_, latency)| latency.count > 0).map(|(name, one)| {
-        let times = [one.mean, one.p50, one.p95, one.p99, one.p999, one.p9999, one.max].map(time);
-        [name.to_owned(), short(one.count as f64)].into_iter().chain(times).collect()
+    let rows = rows.into_iter().filter(|(_, latency)| latency.count > 0).map(|(name, latency)| {
+        let times = [
+            latency.mean,
+            latency.p50,
+            latency.p95,
+            latency.p99,
+            latency.p999,
+            latency.p9999,
+            latency.max,
+        ]
+        .map(time);
+        [name.to_owned(), short(latency.count as f64)].into_iter().chain(times).collect()
     });
     Figures {
         title: "Latency".to_owned(),
@@ -338,12 +363,13 @@ fn percentiles(found: &Found) -> Figures {
     }
 }
 
-fn facts(found: &Found) -> String {
-    let mut facts: Vec<(String, String)> = vec![("target".to_owned(), found.bootstrap.clone())];
-    if let Some(process) = &found.process {
+fn facts(result: &RunResult) -> String {
+    let mut facts: Vec<(String, String)> = vec![("target".to_owned(), result.bootstrap.clone())];
+    if let Some(process) = &result.process {
         facts.push(("process".to_owned(), format!("{} ({})", process.name, process.pid)));
     }
-    let counts = &found.totals;
+
+    let counts = &result.totals;
     let batches = counts.batches.max(1) as f64;
     facts.push((
         "batches".to_owned(),
@@ -355,31 +381,33 @@ fn facts(found: &Found) -> String {
             counts.batches as f64 / counts.requests.max(1) as f64
         ),
     ));
+
     facts.extend(
-        found
+        result
             .errors
             .iter()
             .map(|(reason, count)| ("refused".to_owned(), format!("{count} records: {reason}"))),
     );
-    where_and_how(found, facts)
+    environment(result, facts)
 }
 
-/// The machine and the command, behind other facts.
-fn where_and_how(found: &Found, mut facts: Vec<(String, String)>) -> String {
-    facts.extend(found.host.0.iter().cloned());
+/// Returns a table of `facts` and the machine's properties, followed by the command line.
+fn environment(result: &RunResult, mut facts: Vec<(String, String)>) -> String {
+    facts.extend(result.host.0.iter().cloned());
     let mut out = String::from("<h3>Environment and settings</h3><table class=\"facts\">");
     for (name, value) in facts {
         let _written =
             write!(out, "<tr><td>{}</td><td>{}</td></tr>", escape(&name), escape(&value));
     }
-    let command = found.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
+
+    let command = result.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
     let _written = write!(out, "</table><pre>{}</pre>", escape(&command));
     out
 }
 
-/// A word as a shell takes it.
+/// Quotes a word for a shell, if necessary.
 fn quoted(word: &str) -> String {
-    let is_plain = |message: char| message.is_alphanumeric() || "-_./:=,@%+".contains(message);
+    let is_plain = |symbol: char| symbol.is_alphanumeric() || "-_./:=,@%+".contains(symbol);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
     } else {

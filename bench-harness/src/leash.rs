@@ -20,7 +20,7 @@ impl Leash {
 
 impl Drop for Leash {
     fn drop(&mut self) {
-        // An error means that it is gone already.
+        // An error means that the shell has already exited.
         let _ended = self.0.kill();
         let _reaped = self.0.wait();
     }
@@ -33,10 +33,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_ends_with_whoever_started_it_and_not_with_its_leash() {
+    fn broker_is_stopped_when_the_input_closes_but_not_on_drop() {
         let mut broker = Command::new("sleep").arg("600").spawn().unwrap();
         drop(Leash::on(&broker).unwrap());
         assert!(broker.try_wait().unwrap().is_none());
+
         let mut leash = Leash::on(&broker).unwrap();
         drop(leash.0.stdin.take());
         assert_eq!(broker.wait().unwrap().signal(), Some(15));

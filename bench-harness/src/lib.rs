@@ -8,10 +8,11 @@
 //! - [`run`] runs an open-loop workload on any Kafka-protocol broker and verifies every record.
 //! - [`perf`] reproduces the output of Kafka's performance tools.
 //! - [`load`] sends prebuilt requests over many connections from one thread.
-//! - [`server`] runs servers as child processes, and [`targets`] has the scripts for other brokers.
+//! - [`process`] launches every server. [`server`] builds the commands of the baselines, Millrace and
+//!   Kafka, and [`targets`] has the scripts for other brokers.
 //! - [`report`] writes tables and JSON, [`plot`] writes SVG files and [`html`] writes pages.
-//! - [`compare`] runs A-B-B-A rounds with bootstrap intervals, and [`suites`] builds on it.
-//! - [`versus`] does the same for open-loop [`workloads`] on any targets, and [`raw`] measures the
+//! - [`rounds`] orders the runs of every comparison. [`compare`] measures prebuilt requests in that
+//!   order, for the [`suites`]. [`versus`] measures [`workloads`] on any targets, and [`raw`] the
 //!   baselines' cost for such a workload.
 //! - [`table`] compares clusters, which [`hosts`] starts in a [`cgroup`] on any machine, and
 //!   [`headline`] does so under a CPU quota.
@@ -34,12 +35,15 @@ pub mod hosts;
 pub mod html;
 mod leash;
 pub mod load;
+mod membership;
 pub mod meter;
 pub mod perf;
 pub mod plot;
+pub mod process;
 pub mod raw;
 pub mod report;
 pub mod results;
+pub mod rounds;
 pub mod run;
 pub mod security;
 pub mod server;

@@ -25,23 +25,23 @@ use commands::run::RunArgs;
 use commands::synced::SyncedArgs;
 use millrace_bench::baseline::{self, Files, Kind, Loop};
 use millrace_bench::client::Client;
-use millrace_bench::compare::Rounds;
 use millrace_bench::figures::Figures;
 use millrace_bench::load::{
     self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
 };
 use millrace_bench::report::{self, Report};
 use millrace_bench::results::Results;
-use millrace_bench::server::{Place, Spec};
+use millrace_bench::rounds::Rounds;
+use millrace_bench::server::{Placement, Spec};
 use millrace_bench::suites::{
-    self, BESIDE_KAFKA, CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, IdleOptions,
-    LatencyOptions, OWN, PartitionsOptions, ShardsOptions, StartOptions, Suite, SuiteOptions,
-    TransactionsOptions,
+    self, BASELINE_SUITES, CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, IdleOptions,
+    KAFKA_SUITES, LatencyOptions, PartitionsOptions, ShardsOptions, StartOptions, Suite,
+    SuiteOptions, TransactionsOptions,
 };
 use millrace_bench::{canary, meter};
 use millrace_uring::sys;
 
-/// Batches and answers are large and live briefly: glibc would get fresh pages from the kernel for each.
+/// Batches and responses are large and short-lived, so glibc would map new pages for each.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -126,7 +126,7 @@ enum Command {
     /// Draw the charts of any JSON report as SVG files.
     Plot(PlotArgs),
     /// Measure the current memory, file and loopback speed of this machine.
-    Canary(PlaceArgs),
+    Canary(PlacementArgs),
 }
 
 #[derive(Args)]
@@ -204,7 +204,7 @@ struct ProduceArgs {
 }
 
 #[derive(Args)]
-struct PlaceArgs {
+struct PlacementArgs {
     /// The directory under which servers store their data.
     #[arg(long, default_value = "/tmp")]
     dir: PathBuf,
@@ -262,7 +262,7 @@ struct CompareArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -279,7 +279,7 @@ struct IdleArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -306,7 +306,7 @@ struct ShardsArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -329,7 +329,7 @@ struct PartitionsArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -346,7 +346,7 @@ struct StartArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -372,7 +372,7 @@ struct TransactionsArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -407,7 +407,7 @@ struct LatencyArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -453,7 +453,7 @@ struct CompactionArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -473,7 +473,7 @@ struct GroupsArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -485,7 +485,7 @@ struct PlotArgs {
     out: PathBuf,
 }
 
-impl PlaceArgs {
+impl PlacementArgs {
     /// The directory for the servers' data. It is created if necessary. This also checks the
     /// report's path, which may be in that directory.
     fn directory(&self) -> Result<PathBuf> {
@@ -495,15 +495,15 @@ impl PlaceArgs {
         Ok(self.dir.clone())
     }
 
-    /// Where servers run; pins this thread away from them.
-    fn place(&self) -> Result<Place> {
+    /// Returns where servers run, and pins this thread to another CPU.
+    fn placement(&self) -> Result<Placement> {
         let dir = self.directory()?;
         let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let pinned = !self.no_pin && count > 1;
         if pinned {
             sys::pin_thread(count - 1)?;
         }
-        Ok(Place { dir, server_cpu: pinned.then_some(0) })
+        Ok(Placement { dir, server_cpu: pinned.then_some(0) })
     }
 }
 
@@ -516,20 +516,19 @@ impl BrokerArgs {
                 programs.push(std::env::current_exe()?.with_file_name("millrace"));
             }
             for program in programs {
-                for (backend, shards) in self
-                    .backends
-                    .iter()
-                    .flat_map(|backend| self.shards.iter().map(move |shards| (backend, *shards)))
-                {
-                    specs.push(Spec::Millrace {
-                        program: program.clone(),
-                        backend: backend.clone(),
-                        shards,
-                        set: self.set.clone(),
-                    });
+                for backend in &self.backends {
+                    for &shards in &self.shards {
+                        specs.push(Spec::Millrace {
+                            program: program.clone(),
+                            backend: backend.clone(),
+                            shards,
+                            set: self.set.clone(),
+                        });
+                    }
                 }
             }
         }
+
         if let Some(script) = &self.kafka {
             specs.push(Spec::Kafka { script: script.clone(), set: Vec::new() });
         }
@@ -547,7 +546,7 @@ fn new_report() -> Report {
     }
 }
 
-pub(crate) fn say(text: &str) -> Result<()> {
+pub(crate) fn print_line(text: &str) -> Result<()> {
     let mut out = std::io::stdout();
     for line in text.split('\n') {
         let line = if line.starts_with("FAILED") {
@@ -564,8 +563,16 @@ pub(crate) fn warn(text: &str) {
     eprintln!("warning: {text}");
 }
 
-fn finish(report: &Report, place: &PlaceArgs) -> Result<()> {
-    match &place.json {
+/// Prints a table and adds it to the report.
+fn add_table(report: &mut Report, figures: Figures) -> Result<()> {
+    print_line(&report::figures_table(&figures))?;
+    report.tables.push(figures);
+    Ok(())
+}
+
+/// Writes the report if `--json` is set.
+fn finish(report: &Report, placement: &PlacementArgs) -> Result<()> {
+    match &placement.json {
         Some(path) => report::write_json(report, path).context("cannot write the JSON file"),
         None => Ok(()),
     }
@@ -575,8 +582,8 @@ fn suites_named(names: &[String]) -> Result<Vec<Suite>> {
     let mut suites = Vec::new();
     for name in names {
         match name.as_str() {
-            "own" => suites.extend(OWN),
-            "kafka" => suites.extend(BESIDE_KAFKA),
+            "own" => suites.extend(BASELINE_SUITES),
+            "kafka" => suites.extend(KAFKA_SUITES),
             other => match <Suite as clap::ValueEnum>::from_str(other, true) {
                 Ok(suite) => suites.push(suite),
                 Err(_) => bail!("unknown suite {other}"),
@@ -590,55 +597,65 @@ fn compare(args: &CompareArgs) -> Result<()> {
     let runs = args.runs.unwrap_or(args.pairs);
     if args.versus.is_requested() {
         let rounds = Rounds { warmup: args.warmup, measured: runs };
-        return commands::compare::versus_command(&args.versus, &args.brokers, &args.place, rounds);
+        return commands::compare::versus_command(
+            &args.versus,
+            &args.brokers,
+            &args.placement,
+            rounds,
+        );
     }
+
     let mut report = new_report();
-    let place = args.place.place()?;
-    say(&report.machine)?;
-    canary::warm_up(&place.dir, 2 << 30)?;
-    report.canaries.push(canary::take(&place)?);
+    let placement = args.placement.placement()?;
+    print_line(&report.machine)?;
+    canary::warm_up(&placement.dir, 2 << 30)?;
+    report.canaries.push(canary::measure(&placement)?);
+
     let options = SuiteOptions {
         brokers: args.brokers.specs()?,
         rounds: runs,
         warmup: args.warmup,
         scale: args.scale,
-        place: place.clone(),
+        placement: placement.clone(),
     };
     for suite in suites_named(&args.suite)? {
         let result = suites::run(suite, &options)?;
-        say(&report::suite_table(&result))?;
+        print_line(&report::suite_table(&result))?;
         report.suites.push(result);
-        finish(&report, &args.place)?;
+        finish(&report, &args.placement)?;
     }
-    report.canaries.push(canary::take(&place)?);
-    say(&report::canary_table(&report.canaries))?;
-    finish(&report, &args.place)
+
+    report.canaries.push(canary::measure(&placement)?);
+    print_line(&report::canary_table(&report.canaries))?;
+    finish(&report, &args.placement)
 }
 
 fn idle(args: &IdleArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let window = Duration::from_secs(args.seconds);
-    let (connections, partitions) = (args.connections, args.partitions);
+    let connections = args.connections;
+    let partitions = args.partitions;
+
     for spec in args.brokers.specs()? {
-        let figures = suites::idle(&spec, IdleOptions { connections, partitions, window }, &place)?;
-        say(&report::figures_table(&figures))?;
-        report.tables.push(figures);
+        let figures =
+            suites::idle(&spec, IdleOptions { connections, partitions, window }, &placement)?;
+        add_table(&mut report, figures)?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }
 
 fn shards(args: &ShardsArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let rounds = Rounds { warmup: args.warmup.max(1), measured: args.pairs };
     let options = ShardsOptions { counts: args.counts.clone(), rounds, scale: args.scale };
+
     for suite in &args.suite {
         for spec in args.brokers.specs()? {
-            let figures = suites::shards(*suite, &spec, &options, &place)?;
-            say(&report::figures_table(&figures))?;
-            report.tables.push(figures);
-            finish(&report, &args.place)?;
+            let figures = suites::shards(*suite, &spec, &options, &placement)?;
+            add_table(&mut report, figures)?;
+            finish(&report, &args.placement)?;
         }
     }
     Ok(())
@@ -646,7 +663,7 @@ fn shards(args: &ShardsArgs) -> Result<()> {
 
 fn partitions(args: &PartitionsArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let options = PartitionsOptions {
         partitions: args.partitions,
         batch_bytes: args.batch_bytes,
@@ -654,33 +671,30 @@ fn partitions(args: &PartitionsArgs) -> Result<()> {
         batches: args.batches.max(1),
         pairs: args.pairs.max(1),
     };
+
     for spec in args.brokers.specs()? {
-        let figures = suites::partitions(&spec, options, &place)?;
-        say(&report::figures_table(&figures))?;
-        report.tables.push(figures);
-        finish(&report, &args.place)?;
+        let figures = suites::partitions(&spec, options, &placement)?;
+        add_table(&mut report, figures)?;
+        finish(&report, &args.placement)?;
     }
     Ok(())
 }
 
 fn start(args: &StartArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let StartArgs { partitions, repeats, load_mb, .. } = *args;
-    for figures in suites::start(
-        &args.brokers.specs()?,
-        StartOptions { partitions, repeats, load_mb },
-        &place,
-    )? {
-        say(&report::figures_table(&figures))?;
-        report.tables.push(figures);
+    let options = StartOptions { partitions, repeats, load_mb };
+
+    for figures in suites::start(&args.brokers.specs()?, options, &placement)? {
+        add_table(&mut report, figures)?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }
 
 fn transactions(args: &TransactionsArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let options = TransactionsOptions {
         producers: args.producers.max(1),
         transactions: args.transactions.max(1),
@@ -689,21 +703,22 @@ fn transactions(args: &TransactionsArgs) -> Result<()> {
         partitions: args.partitions.max(1),
         rounds: args.rounds.max(1),
     };
-    let figures = suites::transactions(&args.brokers.specs()?, options, &place)?;
-    say(&report::figures_table(&figures))?;
-    report.tables.push(figures);
-    finish(&report, &args.place)
+
+    let figures = suites::transactions(&args.brokers.specs()?, options, &placement)?;
+    add_table(&mut report, figures)?;
+    finish(&report, &args.placement)
 }
 
 fn latency(args: &LatencyArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let mut specs = args.brokers.specs()?;
     if !args.no_sink {
-        let (kind, serve, files) = (Kind::Sink, Loop::Epoll, Files::Recycled);
-        specs.insert(0, Spec::Baseline { kind, serve, files, fetch_bytes: 0 });
+        specs.insert(0, Spec::epoll_baseline(Kind::Sink, Files::Recycled));
     }
-    let (record_bytes, records_max) = (args.record_bytes, args.records);
+
+    let record_bytes = args.record_bytes;
+    let records_max = args.records;
     let options = LatencyOptions {
         rates: args.rates.clone(),
         seconds: args.seconds,
@@ -713,25 +728,27 @@ fn latency(args: &LatencyArgs) -> Result<()> {
         partitions: args.partitions,
         connections: args.connections,
     };
-    report.latencies = suites::latency(&specs, &options, &place)?;
+    report.latencies = suites::latency(&specs, &options, &placement)?;
+
     let title = format!(
         "open-loop latency: {records_max} record(s) of {record_bytes} B per request, {} \
          partitions, {} connections, acks=1, {} runs of {} s",
         args.partitions, args.connections, args.repeats, args.seconds
     );
     let figures = suites::latency_figures(title, &report.latencies);
-    say(&report.machine)?;
-    say(&report::figures_table(&figures))?;
-    report.tables.push(figures);
-    finish(&report, &args.place)
+
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
+    finish(&report, &args.placement)
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "bytes of a disk are far below 2^52")]
 #[allow(clippy::cast_sign_loss, reason = "an amount of data is positive")]
 fn compaction(args: &CompactionArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
-    say(&report.machine)?;
+    let placement = args.placement.placement()?;
+    print_line(&report.machine)?;
+
     let gb = match (args.gb, std::env::var("MILLRACE_GB")) {
         (Some(gb), _) => gb,
         (None, Ok(text)) => text.parse().context("MILLRACE_GB")?,
@@ -753,12 +770,13 @@ fn compaction(args: &CompactionArgs) -> Result<()> {
             .cleaner_rate
             .map_or(suites::UNBOUNDED.to_owned(), |rate| rate.to_string()),
     };
+
     let specs = args.brokers.specs()?;
     if args.quiet {
-        report.tables.push(suites::compaction_quiet(&specs, &options, &place)?);
+        report.tables.push(suites::compaction_quiet(&specs, &options, &placement)?);
     } else {
         (report.compactions, report.latencies) =
-            suites::compaction_beside(&specs, &options, &place)?;
+            suites::compaction_under_load(&specs, &options, &placement)?;
         let title = format!(
             "producer during a compaction of {gb} GB with {} keys: {} records of {} B per \
              request, {} partitions, {} connections, phases of {} s; goal: p99 ratio <= 1.25",
@@ -771,21 +789,23 @@ fn compaction(args: &CompactionArgs) -> Result<()> {
         );
         report.tables.push(suites::compaction_figures(title, &report.compactions));
     }
+
     for figures in &report.tables {
-        say(&report::figures_table(figures))?;
+        print_line(&report::figures_table(figures))?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }
 
 fn groups(args: &GroupsArgs) -> Result<()> {
     let mut report = new_report();
-    let place = args.place.place()?;
+    let placement = args.placement.placement()?;
     let options = GroupLoadOptions {
         commits: args.commits,
         groups: args.groups.max(1),
         partitions: args.partitions.max(1),
         per_request: args.per_request.max(1),
     };
+
     for mut spec in args.brokers.specs()? {
         match &mut spec {
             Spec::Millrace { set, .. } => set.extend(GROUP_LOAD_SETTINGS.map(str::to_owned)),
@@ -793,11 +813,10 @@ fn groups(args: &GroupsArgs) -> Result<()> {
                 bail!("only Millrace reports coordinator loading")
             }
         }
-        let figures = suites::group_load(&spec, options, &place)?;
-        say(&report::figures_table(&figures))?;
-        report.tables.push(figures);
+        let figures = suites::group_load(&spec, options, &placement)?;
+        add_table(&mut report, figures)?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }
 
 fn plot(args: &PlotArgs) -> Result<()> {
@@ -805,7 +824,7 @@ fn plot(args: &PlotArgs) -> Result<()> {
     ensure!(!files.is_empty(), "{} has no valid figures to draw", args.report.display());
 
     for file in files {
-        say(&file.display().to_string())?;
+        print_line(&file.display().to_string())?;
     }
     Ok(())
 }
@@ -815,29 +834,41 @@ fn produce(args: &ProduceArgs) -> Result<()> {
     if args.create {
         Client::connect(args.bootstrap)?.create_topic(&args.topic, args.partitions, &[])?;
     }
+
     let records_max = if args.batch_bytes == 0 { args.records } else { usize::MAX };
     let batch =
         BatchShape { batch_bytes: args.batch_bytes, record_bytes: args.record_bytes, records_max };
-    let (topic, partitions, acks) = (args.topic.clone(), args.partitions, args.acks);
+    let topic = args.topic.clone();
+    let partitions = args.partitions;
+    let acks = args.acks;
     let mut plan = ProducePlan::new(&ProduceShape { topic, partitions, batch, acks })?;
     plan.spread(args.spread);
+
     let pace = args.rate.map_or(Pace::Closed, Pace::Open);
-    let (connections, depth, requests) = (args.connections, args.depth, args.requests);
+    let connections = args.connections;
+    let depth = args.depth;
+    let requests = args.requests;
     let before = args.pid.map(meter::read).transpose()?;
     let options = RunOptions { connections, depth, requests, pace };
     let outcome = load::run(args.bootstrap, &mut plan, options)?;
     let after = args.pid.map(meter::read).transpose()?;
-    say(&outcome_lines(&outcome))?;
+
+    print_line(&outcome_lines(&outcome))?;
     let mut figures = outcome_figures(&outcome);
     if let (Some(before), Some(after)) = (before, after) {
         let used = after.since(before);
-        let (cpu, bytes, requests) =
-            (used.cpu_ns as f64, outcome.record_bytes as f64, outcome.requests as f64);
-        let (gb, million) = (cpu / bytes, cpu / requests / 1000.0);
-        say(&format!("server: {gb:.3} CPU-s/GB, {million:.2} CPU-s per million requests"))?;
-        figures.push(("server CPU-s/GB", gb));
-        figures.push(("server CPU-s per million requests", million));
+        let cpu = used.cpu_ns as f64;
+        let bytes = outcome.record_bytes as f64;
+        let requests = outcome.requests as f64;
+        let per_gb = cpu / bytes;
+        let per_million = cpu / requests / 1000.0;
+        print_line(&format!(
+            "server: {per_gb:.3} CPU-s/GB, {per_million:.2} CPU-s per million requests"
+        ))?;
+        figures.push(("server CPU-s/GB", per_gb));
+        figures.push(("server CPU-s per million requests", per_million));
     }
+
     if let Some(path) = &args.json {
         let columns = figures.iter().map(|(name, _)| (*name).to_owned()).collect();
         let rows = vec![figures.iter().map(|(_, value)| value.to_string()).collect()];
@@ -889,6 +920,7 @@ fn outcome_lines(outcome: &Outcome) -> String {
 fn main() -> Result<()> {
     sys::ignore_broken_pipes();
     let matches = commands::help::arrange(Cli::command()).get_matches();
+
     match Cli::from_arg_matches(&matches)?.command {
         Command::Run(args) => commands::run::run_command(&args),
         Command::Max(args) => commands::max::max_command(&args),
@@ -928,9 +960,9 @@ fn main() -> Result<()> {
         Command::Plot(args) => plot(&args),
         Command::Canary(args) => {
             let report = new_report();
-            let place = args.place()?;
-            let canaries = [canary::take(&place)?];
-            say(&report::canary_table(&canaries))?;
+            let placement = args.placement()?;
+            let canaries = [canary::measure(&placement)?];
+            print_line(&report::canary_table(&canaries))?;
             finish(&Report { canaries: canaries.to_vec(), ..report }, &args)
         }
     }

@@ -40,7 +40,8 @@ pub fn read(pid: u32) -> Result<Reading> {
     let cpu_ns = sys::process_cpu_ns(pid)
         .with_context(|| format!("cannot read the CPU time of process {pid}"))?;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The name in parentheses may hold spaces; fields are counted behind it.
+
+    // The name in parentheses may contain spaces, so the fields are counted from its end.
     let fields = stat.rsplit_once(')').context("stat")?.1;
     let mut fields = fields.split_whitespace().skip(11).map(str::parse::<u64>);
     let user = fields.next().context("utime")??;
@@ -131,11 +132,12 @@ pub(crate) fn tree_of(root: u32) -> Vec<u32> {
             children.entry(parent).or_default().push(pid);
         }
     }
-    let (mut tree, mut at) = (vec![root], 0);
-    while let Some(pid) = tree.get(at) {
-        let found = children.remove(pid).unwrap_or_default();
-        tree.extend(found);
-        at += 1;
+
+    let mut tree = vec![root];
+    let mut visited = 0;
+    while let Some(&pid) = tree.get(visited) {
+        tree.extend(children.remove(&pid).unwrap_or_default());
+        visited += 1;
     }
     tree
 }
@@ -161,7 +163,8 @@ impl Machine {
         let line = stat.lines().next().context("/proc/stat is empty")?;
         let ticks: Vec<u64> =
             line.split_whitespace().skip(1).filter_map(|text| text.parse().ok()).collect();
-        // user nice system idle iowait irq softirq steal; guests are part of user.
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
+        // included in user time.
         let total: u64 = ticks.iter().take(8).sum();
         let idle: u64 = ticks.iter().skip(3).take(2).sum();
         Ok(Self { total, steal: ticks.get(7).copied().unwrap_or(0), busy: total - idle })
@@ -197,8 +200,9 @@ impl SyscallCounter {
             .stderr(Stdio::piped())
             .spawn()
             .ok();
+
         if child.is_some() {
-            // perf says nothing when it has attached; what it misses at the front is little.
+            // `perf` does not report when it has attached.
             std::thread::sleep(ATTACH_TIME);
         }
         Self(child)
@@ -209,6 +213,7 @@ impl SyscallCounter {
         let child = self.0.as_mut()?;
         let pid = child.id().to_string();
         Command::new("kill").args(["-INT", &pid]).status().ok()?;
+
         let mut text = String::new();
         child.stderr.take()?.read_to_string(&mut text).ok()?;
         child.wait().ok()?;

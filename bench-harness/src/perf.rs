@@ -11,9 +11,9 @@ use std::time::SystemTime;
 
 use anyhow::{Result, bail};
 
-use crate::run::found::{Found, Latency, Second};
+use crate::run::recorder::Counts;
+use crate::run::result::{Latency, RunResult, Second};
 use crate::run::setup::Plan;
-use crate::run::tape::Counts;
 
 const MB: f64 = 1024.0 * 1024.0;
 
@@ -36,7 +36,7 @@ impl Window {
         self.bytes += counts.acknowledged_bytes + counts.received_bytes;
         self.latency_ms += second.publish_mean / 1e3 * counts.acknowledged as f64;
         self.latency_ms_max =
-            self.latency_ms_max.max(second.publish.map_or(0.0, |four| four[3] / 1e3));
+            self.latency_ms_max.max(second.publish.map_or(0.0, |latency| latency.max / 1e3));
         self.seconds
     }
 
@@ -54,12 +54,13 @@ impl Window {
     }
 }
 
-/// Returns a producer's summary line. `what` follows the count, and is empty or ` steady state`.
-pub fn sent_total(latency: &Latency, bytes: u64, seconds: f64, what: &str) -> String {
-    let (records, seconds) = (latency.count, seconds.max(1e-9));
+/// Returns a producer's summary line. `qualifier` follows the count, and is empty or ` steady state`.
+pub fn sent_total(latency: &Latency, bytes: u64, seconds: f64, qualifier: &str) -> String {
+    let records = latency.count;
+    let seconds = seconds.max(1e-9);
     let ms = |us: f64| us / 1e3;
     format!(
-        "{records}{what} records sent, {:.6} records/sec ({:.2} MB/sec), {:.2} ms avg latency, {:.2} ms max latency, \
+        "{records}{qualifier} records sent, {:.6} records/sec ({:.2} MB/sec), {:.2} ms avg latency, {:.2} ms max latency, \
          {:.0} ms 50th, {:.0} ms 95th, {:.0} ms 99th, {:.0} ms 99.9th.",
         records as f64 / seconds,
         bytes as f64 / MB / seconds,
@@ -83,16 +84,18 @@ pub fn read_header(is_detailed: bool) -> String {
 
 /// Returns the columns after a consumer's timestamps: the total read so far and the rate over the
 /// `last` interval of `seconds`. The fetch time is the part of the interval without a rebalance.
-pub fn read_figures(all: &Counts, last: &Counts, seconds: f64) -> String {
+pub fn read_figures(total: &Counts, last: &Counts, seconds: f64) -> String {
     let ms = (seconds * 1e3).round().max(1.0);
     let rebalance_ms = (last.rebalance_ns as f64 / 1e6).round().min(ms - 1.0);
     let fetch_ms = ms - rebalance_ms;
-    let (mb, records) = (last.received_bytes as f64 / MB, last.received as f64);
+    let mb = last.received_bytes as f64 / MB;
+    let records = last.received as f64;
+
     format!(
         "{:.4}, {:.4}, {}, {:.4}, {rebalance_ms}, {fetch_ms}, {:.4}, {:.4}",
-        all.received_bytes as f64 / MB,
+        total.received_bytes as f64 / MB,
         mb / ms * 1e3,
-        all.received,
+        total.received,
         records / ms * 1e3,
         mb / fetch_ms * 1e3,
         records / fetch_ms * 1e3
@@ -101,36 +104,39 @@ pub fn read_figures(all: &Counts, last: &Counts, seconds: f64) -> String {
 
 /// Returns the seconds until a consumer's last record, and its totals for that time. Without
 /// records, the time is that of its rebalances.
-pub fn read_total(found: &Found) -> (f64, String) {
-    let (mut all, mut seconds) = (found.totals, found.steady_s);
-    if all.received == 0 {
-        seconds = all.rebalance_ns as f64 / 1e9;
+pub fn read_total(result: &RunResult) -> (f64, String) {
+    let mut total = result.totals;
+    let mut seconds = result.steady_s;
+    if total.received == 0 {
+        seconds = total.rebalance_ns as f64 / 1e9;
     } else {
-        let within = found.seconds.iter().filter(|one| (one.second as f64) < seconds);
-        all.rebalance_ns = within.map(|one| one.counts.rebalance_ns).sum();
+        let within = result.seconds.iter().filter(|second| (second.second as f64) < seconds);
+        total.rebalance_ns = within.map(|second| second.counts.rebalance_ns).sum();
     }
-    (seconds, read_figures(&all, &all, seconds))
+    (seconds, read_figures(&total, &total, seconds))
 }
 
 /// Formats a UTC time with a Java `SimpleDateFormat` pattern. Only the fields from years to
 /// milliseconds are supported.
-pub fn date(at: SystemTime, pattern: &str) -> Result<String> {
-    let at = time::OffsetDateTime::from(at);
-    let (mut out, mut symbols) = (String::new(), pattern.chars().peekable());
+pub fn date(moment: SystemTime, pattern: &str) -> Result<String> {
+    let moment = time::OffsetDateTime::from(moment);
+    let mut out = String::new();
+    let mut symbols = pattern.chars().peekable();
     while let Some(symbol) = symbols.next() {
         let mut width = 1;
         while symbol.is_ascii_alphabetic() && symbols.next_if_eq(&symbol).is_some() {
             width += 1;
         }
+
         let value = match symbol {
-            'y' if width == 2 => at.year() % 100,
-            'y' => at.year(),
-            'M' if width < 3 => u8::from(at.month()).into(),
-            'd' => at.day().into(),
-            'H' => at.hour().into(),
-            'm' => at.minute().into(),
-            's' => at.second().into(),
-            'S' => at.millisecond().into(),
+            'y' if width == 2 => moment.year() % 100,
+            'y' => moment.year(),
+            'M' if width < 3 => u8::from(moment.month()).into(),
+            'd' => moment.day().into(),
+            'H' => moment.hour().into(),
+            'm' => moment.minute().into(),
+            's' => moment.second().into(),
+            'S' => moment.millisecond().into(),
             other if other.is_ascii_alphabetic() => {
                 bail!("date formats support only y, M, d, H, m, s and S, not {other}")
             }
@@ -180,9 +186,10 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
+    use crate::run::result::Percentiles;
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_follow_the_pattern_and_the_calendar() {
         let pattern = "yyyy-MM-dd HH:mm:ss:SSS";
         for (ms, text) in [
             (0, "1970-01-01 00:00:00:000"),
@@ -192,24 +199,25 @@ mod tests {
             (4_107_542_399_999, "2100-02-28 23:59:59:999"),
             (4_107_542_400_000, "2100-03-01 00:00:00:000"),
         ] {
-            let at = UNIX_EPOCH + Duration::from_millis(ms);
-            assert_eq!(date(at, pattern).unwrap(), text);
+            let moment = UNIX_EPOCH + Duration::from_millis(ms);
+            assert_eq!(date(moment, pattern).unwrap(), text);
         }
         assert_eq!(date(UNIX_EPOCH, "d.M.yy").unwrap(), "1.1.70");
         assert!(date(UNIX_EPOCH, "EEE").is_err());
     }
 
     #[test]
-    fn lines_are_those_of_kafkas_tools() {
+    fn output_matches_kafkas_tools() {
         let mut window = Window::default();
         let counts =
             Counts { acknowledged: 4006, acknowledged_bytes: 400_600, ..Default::default() };
-        let publish = Some([0.0, 0.0, 0.0, 27_000.0]);
+        let publish = Some(Percentiles { p50: 0.0, p99: 0.0, p999: 0.0, max: 27_000.0 });
         window.add(&Second { counts, publish, publish_mean: 7_200.0, ..Second::default() });
         assert_eq!(
             window.sent_line(),
             "4006 records sent, 4006.0 records/sec (0.38 MB/sec), 7.2 ms avg latency, 27.0 ms max latency."
         );
+
         let latency = Latency {
             count: 20_000,
             mean: 26_940.0,
@@ -225,6 +233,7 @@ mod tests {
             "20000 records sent, 4000.000000 records/sec (0.38 MB/sec), 26.94 ms avg latency, 682.00 ms max latency, \
              6 ms 50th, 168 ms 95th, 179 ms 99th, 182 ms 99.9th."
         );
+
         let all = Counts { received: 30_000, received_bytes: 30 << 20, ..Counts::default() };
         let last = Counts {
             received: 10_000,

@@ -33,7 +33,8 @@ impl<'a> Plots<'a> {
 
     /// Writes a file that is named after the words of `title`, and numbered if that name is taken.
     pub(crate) fn svg(&mut self, title: &str, svg: &str) -> Result<()> {
-        let words = title.split(|it: char| !it.is_alphanumeric()).filter(|word| !word.is_empty());
+        let words =
+            title.split(|symbol: char| !symbol.is_alphanumeric()).filter(|word| !word.is_empty());
         let name = words.collect::<Vec<_>>().join("-").to_lowercase();
         let mut path = self.dir.join(format!("{name}.svg"));
         if self.files.contains(&path) {
@@ -76,14 +77,14 @@ impl<'a> Plots<'a> {
             self.svg(&suite.name, &cpu_per_request(suite).svg())?;
         }
 
-        let mut rates: Vec<f64> = report.latencies.iter().map(|one| one.rate).collect();
+        let mut rates: Vec<f64> = report.latencies.iter().map(|latency| latency.rate).collect();
         rates.sort_by(f64::total_cmp);
         rates.dedup();
         for rate in rates {
             let curves: Vec<&LatencyResult> = report
                 .latencies
                 .iter()
-                .filter(|one| one.rate.to_bits() == rate.to_bits())
+                .filter(|latency| latency.rate.to_bits() == rate.to_bits())
                 .collect();
             self.lines(&format!("latency-{rate:.0}"), &percentiles(&curves, rate))?;
         }
@@ -127,15 +128,15 @@ fn cpu_per_request(suite: &SuiteResult) -> BarChart {
 }
 
 fn percentiles(curves: &[&LatencyResult], rate: f64) -> Chart {
-    let series = curves.iter().map(|one| Series {
-        name: one.server.clone(),
-        points: one.curve.iter().map(|(at, us)| (*at, us.max(1.0))).collect(),
+    let series = curves.iter().map(|latency| Series {
+        name: latency.server.clone(),
+        points: latency.curve.iter().map(|(percentile, us)| (*percentile, us.max(1.0))).collect(),
     });
     Chart {
         title: format!("Produce latency at {rate:.0} requests/s"),
         note: "Latency percentile, measured from the scheduled send time to the response"
             .to_owned(),
-        x: Axis { scale: Scale::Nines, label: |at| format!("{at} %") },
+        x: Axis { scale: Scale::Nines, label: |percentile| format!("{percentile} %") },
         y: Axis { scale: Scale::Log, label: time },
         series: series.collect(),
         shaded_to: None,
@@ -150,10 +151,10 @@ mod tests {
     #[test]
     fn a_latency_plot_names_every_server() {
         let dir = tempfile::tempdir().unwrap();
-        let one = |server: &str, us: f64| LatencyResult {
+        let latency = |server: &str, us: f64| LatencyResult {
             server: server.to_owned(),
             rate: 1000.0,
-            answered_per_s: 1000.0,
+            achieved_per_s: 1000.0,
             p50_us: us,
             p99_us: us,
             p99_worst_us: us,
@@ -162,8 +163,9 @@ mod tests {
             late_us: 0.0,
             curve: vec![(50.0, us), (99.0, 3.0 * us), (99.9, 9.0 * us)],
         };
-        let latencies = vec![one("first", 100.0), one("second", 2000.0)];
+        let latencies = vec![latency("first", 100.0), latency("second", 2000.0)];
         let report = Report { latencies, ..Report::default() };
+
         let files = draw(&report, dir.path()).unwrap();
         assert_eq!(files, [dir.path().join("latency-1000.svg")]);
         let picture = std::fs::read_to_string(&files[0]).unwrap();

@@ -11,40 +11,41 @@ use crate::load::{
     self, BatchShape, Consume, FetchPlan, FetchShape, Outcome, Pace, ProducePlan, ProduceShape,
     RunOptions, build_batch,
 };
-use crate::run::found::Found;
-use crate::server::{Place, Server, Spec};
+use crate::run::result::RunResult;
+use crate::server::{Placement, Server, Spec};
 use crate::{canary, meter};
 
-/// What is moved for it, bytes, in so many requests at most.
-const MOVED_BYTES: usize = 64 << 20;
+/// A measurement transfers this many bytes, in at most [`REQUESTS_MAX`] requests.
+const TRANSFER_BYTES: usize = 64 << 20;
 const REQUESTS_MAX: usize = 50_000;
-/// Of a batch with one empty record, and a little more.
+/// An upper bound on the size of a batch with one empty record.
 const BATCH_BYTES_MIN: usize = 80;
 const FETCH_BYTES: u32 = 1 << 20;
 
 /// Returns the baselines' CPU-seconds per GB of a run's keys and values, or `None` if it produced
 /// nothing.
-pub fn cpu_s_per_gb(found: &Found, place: &Place) -> Result<Option<f64>> {
-    let counts = &found.totals;
+pub fn cpu_s_per_gb(result: &RunResult, placement: &Placement) -> Result<Option<f64>> {
+    let counts = &result.totals;
     if counts.batches == 0 || counts.acknowledged_bytes == 0 {
         return Ok(None);
     }
+
     let batch_bytes = usize::try_from(counts.batch_bytes / counts.batches)?.max(BATCH_BYTES_MIN);
-    let reads = if found.plan.consumers > 0 { found.plan.groups } else { 0 };
-    let moved = written(batch_bytes, place)? + reads as f64 * read(place)?;
-    Ok(Some(moved * counts.batch_bytes as f64 / counts.acknowledged_bytes as f64))
+    let reads = if result.plan.consumers > 0 { result.plan.groups } else { 0 };
+    let cost_per_gb = write_cost(batch_bytes, placement)? + reads as f64 * read_cost(placement)?;
+    Ok(Some(cost_per_gb * counts.batch_bytes as f64 / counts.acknowledged_bytes as f64))
 }
 
-fn written(batch_bytes: usize, place: &Place) -> Result<f64> {
+fn write_cost(batch_bytes: usize, placement: &Placement) -> Result<f64> {
     let batch = one_record(batch_bytes);
     let shape = ProduceShape { topic: "raw".to_owned(), partitions: 1, batch, acks: 1 };
     let mut plan = ProducePlan::new(&shape)?;
-    let run = closed((MOVED_BYTES / batch_bytes).min(REQUESTS_MAX));
-    canary::warm_up(&place.dir, MOVED_BYTES)?;
-    cost(Kind::SinkCo, Files::Fresh, place, |server| load::run(server.addr(), &mut plan, run))
+    let run = closed((TRANSFER_BYTES / batch_bytes).min(REQUESTS_MAX));
+    canary::warm_up(&placement.dir, TRANSFER_BYTES)?;
+    cost(Kind::SinkCo, Files::Fresh, placement, |server| load::run(server.addr(), &mut plan, run))
 }
 
-fn read(place: &Place) -> Result<f64> {
+fn read_cost(placement: &Placement) -> Result<f64> {
     let shape = BatchShape {
         batch_bytes: FETCH_BYTES as usize,
         record_bytes: 1000,
@@ -61,11 +62,12 @@ fn read(place: &Place) -> Result<f64> {
         consume: Consume::Copy,
         leaders: vec![0],
     })?;
-    let run = closed(MOVED_BYTES / FETCH_BYTES as usize);
-    cost(Kind::Source, Files::Nowhere, place, |server| load::run(server.addr(), &mut plan, run))
+
+    let run = closed(TRANSFER_BYTES / FETCH_BYTES as usize);
+    cost(Kind::Source, Files::Nowhere, placement, |server| load::run(server.addr(), &mut plan, run))
 }
 
-/// A batch of about so many bytes, and no more.
+/// Returns the shape of a batch of at most `batch_bytes`.
 const fn one_record(batch_bytes: usize) -> BatchShape {
     BatchShape { batch_bytes: 0, record_bytes: batch_bytes - BATCH_BYTES_MIN + 1, records_max: 1 }
 }
@@ -74,15 +76,15 @@ const fn closed(requests: usize) -> RunOptions {
     RunOptions { connections: 4, depth: 5, requests: requests as u64 + 1, pace: Pace::Closed }
 }
 
-/// CPU-seconds for a GB of batches.
+/// Returns a baseline's CPU-seconds per GB of batches.
 fn cost(
     kind: Kind,
     files: Files,
-    place: &Place,
+    placement: &Placement,
     run: impl FnOnce(&Server) -> Result<Outcome>,
 ) -> Result<f64> {
     let spec = Spec::Baseline { kind, serve: Loop::Epoll, files, fetch_bytes: FETCH_BYTES };
-    let server = Server::start(&spec, place)?;
+    let server = Server::start(&spec, placement)?;
     let before = meter::read(server.pid())?;
     let outcome = run(&server)?;
     Ok(meter::read(server.pid())?.since(before).cpu_ns as f64 / outcome.record_bytes.max(1) as f64)

@@ -59,15 +59,16 @@ pub fn canary_table(canaries: &[Canaries]) -> String {
         "memcpy s/GB",
         "echo p50 us",
     ]);
-    for (index, one) in canaries.iter().enumerate() {
+
+    for (index, canary) in canaries.iter().enumerate() {
         out.add_row(vec![
             (if index == 0 { "before" } else { "after" }).to_owned(),
-            format!("{:.3}", one.fresh_memory),
-            format!("{:.3}", one.warm_memory),
-            format!("{:.3}", one.fresh_file),
-            format!("{:.3}", one.warm_file),
-            format!("{:.3}", one.memcpy),
-            format!("{:.1}", one.echo_us),
+            format!("{:.3}", canary.fresh_memory),
+            format!("{:.3}", canary.warm_memory),
+            format!("{:.3}", canary.fresh_file),
+            format!("{:.3}", canary.warm_file),
+            format!("{:.3}", canary.memcpy),
+            format!("{:.1}", canary.echo_us),
         ]);
     }
     out.to_string()
@@ -89,22 +90,24 @@ pub fn suite_table(suite: &SuiteResult) -> String {
         "steal %",
         "RSS MB",
     ]);
+
     for arm in &suite.arms {
         out.add_row(vec![
             arm.name.clone(),
-            format!("{:.3}", arm.median_of(|one| one.cpu_s_per_gb)),
-            format!("{:.2}", arm.median_of(|one| one.cpu_us_per_request)),
-            format!("{:.0}", arm.median_of(|one| one.user_percent)),
-            format!("{:.0}", arm.median_of(|one| one.requests_per_s)),
-            format!("{:.0}", arm.median_of(|one| one.mb_per_s)),
-            format!("{:.0}", arm.median_of(|one| one.p50_us)),
-            format!("{:.0}", arm.median_of(|one| one.p99_us)),
+            format!("{:.3}", arm.median_of(|sample| sample.cpu_s_per_gb)),
+            format!("{:.2}", arm.median_of(|sample| sample.cpu_us_per_request)),
+            format!("{:.0}", arm.median_of(|sample| sample.user_percent)),
+            format!("{:.0}", arm.median_of(|sample| sample.requests_per_s)),
+            format!("{:.0}", arm.median_of(|sample| sample.mb_per_s)),
+            format!("{:.0}", arm.median_of(|sample| sample.p50_us)),
+            format!("{:.0}", arm.median_of(|sample| sample.p99_us)),
             arm.syscalls_per_request.map_or("-".to_owned(), |value| format!("{value:.3}")),
-            format!("{:.2}", arm.median_of(|one| one.client_cpu_ratio)),
-            format!("{:.1}", arm.median_of(|one| one.steal_percent)),
+            format!("{:.2}", arm.median_of(|sample| sample.client_cpu_ratio)),
+            format!("{:.1}", arm.median_of(|sample| sample.steal_percent)),
             format!("{:.0}", arm.memory.resident as f64 / 1e6),
         ]);
     }
+
     let mut ratios = table(&["baseline CPU / arm CPU", "median", "95 % interval"]);
     for arm in suite.arms.iter().filter(|arm| !arm.baseline) {
         for (baseline, ratio) in &arm.ratios {

@@ -10,23 +10,23 @@ use crate::html;
 use crate::plot::Plots;
 use crate::plot::bars::BarChart;
 use crate::report::{Report, canary_table, figures_table, read_json};
-use crate::run::found::Found;
 use crate::run::max::Maximum;
+use crate::run::result::RunResult;
 use crate::run::text::tried_figures;
 use crate::stats::Spread;
 use crate::suites::{Costs, cost_figures};
 use crate::table::Table;
-use crate::versus::{Compared, cpu_s_per_gb};
+use crate::versus::{Comparison, cpu_s_per_gb};
 
 /// A report, by the command that wrote it.
 #[derive(Debug)]
 pub enum Results {
     /// The report of `run`.
-    Runs(Vec<Found>),
+    Runs(Vec<RunResult>),
     /// The report of `max`.
     Maximum(Maximum),
     /// The report of `compare --target`.
-    Comparison(Vec<Compared>),
+    Comparison(Vec<Comparison>),
     /// The report of `table`.
     Table(Table),
     /// The report of `headline`.
@@ -76,10 +76,11 @@ impl Results {
                 plots.table(&figures_table(&tried_figures(maximum)))?;
             }
             Self::Comparison(workloads) => {
-                for compared in workloads {
-                    plots.bars(&cpu_chart(compared))?;
-                    for chart in html::comparison_charts(compared) {
-                        plots.lines(&format!("{} {}", compared.load.name, chart.title), &chart)?;
+                for comparison in workloads {
+                    plots.bars(&cpu_chart(comparison))?;
+                    for chart in html::comparison_charts(comparison) {
+                        plots
+                            .lines(&format!("{} {}", comparison.load.name, chart.title), &chart)?;
                     }
                 }
             }
@@ -100,10 +101,10 @@ impl Results {
     }
 }
 
-fn cpu_chart(compared: &Compared) -> BarChart {
-    let bars = compared.sides.iter().filter_map(|side| {
+fn cpu_chart(comparison: &Comparison) -> BarChart {
+    let bars = comparison.sides.iter().filter_map(|side| {
         let costs: Vec<f64> = side.runs.iter().filter_map(cpu_s_per_gb).collect();
         Some((side.name.clone(), Spread::of(&costs)?))
     });
-    BarChart { title: format!("{}: CPU s/GB", compared.load.name), bars: bars.collect() }
+    BarChart { title: format!("{}: CPU s/GB", comparison.load.name), bars: bars.collect() }
 }

@@ -8,12 +8,12 @@
 
 mod batch;
 pub mod broker;
+mod collector;
 mod consumer;
 pub mod content;
 pub mod fault;
 #[cfg(feature = "foreign")]
 mod foreign;
-pub mod found;
 mod group;
 pub mod headers;
 mod host;
@@ -24,12 +24,14 @@ pub mod keys;
 pub mod leaders;
 pub mod ledger;
 mod link;
-mod log;
 pub mod max;
 mod outcome;
 mod producer;
 pub mod protocol;
 mod quota;
+pub mod recorder;
+pub mod recording;
+pub mod result;
 pub mod schedule;
 pub mod search;
 pub mod setup;
@@ -37,7 +39,6 @@ mod share;
 mod shared;
 pub mod stamp;
 mod stock;
-pub mod tape;
 mod target;
 pub mod text;
 pub mod trace;
@@ -45,8 +46,8 @@ pub mod verdict;
 mod warmup;
 pub mod watch;
 
-pub use found::Progress;
 pub use host::Host;
+pub use result::Progress;
 pub(crate) use stock::install_client;
 pub use target::Target;
 
@@ -60,16 +61,16 @@ use millrace_uring::sys;
 
 use crate::meter::SyscallCounter;
 use broker::Broker;
+use collector::Collector;
 use content::Pool;
-use found::{Found, Integrity};
 use group::Members;
 use group::state::Group;
 use leaders::{EARLIEST, LATEST, Leaders};
-use ledger::Writings;
-use log::Log;
-use outcome::{Begun, integrity_of};
+use ledger::ProducerLedger;
+use outcome::{RunStart, integrity_of};
 use protocol::{Address, without_login};
 use quota::Quota;
+use result::{Integrity, RunResult};
 use setup::{Pace, Plan, codec_named};
 use share::membership::Membership;
 use shared::{HEAD_START_NS, Shared, spawn_worker};
@@ -83,19 +84,21 @@ pub fn run(
     plan: &Plan,
     stop: &AtomicBool,
     mut on_second: impl FnMut(Progress<'_>),
-) -> Result<Found> {
-    check(plan)?;
-    if let Some(what) = target.lacks(plan) {
-        bail!("{} does not support {what}", without_login(&target.bootstrap));
+) -> Result<RunResult> {
+    validate(plan)?;
+    if let Some(feature) = target.lacks(plan) {
+        bail!("{} does not support {feature}", without_login(&target.bootstrap));
     }
+
     let warmed = warmup::until_stable(plan, stop, |trial| {
         run_once(target, trial, stop, &mut |progress| {
             on_second(Progress { is_warmup: true, ..progress });
         })
     })?;
-    let mut found = run_once(target, plan, stop, &mut on_second)?;
-    found.add_warmup(warmed);
-    Ok(found)
+
+    let mut result = run_once(target, plan, stop, &mut on_second)?;
+    result.add_warmup(warmed);
+    Ok(result)
 }
 
 fn run_once(
@@ -103,79 +106,98 @@ fn run_once(
     plan: &Plan,
     stop: &AtomicBool,
     on_second: &mut dyn FnMut(Progress<'_>),
-) -> Result<Found> {
+) -> Result<RunResult> {
     if let Some(address) = Address::parse(&target.bootstrap)? {
         #[cfg(feature = "foreign")]
-        return foreign::run((target, address), plan, stop, on_second);
+        return foreign::run(target, address, plan, stop, on_second);
         #[cfg(not(feature = "foreign"))]
         bail!("{address}: {}", protocol::WITHOUT_FOREIGN);
     }
-    if let Some(own) = &target.own {
-        own.prepare_for(plan.fault)?;
+
+    if let Some(managed) = &target.managed {
+        managed.prepare_for(plan.fault)?;
     }
-    let begun = Begun::now();
+
+    let started = RunStart::now();
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
-    let shared = prepare(target, plan, begun.run(), &mut broker).map(Arc::new);
+    let shared = prepare(target, plan, started.run(), &mut broker).map(Arc::new);
     let mut addresses = vec![target.bootstrap.clone()];
-    let played = shared.and_then(|shared| {
-        let played = if plan.has_stock_clients() {
-            stock::play(target, &shared, stop, on_second)
+    let outcome = shared.and_then(|shared| {
+        let outcome = if plan.has_stock_clients() {
+            stock::run_load(target, &shared, stop, on_second)
         } else {
-            play(target, &shared, stop, on_second)
+            run_load(target, &shared, stop, on_second)
         };
-        // Ends the attempts to connect to a target that is gone.
+        // This ends the attempts to reconnect to a target that is gone.
         shared.stop.store(true, Ordering::Relaxed);
         addresses.extend_from_slice(&shared.leaders.map().brokers);
-        played
+        outcome
     });
-    // Also behind a run that could not begin.
-    let deleted = plan.topic.is_none().then(|| {
-        let mut broker = Broker::connect(&addresses.join(","), &target.security)?;
-        broker.delete_topic(&topic_of(plan, begun.run()))
-    });
-    let (mut found, integrity) = played?;
-    if let Some(Err(error)) = deleted {
-        found.errors.insert(format!("cannot delete the temporary topic: {error:#}"), 0);
+
+    // The temporary topic is deleted even if the run could not start.
+    let deleted = if plan.topic.is_none() {
+        Broker::connect(&addresses.join(","), &target.security)
+            .and_then(|mut broker| broker.delete_topic(&topic_of(plan, started.run())))
+    } else {
+        Ok(())
+    };
+
+    let (mut result, integrity) = outcome?;
+    if let Err(error) = deleted {
+        result.errors.insert(format!("cannot delete the temporary topic: {error:#}"), 0);
     }
-    Ok(begun.judge(found, target, integrity, stop))
+    Ok(started.evaluate(result, target, integrity, stop))
 }
 
-/// Connects producers and consumers, and follows them to their end.
-fn play(
+/// Connects the producers and consumers, runs them, and collects their results.
+fn run_load(
     target: &Target,
     shared: &Arc<Shared>,
     stop: &AtomicBool,
     mut on_second: &mut dyn FnMut(Progress<'_>),
-) -> Result<(Found, Integrity)> {
+) -> Result<(RunResult, Integrity)> {
     let plan = &shared.plan;
     // Without producers, the first rebalance is part of the measurement, as in Kafka's tool.
     let is_join_measured = plan.producers == 0 && plan.joins_groups();
-    let members = (!is_join_measured).then(|| Members::start(shared)).transpose()?;
-    members.iter().try_for_each(|it| it.await_stable(stop))?;
-    let share_groups = (0..plan.groups).filter(|_| plan.is_queue());
-    let share_groups: Vec<_> =
-        share_groups.map(|it| Membership::join(shared, it, stop)).collect::<Result<_>>()?;
-    let (sheets, written) = channel();
-    let mut producers = Vec::new();
-    let (mut consumers, mut share_consumers) = (Vec::new(), Vec::new());
-    for thread in 0..plan.producing_threads() {
-        producers.push(producer::Worker::new(Arc::clone(shared), thread, sheets.clone())?);
+    let members = if is_join_measured { None } else { Some(Members::start(shared)?) };
+    if let Some(members) = &members {
+        members.await_stable(stop)?;
     }
-    for thread in 0..if plan.consumers > 0 { plan.threads } else { 0 } {
-        let (shared, sheets) = (Arc::clone(shared), sheets.clone());
-        if plan.is_queue() {
-            share_consumers.push(share::Worker::new(shared, &share_groups, thread, sheets)?);
-        } else {
-            consumers.push(consumer::Worker::new(shared, thread, sheets)?);
+
+    let mut share_groups = Vec::new();
+    if plan.is_queue() {
+        for group in 0..plan.groups {
+            share_groups.push(Membership::join(shared, group, stop)?);
         }
     }
-    drop(sheets);
+
+    let (buckets, receiver) = channel();
+    let mut producers = Vec::new();
+    let mut consumers = Vec::new();
+    let mut share_consumers = Vec::new();
+    for thread in 0..plan.producing_threads() {
+        producers.push(producer::Worker::new(Arc::clone(shared), thread, buckets.clone())?);
+    }
+
+    let consuming_threads = if plan.consumers > 0 { plan.threads } else { 0 };
+    for thread in 0..consuming_threads {
+        let shared = Arc::clone(shared);
+        let buckets = buckets.clone();
+        if plan.is_queue() {
+            share_consumers.push(share::Worker::new(shared, &share_groups, thread, buckets)?);
+        } else {
+            consumers.push(consumer::Worker::new(shared, thread, buckets)?);
+        }
+    }
+    drop(buckets);
+
     let mut watch = target.watch(&target.bootstrap);
-    let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
+    let calls = if plan.counts_calls { watch.as_ref().map(Watch::count_calls) } else { None };
     let quota = Quota::apply(target, plan)?;
     shared.producing.store(producers.len() as u64, Ordering::Release);
     let start_ns = sys::mono().0 + if is_join_measured { 0 } else { HEAD_START_NS };
     let _members = members.map_or_else(|| Members::start(shared), Ok)?;
+
     let mut threads = Threads::default();
     for worker in producers {
         let shared = Arc::clone(shared);
@@ -191,22 +213,27 @@ fn play(
     for worker in share_consumers {
         threads.consumers.push(spawn_worker("consumers", plan, move || worker.run(start_ns))?);
     }
-    let mut log = Log::new(plan, start_ns);
+
+    let mut collector = Collector::new(plan, start_ns);
     let events = std::thread::scope(|scope| {
-        let own = target.own.as_deref();
-        let fault = plan.fault.map(|fault| scope.spawn(move || fault.play(own, shared, start_ns)));
-        log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
-        fault.map_or(Ok(Vec::new()), |it| {
-            it.join().map_err(|_| anyhow!("the fault injection thread panicked"))?
-        })
+        let managed = target.managed.as_deref();
+        let injector =
+            plan.fault.map(|fault| scope.spawn(move || fault.inject(managed, shared, start_ns)));
+        collector.follow(&receiver, &shared.stop, stop, watch.as_mut(), &mut on_second);
+        let Some(injector) = injector else { return Ok(Vec::new()) };
+        injector.join().map_err(|_| anyhow!("the fault injection thread panicked"))?
     });
+
     let outcome = threads.join(shared);
     let calls = calls.and_then(SyscallCounter::finish);
     let verdicts = quota.and_then(Quota::finish).into_iter().collect();
-    Ok((Found { events: events?, verdicts, ..log.finish(plan, watch.as_ref(), calls) }, outcome?))
+    Ok((
+        RunResult { events: events?, verdicts, ..collector.finish(plan, watch.as_ref(), calls) },
+        outcome?,
+    ))
 }
 
-fn check(plan: &Plan) -> Result<()> {
+fn validate(plan: &Plan) -> Result<()> {
     ensure!(plan.producers + plan.consumers > 0, "at least one producer or consumer is required");
     ensure!(
         plan.threads > 0 && plan.in_flight > 0 && plan.groups > 0,
@@ -215,6 +242,7 @@ fn check(plan: &Plan) -> Result<()> {
     ensure!(plan.partitions > 0 || plan.topic.is_some(), "--partitions must be above 0");
     ensure!([0, 1, -1].contains(&plan.acks), "--acks must be 0, 1 or -1 (all)");
     ensure!(!plan.has_transactions() || plan.acks == -1, "transactions need --acks all");
+
     ensure!(plan.producers > 0 || plan.topic.is_some(), "a run without producers needs --topic");
     ensure!(
         plan.fault != Some(fault::Fault::Rebalance) || plan.consumers > 0,
@@ -226,18 +254,19 @@ fn check(plan: &Plan) -> Result<()> {
         !plan.is_queue() || (is_plain && !plan.has_transactions()),
         "--assignment share does not support --topic, --fault, a late group or transactions"
     );
-    if let Some((least, _)) = plan.sizes.bounds() {
+
+    if let Some((smallest, _)) = plan.sizes.bounds() {
         let stamp = plan.stamp_bytes();
         ensure!(
-            least >= stamp || plan.producers == 0,
-            "records of {least} bytes are too small for the {stamp}-byte integrity stamp; \
+            smallest >= stamp || plan.producers == 0,
+            "records of {smallest} bytes are too small for the {stamp}-byte integrity stamp; \
              use larger records or --consumers 0"
         );
     }
     Ok(())
 }
 
-/// Makes the topic if there is none, and learns where its partitions are.
+/// Creates the topic if necessary, and finds its leaders and start offsets.
 fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Result<Shared> {
     let codec = codec_named(&plan.codec)
         .ok_or_else(|| anyhow!("unknown codec {}; see --codec in --help", plan.codec))?;
@@ -246,6 +275,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         Pace::Trace { path, .. } => Trace::read(path)?,
         Pace::Open(_) | Pace::Closed => Trace::default(),
     });
+
     let name = topic_of(plan, run);
     let topic = if plan.topic.is_some() && broker.topic(&name)?.is_some() {
         broker.await_topic(&name)?
@@ -254,6 +284,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         broker.create_topic(&name, plan.partitions, plan.replicas, &plan.topic_configs)?;
         broker.await_partitions(&name, usize::try_from(plan.partitions).unwrap_or(1))?
     };
+
     let leaders = Leaders::follow(&name, &topic, &target.security)?;
     // Existing records are read only by a run without producers.
     let start = if plan.producers == 0 && !plan.reads_from_end { EARLIEST } else { LATEST };
@@ -284,22 +315,24 @@ fn topic_of(plan: &Plan, run: u32) -> String {
 
 #[derive(Default)]
 struct Threads {
-    producers: Vec<JoinHandle<Result<Writings>>>,
+    producers: Vec<JoinHandle<Result<ProducerLedger>>>,
     consumers: Vec<JoinHandle<Result<bool>>>,
 }
 
 impl Threads {
-    /// Waits for all of them, and holds what was read against what was written.
+    /// Waits for all threads, and compares the consumed records with the produced ones.
     fn join(self, shared: &Shared) -> Result<Integrity> {
-        let mut writings = Writings::default();
+        let mut producer_ledger = ProducerLedger::default();
         for thread in self.producers {
-            writings.add(thread.join().map_err(|_| anyhow!("a producer thread panicked"))??);
+            producer_ledger.add(thread.join().map_err(|_| anyhow!("a producer thread panicked"))??);
         }
-        let mut is_whole = true;
+
+        let mut reached_end = true;
         for thread in self.consumers {
-            is_whole &= thread.join().map_err(|_| anyhow!("a consumer thread panicked"))??;
+            reached_end &= thread.join().map_err(|_| anyhow!("a consumer thread panicked"))??;
         }
-        let groups = shared.groups.iter().map(Group::take_readings).collect();
-        Ok(integrity_of(&shared.plan, &writings, groups, is_whole))
+
+        let groups = shared.groups.iter().map(Group::take_ledger).collect();
+        Ok(integrity_of(&shared.plan, &producer_ledger, groups, reached_end))
     }
 }

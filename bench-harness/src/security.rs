@@ -21,41 +21,43 @@ pub fn security_of(properties: &BTreeMap<String, String>) -> Result<Security> {
 
 /// Reads a Java properties file and trims the values.
 pub fn properties_of(path: &Path) -> Result<BTreeMap<String, String>> {
-    let all = Properties::read(Some(path), &[]).map_err(Error::msg)?;
-    Ok(all.pairs().map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
+    let properties = Properties::read(Some(path), &[]).map_err(Error::msg)?;
+    Ok(properties.pairs().map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(pairs: &[(&str, &str)]) -> Result<Security> {
+    fn parse(pairs: &[(&str, &str)]) -> Result<Security> {
         let pairs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         security_of(&pairs.collect())
     }
 
     #[test]
-    fn properties_are_those_of_kafkas_clients() {
+    fn kafka_client_properties_are_parsed() {
         let jaas = "org.apache.kafka.common.security.plain.PlainLoginModule required \
                     username=\"ann\" password=\"secret\";";
-        let login = of(&[("security.protocol", "SASL_PLAINTEXT"), ("sasl.jaas.config", jaas)]);
+        let login = parse(&[("security.protocol", "SASL_PLAINTEXT"), ("sasl.jaas.config", jaas)]);
         assert_eq!(login.unwrap().credentials.unwrap().user, "ann");
-        assert!(of(&[]).unwrap().credentials.is_none());
-        for wrong in [
+        assert!(parse(&[]).unwrap().credentials.is_none());
+
+        for invalid in [
             &[("security.protocol", "TLS")][..],
             &[("security.protocol", "SASL_PLAINTEXT")],
             &[("security.protocol", "SSL"), ("ssl.truststore.location", "/nowhere")],
         ] {
-            assert!(of(wrong).is_err(), "{wrong:?}");
+            assert!(parse(invalid).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_login_is_read_as_people_write_and_save_it() {
+    fn credentials_are_read_from_utf8_and_utf16_with_continuation_lines() {
         let text = "\u{feff}security.protocol: SASL_PLAINTEXT\r\nsasl.jaas.config=\\\r\n  \
                     org.apache.kafka.common.security.plain.PlainLoginModule required \\\r\n  \
                     username=\"a\" \\\r\n  password=\"b\";\r\n";
         let file = tempfile::NamedTempFile::new().expect("a file");
+
         for bytes in
             [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()]
         {

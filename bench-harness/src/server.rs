@@ -2,22 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use millrace_uring::sys;
-use tempfile::TempDir;
 
 use crate::baseline::{Files, Kind, Loop};
-use crate::client;
 use crate::leash::Leash;
+use crate::process::{ServerDir, ServerProcess, free_port, loopback, millrace_command, on_cpus};
 
 /// The kind and configuration of a server.
 #[derive(Clone, Debug)]
@@ -55,6 +52,11 @@ pub enum Spec {
 }
 
 impl Spec {
+    /// Returns a baseline that receives records on an epoll loop.
+    pub const fn epoll_baseline(kind: Kind, files: Files) -> Self {
+        Self::Baseline { kind, serve: Loop::Epoll, files, fetch_bytes: 0 }
+    }
+
     /// Returns a short name for tables.
     pub fn name(&self) -> String {
         match self {
@@ -70,10 +72,10 @@ impl Spec {
                 let build =
                     program.file_stem().map_or("millrace".into(), |name| name.to_string_lossy());
                 let shards = if *shards == 1 { String::new() } else { format!(" x{shards}") };
-                let has_own = set.iter().any(|pair| pair.starts_with(SHARD_LISTENERS));
-                let own = if has_own { ", address per shard" } else { "" };
+                let has_shard_listeners = set.iter().any(|pair| pair.starts_with(SHARD_LISTENERS));
+                let listeners = if has_shard_listeners { ", address per shard" } else { "" };
                 let wal = if set.iter().any(|pair| pair == NO_WAL) { ", no WAL" } else { "" };
-                format!("{build} {backend}{shards}{own}{wal}")
+                format!("{build} {backend}{shards}{listeners}{wal}")
             }
             Self::Kafka { .. } => "kafka".to_owned(),
         }
@@ -91,131 +93,122 @@ pub const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
 /// The setting that disables the write-ahead log, so that each log is fsynced separately.
 pub const NO_WAL: &str = "millrace.wal.bytes=0";
 
-/// The name prefix of the servers' data directories.
-pub(crate) const DIRECTORY_PREFIX: &str = "bench-";
-
 /// The directory and CPU for the servers.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Placement {
     /// The parent of each server's directory.
     pub dir: PathBuf,
     /// The CPU for servers. The generator pins itself to another.
     pub server_cpu: Option<usize>,
 }
 
+/// The name under which the tuner imports [`Placement`].
+pub type Place = Placement;
+
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
     spec: Spec,
-    place: Place,
-    child: Child,
-    addr: SocketAddr,
-    admin: Option<SocketAddr>,
-    root: TempDir,
-    start_took: Duration,
+    placement: Placement,
+    instance: Instance,
+    dir: ServerDir,
+    startup_time: Duration,
 }
 
-/// The lowest port a server gets.
-const PORTS_FROM: u16 = 10_000;
-/// Pairs of ports to choose from.
-const PORT_PAIRS: u16 = 10_000;
-/// How long a server may take until it answers.
-const START_TIMEOUT: Duration = Duration::from_mins(2);
-/// How long it may take to end when asked.
-const STOP_TIMEOUT: Duration = Duration::from_mins(1);
+/// One process of a server. A restart replaces it.
+#[derive(Debug)]
+struct Instance {
+    process: ServerProcess,
+    addr: SocketAddr,
+    admin: Option<SocketAddr>,
+}
 
 impl Server {
     /// Starts a server in an empty directory and waits until it responds.
-    pub fn start(spec: &Spec, place: &Place) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&place.dir)?;
+    pub fn start(spec: &Spec, placement: &Placement) -> Result<Self> {
+        let dir = ServerDir::create(&placement.dir)?;
         if let Spec::Kafka { script, .. } = spec {
-            format_kafka(script, &root.path().join("data"))?;
+            format_kafka(script, &dir.data())?;
         }
-        let begun = Instant::now();
-        let mut server = Self::launch_in(root, spec, place, (free_port()?, &[]))?;
+
+        let started = Instant::now();
+        let mut server = Self::launch_in(dir, spec, placement, free_port()?, &[])?;
         server.await_response()?;
-        server.start_took = begun.elapsed();
+        server.startup_time = started.elapsed();
         Ok(server)
     }
 
     /// Starts any Kafka-protocol broker through a script that takes the arguments of Kafka's, but
     /// has no separate formatting step.
-    pub fn start_script(script: &Path, set: Vec<String>, place: &Place) -> Result<Self> {
+    pub fn start_script(script: &Path, set: Vec<String>, placement: &Placement) -> Result<Self> {
         let spec = Spec::Kafka { script: script.to_owned(), set };
-        let mut server = Self::launch_at(&spec, place, free_port()?, &[])?;
+        let mut server = Self::launch_at(&spec, placement, free_port()?, &[])?;
         server.await_response()?;
         Ok(server)
     }
 
     /// Like [`Self::start`], but Apache Kafka is confined to the servers' CPU too.
-    pub(crate) fn start_pinned(spec: &Spec, place: &Place) -> Result<Self> {
-        let inherited = Place { server_cpu: None, ..place.clone() };
-        on_cpus(place.server_cpu.as_slice(), || Self::start(spec, &inherited))
+    pub(crate) fn start_pinned(spec: &Spec, placement: &Placement) -> Result<Self> {
+        let inherited = Placement { server_cpu: None, ..placement.clone() };
+        on_cpus(placement.server_cpu.as_slice(), || Self::start(spec, &inherited))
     }
 
-    /// Starts one of several, which may not answer before the others are there.
-    ///
-    /// - `more`: further arguments.
+    /// Starts a server without waiting for it. A node of a cluster may not respond before the
+    /// others have started.
     pub(crate) fn launch_at(
         spec: &Spec,
-        place: &Place,
+        placement: &Placement,
         port: u16,
-        more: &[String],
+        extra_args: &[String],
     ) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&place.dir)?;
-        Self::launch_in(root, spec, place, (port, more))
+        Self::launch_in(ServerDir::create(&placement.dir)?, spec, placement, port, extra_args)
     }
 
-    fn launch_in(root: TempDir, spec: &Spec, place: &Place, how: (u16, &[String])) -> Result<Self> {
-        let (child, addr, admin) = launch(spec, place, root.path(), how)?;
-        let (spec, place) = (spec.clone(), place.clone());
-        Ok(Self { spec, place, child, addr, admin, root, start_took: Duration::ZERO })
+    fn launch_in(
+        dir: ServerDir,
+        spec: &Spec,
+        placement: &Placement,
+        port: u16,
+        extra_args: &[String],
+    ) -> Result<Self> {
+        let instance = launch(spec, placement, &dir, port, extra_args)?;
+        Ok(Self {
+            spec: spec.clone(),
+            placement: placement.clone(),
+            instance,
+            dir,
+            startup_time: Duration::ZERO,
+        })
     }
 
     pub(crate) fn await_response(&mut self) -> Result<()> {
+        // A baseline is ready once it has reported its address.
         if self.spec.is_baseline() {
             return Ok(());
         }
-
-        let begun = Instant::now();
-        loop {
-            let response = client::await_response(self.addr, Duration::from_millis(200));
-            if let Some(status) = self.child.try_wait()? {
-                bail!("the server exited with {status}:\n{}", self.log_tail());
-            }
-            if response.is_ok() || begun.elapsed() > START_TIMEOUT {
-                return response.map(drop).with_context(|| self.log_tail());
-            }
-        }
+        self.instance.process.await_response(self.instance.addr, &self.dir)
     }
 
     /// Restarts the server on the same directory and port, and returns the time to its first
     /// response.
     pub fn restart(&mut self) -> Result<Duration> {
-        ensure!(self.has_ended()?, "the server is still running");
-        let begun = Instant::now();
-        (self.child, self.addr, self.admin) =
-            launch(&self.spec, &self.place, self.root.path(), (self.addr.port(), &[]))?;
+        ensure!(self.has_exited()?, "the server is still running");
+
+        let started = Instant::now();
+        self.instance = launch(&self.spec, &self.placement, &self.dir, self.addr().port(), &[])?;
         self.await_response()?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     }
 
     /// Returns the time from the first start to the first response. It excludes Kafka's separate
     /// formatting step.
-    pub const fn start_took(&self) -> Duration {
-        self.start_took
+    pub const fn startup_time(&self) -> Duration {
+        self.startup_time
     }
 
     /// Stops the process gracefully and returns how long that took.
     pub fn terminate(&mut self) -> Result<Duration> {
-        let begun = Instant::now();
-        let pid = self.pid().to_string();
-        ensure!(Command::new("kill").args(["-TERM", &pid]).status()?.success(), "kill failed");
-        while self.child.try_wait()?.is_none() {
-            ensure!(begun.elapsed() < STOP_TIMEOUT, "the server did not exit");
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        Ok(begun.elapsed())
+        self.instance.process.terminate()
     }
 
     /// Stops the process gracefully, or kills it if it does not exit, and removes its data.
@@ -225,27 +218,27 @@ impl Server {
 
     /// Kills the process (SIGKILL).
     pub fn kill(&mut self) -> Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
+        self.instance.process.kill()
     }
 
     /// Pauses the process for `time`.
     pub fn halt(&mut self, time: Duration) -> Result<()> {
-        ensure!(!self.has_ended()?, "the server has exited");
-        sys::halt(&self.child, sys::Halt::Begin)?;
+        ensure!(!self.has_exited()?, "the server has exited");
+
+        let child = &self.instance.process.child;
+        sys::halt(child, sys::Halt::Begin)?;
         std::thread::sleep(time);
-        Ok(sys::halt(&self.child, sys::Halt::End)?)
+        Ok(sys::halt(child, sys::Halt::End)?)
     }
 
-    /// Has the process end should this one die.
+    /// Returns a guard that stops the server if this program dies.
     pub(crate) fn leash(&self) -> Result<Leash> {
-        Leash::on(&self.child)
+        Leash::on(&self.instance.process.child)
     }
 
     /// Returns whether the process has exited.
-    pub fn has_ended(&mut self) -> Result<bool> {
-        Ok(self.child.try_wait()?.is_some())
+    pub fn has_exited(&mut self) -> Result<bool> {
+        self.instance.process.has_exited()
     }
 
     /// Returns the server's configuration.
@@ -254,51 +247,41 @@ impl Server {
     }
 
     /// Returns the server's directory and CPU.
-    pub const fn place(&self) -> &Place {
-        &self.place
+    pub const fn placement(&self) -> &Placement {
+        &self.placement
     }
 
     /// Returns the server's address.
     pub const fn addr(&self) -> SocketAddr {
-        self.addr
+        self.instance.addr
     }
 
     /// Returns the process ID.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.instance.process.pid()
     }
 
     /// Returns the log directory.
     pub fn log_dir(&self) -> PathBuf {
-        let data = self.root.path().join("data");
+        let data = self.dir.data();
         if matches!(self.spec, Spec::Kafka { .. }) { data.join("logs") } else { data }
     }
 
     /// Returns the last lines that the server has logged.
     pub(crate) fn log_tail(&self) -> String {
-        log_tail(self.root.path())
+        self.dir.log_tail()
+    }
+
+    /// Returns one metric, or 0 if the server does not report it.
+    pub(crate) fn metric(&self, name: &str) -> f64 {
+        self.metrics().get(name).copied().unwrap_or(0.0)
     }
 
     /// Returns the broker's metrics by name, summed over labels. The map is empty for a server
     /// without metrics.
     pub fn metrics(&self) -> BTreeMap<String, f64> {
-        self.admin.and_then(|addr| scrape(addr).ok()).unwrap_or_default()
+        self.instance.admin.and_then(|addr| scrape(addr).ok()).unwrap_or_default()
     }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // An error means that it is gone already.
-        let _ended = self.child.kill();
-        let _reaped = self.child.wait();
-    }
-}
-
-/// Returns the last lines that the server in `root` has logged.
-pub(crate) fn log_tail(root: &Path) -> String {
-    let log = std::fs::read_to_string(root.join("server.log")).unwrap_or_default();
-    let lines: Vec<&str> = log.lines().rev().take(15).collect();
-    lines.into_iter().rev().collect::<Vec<_>>().join("\n")
 }
 
 /// Formats Kafka's log directory, as an administrator does once.
@@ -309,85 +292,67 @@ fn format_kafka(script: &Path, data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A port that is free, and the one above it, which Kafka's controller takes.
-///
-/// Below the kernel's range for outgoing connections: one of those may hold any port above 32,767.
-pub(crate) fn free_port() -> Result<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Benchmarks that start together have adjacent process ids, and must not try the same ports.
-    let start = u16::try_from(std::process::id() * 17 % 4_999).context("port")?;
-    for _ in 0..PORT_PAIRS {
-        let pair = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % PORT_PAIRS;
-        let port = PORTS_FROM + 2 * pair;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok()
-            && TcpListener::bind(("127.0.0.1", port + 1)).is_ok()
-        {
-            return Ok(port);
-        }
-    }
-    bail!("no free port from {PORTS_FROM} to {}", PORTS_FROM + 2 * PORT_PAIRS)
-}
-
-type Launched = (Child, SocketAddr, Option<SocketAddr>);
-
 fn launch(
     spec: &Spec,
-    place: &Place,
-    root: &Path,
-    (port, more): (u16, &[String]),
-) -> Result<Launched> {
-    let log = File::options().create(true).append(true).open(root.join("server.log"))?;
-    let data = root.join("data");
+    placement: &Placement,
+    dir: &ServerDir,
+    port: u16,
+    extra_args: &[String],
+) -> Result<Instance> {
+    let addr = loopback(port);
+    let cpus = placement.server_cpu.as_slice();
+
     match spec {
         Spec::Baseline { kind, serve, files, fetch_bytes } => {
             let mut command = Command::new(own_program()?);
-            command.args(["serve", kind.name(), "--dir"]).arg(&data);
+            command.args(["serve", kind.name(), "--dir"]).arg(dir.data());
             command.args(["--fetch-bytes", &fetch_bytes.to_string()]);
             command.args(["--loop", &value_name(serve)]);
-            command.args(["--files", &value_name(files), "--port", &port.to_string()]).args(more);
-            let mut child = spawn(command.stdout(Stdio::piped()).stderr(log), place)?;
-            let out = child.stdout.take().context("stdout")?;
-            let mut line = String::new();
-            BufReader::new(out).read_line(&mut line)?;
-            let addr = line
-                .trim()
-                .strip_prefix("listening ")
-                .context("the baseline did not report its address")?;
-            Ok((child, addr.parse()?, None))
+            command.args(["--files", &value_name(files), "--port", &port.to_string()]);
+            command.args(extra_args).stdout(Stdio::piped()).stderr(dir.open_log()?);
+
+            let mut process = ServerProcess::spawn(&mut command, cpus)?;
+            let addr = read_baseline_address(&mut process)?;
+            Ok(Instance { process, addr, admin: None })
         }
         Spec::Millrace { program, backend, shards, set } => {
-            let addr = SocketAddr::from(([127, 0, 0, 1], port));
-            let admin = SocketAddr::from(([127, 0, 0, 1], free_port()?));
-            let mut command = Command::new(program);
-            command.args(["serve", "--io-backend", backend, "--listen", &addr.to_string()]);
-            command.args(["--admin", &admin.to_string(), "--shards", &shards.to_string()]);
-            command.arg("--data-dir").arg(&data).args(more);
+            let admin = loopback(free_port()?);
+            let mut command = millrace_command(program, addr, admin, dir);
+            command.args(["--io-backend", backend, "--shards", &shards.to_string()]);
+            command.args(extra_args);
             for pair in set {
                 command.args(["--set", pair]);
             }
-            let child = spawn(command.stdout(log.try_clone()?).stderr(log), place)?;
-            Ok((child, addr, Some(admin)))
+
+            Ok(Instance { process: dir.spawn(&mut command, cpus)?, addr, admin: Some(admin) })
         }
         Spec::Kafka { script, set } => {
-            let addr = SocketAddr::from(([127, 0, 0, 1], port));
             let mut command = Command::new(script);
-            command.arg(addr.port().to_string()).arg(&data).args(set).args(more);
-            command.stdout(log.try_clone()?).stderr(log);
+            command.arg(port.to_string()).arg(dir.data()).args(set).args(extra_args);
 
             // Kafka is not pinned, so it must not inherit the CPU of a pinned generator.
-            let cpus = place.server_cpu.map_or(Vec::new(), |_| (0..sys::online_cpus()).collect());
-            let child = spawn_on(&mut command, &cpus)?;
-            Ok((child, addr, None))
+            let cpus = if cpus.is_empty() { Vec::new() } else { (0..sys::online_cpus()).collect() };
+            Ok(Instance { process: dir.spawn(&mut command, &cpus)?, addr, admin: None })
         }
     }
 }
 
-/// As the command line has it.
-pub(crate) fn value_name(value: &impl ValueEnum) -> String {
-    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+/// Waits for the line in which a baseline reports its address.
+fn read_baseline_address(process: &mut ServerProcess) -> Result<SocketAddr> {
+    let stdout = process.child.stdout.take().context("stdout")?;
+    let mut line = String::new();
+    BufReader::new(stdout).read_line(&mut line)?;
+
+    let addr = line.trim().strip_prefix("listening ");
+    Ok(addr.context("the baseline did not report its address")?.parse()?)
 }
 
-/// This program's path. A test runs from another binary, one directory below the program.
+/// Returns the name of a value on the command line.
+pub(crate) fn value_name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+/// Returns this program's path. A test runs from another binary, one directory below the program.
 fn own_program() -> Result<PathBuf> {
     let current = std::env::current_exe()?;
     if current.file_stem().is_some_and(|name| name == "millrace-bench") {
@@ -397,34 +362,11 @@ fn own_program() -> Result<PathBuf> {
     Ok(directory.join("millrace-bench"))
 }
 
-/// Starts a process on the servers' CPU.
-pub(crate) fn spawn(command: &mut Command, place: &Place) -> Result<Child> {
-    spawn_on(command, place.server_cpu.as_slice())
-}
-
-fn spawn_on(command: &mut Command, cpus: &[usize]) -> Result<Child> {
-    on_cpus(cpus, || Ok(command.stdin(Stdio::null()).spawn()?))
-        .with_context(|| format!("cannot start {}", command.get_program().display()))
-}
-
-/// Runs `start` on a thread that is confined to `cpus`, which its child processes inherit. An empty
-/// list stands for the caller's CPUs.
-fn on_cpus<T: Send>(cpus: &[usize], start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    std::thread::scope(|scope| {
-        let spawner = scope.spawn(|| {
-            if !cpus.is_empty() {
-                sys::confine_thread(cpus)?;
-            }
-            start()
-        });
-        spawner.join().map_err(|_| anyhow::anyhow!("the spawning thread has exited"))?
-    })
-}
-
 fn scrape(addr: SocketAddr) -> Result<BTreeMap<String, f64>> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
+
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(parse_metrics(&text))

@@ -11,6 +11,15 @@ pub struct Estimate {
     pub high: f64,
 }
 
+/// Shows `MEDIAN (LOW - HIGH)`, by default with two decimals.
+impl std::fmt::Display for Estimate {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { median, low, high } = *self;
+        let digits = out.precision().unwrap_or(2);
+        write!(out, "{median:.digits$} ({low:.digits$} - {high:.digits$})")
+    }
+}
+
 /// The median and the range of some samples.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spread {
@@ -36,13 +45,13 @@ impl std::fmt::Display for Spread {
     }
 }
 
-/// Draws for a bootstrap interval.
+/// The number of resamples for a bootstrap interval.
 const RESAMPLES: usize = 2_000;
 
 /// Returns the median and its 95 % bootstrap interval. The result is deterministic, and is zero
 /// without samples.
 pub fn estimate(samples: &[f64]) -> Estimate {
-    estimate_by(samples, |drawn| median(&drawn.iter().map(|sample| **sample).collect::<Vec<f64>>()))
+    estimate_by(samples, |drawn| median_by(drawn, |sample| **sample))
 }
 
 /// Like [`estimate`], for the statistic `figure` instead of the median.
@@ -50,6 +59,8 @@ pub fn estimate_by<T>(samples: &[T], figure: impl Fn(&[&T]) -> f64) -> Estimate 
     if samples.is_empty() {
         return Estimate::default();
     }
+
+    // This is xorshift64 with a fixed seed.
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut draw = || {
         state ^= state << 13;
@@ -57,13 +68,32 @@ pub fn estimate_by<T>(samples: &[T], figure: impl Fn(&[&T]) -> f64) -> Estimate 
         state ^= state << 17;
         &samples[usize::try_from(state % samples.len() as u64).unwrap_or(0)]
     };
+
     let mut figures: Vec<f64> = (0..RESAMPLES)
         .map(|_| figure(&samples.iter().map(|_| draw()).collect::<Vec<&T>>()))
         .collect();
     figures.sort_by(f64::total_cmp);
-    let at = |share: usize| figures[(RESAMPLES * share / 1000).min(RESAMPLES - 1)];
+
+    let quantile = |per_mille: usize| figures[(RESAMPLES * per_mille / 1000).min(RESAMPLES - 1)];
     let all: Vec<&T> = samples.iter().collect();
-    Estimate { median: figure(&all), low: at(25), high: at(975) }
+    Estimate { median: figure(&all), low: quantile(25), high: quantile(975) }
+}
+
+/// Estimates the ratio of a figure between two arms whose samples are in the order of their rounds.
+pub fn paired_ratio<T>(
+    numerators: &[T],
+    denominators: &[T],
+    figure: impl Fn(&T) -> f64,
+) -> Estimate {
+    let pairs = numerators.iter().zip(denominators);
+    let ratios: Vec<f64> =
+        pairs.map(|(numerator, denominator)| figure(numerator) / figure(denominator)).collect();
+    estimate(&ratios)
+}
+
+/// Returns the median of one figure of the samples, or 0 without samples.
+pub fn median_by<T>(samples: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+    median(&samples.iter().map(figure).collect::<Vec<f64>>())
 }
 
 /// Returns the median, or 0 without samples.
@@ -87,6 +117,7 @@ mod tests {
         let spread = estimate(&[1.0, 2.0, 3.0, 4.0, 100.0]);
         assert!((spread.median - 3.0).abs() < 1e-9);
         assert!(spread.low <= spread.median && spread.median <= spread.high);
+
         let equal = estimate(&[2.0; 9]);
         assert_eq!(equal, Estimate { median: 2.0, low: 2.0, high: 2.0 });
         assert!((median(&[1.0, 2.0]) - 1.5).abs() < 1e-9);

@@ -24,8 +24,8 @@ mod trio;
 pub use backfill::{BackfillOptions, backfill};
 pub use budgets::{Case, Cost, Costs, cost_figures, costs, over_budget};
 pub use compaction::{
-    CompactionOptions, CompactionResult, UNBOUNDED, compaction_beside, compaction_figures,
-    compaction_quiet,
+    CompactionOptions, CompactionResult, UNBOUNDED, compaction_figures, compaction_quiet,
+    compaction_under_load,
 };
 pub use failover::failover;
 pub use groups::{GROUP_LOAD_SETTINGS, GroupLoadOptions, group_load};
@@ -43,15 +43,15 @@ pub use start::{StartOptions, start};
 pub use synced::{SyncedOptions, synced};
 pub use tier::{TierOptions, tier};
 pub use transactions::{TransactionsOptions, transactions};
-pub(crate) use trio::has_nodes;
 
 use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::baseline::{Files, Kind, Loop};
-use crate::compare::{Rounds, SuiteResult, Workload, compare};
+use crate::compare::{SuiteResult, Workload, compare};
 use crate::load::{BatchShape, Chatter, Consume, Pace, RunOptions};
-use crate::server::{Place, Spec};
+use crate::rounds::Rounds;
+use crate::server::{Placement, Spec, value_name};
 
 /// A named comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -97,7 +97,7 @@ pub enum Suite {
 }
 
 /// The suites that do not need Kafka.
-pub const OWN: [Suite; 6] = [
+pub const BASELINE_SUITES: [Suite; 6] = [
     Suite::Produce1m,
     Suite::Produce64k,
     Suite::Small,
@@ -107,7 +107,7 @@ pub const OWN: [Suite; 6] = [
 ];
 
 /// The suites that compare with Kafka.
-pub const BESIDE_KAFKA: [Suite; 5] = [
+pub const KAFKA_SUITES: [Suite; 5] = [
     Suite::KafkaProduce1000,
     Suite::KafkaProduce100,
     Suite::KafkaSmall,
@@ -128,7 +128,7 @@ pub struct SuiteOptions {
     /// hypervisor reclaims the pages that were warmed for it.
     pub scale: f64,
     /// The directory and CPU for the servers.
-    pub place: Place,
+    pub placement: Placement,
 }
 
 const KIB: usize = 1024;
@@ -142,7 +142,7 @@ fn baseline(kind: Kind, serve: Loop, files: Files, fetch_bytes: u32) -> Spec {
     Spec::Baseline { kind, serve, files, fetch_bytes }
 }
 
-/// Work of a run, scaled.
+/// Returns the number of requests in a run at this scale.
 #[allow(clippy::cast_possible_truncation, reason = "counts of requests are far below 2^52")]
 fn scaled(requests: u64, scale: f64) -> u64 {
     ((requests as f64 * scale) as u64).max(16)
@@ -151,22 +151,16 @@ fn scaled(requests: u64, scale: f64) -> u64 {
 struct Recipe {
     workload: Workload,
     baselines: Vec<Spec>,
-    says: &'static str,
+    description: &'static str,
     goal: &'static str,
 }
 
-/// A produce recipe: connections, depth and requests are `run`'s.
-fn produce(batch: BatchShape, partitions: i32, run: [u64; 3], scale: f64) -> Workload {
-    Workload::Produce { batch, partitions, acks: 1, run: run_options(run, scale) }
-}
+/// The number of produce requests in flight per connection, as in Kafka's producer.
+const PRODUCE_DEPTH: usize = 5;
 
-fn run_options([connections, depth, requests]: [u64; 3], scale: f64) -> RunOptions {
-    RunOptions {
-        connections: usize::try_from(connections).unwrap_or(1),
-        depth: usize::try_from(depth).unwrap_or(1),
-        requests: scaled(requests, scale),
-        pace: Pace::Closed,
-    }
+fn produce(batch: BatchShape, partitions: i32, connections: usize, requests: u64) -> Workload {
+    let run = RunOptions { connections, depth: PRODUCE_DEPTH, requests, pace: Pace::Closed };
+    Workload::Produce { batch, partitions, acks: 1, run }
 }
 
 fn fetch(
@@ -174,22 +168,24 @@ fn fetch(
     partitions: i32,
     fetch_bytes: u32,
     consume: Consume,
-    run: [u64; 3],
-    scale: f64,
+    connections: usize,
+    requests: u64,
 ) -> Workload {
-    // 256 MiB in all partitions together: in the page cache for certain.
+    // The partitions hold 256 MiB in total, which stays in the page cache.
     let batches = (256 * MIB / batch.batch_bytes) / usize::try_from(partitions).unwrap_or(1);
     let batches = u32::try_from(batches).unwrap_or(1);
-    let run = run_options(run, scale);
+    let run = RunOptions { connections, depth: 1, requests, pace: Pace::Closed };
     Workload::Fetch { batch, partitions, batches, fetch_bytes, consume, run }
 }
 
-fn chatter(kind: Chatter, connections: u64, scale: f64, says: &'static str) -> Recipe {
-    let workload = Workload::Chatter { kind, run: run_options([connections, 1, 40_000], scale) };
+fn chatter(kind: Chatter, connections: usize, scale: f64, description: &'static str) -> Recipe {
+    let run =
+        RunOptions { connections, depth: 1, requests: scaled(40_000, scale), pace: Pace::Closed };
+    let workload = Workload::Chatter { kind, run };
     Recipe {
         workload,
         baselines: Vec::new(),
-        says,
+        description,
         goal: "the same cost with any number of shards",
     }
 }
@@ -211,79 +207,116 @@ fn recipe(suite: Suite, scale: f64) -> Recipe {
             baseline(Kind::Source, Loop::Threads, Files::Nowhere, bytes),
         ]
     };
-    let (k64, m1) = (64 << 10, 1 << 20);
+    let small_fetch = 64 << 10;
+    let large_fetch = 1 << 20;
     let discard = Consume::Discard;
+
     match suite {
         Suite::Produce1m => Recipe {
-            workload: produce(records(MIB, 1000), 1, [1, 5, 128], scale),
+            workload: produce(records(MIB, 1000), 1, 1, scaled(128, scale)),
             baselines: crcsinks(),
-            says: "produce, 1 MiB batches, 1 connection, 5 in flight, 1 partition, acks=1",
+            description: "produce, 1 MiB batches, 1 connection, 5 in flight, 1 partition, acks=1",
             goal: "crcsink / millrace >= 0.90",
         },
         Suite::Produce64k => Recipe {
-            workload: produce(records(64 * KIB, 1000), 1, [1, 5, 2_048], scale),
+            workload: produce(records(64 * KIB, 1000), 1, 1, scaled(2_048, scale)),
             baselines: crcsinks(),
-            says: "produce, 64 KiB batches, 1 connection, 5 in flight, 1 partition, acks=1",
+            description: "produce, 64 KiB batches, 1 connection, 5 in flight, 1 partition, acks=1",
             goal: "crcsink / millrace >= 0.80",
         },
         Suite::Small | Suite::KafkaSmall => Recipe {
             workload: produce(
                 BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 },
                 16,
-                [64, 5, 150_000],
-                scale,
+                64,
+                scaled(150_000, scale),
             ),
             baselines: vec![
                 baseline(Kind::Sink, Loop::Epoll, Files::Recycled, 0),
                 baseline(Kind::Sink, Loop::Epoll, Files::Fresh, 0),
                 baseline(Kind::SinkCo, Loop::Epoll, Files::Recycled, 0),
             ],
-            says: "produce, one 200 B record per request, 64 connections, 5 in flight, 16 partitions",
+            description: "produce, one 200 B record per request, 64 connections, 5 in flight, 16 partitions",
             goal: "sink / millrace >= 1.2, at most 0.15 system calls per request",
         },
         Suite::Fetch64k => Recipe {
-            workload: fetch(records(64 * KIB, 1000), 4, k64, discard, [16, 1, 40_000], scale),
-            baselines: source(k64),
-            says: "fetch, 64 KiB, 16 connections, discarding consumer",
+            workload: fetch(
+                records(64 * KIB, 1000),
+                4,
+                small_fetch,
+                discard,
+                16,
+                scaled(40_000, scale),
+            ),
+            baselines: source(small_fetch),
+            description: "fetch, 64 KiB, 16 connections, discarding consumer",
             goal: "source / millrace >= 0.95",
         },
         Suite::Fetch1m => Recipe {
-            workload: fetch(records(64 * KIB, 1000), 4, m1, discard, [16, 1, 4_000], scale),
-            baselines: source(m1),
-            says: "fetch, 1 MiB, 16 connections, discarding consumer",
+            workload: fetch(
+                records(64 * KIB, 1000),
+                4,
+                large_fetch,
+                discard,
+                16,
+                scaled(4_000, scale),
+            ),
+            baselines: source(large_fetch),
+            description: "fetch, 1 MiB, 16 connections, discarding consumer",
             goal: "source / millrace >= 0.95",
         },
         Suite::Fetch1mCopy => Recipe {
-            workload: fetch(records(64 * KIB, 1000), 4, m1, Consume::Copy, [16, 1, 4_000], scale),
-            baselines: source(m1),
-            says: "fetch, 1 MiB, 16 connections, copying consumer",
+            workload: fetch(
+                records(64 * KIB, 1000),
+                4,
+                large_fetch,
+                Consume::Copy,
+                16,
+                scaled(4_000, scale),
+            ),
+            baselines: source(large_fetch),
+            description: "fetch, 1 MiB, 16 connections, copying consumer",
             goal: "source / millrace >= 0.95",
         },
         Suite::Heartbeats => chatter(Chatter::Heartbeats, 64, scale, "heartbeats of 64 groups"),
         Suite::Metadata => chatter(Chatter::Metadata, 64, scale, "metadata, 64 connections"),
         Suite::LongPolls => chatter(Chatter::LongPolls, 512, scale, "long polls, 512 connections"),
         Suite::KafkaProduce1000 => Recipe {
-            workload: produce(records(256 * KIB, 1000), 6, [1, 5, 512], scale),
+            workload: produce(records(256 * KIB, 1000), 6, 1, scaled(512, scale)),
             baselines: vec![baseline(Kind::Crcsink, Loop::Epoll, Files::Fresh, 0)],
-            says: "produce, 1,000 B records, 256 KiB batches, 6 partitions, 1 connection, acks=1",
+            description: "produce, 1,000 B records, 256 KiB batches, 6 partitions, 1 connection, acks=1",
             goal: "CPU-s per GB at most a fifth of Kafka's",
         },
         Suite::KafkaProduce100 => Recipe {
-            workload: produce(records(128 * KIB, 100), 6, [1, 5, 1_024], scale),
+            workload: produce(records(128 * KIB, 100), 6, 1, scaled(1_024, scale)),
             baselines: vec![baseline(Kind::Crcsink, Loop::Epoll, Files::Fresh, 0)],
-            says: "produce, 100 B records, 128 KiB batches, 6 partitions, 1 connection, acks=1",
+            description: "produce, 100 B records, 128 KiB batches, 6 partitions, 1 connection, acks=1",
             goal: "CPU-s per GB at most a fifth of Kafka's",
         },
         Suite::KafkaFetch1000 => Recipe {
-            workload: fetch(records(256 * KIB, 1000), 6, m1, discard, [6, 1, 4_000], scale),
-            baselines: source(m1),
-            says: "fetch, 1,000 B records, 1 MiB, 6 partitions, 6 connections",
+            workload: fetch(
+                records(256 * KIB, 1000),
+                6,
+                large_fetch,
+                discard,
+                6,
+                scaled(4_000, scale),
+            ),
+            baselines: source(large_fetch),
+            description: "fetch, 1,000 B records, 1 MiB, 6 partitions, 6 connections",
             goal: "comparison with Kafka",
         },
         Suite::KafkaFetch100 => Recipe {
-            workload: fetch(records(128 * KIB, 100), 6, m1, discard, [6, 1, 4_000], scale),
-            baselines: source(m1),
-            says: "fetch, 100 B records, 1 MiB, 6 partitions, 6 connections",
+            workload: fetch(
+                records(128 * KIB, 100),
+                6,
+                large_fetch,
+                discard,
+                6,
+                scaled(4_000, scale),
+            ),
+            baselines: source(large_fetch),
+            description: "fetch, 100 B records, 1 MiB, 6 partitions, 6 connections",
             goal: "comparison with Kafka",
         },
     }
@@ -294,9 +327,14 @@ pub fn run(suite: Suite, options: &SuiteOptions) -> Result<SuiteResult> {
     let recipe = recipe(suite, options.scale);
     let mut specs = recipe.baselines;
     specs.extend(options.brokers.iter().cloned());
-    let name = suite.to_possible_value().map_or(String::new(), |value| value.get_name().to_owned());
+
+    let name = value_name(&suite);
     let rounds = Rounds { warmup: options.warmup, measured: options.rounds };
-    let arms = compare(&specs, &recipe.workload, rounds, &options.place, &name)?;
-    let (workload, goal) = (recipe.says.to_owned(), recipe.goal.to_owned());
-    Ok(SuiteResult { name, workload, goal, arms })
+    let arms = compare(&specs, &recipe.workload, rounds, &options.placement, &name)?;
+    Ok(SuiteResult {
+        name,
+        workload: recipe.description.to_owned(),
+        goal: recipe.goal.to_owned(),
+        arms,
+    })
 }

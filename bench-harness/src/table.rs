@@ -16,8 +16,8 @@ pub use results::{Conditions, Table};
 use crate::headline::attempt::{Attempt, compiler_share};
 use crate::headline::cluster_plan;
 use crate::hosts::{Cluster, Deployment};
-use crate::run::found::State;
 use crate::run::jvm::{COMPILER_SHARE_MAX, Trial, repeat_until_warm};
+use crate::run::result::State;
 use crate::run::setup::{Client, Pace, Plan};
 use crate::run::{Target, run};
 use crate::targets::node::Product;
@@ -123,7 +123,9 @@ impl Session<'_> {
 
     fn plan(&self, load: &Load, product: Product, nodes: u8) -> Plan {
         let mut plan = cluster_plan(load.plan.clone(), product, nodes);
-        if let Some(rate) = plan.constant_rate().filter(|_| self.divides_rates) {
+        if self.divides_rates
+            && let Some(rate) = plan.constant_rate()
+        {
             plan.pace = Pace::constant(rate / f64::from(nodes));
         }
         plan
@@ -144,7 +146,9 @@ impl Session<'_> {
         runs: usize,
         row: &mut Row,
     ) -> Result<()> {
-        if let Some(feature) = system.product.protocol().and_then(|it| it.lacks(&row.plan)) {
+        if let Some(feature) =
+            system.product.protocol().and_then(|protocol| protocol.lacks(&row.plan))
+        {
             row.lacks = Some(feature.to_owned());
             return Ok(());
         }
@@ -177,10 +181,10 @@ impl Session<'_> {
 
         // On a small machine, the compilers would otherwise wait behind dozens of busy threads.
         running.cluster.set_compiler_nice(-10)?;
-        let begun = Instant::now();
+        let started = Instant::now();
         self.precompile(running, &row.plan)?;
 
-        let remaining_s = row.plan.jvm_warmup_s - begun.elapsed().as_secs_f64();
+        let remaining_s = row.plan.jvm_warmup_s - started.elapsed().as_secs_f64();
         let verdict = repeat_until_warm(remaining_s, self.stop, || {
             for _ in 0..ATTEMPTS_PER_RUN {
                 let attempt = self.attempt(running, &row.plan, "warm-up")?;
@@ -195,11 +199,11 @@ impl Session<'_> {
         running.cluster.set_compiler_nice(0)?;
 
         // The cluster stays even after a failure, so that the next workload does not start cold.
-        (self.log)(&format!("  {}", verdict.says));
+        (self.log)(&format!("  {}", verdict.explanation));
         if verdict.state == State::Passed {
-            row.warmup = Some(verdict.says);
+            row.warmup = Some(verdict.explanation);
         } else {
-            row.error = Some(verdict.says);
+            row.error = Some(verdict.explanation);
         }
         Ok(())
     }
@@ -216,14 +220,14 @@ impl Session<'_> {
             ..plan.clone()
         };
 
-        let begun = Instant::now();
+        let started = Instant::now();
         running.cluster.usage()?;
-        while begun.elapsed().as_secs_f64() < plan.jvm_warmup_s * PRECOMPILE_SHARE {
+        while started.elapsed().as_secs_f64() < plan.jvm_warmup_s * PRECOMPILE_SHARE {
             let result = run(&running.target, &frequent, self.stop, |_| {});
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
             // This step only saves time. The workload's own runs report an error that persists.
             let Ok(result) = result else { break };
-            ensure!(result.integrity.is_whole(), "the warm-up failed the integrity check");
+            ensure!(result.integrity.is_intact(), "the warm-up failed the integrity check");
 
             let share = compiler_share(&running.cluster.usage()?);
             (self.log)(&format!("  small requests: {:.0} % of the CPU time in JIT", share * 100.0));
@@ -238,7 +242,9 @@ impl Session<'_> {
         let mut attempt =
             Attempt::measure(&mut running.cluster, &running.target, plan, None, self.stop)?;
         // A closed loop has no rate to check, and the range of the runs shows the noise of short ones.
-        attempt.verdicts.retain(|it| it.state != State::Unchecked || it.about == "integrity");
+        attempt
+            .verdicts
+            .retain(|verdict| verdict.state != State::Unchecked || verdict.check == "integrity");
 
         (self.log)(&format!("  {label}: {}", results::summary(&attempt, plan)));
         ensure!(!attempt.is_damaged(), "a run failed the integrity check");

@@ -1,18 +1,17 @@
 //! Compares running targets of any kind on the same workloads, in rounds of alternating order.
 //!
-//! As in [`crate::compare`], odd rounds use the reverse order and ratios are computed within a
-//! round. A target's two runs in a pair of rounds do identical work, so their difference measures
-//! noise. A difference between targets that does not exceed the noise is not significant, whatever
-//! its confidence interval.
+//! The order is that of [`crate::rounds`]. A target's two runs in a pair of rounds do identical
+//! work, so their difference measures noise. A difference between targets that does not exceed the
+//! noise is not significant, whatever its confidence interval.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::compare::{Rounds, round_order};
 use crate::figures::Figures;
-use crate::run::found::{Found, State, Verdict};
+use crate::rounds::Rounds;
+use crate::run::result::{RunResult, State, Verdict};
 use crate::run::setup::Plan;
 use crate::run::{Progress, Target, jvm, run};
 use crate::stats::{Estimate, estimate, median};
@@ -24,14 +23,15 @@ pub struct Load {
     /// The name of the workload.
     pub name: String,
     /// A short description of what the workload measures.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub description: String,
     /// The parameters of each run.
     pub plan: Plan,
 }
 
 /// The results of one workload on all targets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Compared {
+pub struct Comparison {
     /// The workload.
     pub load: Load,
     /// The results of each target. The others are compared with the first.
@@ -47,7 +47,7 @@ pub struct Side {
     /// The name of the target in reports.
     pub name: String,
     /// The runs, in the order of the rounds.
-    pub runs: Vec<Found>,
+    pub runs: Vec<RunResult>,
     /// The durability of the target's acknowledgements, if `acks` does not determine it.
     #[serde(default)]
     pub acks: Option<String>,
@@ -63,38 +63,40 @@ pub struct Running<'a> {
     pub load: &'a str,
     /// The name of the target in reports.
     pub target: &'a str,
-    /// The current round, counted from 1, and the number of rounds.
-    pub round: (usize, usize),
+    /// The current round, counted from 1.
+    pub round: usize,
+    /// The number of rounds.
+    pub rounds: usize,
     /// The progress of the run.
     pub progress: Progress<'a>,
 }
 
-/// Something that is compared.
+/// A metric by which targets are compared.
 struct Figure {
     name: &'static str,
-    of: fn(&Found) -> Option<f64>,
-    show: fn(f64) -> String,
+    value: fn(&RunResult) -> Option<f64>,
+    format: fn(f64) -> String,
     /// Whether its ratios are reported, too.
     has_ratio: bool,
 }
 
-/// What was moved: bytes that were acknowledged, or read if nothing was written.
-fn volume(found: &Found) -> Option<f64> {
-    let counts = &found.totals;
-    let written =
+/// Returns the acknowledged bytes, or the received bytes if nothing was produced.
+fn volume(result: &RunResult) -> Option<f64> {
+    let counts = &result.totals;
+    let bytes =
         if counts.acknowledged > 0 { counts.acknowledged_bytes } else { counts.received_bytes };
-    (written > 0).then_some(written as f64)
+    (bytes > 0).then_some(bytes as f64)
 }
 
-fn per_second(amount: Option<f64>, found: &Found) -> Option<f64> {
-    amount.filter(|_| found.steady_s > 0.0).map(|amount| amount / found.steady_s)
+fn per_second(amount: Option<f64>, result: &RunResult) -> Option<f64> {
+    if result.steady_s > 0.0 { Some(amount? / result.steady_s) } else { None }
 }
 
-pub(crate) fn cpu_s_per_gb(found: &Found) -> Option<f64> {
-    Some(found.process.as_ref()?.cpu_s / (volume(found)? / 1e9))
+pub(crate) fn cpu_s_per_gb(result: &RunResult) -> Option<f64> {
+    Some(result.process.as_ref()?.cpu_s / (volume(result)? / 1e9))
 }
 
-fn cpu(value: f64) -> String {
+fn format_seconds(value: f64) -> String {
     format!("{value:.2} s")
 }
 
@@ -105,165 +107,176 @@ fn count(value: f64) -> String {
 const FIGURES: [Figure; 15] = [
     Figure {
         name: "records/s",
-        of: |found| {
-            let counts = &found.totals;
-            let written = counts.acknowledged > 0;
-            let records = if written { counts.acknowledged } else { counts.received };
-            per_second((records > 0).then_some(records as f64), found)
+        value: |result| {
+            let counts = &result.totals;
+            let has_produced = counts.acknowledged > 0;
+            let records = if has_produced { counts.acknowledged } else { counts.received };
+            per_second((records > 0).then_some(records as f64), result)
         },
-        show: short,
+        format: short,
         has_ratio: false,
     },
     Figure {
         name: "bytes/s",
-        of: |found| per_second(volume(found), found),
-        show: bytes,
+        value: |result| per_second(volume(result), result),
+        format: bytes,
         has_ratio: true,
     },
     Figure {
         name: "bytes/s per core",
-        of: |found| Some(per_second(volume(found), found)? / found.plan.cpu_quota?),
-        show: bytes,
+        value: |result| Some(per_second(volume(result), result)? / result.plan.cpu_quota?),
+        format: bytes,
         has_ratio: false,
     },
     Figure {
         name: "publish p50",
-        of: |found| (found.publish.count > 0).then_some(found.publish.p50),
-        show: time,
+        value: |result| (result.publish.count > 0).then_some(result.publish.p50),
+        format: time,
         has_ratio: true,
     },
     Figure {
         name: "publish p99",
-        of: |found| (found.publish.count > 0).then_some(found.publish.p99),
-        show: time,
+        value: |result| (result.publish.count > 0).then_some(result.publish.p99),
+        format: time,
         has_ratio: true,
     },
     Figure {
         name: "publish p99.9",
-        of: |found| (found.publish.count > 0).then_some(found.publish.p999),
-        show: time,
+        value: |result| (result.publish.count > 0).then_some(result.publish.p999),
+        format: time,
         has_ratio: false,
     },
     Figure {
         name: "end-to-end p99",
-        of: |found| (found.end_to_end.count > 0).then_some(found.end_to_end.p99),
-        show: time,
+        value: |result| (result.end_to_end.count > 0).then_some(result.end_to_end.p99),
+        format: time,
         has_ratio: true,
     },
-    Figure { name: CPU, of: cpu_s_per_gb, show: cpu, has_ratio: true },
+    Figure { name: CPU, value: cpu_s_per_gb, format: format_seconds, has_ratio: true },
     Figure {
         name: "CPU per million",
-        of: |found| {
-            let records = Some(found.totals.acknowledged).filter(|count| *count > 0)?;
-            Some(found.process.as_ref()?.cpu_s / (records as f64 / 1e6))
+        value: |result| {
+            let records = result.totals.acknowledged;
+            if records == 0 {
+                return None;
+            }
+            Some(result.process.as_ref()?.cpu_s / (records as f64 / 1e6))
         },
-        show: cpu,
+        format: format_seconds,
         has_ratio: false,
     },
     Figure {
         name: "syscalls/record",
-        of: |found| found.process.as_ref()?.calls_per_record,
-        show: |calls| format!("{calls:.3}"),
+        value: |result| result.process.as_ref()?.calls_per_record,
+        format: |calls| format!("{calls:.3}"),
         has_ratio: false,
     },
     Figure {
         name: "recovered",
-        of: Found::recovered_s,
-        show: |seconds| time(seconds * 1e6),
+        value: RunResult::recovered_s,
+        format: |seconds| time(seconds * 1e6),
         has_ratio: true,
     },
-    Figure { name: "rebalance", of: Found::rebalance_us, show: time, has_ratio: true },
+    Figure { name: "rebalance", value: RunResult::rebalance_us, format: time, has_ratio: true },
     Figure {
         name: "memory",
-        of: |found| Some(found.process.as_ref()?.anonymous_max as f64),
-        show: bytes,
+        value: |result| Some(result.process.as_ref()?.anonymous_max as f64),
+        format: bytes,
         has_ratio: false,
     },
     Figure {
         name: "caught up",
-        of: Found::caught_up_s,
-        show: |seconds| format!("{seconds:.0} s"),
+        value: RunResult::caught_up_s,
+        format: |seconds| format!("{seconds:.0} s"),
         has_ratio: false,
     },
     Figure {
         name: "records/batch",
-        of: |found| {
-            let counts = &found.totals;
+        value: |result| {
+            let counts = &result.totals;
             (counts.batches > 0).then(|| counts.acknowledged as f64 / counts.batches as f64)
         },
-        show: count,
+        format: count,
         has_ratio: false,
     },
 ];
 
-/// The figure by which noise is judged: CPU time is what a shared machine disturbs least.
+/// The figure that decides the noise check. A shared machine disturbs CPU time least.
 const CPU: &str = "CPU per GB";
-/// What a target may differ from itself in CPU time before a comparison is called noisy.
+/// The largest relative difference in CPU time between a target's own runs in a quiet comparison.
 const NOISE_MAX: f64 = 0.05;
-/// Of fewer rounds all may fall to one side by chance: 6 do in 3 of 100 comparisons of equal targets.
+/// With fewer rounds, all may favor one target by chance. Six do so in 3 % of the comparisons of
+/// equal targets.
 const ROUNDS_MIN: usize = 6;
-/// A factor that is not worth telling.
-const LEAST: f64 = 1.01;
+/// A ratio up to this factor is too small to report.
+const RATIO_MIN: f64 = 1.01;
 
 /// Runs `load` on all targets in rounds. Setting `stop` ends the comparison early with the results
 /// so far.
-pub fn play(
+pub fn run_rounds(
     targets: &[Target],
     load: &Load,
     rounds: Rounds,
     stop: &AtomicBool,
     mut report: impl FnMut(Running<'_>),
-) -> Result<Compared> {
+) -> Result<Comparison> {
     ensure!(rounds.measured > 0 && !targets.is_empty(), "nothing to compare");
+
     let side = |target: &Target| Side {
         name: target.name.clone(),
         runs: Vec::new(),
-        acks: target.protocol().map(|it| it.acknowledgement().to_owned()),
+        acks: target.protocol().map(|protocol| protocol.acknowledgement().to_owned()),
         lacks: target.lacks(&load.plan).map(str::to_owned),
     };
     let mut sides: Vec<Side> = targets.iter().map(side).collect();
-    let all = rounds.warmup + rounds.measured;
+
+    let mut report_progress = |target: &Target, round: usize, progress: Progress<'_>| {
+        report(Running {
+            load: &load.name,
+            target: &target.name,
+            round,
+            rounds: rounds.total(),
+            progress,
+        });
+    };
 
     let mut warmups = Vec::new();
     for target in targets {
         warmups.push(jvm::warm_up(target, &load.plan, stop, |progress| {
-            report(Running { load: &load.name, target: &target.name, round: (1, all), progress });
+            report_progress(target, 1, progress);
         })?);
     }
 
-    'rounds: for round in 0..all {
-        // A JVM could not finish compiling under a quota, so the warm-up rounds have none.
-        let cpu_quota = load.plan.cpu_quota.filter(|_| round >= rounds.warmup);
-        let plan = Plan { cpu_quota, ..load.plan.clone() };
-        for index in round_order(round, targets.len()) {
-            if sides[index].lacks.is_some() {
-                continue;
-            }
+    for slot in rounds.slots(targets.len()) {
+        let target = &targets[slot.arm];
+        let side = &mut sides[slot.arm];
+        if side.lacks.is_some() {
+            continue;
+        }
 
-            let target = &targets[index];
-            let found = run(target, &plan, stop, |progress| {
-                let (load, target) = (load.name.as_str(), target.name.as_str());
-                report(Running { load, target, round: (round + 1, all), progress });
-            })
-            .with_context(|| format!("{} on {}", load.name, target.name));
-            if stop.load(Ordering::Relaxed) {
-                break 'rounds;
-            }
-            let mut found = found?;
-            found.add_warmup(warmups[index].clone());
-            if round >= rounds.warmup {
-                sides[index].runs.push(found);
-            }
+        // A JVM could not finish compiling under a quota, so the warm-up rounds have none.
+        let cpu_quota = if slot.is_measured { load.plan.cpu_quota } else { None };
+        let plan = Plan { cpu_quota, ..load.plan.clone() };
+        let outcome =
+            run(target, &plan, stop, |progress| report_progress(target, slot.round + 1, progress));
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+
+        let mut result = outcome.with_context(|| format!("{} on {}", load.name, target.name))?;
+        result.add_warmup(warmups[slot.arm].clone());
+        if slot.is_measured {
+            side.runs.push(result);
         }
     }
-    Ok(Compared { load: load.clone(), sides, raw_cpu_s_per_gb: None })
+    Ok(Comparison { load: load.clone(), sides, raw_cpu_s_per_gb: None })
 }
 
 impl Side {
-    /// The median of a figure over the runs.
+    /// Returns the median of a figure over the runs.
     fn median(&self, figure: &Figure) -> Option<f64> {
-        let all: Vec<f64> = self.runs.iter().filter_map(figure.of).collect();
-        (!all.is_empty()).then(|| median(&all))
+        let values: Vec<f64> = self.runs.iter().filter_map(figure.value).collect();
+        (!values.is_empty()).then(|| median(&values))
     }
 
     /// Returns the median CPU-seconds per GB of records.
@@ -272,34 +285,58 @@ impl Side {
     }
 
     /// Returns the run with the median p99, which reports show.
-    pub fn typical(&self) -> Option<&Found> {
-        let mut runs: Vec<&Found> = self.runs.iter().collect();
-        runs.sort_by(|one, other| one.publish.p99.total_cmp(&other.publish.p99));
+    pub fn typical(&self) -> Option<&RunResult> {
+        let mut runs: Vec<&RunResult> = self.runs.iter().collect();
+        runs.sort_by(|a, b| a.publish.p99.total_cmp(&b.publish.p99));
         runs.get(runs.len() / 2).copied()
     }
 
-    /// What lies between two runs that were asked for the same, as a factor above 1.
+    /// Summarizes the runs that failed a check, if there are any.
+    fn failure(&self, check: &str) -> Option<Verdict> {
+        let failed: Vec<&Verdict> = self
+            .runs
+            .iter()
+            .filter_map(|run| run.verdicts.iter().find(|verdict| verdict.check == check))
+            .filter(|verdict| verdict.state == State::Failed)
+            .collect();
+        let first = failed.first()?;
+
+        Some(Verdict {
+            check: format!("{}: {check}", self.name),
+            state: State::Failed,
+            explanation: format!(
+                "{} of {} runs: {}",
+                failed.len(),
+                self.runs.len(),
+                first.explanation
+            ),
+        })
+    }
+
+    /// Returns the median factor between two consecutive runs, which is at least 1.
     fn noise(&self, figure: &Figure) -> Option<f64> {
-        let apart = |pair: &[Found]| {
-            let (one, other) = ((figure.of)(pair.first()?)?, (figure.of)(pair.get(1)?)?);
-            (one > 0.0 && other > 0.0).then(|| one.max(other) / one.min(other))
+        let factor = |pair: &[RunResult]| {
+            let first = (figure.value)(pair.first()?)?;
+            let second = (figure.value)(pair.get(1)?)?;
+            (first > 0.0 && second > 0.0).then(|| first.max(second) / first.min(second))
         };
-        let all: Vec<f64> = self.runs.chunks_exact(2).filter_map(apart).collect();
-        (!all.is_empty()).then(|| median(&all))
+        let factors: Vec<f64> = self.runs.chunks_exact(2).filter_map(factor).collect();
+        (!factors.is_empty()).then(|| median(&factors))
     }
 }
 
-impl Compared {
-    /// What targets differ from themselves in a figure, as a factor above 1.
+impl Comparison {
+    /// Returns the largest [`Side::noise`] of any target.
     fn noise(&self, figure: &Figure) -> Option<f64> {
         self.sides.iter().filter_map(|side| side.noise(figure)).reduce(f64::max)
     }
 
-    /// A target's figure over the first one's, within each round.
+    /// Estimates the ratio of a target's figure to the first target's, within each round.
     fn ratio(&self, side: &Side, figure: &Figure) -> Option<Estimate> {
         let pairs = self.sides.first()?.runs.iter().zip(&side.runs);
-        let ratio = |(base, own): (&Found, &Found)| {
-            let (base, own) = ((figure.of)(base)?, (figure.of)(own)?);
+        let ratio = |(base, own): (&RunResult, &RunResult)| {
+            let base = (figure.value)(base)?;
+            let own = (figure.value)(own)?;
             (base > 0.0).then(|| own / base)
         };
         let ratios: Vec<f64> = pairs.filter_map(ratio).collect();
@@ -314,34 +351,19 @@ impl Compared {
     /// Returns the verdicts, each with the name of its check.
     pub(crate) fn verdicts_by_check(&self) -> Vec<(&'static str, Verdict)> {
         let mut verdicts = Vec::new();
-        for about in ["integrity", "rate", "generator", "warm-up"] {
-            for side in &self.sides {
-                let of =
-                    |found: &Found| found.verdicts.iter().find(|one| one.about == about).cloned();
-                let failed = side.runs.iter().filter_map(of);
-                let failed: Vec<Verdict> =
-                    failed.filter(|one| one.state == State::Failed).collect();
-                if let Some(first) = failed.first() {
-                    verdicts.push((
-                        about,
-                        Verdict {
-                            about: format!("{}: {about}", side.name),
-                            state: State::Failed,
-                            says: format!(
-                                "{} of {} runs: {}",
-                                failed.len(),
-                                side.runs.len(),
-                                first.says
-                            ),
-                        },
-                    ));
-                }
-            }
+        for check in ["integrity", "rate", "generator", "warm-up"] {
+            let failures = self.sides.iter().filter_map(|side| side.failure(check));
+            verdicts.extend(failures.map(|verdict| (check, verdict)));
         }
+
         verdicts.extend(self.sides.iter().filter_map(|side| {
-            let says = format!("not run: there is no support for {}", side.lacks.as_ref()?);
-            Some(("support", Verdict { about: side.name.clone(), state: State::Unchecked, says }))
+            let explanation = format!("not run: there is no support for {}", side.lacks.as_ref()?);
+            Some((
+                "support",
+                Verdict { check: side.name.clone(), state: State::Unchecked, explanation },
+            ))
         }));
+
         verdicts.push(("noise", self.noise_verdict()));
         verdicts.sort_by_key(|(_, verdict)| verdict.state);
         verdicts
@@ -349,57 +371,70 @@ impl Compared {
 
     fn noise_verdict(&self) -> Verdict {
         let noise = |figure: &Figure| Some((figure.name, self.noise(figure)?));
-        let all: Vec<(&str, f64)> =
+        let factors: Vec<(&str, f64)> =
             FIGURES.iter().filter(|figure| figure.has_ratio).filter_map(noise).collect();
-        let reported: Vec<String> =
-            all.iter().map(|(name, factor)| format!("{} in {name}", percent(*factor))).collect();
-        let about = "noise".to_owned();
+        let reported: Vec<String> = factors
+            .iter()
+            .map(|(name, factor)| format!("{} in {name}", percent(*factor)))
+            .collect();
+
+        let check = "noise".to_owned();
         if reported.is_empty() {
-            let says = "measuring noise requires at least two rounds".to_owned();
-            return Verdict { about, state: State::Unchecked, says };
+            let explanation = "measuring noise requires at least two rounds".to_owned();
+            return Verdict { check, state: State::Unchecked, explanation };
         }
-        let is_quiet = all.iter().all(|(name, factor)| *name != CPU || *factor <= 1.0 + NOISE_MAX);
-        let says = format!(
+
+        let is_quiet =
+            factors.iter().all(|(name, factor)| *name != CPU || *factor <= 1.0 + NOISE_MAX);
+        let explanation = format!(
             "repeated runs of one target differ by {}; smaller differences between targets \
              are not significant",
             reported.join(", ")
         );
-        Verdict { about, state: if is_quiet { State::Passed } else { State::Failed }, says }
+        Verdict { check, state: if is_quiet { State::Passed } else { State::Failed }, explanation }
     }
 }
 
-/// What a factor above 1 is more than 1.
+/// Formats the excess of a factor over 1 as a percentage.
 fn percent(factor: f64) -> String {
     format!("{:.0} %", (factor - 1.0) * 100.0)
 }
 
 /// Returns a table of medians, with one row per workload and target.
-pub fn figures(all: &[Compared]) -> Figures {
+pub fn figures(comparisons: &[Comparison]) -> Figures {
     let mut columns = vec!["load".to_owned(), "target".to_owned(), "acks".to_owned()];
-    let sides = || all.iter().flat_map(|compared| &compared.sides);
-    let known = FIGURES.iter().filter(|figure| sides().any(|side| side.median(figure).is_some()));
-    let known: Vec<&Figure> = known.collect();
-    columns.extend(known.iter().map(|figure| figure.name.to_owned()));
+    let sides = || comparisons.iter().flat_map(|comparison| &comparison.sides);
+    let measured =
+        FIGURES.iter().filter(|figure| sides().any(|side| side.median(figure).is_some()));
+    let measured: Vec<&Figure> = measured.collect();
+    columns.extend(measured.iter().map(|figure| figure.name.to_owned()));
     columns.push("verdict".to_owned());
+
     let mut rows = Vec::new();
-    for compared in all {
-        let plan = &compared.load.plan;
+    for comparison in comparisons {
+        let plan = &comparison.load.plan;
         let acks = if plan.acks == -1 { "all".to_owned() } else { plan.acks.to_string() };
         let synced = plan.topic_configs.iter().find(|(key, _)| key.starts_with("flush."));
         let acks = synced.map_or(acks.clone(), |(key, value)| format!("{acks}, {key}={value}"));
-        let verdicts = compared.verdicts();
-        for side in compared.sides.iter().filter(|side| side.lacks.is_none()) {
+        let verdicts = comparison.verdicts();
+
+        for side in comparison.sides.iter().filter(|side| side.lacks.is_none()) {
             let mut row = vec![
-                compared.load.name.clone(),
+                comparison.load.name.clone(),
                 side.name.clone(),
                 side.acks.as_ref().unwrap_or(&acks).clone(),
             ];
             row.extend(
-                known.iter().map(|figure| side.median(figure).map_or("-".to_owned(), figure.show)),
+                measured
+                    .iter()
+                    .map(|figure| side.median(figure).map_or("-".to_owned(), figure.format)),
             );
-            let failed = verdicts.iter().filter(|one| one.state == State::Failed);
-            let own = format!("{}: ", side.name);
-            let failed = failed.filter_map(|one| one.about.strip_prefix(&own)).collect::<Vec<_>>();
+
+            let failed = verdicts.iter().filter(|verdict| verdict.state == State::Failed);
+            let prefix = format!("{}: ", side.name);
+            let failed = failed
+                .filter_map(|verdict| verdict.check.strip_prefix(&prefix))
+                .collect::<Vec<_>>();
             row.push(if failed.is_empty() {
                 "-".to_owned()
             } else {
@@ -413,35 +448,39 @@ pub fn figures(all: &[Compared]) -> Figures {
 
 /// Returns a table of ratios to the first target, with one row per workload, figure and other
 /// target.
-pub fn ratios(all: &[Compared]) -> Figures {
+pub fn ratios(comparisons: &[Comparison]) -> Figures {
     let columns = ["load", "figure", "targets", "ratio", "95 % interval", "noise", "result"];
     let mut rows = Vec::new();
-    for compared in all {
-        let Some((first, others)) = compared.sides.split_first() else { continue };
+    for comparison in comparisons {
+        let Some((first, others)) = comparison.sides.split_first() else { continue };
         for figure in FIGURES.iter().filter(|figure| figure.has_ratio) {
             for side in others {
-                let Some(ratio) = compared.ratio(side, figure) else { continue };
-                let noise = compared.noise(figure);
+                let Some(ratio) = comparison.ratio(side, figure) else { continue };
+                let noise = comparison.noise(figure);
                 rows.push(vec![
-                    compared.load.name.clone(),
+                    comparison.load.name.clone(),
                     figure.name.to_owned(),
                     format!("{} / {}", side.name, first.name),
                     format!("{:.3}", ratio.median),
                     format!("{:.3} - {:.3}", ratio.low, ratio.high),
                     noise.map_or("-".to_owned(), percent),
-                    says(ratio, noise, side.runs.len()).to_owned(),
+                    significance(ratio, noise, side.runs.len()).to_owned(),
                 ]);
             }
         }
     }
+
     let title = "Ratios within the rounds".to_owned();
     Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }
 }
 
-/// What a ratio says: more or less only where neither chance nor noise explains it, and nothing after few rounds.
-fn says(ratio: Estimate, noise: Option<f64>, rounds: usize) -> &'static str {
-    let Some(noise) = noise.filter(|_| rounds >= ROUNDS_MIN) else { return "too few rounds" };
-    let noise = noise.max(LEAST);
+/// Interprets a ratio. It counts as a difference only if neither chance nor noise explains it.
+fn significance(ratio: Estimate, noise: Option<f64>, rounds: usize) -> &'static str {
+    let noise = match noise {
+        Some(noise) if rounds >= ROUNDS_MIN => noise.max(RATIO_MIN),
+        _ => return "too few rounds",
+    };
+
     if ratio.low > 1.0 && ratio.median > noise {
         "more"
     } else if ratio.high < 1.0 && ratio.median < 1.0 / noise {
@@ -458,11 +497,19 @@ mod tests {
     #[test]
     fn a_difference_counts_only_beyond_its_interval_and_the_noise() {
         let ratio = |low, median, high| Estimate { median, low, high };
-        assert_eq!(says(ratio(1.2, 1.3, 1.4), Some(1.1), 9), "more");
-        assert_eq!(says(ratio(0.5, 0.6, 0.7), Some(1.1), 9), "less");
-        assert_eq!(says(ratio(1.2, 1.3, 1.4), Some(1.5), 9), "no difference seen", "noise");
-        assert_eq!(says(ratio(0.9, 1.3, 1.4), Some(1.1), 9), "no difference seen", "chance");
-        assert_eq!(says(ratio(1.002, 1.003, 1.004), Some(1.0), 9), "no difference seen", "little");
-        assert_eq!(says(ratio(0.5, 0.6, 0.7), Some(1.1), 2), "too few rounds");
+        assert_eq!(significance(ratio(1.2, 1.3, 1.4), Some(1.1), 9), "more");
+        assert_eq!(significance(ratio(0.5, 0.6, 0.7), Some(1.1), 9), "less");
+        assert_eq!(significance(ratio(1.2, 1.3, 1.4), Some(1.5), 9), "no difference seen", "noise");
+        assert_eq!(
+            significance(ratio(0.9, 1.3, 1.4), Some(1.1), 9),
+            "no difference seen",
+            "chance"
+        );
+        assert_eq!(
+            significance(ratio(1.002, 1.003, 1.004), Some(1.0), 9),
+            "no difference seen",
+            "little"
+        );
+        assert_eq!(significance(ratio(0.5, 0.6, 0.7), Some(1.1), 2), "too few rounds");
     }
 }

@@ -17,7 +17,7 @@ pub struct Workload {
     /// The name of the workload.
     pub name: &'static str,
     /// A description of what the workload measures and where it comes from.
-    pub why: &'static str,
+    pub description: &'static str,
     plan: fn(f64) -> Plan,
 }
 
@@ -25,13 +25,13 @@ impl Workload {
     /// Returns the workload for a machine with `cpus` CPUs.
     pub fn load(&self, cpus: usize) -> Load {
         let plan = (self.plan)(cpus.max(1) as f64);
-        Load { name: self.name.to_owned(), why: self.why.to_owned(), plan }
+        Load { name: self.name.to_owned(), description: self.description.to_owned(), plan }
     }
 }
 
 /// Returns the workload with this name.
 pub fn named(name: &str) -> Option<Workload> {
-    listed().find(|one| one.name == name)
+    listed().find(|workload| workload.name == name)
 }
 
 /// Returns every named workload.
@@ -47,7 +47,7 @@ fn configs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// One producer, one consumer, one partition, 200-byte messages, as fast as it goes.
+/// Returns an unthrottled load of 200-byte messages with one producer, consumer and partition.
 fn paper(batch_bytes: usize) -> Plan {
     Plan {
         partitions: 1,
@@ -61,7 +61,7 @@ fn paper(batch_bytes: usize) -> Plan {
     }
 }
 
-/// Few records a second, and a disk that has to have them after so many.
+/// Returns a light load with an fsync after every `messages` records.
 fn synced(cpus: f64, messages: &str) -> Plan {
     Plan {
         pace: Pace::constant(500.0 * cpus),
@@ -72,7 +72,7 @@ fn synced(cpus: f64, messages: &str) -> Plan {
     }
 }
 
-/// Workers that compete for the records of one partition.
+/// Returns a load whose consumers compete for the records of one partition.
 fn queue(cpus: f64) -> Plan {
     Plan {
         partitions: 1,
@@ -88,19 +88,19 @@ fn queue(cpus: f64) -> Plan {
 pub const ALL: [Workload; 19] = [
     Workload {
         name: "paper-1",
-        why: "Measures the cost per request, with the producer of the Kafka paper (NetDB 2011): \
+        description: "Measures the cost per request, with the producer of the Kafka paper (NetDB 2011): \
             one 200-byte message per request.",
         plan: |_| paper(0),
     },
     Workload {
         name: "paper-50",
-        why: "Measures the gain from batching, with the same producer and 50 messages per batch.",
-        // Room for 50 records of 200 bytes, and not for one more.
+        description: "Measures the gain from batching, with the same producer and 50 messages per batch.",
+        // This is room for 50 records of 200 bytes, and not for 51.
         plan: |_| paper(10_650),
     },
     Workload {
         name: "throughput",
-        why: "Measures peak MB/s as published comparisons do: large unthrottled batches to 100 \
+        description: "Measures peak MB/s as published comparisons do: large unthrottled batches to 100 \
             partitions, with consumers at the tail.",
         plan: |_| Plan {
             partitions: 100,
@@ -113,7 +113,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "latency",
-        why: "Measures latency at a fixed part of that throughput. Published comparisons quote \
+        description: "Measures latency at a fixed part of that throughput. Published comparisons quote \
             the p99 at 200 MB/s on 24 CPUs.",
         plan: |cpus| Plan {
             partitions: 100,
@@ -126,7 +126,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "many-producers",
-        why: "Simulates many service instances: 200 producers with keyed records, whose batches \
+        description: "Simulates many service instances: 200 producers with keyed records, whose batches \
             stay small whatever the batch size limit.",
         plan: |cpus| Plan {
             partitions: 50,
@@ -139,7 +139,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "retention",
-        why: "Measures the steady state in which old segments are deleted while new ones are \
+        description: "Measures the steady state in which old segments are deleted while new ones are \
             written. A running broker needs a log.retention.check.interval.ms of a few seconds.",
         plan: |cpus| Plan {
             pace: Pace::constant(15_000.0 * cpus),
@@ -153,7 +153,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "drain",
-        why: "Starts the consumers halfway through. Measures how fast they catch up and the \
+        description: "Starts the consumers halfway through. Measures how fast they catch up and the \
             effect on producers.",
         plan: |cpus| Plan {
             pace: Pace::constant(10_000.0 * cpus),
@@ -164,7 +164,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "logs",
-        why: "Simulates log ingestion: 100 shippers send small lz4 batches of syslog lines, and \
+        description: "Simulates log ingestion: 100 shippers send small lz4 batches of syslog lines, and \
             two groups read at the tail.",
         plan: |cpus| Plan {
             partitions: 12,
@@ -182,7 +182,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "small-requests",
-        why: "Simulates clients that do not batch: 64 producers send one small record per request.",
+        description: "Simulates clients that do not batch: 64 producers send one small record per request.",
         plan: |cpus| Plan {
             partitions: 16,
             producers: 64,
@@ -197,12 +197,12 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "fan-out",
-        why: "Simulates many services that follow the same events: every record is read ten times.",
+        description: "Simulates many services that follow the same events: every record is read ten times.",
         plan: |cpus| Plan { groups: 10, pace: Pace::constant(2_000.0 * cpus), ..Plan::default() },
     },
     Workload {
         name: "backfill",
-        why: "Starts a second group at the first record. Measures the effect on consumers at the tail.",
+        description: "Starts a second group at the first record. Measures the effect on consumers at the tail.",
         plan: |cpus| Plan {
             groups: 2,
             pace: Pace::constant(10_000.0 * cpus),
@@ -213,7 +213,7 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "many-partitions",
-        why: "Measures the cost per partition, with little traffic on each of 10,000 partitions.",
+        description: "Measures the cost per partition, with little traffic on each of 10,000 partitions.",
         plan: |cpus| Plan {
             partitions: 10_000,
             pace: Pace::constant(2_500.0 * cpus),
@@ -222,23 +222,23 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "fsync-never",
-        why: "The first of three durability levels: records are acknowledged from the page cache, \
+        description: "The first of three durability levels: records are acknowledged from the page cache, \
             which is the default.",
         plan: |cpus| Plan { topic_configs: Vec::new(), ..synced(cpus, "") },
     },
     Workload {
         name: "fsync-100",
-        why: "The same load, with an fsync of each partition after 100 records (flush.messages).",
+        description: "The same load, with an fsync of each partition after 100 records (flush.messages).",
         plan: |cpus| synced(cpus, "100"),
     },
     Workload {
         name: "fsync-1",
-        why: "The same load, with an fsync after every record. Measures the cost of the disk.",
+        description: "The same load, with an fsync after every record. Measures the cost of the disk.",
         plan: |cpus| synced(cpus, "1"),
     },
     Workload {
         name: "bursts",
-        why: "Sends the same mean rate in bursts of 1,000 records, so that queueing shows in the p99.",
+        description: "Sends the same mean rate in bursts of 1,000 records, so that queueing shows in the p99.",
         plan: |cpus| Plan {
             pace: Pace::constant(5_000.0 * cpus),
             arrivals: Arrivals::Bursts(1_000),
@@ -247,17 +247,17 @@ pub const ALL: [Workload; 19] = [
     },
     Workload {
         name: "queue",
-        why: "Simulates a work queue: 16 workers share one partition and acknowledge every record.",
+        description: "Simulates a work queue: 16 workers share one partition and acknowledge every record.",
         plan: queue,
     },
     Workload {
         name: "queue-fsync",
-        why: "The same queue, with the durability of a RabbitMQ quorum queue (flush.messages=1).",
+        description: "The same queue, with the durability of a RabbitMQ quorum queue (flush.messages=1).",
         plan: |cpus| Plan { topic_configs: configs(&[("flush.messages", "1")]), ..queue(cpus) },
     },
     Workload {
         name: "queue-1000",
-        why: "The queue with 1,000 workers. A running broker needs group.share.max.size=1000.",
+        description: "The queue with 1,000 workers. A running broker needs group.share.max.size=1000.",
         plan: |cpus| Plan { consumers: 1000, ..queue(cpus) },
     },
 ];
@@ -279,7 +279,7 @@ fn json_logs(codec: &str) -> Plan {
 pub const FIXED: [Workload; 7] = [
     Workload {
         name: "java-defaults",
-        why: "Measures the CPU cost of Kafka's Java clients with their defaults, at 30 MB/s.",
+        description: "Measures the CPU cost of Kafka's Java clients with their defaults, at 30 MB/s.",
         plan: |_| Plan {
             client: Client::Java,
             producers: 1,
@@ -289,19 +289,23 @@ pub const FIXED: [Workload; 7] = [
     },
     Workload {
         name: "json-lz4",
-        why: "Measures the CPU cost of librdkafka with JSON log lines of about 330 B and lz4, at \
+        description: "Measures the CPU cost of librdkafka with JSON log lines of about 330 B and lz4, at \
             30 MB/s before compression.",
         plan: |_| json_logs("lz4"),
     },
-    Workload { name: "json-zstd", why: "The same load with zstd.", plan: |_| json_logs("zstd") },
+    Workload {
+        name: "json-zstd",
+        description: "The same load with zstd.",
+        plan: |_| json_logs("zstd"),
+    },
     Workload {
         name: "json-plain",
-        why: "The same load without compression.",
+        description: "The same load without compression.",
         plan: |_| json_logs("none"),
     },
     Workload {
         name: "no-linger",
-        why: "Measures latency at a fixed rate, without time for a batch to fill.",
+        description: "Measures latency at a fixed rate, without time for a batch to fill.",
         plan: |_| Plan {
             producers: 1,
             pace: Pace::constant(1_500.0),
@@ -311,12 +315,12 @@ pub const FIXED: [Workload; 7] = [
     },
     Workload {
         name: "peak",
-        why: "Measures peak throughput with the Java client's batch size and a consumer at the tail.",
+        description: "Measures peak throughput with the Java client's batch size and a consumer at the tail.",
         plan: |_| Plan { producers: 8, pace: Pace::Closed, ..Plan::default() },
     },
     Workload {
         name: "iggy",
-        why: "Runs Apache Iggy's published workload: 20 producers with a partition each send \
+        description: "Runs Apache Iggy's published workload: 20 producers with a partition each send \
             batches of 250 records of 1,000 B, one at a time.",
         plan: |_| Plan {
             partitions: 20,
@@ -337,42 +341,42 @@ pub const FIXED: [Workload; 7] = [
 pub const FAULTS: [Workload; 4] = [
     Workload {
         name: "halt",
-        why: "Pauses the broker for 100 ms. Shows how long clients are affected, and that the \
+        description: "Pauses the broker for 100 ms. Shows how long clients are affected, and that the \
             benchmark detects the pause.",
-        plan: |cpus| Plan { linger_ms: 0.0, ..beside(Fault::Halt { ms: 100 }, cpus) },
+        plan: |cpus| Plan { linger_ms: 0.0, ..with_fault(Fault::Halt { ms: 100 }, cpus) },
     },
     Workload {
         name: "crash",
-        why: "Kills the broker with SIGKILL and restarts it on the same directory. Measures the \
+        description: "Kills the broker with SIGKILL and restarts it on the same directory. Measures the \
             outage and checks that no record is lost.",
-        plan: |cpus| beside(Fault::Kill, cpus),
+        plan: |cpus| with_fault(Fault::Kill, cpus),
     },
     Workload {
         name: "cold-backfill",
-        why: "Starts a second group at the first record after the logs have left the page cache. \
+        description: "Starts a second group at the first record after the logs have left the page cache. \
             Measures the effect of disk reads on consumers at the tail.",
         plan: |cpus| Plan {
             groups: 2,
             pace: Pace::constant(10_000.0 * cpus),
             batch_bytes: 128 << 10,
             late: 0.6,
-            ..beside(Fault::Cold, cpus)
+            ..with_fault(Fault::Cold, cpus)
         },
     },
     Workload {
         name: "full-disk",
-        why: "Leaves 16 MB of disk space, lets it fill up and then frees it. Shows whether the \
+        description: "Leaves 16 MB of disk space, lets it fill up and then frees it. Shows whether the \
             broker recovers by itself. --dir must be a dedicated, otherwise empty filesystem.",
         plan: |cpus| Plan {
             pace: Pace::constant(5_000.0 * cpus),
-            // A broker may have set room aside for the rest of a segment.
+            // A broker may have preallocated the rest of a segment.
             topic_configs: configs(&[("segment.bytes", "1048576")]),
-            ..beside(Fault::Full { left_mb: 16 }, cpus)
+            ..with_fault(Fault::Full { left_mb: 16 }, cpus)
         },
     },
 ];
 
-fn beside(fault: Fault, cpus: f64) -> Plan {
+fn with_fault(fault: Fault, cpus: f64) -> Plan {
     Plan { pace: Pace::constant(1_000.0 * cpus), fault: Some(fault), ..Plan::default() }
 }
 
@@ -381,15 +385,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_workload_has_a_name_and_a_reason_of_its_own() {
-        let all: Vec<Workload> = listed().collect();
-        for (index, one) in all.iter().enumerate() {
-            assert!(!one.why.is_empty() && named(one.name).is_some());
-            assert!(all[..index].iter().all(|other| other.name != one.name), "{}", one.name);
-            let (small, large) = (one.load(1).plan, one.load(16).plan);
+    fn workloads_have_unique_names_and_only_fixed_ones_do_not_scale() {
+        let workloads: Vec<Workload> = listed().collect();
+        for (index, workload) in workloads.iter().enumerate() {
+            assert!(!workload.description.is_empty() && named(workload.name).is_some());
+            assert!(
+                workloads[..index].iter().all(|other| other.name != workload.name),
+                "{}",
+                workload.name
+            );
+            let small = workload.load(1).plan;
+            let large = workload.load(16).plan;
             if let (Pace::Open(small), Pace::Open(large)) = (&small.pace, &large.pace) {
                 let should_scale = index >= FIXED.len();
-                assert_eq!(large[0].rate > small[0].rate, should_scale, "{}", one.name);
+                assert_eq!(large[0].rate > small[0].rate, should_scale, "{}", workload.name);
             }
         }
         assert!(named("nonsense").is_none());

@@ -2,13 +2,14 @@
 //! assertion depends on timing.
 
 use millrace_bench::baseline::{Files, Kind, Loop};
-use millrace_bench::compare::{ArmResult, Rounds, Workload, compare};
+use millrace_bench::compare::{ArmResult, Workload, compare};
 use millrace_bench::load::{
     self, BatchShape, Consume, Pace, ProducePlan, ProduceShape, RunOptions,
 };
 use millrace_bench::plot;
 use millrace_bench::report::{Report, read_json, write_json};
-use millrace_bench::server::{Place, Server, Spec};
+use millrace_bench::rounds::Rounds;
+use millrace_bench::server::{Placement, Server, Spec};
 use millrace_bench::suites::{
     LatencyOptions, RoundTripsOptions, latency, latency_figures, round_trips,
 };
@@ -29,19 +30,21 @@ fn run(connections: usize, depth: usize, requests: u64) -> RunOptions {
 #[allow(clippy::unwrap_used, reason = "a test")]
 fn compare_toy(specs: &[Spec], workload: &Workload) -> Vec<ArmResult> {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
-    let arms = compare(specs, workload, Rounds { warmup: 1, measured: 2 }, &place, "toy").unwrap();
+    let placement = Placement { dir: dir.path().to_owned(), server_cpu: None };
+    let arms =
+        compare(specs, workload, Rounds { warmup: 1, measured: 2 }, &placement, "toy").unwrap();
+
     assert_eq!(arms.len(), specs.len());
     for arm in &arms {
         assert_eq!(arm.samples.len(), 2, "{}", arm.name);
         assert_eq!(arm.ratios.len(), specs.len() - 1);
-        assert!(arm.samples.iter().all(|one| one.cpu_us_per_request > 0.0), "{}", arm.name);
+        assert!(arm.samples.iter().all(|sample| sample.cpu_us_per_request > 0.0), "{}", arm.name);
     }
     arms
 }
 
 #[test]
-fn every_sink_answers_small_requests_of_many_connections() {
+fn every_sink_serves_small_requests_of_many_connections() {
     let specs = [
         spec(Kind::Sink, Loop::Epoll, Files::Recycled),
         spec(Kind::Sink, Loop::Threads, Files::Nowhere),
@@ -86,11 +89,12 @@ fn a_source_feeds_discarding_and_copying_consumers() {
 #[test]
 fn a_damaged_batch_is_refused_by_crcsink() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
+    let placement = Placement { dir: dir.path().to_owned(), server_cpu: None };
     let kind = spec(Kind::Crcsink, Loop::Epoll, Files::Nowhere);
-    let server = Server::start(&kind, &place).unwrap();
+    let server = Server::start(&kind, &placement).unwrap();
     let shape = ProduceShape { topic: "toy".into(), partitions: 1, batch: SMALL, acks: 1 };
     let mut plan = ProducePlan::new(&shape).unwrap();
+
     load::run(server.addr(), &mut plan, run(1, 1, 3)).unwrap();
     plan.damage();
     assert!(load::run(server.addr(), &mut plan, run(1, 1, 3)).is_err());
@@ -99,13 +103,14 @@ fn a_damaged_batch_is_refused_by_crcsink() {
 #[test]
 fn an_open_loop_counts_latency_from_when_a_request_was_due() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
-    let server = Server::start(&spec(Kind::Sink, Loop::Epoll, Files::Nowhere), &place).unwrap();
+    let placement = Placement { dir: dir.path().to_owned(), server_cpu: None };
+    let server = Server::start(&spec(Kind::Sink, Loop::Epoll, Files::Nowhere), &placement).unwrap();
     let shape = ProduceShape { topic: "toy".into(), partitions: 1, batch: SMALL, acks: 1 };
     let mut plan = ProducePlan::new(&shape).unwrap();
     let pace = Pace::Open(2_000.0);
     let options = RunOptions { connections: 2, depth: 1, requests: 400, pace };
-    // The server stands still for 100 ms in the middle: what was due meanwhile has waited.
+
+    // The server pauses for 100 ms, which delays all requests that are due meanwhile.
     let pid = server.pid().to_string();
     let stall = std::thread::spawn(move || {
         let signal = |name: &str| {
@@ -118,15 +123,16 @@ fn an_open_loop_counts_latency_from_when_a_request_was_due() {
     });
     let outcome = load::run(server.addr(), &mut plan, options).unwrap();
     stall.join().unwrap();
+
     let waited = outcome.latency.count_between(40_000_000, outcome.latency.max());
     // 100 ms at 2,000 a second are 200 requests; those due in the first 60 ms waited 40 ms or more.
     assert!(waited >= 60, "{waited} requests of about 120 show the stall");
 }
 
 #[test]
-fn latency_is_told_for_every_server_at_every_rate_and_survives_json() {
+fn latency_is_reported_for_every_server_and_rate_and_survives_json() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
+    let placement = Placement { dir: dir.path().to_owned(), server_cpu: None };
     let specs = [
         spec(Kind::Sink, Loop::Epoll, Files::Recycled),
         spec(Kind::Sink, Loop::Threads, Files::Nowhere),
@@ -140,35 +146,43 @@ fn latency_is_told_for_every_server_at_every_rate_and_survives_json() {
         partitions: 2,
         connections: 2,
     };
-    let latencies = latency(&specs, &options, &place).unwrap();
-    let reported: Vec<f64> = latencies.iter().map(|one| one.rate).collect();
+
+    let latencies = latency(&specs, &options, &placement).unwrap();
+    let reported: Vec<f64> = latencies.iter().map(|result| result.rate).collect();
     assert_eq!(reported, [200.0, 200.0, 400.0, 400.0]);
-    for one in &latencies {
-        assert!(one.p50_us > 0.0 && one.p50_us <= one.p99_us && one.p99_us <= one.max_us);
-        assert!(one.curve.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1), "{:?}", one.curve);
+    for result in &latencies {
+        assert!(
+            result.p50_us > 0.0 && result.p50_us <= result.p99_us && result.p99_us <= result.max_us
+        );
+        assert!(result.curve.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1), "{:?}", result.curve);
     }
+
     let figures = latency_figures("toy".to_owned(), &latencies);
     assert_eq!(figures.rows.len(), 4);
+
     let report = Report { latencies, tables: vec![figures], ..Report::default() };
     let path = dir.path().join("report.json");
     write_json(&report, &path).unwrap();
-    let back: Report = read_json(&path).unwrap();
-    assert_eq!(back.tables[0].rows, report.tables[0].rows);
-    assert_eq!(plot::draw(&back, dir.path()).unwrap().len(), 2);
+    let restored: Report = read_json(&path).unwrap();
+    assert_eq!(restored.tables[0].rows, report.tables[0].rows);
+    assert_eq!(plot::draw(&restored, dir.path()).unwrap().len(), 2);
 }
 
 #[test]
 fn every_loop_of_this_build_echoes() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place { dir: dir.path().to_owned(), server_cpu: None };
+    let placement = Placement { dir: dir.path().to_owned(), server_cpu: None };
     let has_ring = millrace_uring::probe(Backend::Auto).backend == Backend::Uring;
     let loops = [
         (Loop::Epoll, true),
         (Loop::Ring, has_ring),
         (Loop::Glommio, has_ring && cfg!(feature = "glommio")),
     ];
-    let loops: Vec<Loop> =
-        loops.into_iter().filter_map(|(it, is_there)| is_there.then_some(it)).collect();
+    let loops: Vec<Loop> = loops
+        .into_iter()
+        .filter_map(|(event_loop, is_available)| is_available.then_some(event_loop))
+        .collect();
+
     let options = RoundTripsOptions { connections: 5, messages: 20, rounds: 1 };
-    assert_eq!(round_trips(&loops, options, &place).unwrap().rows.len(), loops.len());
+    assert_eq!(round_trips(&loops, options, &placement).unwrap().rows.len(), loops.len());
 }

@@ -6,26 +6,26 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use millrace_bench::compare::Rounds;
 use millrace_bench::figures::Figures;
 use millrace_bench::html::versus_page;
 use millrace_bench::report::{Report, figures_table, read_json, write_json};
-use millrace_bench::run::fault::{Fault, Happened};
-use millrace_bench::run::found::Found;
-use millrace_bench::run::injection::Own;
+use millrace_bench::rounds::Rounds;
+use millrace_bench::run::fault::{EventKind, Fault};
+use millrace_bench::run::injection::ManagedServer;
 use millrace_bench::run::interval_log::IntervalLog;
-use millrace_bench::run::schedule::Step;
+use millrace_bench::run::recording::record_trace;
+use millrace_bench::run::result::RunResult;
 use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
 use millrace_bench::run::trace::Trace;
 use millrace_bench::run::{Progress, Target, run, text};
-use millrace_bench::server::{Place, Server, Spec};
+use millrace_bench::server::{Placement, Server, Spec};
 use millrace_bench::suites::{
     CompactionOptions, GROUP_LOAD_SETTINGS, GroupLoadOptions, ReplicasOptions, ReturningOptions,
-    ShardsOptions, StartOptions, Suite, SyncedOptions, TransactionsOptions, compaction_beside,
-    compaction_figures, compaction_quiet, failover, group_load, replicas, returning, shards, start,
-    synced, transactions,
+    ShardsOptions, StartOptions, Suite, SyncedOptions, TransactionsOptions, compaction_figures,
+    compaction_quiet, compaction_under_load, failover, group_load, replicas, returning, shards,
+    start, synced, transactions,
 };
-use millrace_bench::versus::{Compared, Load, Side};
+use millrace_bench::versus::{Comparison, Load, Side};
 
 fn broker(set: &[&str]) -> Spec {
     Spec::Millrace {
@@ -36,14 +36,14 @@ fn broker(set: &[&str]) -> Spec {
     }
 }
 
-fn place(dir: &Path) -> Place {
-    Place { dir: dir.to_owned(), server_cpu: None }
+fn placement(dir: &Path) -> Placement {
+    Placement { dir: dir.to_owned(), server_cpu: None }
 }
 
-/// A cell of a table, as a number.
+/// Returns a cell of a table as a number.
 fn cell<N: FromStr>(figures: &Figures, row: usize, column: &str) -> N {
-    let at = figures.columns.iter().position(|name| name == column).expect(column);
-    figures.rows[row][at].parse().ok().expect("a number")
+    let index = figures.columns.iter().position(|name| name == column).expect(column);
+    figures.rows[row][index].parse().ok().expect("a number")
 }
 
 /// Checks that every row has all columns and that the report survives serialization.
@@ -54,12 +54,13 @@ fn assert_reported(report: &Report, dir: &Path) {
         let shown = figures_table(figures);
         assert!(figures.columns.iter().all(|column| shown.contains(column.as_str())), "{shown}");
     }
+
     let path = dir.join("report.json");
     write_json(report, &path).expect("written");
-    let back: Report = read_json(&path).expect("read again");
-    assert_eq!(format!("{:?}", back.tables), format!("{:?}", report.tables));
-    assert_eq!(back.compactions.len(), report.compactions.len());
-    assert_eq!(back.latencies.len(), report.latencies.len());
+    let restored: Report = read_json(&path).expect("read again");
+    assert_eq!(format!("{:?}", restored.tables), format!("{:?}", report.tables));
+    assert_eq!(restored.compactions.len(), report.compactions.len());
+    assert_eq!(restored.latencies.len(), report.latencies.len());
 }
 
 #[test]
@@ -69,7 +70,8 @@ fn loading_groups_reads_every_commit_fewer_from_a_snapshot_and_each_key_when_com
     // The count triggers a snapshot and is not a multiple of the number of commits in flight.
     let options =
         GroupLoadOptions { commits: 70_100, groups: 7, partitions: 100, per_request: 100 };
-    let figures = group_load(&broker(&settings), options, &place(dir.path())).unwrap();
+    let figures = group_load(&broker(&settings), options, &placement(dir.path())).unwrap();
+
     let from: Vec<&str> = figures.rows.iter().map(|row| row[0].as_str()).collect();
     assert_eq!(from, ["whole log", "snapshot and log tail", "compacted log"]);
     let read = |row| cell::<u64>(&figures, row, "records read");
@@ -78,6 +80,7 @@ fn loading_groups_reads_every_commit_fewer_from_a_snapshot_and_each_key_when_com
     assert!(read(1) < read(0) / 2, "{} records beside a snapshot", read(1));
     assert!(read(2) >= 700 && read(2) < read(0), "{} records of 700 keys", read(2));
     assert!(bytes(2) < bytes(0), "{} of {} MB are left", bytes(2), bytes(0));
+
     assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
@@ -102,12 +105,13 @@ fn the_compaction_benchmark_runs_the_requested_number_of_pairs() {
     let dir = tempfile::tempdir().unwrap();
     let options = CompactionOptions { acks: vec![1, -1], ..options() };
     let (results, latencies) =
-        compaction_beside(&[broker(&[])], &options, &place(dir.path())).unwrap();
-    assert_eq!(results.iter().map(|one| one.acks).collect::<Vec<_>>(), options.acks);
+        compaction_under_load(&[broker(&[])], &options, &placement(dir.path())).unwrap();
+
+    assert_eq!(results.iter().map(|result| result.acks).collect::<Vec<_>>(), options.acks);
     assert_eq!(latencies.len(), 2 * results.len(), "with and without");
-    for one in &results {
-        assert_eq!(one.pairs.len(), options.pairs);
-        for (without, with) in &one.pairs {
+    for result in &results {
+        assert_eq!(result.pairs.len(), options.pairs);
+        for (without, with) in &result.pairs {
             assert!(with.bytes_read > 0.0 && without.bytes_read < with.bytes_read);
             for phase in [without, with] {
                 assert!(phase.p50_us > 0.0 && phase.p50_us <= phase.p99_us);
@@ -115,9 +119,10 @@ fn the_compaction_benchmark_runs_the_requested_number_of_pairs() {
                 assert!(phase.seconds > 0.0 && phase.cpu_s > 0.0);
             }
         }
-        let p99 = &one.p99_ratio;
+        let p99 = &result.p99_ratio;
         assert!(p99.low <= p99.median && p99.median <= p99.high, "{p99:?}");
     }
+
     let figures = compaction_figures("toy".to_owned(), &results);
     assert_eq!(cell::<usize>(&figures, 0, "pairs"), options.pairs);
     let report =
@@ -131,20 +136,22 @@ fn per_shard_addresses_avoid_nearly_all_cross_shard_requests() {
     let rounds = Rounds { warmup: 1, measured: 2 };
     // Every run has about 45 messages that do not depend on the number of requests.
     let options = ShardsOptions { counts: vec![1, 2], rounds, scale: 0.1 };
-    let figures = shards(Suite::Small, &broker(&[]), &options, &place(dir.path())).unwrap();
-    let message_batch = |row| cell::<f64>(&figures, row, "mail/req");
+    let figures = shards(Suite::Small, &broker(&[]), &options, &placement(dir.path())).unwrap();
+
+    let messages_per_request = |row| cell::<f64>(&figures, row, "mail/req");
     assert_eq!(figures.rows.len(), 3, "one shard, two, two with addresses");
     assert!(
-        message_batch(0) == 0.0
-            && message_batch(1) > 0.01
-            && message_batch(2) < message_batch(1) / 2.0,
+        messages_per_request(0) == 0.0
+            && messages_per_request(1) > 0.01
+            && messages_per_request(2) < messages_per_request(1) / 2.0,
         "{figures:?}"
     );
     assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
+
     let broker = broker(&["group.initial.rebalance.delay.ms=0"]);
     let options = ShardsOptions { scale: 0.02, ..options };
     for suite in [Suite::Heartbeats, Suite::Metadata, Suite::LongPolls] {
-        let figures = shards(suite, &broker, &options, &place(dir.path())).unwrap();
+        let figures = shards(suite, &broker, &options, &placement(dir.path())).unwrap();
         assert!(cell::<f64>(&figures, 2, "req/s") > 0.0, "{figures:?}");
     }
 }
@@ -160,7 +167,8 @@ fn the_same_records_are_measured_with_and_without_transactions() {
         partitions: 2,
         rounds: 2,
     };
-    let figures = transactions(&[broker(&[])], options, &place(dir.path())).unwrap();
+    let figures = transactions(&[broker(&[])], options, &placement(dir.path())).unwrap();
+
     assert_eq!(figures.rows.len(), 2, "with and without");
     for row in 0..2 {
         let figure = |column| cell::<f64>(&figures, row, column);
@@ -172,8 +180,9 @@ fn the_same_records_are_measured_with_and_without_transactions() {
 #[test]
 fn compaction_on_an_idle_broker_removes_most_dirty_bytes() {
     let dir = tempfile::tempdir().unwrap();
-    let place = place(dir.path());
-    let figures = compaction_quiet(&[broker(&[])], &options(), &place).unwrap();
+    let placement = placement(dir.path());
+    let figures = compaction_quiet(&[broker(&[])], &options(), &placement).unwrap();
+
     assert_eq!(figures.rows.len(), 1);
     let dirty_mb = cell::<f64>(&figures, 0, "dirty GB") * 1e3;
     let left_mb: f64 = cell(&figures, 0, "MB left");
@@ -182,22 +191,18 @@ fn compaction_on_an_idle_broker_removes_most_dirty_bytes() {
     assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
-fn load(server: &Server, plan: &Plan, on_second: impl FnMut(Progress<'_>)) -> Found {
+fn load(server: &Server, plan: &Plan, on_second: impl FnMut(Progress<'_>)) -> RunResult {
     let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
-    let found = run(&target, plan, &AtomicBool::new(false), on_second).expect("a run");
-    assert!(found.errors.is_empty() && found.integrity.is_whole(), "{}", text::report(&found));
-    assert_eq!(found.integrity.checked, found.totals.made, "{}", text::report(&found));
-    found
-}
-
-fn open(rate: f64) -> Pace {
-    Pace::Open(vec![Step { rate, seconds: f64::INFINITY }])
+    let result = run(&target, plan, &AtomicBool::new(false), on_second).expect("a run");
+    assert!(result.errors.is_empty() && result.integrity.is_intact(), "{}", text::report(&result));
+    assert_eq!(result.integrity.checked, result.totals.created, "{}", text::report(&result));
+    result
 }
 
 #[test]
 fn a_transactional_workload_is_committed_and_read_completely() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
+    let server = Server::start(&broker(&[]), &placement(dir.path())).unwrap();
     let plan = Plan {
         partitions: 3,
         producers: 3,
@@ -210,75 +215,92 @@ fn a_transactional_workload_is_committed_and_read_completely() {
         transaction_records: 70,
         ..Plan::default()
     };
-    let found = load(&server, &plan, |_| {});
-    assert_eq!((found.totals.acknowledged, found.totals.received), (3_000, 3_000));
+
+    let result = load(&server, &plan, |_| {});
+    assert_eq!((result.totals.acknowledged, result.totals.received), (3_000, 3_000));
     // The last transaction of each of the three producers may be small.
-    assert!((43..=45).contains(&found.totals.transactions), "{}", found.totals.transactions);
+    assert!((43..=45).contains(&result.totals.transactions), "{}", result.totals.transactions);
+
     let plan = Plan {
-        pace: open(500.0),
+        pace: Pace::constant(500.0),
         duration_s: 1.0,
         records_max: None,
         transaction_records: 0,
         transaction_ms: 100.0,
         ..plan
     };
-    let found = load(&server, &plan, |_| {});
-    let most = 3 * 11;
-    assert!((3..=most).contains(&found.totals.transactions), "{}", found.totals.transactions);
+    let result = load(&server, &plan, |_| {});
+    let maximum = 3 * 11;
+    assert!((3..=maximum).contains(&result.totals.transactions), "{}", result.totals.transactions);
     server.stop().unwrap();
 }
 
 #[test]
 fn a_pause_of_100_ms_shows_in_the_latency_of_all_records_that_were_due() {
-    let found = beside(Fault::Halt { ms: 100 }, |_| {});
-    assert_eq!(happened(&found), [Happened::Halted, Happened::GoesOn]);
+    let result = run_with_fault(Fault::Halt { ms: 100 }, |_| {});
+    assert_eq!(event_kinds(&result), [EventKind::Halted, EventKind::Resumed]);
     // One record is due per millisecond, and 3 of 3,000 are above the 99.9th percentile. Other load on the machine
     // only increases the latency.
-    let says = text::report(&found);
-    assert!(found.publish.max / 1e3 >= 98.0 && found.publish.p999 / 1e3 >= 94.0, "{says}");
+    let report = text::report(&result);
+    assert!(result.publish.max / 1e3 >= 98.0 && result.publish.p999 / 1e3 >= 94.0, "{report}");
 }
 
 /// Runs for 3 s on a new broker while injecting a fault, and checks that no acknowledged record is lost.
-fn beside(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> Found {
+fn run_with_fault(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> RunResult {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(&broker(&[]), &place(dir.path())).expect("a broker");
+    let server = Server::start(&broker(&[]), &placement(dir.path())).expect("a broker");
     let bootstrap = server.addr().to_string();
     let mut target = Target { bootstrap, ..Target::default() };
-    let (pace, fault, stop) = (open(1_000.0), Some(fault), AtomicBool::new(false));
+
+    let pace = Pace::constant(1_000.0);
+    let fault = Some(fault);
+    let stop = AtomicBool::new(false);
     let plan =
         Plan { pace, warmup_s: 0.0, duration_s: 3.0, linger_ms: 0.0, fault, ..Plan::default() };
     assert!(run(&target, &plan, &stop, |_| {}).is_err(), "not to one that is known by its address");
-    target.own = Some(Arc::new(Own::new(server)));
-    let found = run(&target, &plan, &stop, on_second).expect("a run");
-    assert!(found.integrity.is_whole() && found.integrity.checked > 0, "{}", text::report(&found));
-    found
+
+    target.managed = Some(Arc::new(ManagedServer::new(server)));
+    let result = run(&target, &plan, &stop, on_second).expect("a run");
+    assert!(
+        result.integrity.is_intact() && result.integrity.checked > 0,
+        "{}",
+        text::report(&result)
+    );
+    result
 }
 
 #[test]
 fn a_group_reads_every_record_once_across_rebalances_and_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let spec = broker(&["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1"]);
-    let server = Server::start(&spec, &place(dir.path())).unwrap();
-    let (bootstrap, own) = (server.addr().to_string(), Some(Arc::new(Own::new(server))));
-    let target = Target { bootstrap, own, ..Target::default() };
+    let server = Server::start(&spec, &placement(dir.path())).unwrap();
+    let bootstrap = server.addr().to_string();
+    let managed = Some(Arc::new(ManagedServer::new(server)));
+    let target = Target { bootstrap, managed, ..Target::default() };
+
     for fault in [Fault::Rebalance, Fault::Kill] {
         let plan = Plan {
             assignment: AssignmentMode::Group,
             groups: 2,
             consumers: 3,
             threads: 2,
-            pace: open(500.0),
+            pace: Pace::constant(500.0),
             warmup_s: 0.0,
             duration_s: 3.0,
             fault: Some(fault),
             ..Plan::default()
         };
-        let found = run(&target, &plan, &AtomicBool::new(false), |_| {}).unwrap();
-        let (integrity, report) = (&found.integrity, text::report(&found));
-        assert!(integrity.is_whole() && integrity.checked > 0 && integrity.unread == 0, "{report}");
+        let result = run(&target, &plan, &AtomicBool::new(false), |_| {}).unwrap();
+
+        let integrity = &result.integrity;
+        let report = text::report(&result);
+        assert!(
+            integrity.is_intact() && integrity.checked > 0 && integrity.unread == 0,
+            "{report}"
+        );
         if fault == Fault::Rebalance {
-            assert_eq!(found.totals.received, 2 * found.totals.acknowledged, "{report}");
-            assert!(found.totals.assignments > 0, "{report}");
+            assert_eq!(result.totals.received, 2 * result.totals.acknowledged, "{report}");
+            assert!(result.totals.assignments > 0, "{report}");
         }
     }
 }
@@ -286,7 +308,7 @@ fn a_group_reads_every_record_once_across_rebalances_and_a_restart() {
 #[test]
 fn workers_of_a_queue_receive_and_acknowledge_every_record_once() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
+    let server = Server::start(&broker(&[]), &placement(dir.path())).unwrap();
     let plan = Plan {
         assignment: AssignmentMode::Share,
         groups: 2,
@@ -297,36 +319,41 @@ fn workers_of_a_queue_receive_and_acknowledge_every_record_once() {
         records_max: Some(3000),
         ..Plan::default()
     };
-    let found = load(&server, &plan, |_| {});
-    assert!(found.integrity.is_whole() && found.errors.is_empty(), "{}", text::report(&found));
-    assert_eq!(found.totals.received, 6000);
+
+    let result = load(&server, &plan, |_| {});
+    assert!(result.integrity.is_intact() && result.errors.is_empty(), "{}", text::report(&result));
+    assert_eq!(result.totals.received, 6000);
 }
 
 #[test]
 fn a_named_group_resumes_at_its_committed_offsets() {
     let dir = tempfile::tempdir().unwrap();
     let spec = broker(&["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1"]);
-    let server = Server::start(&spec, &place(dir.path())).unwrap();
+    let server = Server::start(&spec, &placement(dir.path())).unwrap();
     let plan = Plan { topic: Some("t".to_owned()), warmup_s: 0.0, ..Plan::default() };
-    let (assignment, group_id) = (AssignmentMode::Group, Some("g".to_owned()));
+    let assignment = AssignmentMode::Group;
+    let group_id = Some("g".to_owned());
     let reader = Plan { producers: 0, assignment, group_id, ..plan.clone() };
+
     for records in [300, 200] {
         load(&server, &Plan { records_max: Some(records), ..plan.clone() }, |_| {});
         assert_eq!(load(&server, &reader, |_| {}).totals.received, records);
     }
 }
 
-fn happened(found: &Found) -> Vec<Happened> {
-    found.events.iter().map(|event| event.what).collect()
+fn event_kinds(result: &RunResult) -> Vec<EventKind> {
+    result.events.iter().map(|event| event.kind).collect()
 }
 
 #[test]
 fn a_broker_killed_during_a_run_restarts_and_the_report_marks_it() {
-    let found = beside(Fault::Kill, |_| {});
-    assert_eq!(happened(&found)[..2], [Happened::Killed, Happened::Answers]);
-    let load = Load { name: "crash".to_owned(), why: String::new(), plan: found.plan.clone() };
-    let side = Side { name: "it".to_owned(), runs: vec![found], acks: None, lacks: None };
-    let page = versus_page(&[Compared { load, sides: vec![side], raw_cpu_s_per_gb: Some(0.5) }]);
+    let result = run_with_fault(Fault::Kill, |_| {});
+    assert_eq!(event_kinds(&result)[..2], [EventKind::Killed, EventKind::Responds]);
+
+    let load =
+        Load { name: "crash".to_owned(), description: String::new(), plan: result.plan.clone() };
+    let side = Side { name: "it".to_owned(), runs: vec![result], acks: None, lacks: None };
+    let page = versus_page(&[Comparison { load, sides: vec![side], raw_cpu_s_per_gb: Some(0.5) }]);
     assert!(page.contains("it is killed") && page.contains("raw limit"), "{page}");
 }
 
@@ -335,25 +362,28 @@ fn logs_leave_the_page_cache_and_each_second_goes_to_the_interval_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("latency.hlog");
     let mut log = IntervalLog::create(&path).unwrap();
-    let found = beside(Fault::Cold, |progress| log.take(progress));
+
+    let result = run_with_fault(Fault::Cold, |progress| log.record(progress));
     log.finish().unwrap();
-    assert_eq!(happened(&found), [Happened::Evicted]);
+    assert_eq!(event_kinds(&result), [EventKind::Evicted]);
+
     let text = std::fs::read_to_string(path).unwrap();
-    let lines = |front: &str| {
-        text.lines().filter(|it| it.starts_with(front) && it.contains(",HIST")).count()
+    let lines = |prefix: &str| {
+        text.lines().filter(|line| line.starts_with(prefix) && line.contains(",HIST")).count()
     };
     assert_eq!(
         (lines(""), lines("Tag=end-to-end,")),
-        (2 * found.seconds.len(), found.seconds.len())
+        (2 * result.seconds.len(), result.seconds.len())
     );
     assert_eq!(text.matches("#[StartTime").count(), 1, "{text}");
 }
 
 #[test]
-fn reconnecting_clients_are_measured_beside_a_connected_one() {
+fn reconnecting_clients_are_measured_while_another_produces() {
     let dir = tempfile::tempdir().unwrap();
     let options = ReturningOptions { clients: 7, rounds: 1 };
-    let figures = returning(&[broker(&[])], options, &place(dir.path())).unwrap();
+    let figures = returning(&[broker(&[])], options, &placement(dir.path())).unwrap();
+
     assert!(cell::<f64>(&figures, 0, "CPU-ms each") > 0.0);
     assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
@@ -361,10 +391,10 @@ fn reconnecting_clients_are_measured_beside_a_connected_one() {
 #[test]
 fn a_recorded_workload_is_replayed_with_its_sizes_and_keys() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(&broker(&[]), &place(dir.path())).unwrap();
+    let server = Server::start(&broker(&[]), &placement(dir.path())).unwrap();
     let plan = Plan {
         topic: Some("orders".to_owned()),
-        pace: open(1_000.0),
+        pace: Pace::constant(1_000.0),
         warmup_s: 0.0,
         duration_s: 1.0,
         sizes: "100-900".parse().unwrap(),
@@ -372,24 +402,26 @@ fn a_recorded_workload_is_replayed_with_its_sizes_and_keys() {
         ..Plan::default()
     };
     let original = load(&server, &plan, |_| {});
+
     let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
     let trace =
-        Trace::record(&target.bootstrap, &target.security, "orders", 600.0, 1_000_000).unwrap();
+        record_trace(&target.bootstrap, &target.security, "orders", 600.0, 1_000_000).unwrap();
     assert_eq!(trace.entries().len() as u64, original.totals.acknowledged);
     let keys = trace.entries().iter().map(|entry| entry.key);
     let keys: std::collections::BTreeSet<u64> = keys.collect();
     assert!(keys.len() <= 20 && !keys.contains(&0), "{keys:?}");
+
     let path = dir.path().join("orders.trace");
     std::fs::write(&path, trace.text()).unwrap();
     assert_eq!(Trace::read(&path).unwrap(), trace);
 
     let pace = Pace::Trace { path, speed: 4.0 };
-    let played = load(&server, &Plan { pace, topic: None, threads: 2, ..plan }, |_| {});
-    assert_eq!(played.totals.acknowledged, original.totals.acknowledged);
+    let replayed = load(&server, &Plan { pace, topic: None, threads: 2, ..plan }, |_| {});
+    assert_eq!(replayed.totals.acknowledged, original.totals.acknowledged);
     let values =
         |trace: &Trace| trace.entries().iter().map(|entry| entry.bytes as u64).sum::<u64>();
-    let key_bytes = "key-00000000".len() as u64 * played.totals.acknowledged;
-    assert_eq!(played.totals.acknowledged_bytes, values(&trace) + key_bytes);
+    let key_bytes = "key-00000000".len() as u64 * replayed.totals.acknowledged;
+    assert_eq!(replayed.totals.acknowledged_bytes, values(&trace) + key_bytes);
 }
 
 #[test]
@@ -397,7 +429,8 @@ fn synced_acknowledgements_are_measured_with_their_syncs() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = SyncedOptions { partitions: 20, rate: 200, seconds: 1, rounds: 1, brief: false };
     let specs = [broker(&["millrace.wal.bytes=1048576"])];
-    let (figures, latencies) = synced(&specs, options, &place(dir.path())).expect("measured");
+    let (figures, latencies) = synced(&specs, options, &placement(dir.path())).expect("measured");
+
     assert!(cell::<u64>(&figures, 0, "syncs/s") > 0);
     assert_eq!((figures.rows.len(), latencies.len()), (8, 1));
     assert_reported(&Report { tables: vec![figures], latencies, ..Report::default() }, dir.path());
@@ -407,7 +440,8 @@ fn synced_acknowledgements_are_measured_with_their_syncs() {
 fn a_start_after_a_kill_under_load_is_measured_for_both_contracts() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = StartOptions { partitions: 70, repeats: 1, load_mb: 5 };
-    let tables = start(&[broker(&[])], options, &place(dir.path())).expect("measured");
+    let tables = start(&[broker(&[])], options, &placement(dir.path())).expect("measured");
+
     for (row, contract) in ["page-cache", "group-commit"].into_iter().enumerate() {
         assert_eq!(tables[1].rows[row][0], contract);
         assert!(cell::<u64>(&tables[1], row, "MB in the logs") >= 5);
@@ -419,7 +453,8 @@ fn small_and_large_fetch_sessions_are_compared() {
     use millrace_bench::suites::{SessionsOptions, sessions};
     let dir = tempfile::tempdir().expect("a directory");
     let options = SessionsOptions { partitions: 20, fetches: 3, pairs: 1 };
-    let costs = sessions(&broker(&[]), options, &place(dir.path())).expect("measured");
+    let costs = sessions(&broker(&[]), options, &placement(dir.path())).expect("measured");
+
     assert_eq!(costs.rows.len(), 6);
     assert!(cell::<f64>(&costs, 5, "20 partitions") > 0.0);
 }
@@ -427,11 +462,13 @@ fn small_and_large_fetch_sessions_are_compared() {
 #[test]
 fn three_nodes_are_measured_under_load_and_during_a_failover() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (specs, place) = ([broker(&[])], place(dir.path()));
+    let specs = [broker(&[])];
+    let placement = placement(dir.path());
     let options = ReplicasOptions { batches: 12, rounds: Rounds { warmup: 0, measured: 1 } };
-    let (costs, latencies) = replicas(&specs, options, &place).expect("measured");
+    let (costs, latencies) = replicas(&specs, options, &placement).expect("measured");
     assert!(cell::<f64>(&costs, 0, "CPU-s/GB") > 0.0);
-    let times = failover(&specs[0], &[3], &place).expect("measured");
+
+    let times = failover(&specs[0], &[3], &placement).expect("measured");
     assert_eq!(times.rows.len(), 2);
     assert_reported(
         &Report { tables: vec![costs, times], latencies, ..Report::default() },
@@ -445,7 +482,7 @@ fn overload_adds_producers_with_the_load_and_is_plotted() {
     let dir = tempfile::tempdir().expect("a directory");
     let duration = std::time::Duration::from_millis(40);
     let options = OverloadOptions { producers: 2, duration, warmup: 0, rounds: 1 };
-    let result = overload(&broker(&[]), options, &place(dir.path())).expect("measured");
+    let result = overload(&broker(&[]), options, &placement(dir.path())).expect("measured");
 
     let producers: Vec<usize> = result.steps.iter().map(|step| step.producers).collect();
     assert_eq!(producers, [1, 2, 4, 6, 10, 20]);

@@ -9,16 +9,19 @@ use millrace_uring::{Backend, DriverConfig, Mesh};
 
 use super::announce;
 
-/// On the broker's own driver.
-#[expect(clippy::wildcard_enum_match_arm, reason = "nothing is asked that others would answer")]
+/// Runs the baseline on the broker's own driver.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no operation here has other completions")]
 pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
     let mut mesh =
         Mesh::<()>::new(&DriverConfig { backend: Backend::Uring, ..DriverConfig::default() })?;
     let mut driver = mesh.take_seats().pop().context("the mesh has no shard")?.into_driver()?;
     announce(driver.listen(addr)?.1)?;
-    let (mut ops, mut completions) = (Vec::new(), Vec::new());
-    // Of each socket with a send under way: what has come meanwhile.
+
+    let mut ops = Vec::new();
+    let mut completions = Vec::new();
+    // Each socket with a send in flight maps to the bytes that have arrived since.
     let mut sending: BTreeMap<_, Vec<Chunk>> = BTreeMap::new();
+
     loop {
         driver.turn(&mut ops, None, &mut completions);
         for completion in completions.drain(..) {
@@ -44,6 +47,7 @@ pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
                 }
                 _ => continue,
             };
+
             if !chunks.is_empty() {
                 sending.insert(socket, Vec::new());
                 ops.push(Op::Send { socket, chunks });
@@ -52,18 +56,19 @@ pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
     }
 }
 
-/// As glommio's own examples do it: a task for each connection, which reads and writes in turn.
+/// Runs the baseline as glommio's examples do, with one task per connection that reads and writes.
 #[cfg(feature = "glommio")]
 pub(super) fn run_glommio(addr: SocketAddr) -> Result<()> {
     use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    let reported = |error| anyhow::anyhow!("glommio: {error}");
-    glommio::LocalExecutorBuilder::default().make().map_err(reported)?.run(async {
-        let listener = glommio::net::TcpListener::bind(addr).map_err(reported)?;
-        announce(listener.local_addr().map_err(reported)?)?;
+    let to_error = |error| anyhow::anyhow!("glommio: {error}");
+
+    glommio::LocalExecutorBuilder::default().make().map_err(to_error)?.run(async {
+        let listener = glommio::net::TcpListener::bind(addr).map_err(to_error)?;
+        announce(listener.local_addr().map_err(to_error)?)?;
         loop {
-            let mut stream = listener.accept().await.map_err(reported)?;
-            stream.set_nodelay(true).map_err(reported)?;
+            let mut stream = listener.accept().await.map_err(to_error)?;
+            stream.set_nodelay(true).map_err(to_error)?;
             let echo = async move {
                 let mut bytes = vec![0; 16 << 10];
                 while let Ok(count @ 1..) = stream.read(&mut bytes).await

@@ -4,21 +4,21 @@ use std::io::{self, Read as _};
 use std::net::TcpStream;
 use std::ops::Range;
 
-/// The buffer before a larger frame makes it grow, bytes.
+/// The initial size of the buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// Frames above this are received exactly, with the next frame's length: nothing has to be moved.
+/// A read stops after a frame above this size and the next length, so that little must be moved.
 const EXACT_BYTES: usize = 16 * 1024;
 /// A frame's length field.
 const LENGTH_BYTES: usize = 4;
-/// What a broker would accept by default.
+/// A broker's default limit on the size of a request.
 const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-/// What one connection has received and not answered.
+/// The received bytes of one connection that have not been handled.
 #[derive(Debug)]
 pub(super) struct Inbox {
     buffer: Vec<u8>,
     filled: usize,
-    /// Start of the first frame that was not taken yet.
+    /// The start of the first frame that has not been taken.
     start: usize,
 }
 
@@ -27,7 +27,7 @@ impl Inbox {
         Self { buffer: vec![0; BUFFER_BYTES], filled: 0, start: 0 }
     }
 
-    /// Length of the frame at `self.start`, its length field included, if that much is known.
+    /// Returns the size of the next frame, including its length field, once that has arrived.
     fn frame_bytes(&self) -> io::Result<Option<usize>> {
         let Some(field) = self.buffer[self.start..self.filled].first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
@@ -39,7 +39,7 @@ impl Inbox {
         Ok(Some(LENGTH_BYTES + body))
     }
 
-    /// Receives once. `false` at the end of the stream.
+    /// Reads once. Returns `false` at the end of the stream.
     pub(super) fn receive(&mut self, mut stream: &TcpStream) -> io::Result<bool> {
         debug_assert_eq!(self.start, 0, "compacted after the last take");
         let mut limit = self.buffer.len();
@@ -51,12 +51,13 @@ impl Inbox {
             }
             limit = bytes + LENGTH_BYTES;
         }
+
         let count = stream.read(&mut self.buffer[self.filled..limit])?;
         self.filled += count;
         Ok(count > 0)
     }
 
-    /// The next whole frame, as a range of [`Self::bytes`].
+    /// Returns the next complete frame, as a range of [`Self::bytes`].
     pub(super) fn take(&mut self) -> io::Result<Option<Range<usize>>> {
         match self.frame_bytes()? {
             Some(bytes) if self.start + bytes <= self.filled => {

@@ -48,14 +48,20 @@ struct Relay {
 pub(super) fn run(listener: &TcpListener, dir: &Path) -> Result<()> {
     let mut poller = Poller::new(256)?;
     poller.add(listener.as_fd(), LISTENER)?;
-    let (address, topic) = (listener.local_addr()?, Topic::new(dir)?);
+
+    let address = listener.local_addr()?;
+    let topic = Topic::new(dir)?;
     let mut relay = Relay { address, topic, sessions: BTreeMap::new() };
-    let (mut connections, mut last) = (BTreeMap::new(), LISTENER);
-    let (mut ready, mut closed) = (Vec::new(), Vec::new());
+    let mut connections = BTreeMap::new();
+    let mut last = LISTENER;
+    let mut ready = Vec::new();
+    let mut closed = Vec::new();
+
     loop {
         let timeout = (!relay.sessions.is_empty()).then_some(SLEEP_NS_MAX);
         ready.extend(poller.wait(timeout)?.map(|event| event.data));
         let now = sys::mono().0;
+
         for &number in &ready {
             if let Some(connection) = connections.get_mut(&number) {
                 if !relay.receive(number, connection, now).unwrap_or(false) {
@@ -66,21 +72,32 @@ pub(super) fn run(listener: &TcpListener, dir: &Path) -> Result<()> {
                 stream.set_nodelay(true)?;
                 last += 1;
                 poller.add(stream.as_fd(), last)?;
-                let (inbox, responses) = (Inbox::new(), Vec::new());
+                let inbox = Inbox::new();
+                let responses = Vec::new();
                 connections.insert(last, Connection { stream, inbox, responses });
             }
         }
-        relay.topic.write(|index| relay.sessions.values_mut().for_each(|it| it.wake(index)))?;
+
+        relay
+            .topic
+            .write(|index| relay.sessions.values_mut().for_each(|session| session.wake(index)))?;
         for number in ready.drain(..) {
             if let Some(Connection { stream, responses, .. }) = connections.get_mut(&number) {
-                closed.extend(stream.write_all(responses).is_err().then_some(number));
+                if stream.write_all(responses).is_err() {
+                    closed.push(number);
+                }
                 responses.clear();
             }
         }
-        for (number, session) in relay.sessions.iter_mut().filter(|(_, it)| it.is_due(now)) {
-            let sent = session.respond(&relay.topic, &connections[number].stream);
-            closed.extend(sent.is_err().then_some(*number));
+
+        for (number, session) in
+            relay.sessions.iter_mut().filter(|(_, session)| session.is_due(now))
+        {
+            if session.respond(&relay.topic, &connections[number].stream).is_err() {
+                closed.push(*number);
+            }
         }
+
         for number in closed.drain(..) {
             connections.remove(&number);
             relay.sessions.remove(&number);
@@ -106,6 +123,7 @@ impl Relay {
                 responses.extend(admin::respond(&header, reader, &mut self.topic, self.address)?);
             }
         }
+
         inbox.compact();
         Ok(is_open)
     }
@@ -118,6 +136,7 @@ impl Relay {
         frame: &[u8],
     ) -> Result<Vec<u8>> {
         let request = ProduceRequestView::decode(&mut reader, header.version)?;
+
         let mut out = begin_response(header.key, header.version, header.correlation_id);
         out.array_count(Some(request.topic_count));
         for topic in request.topics() {
@@ -131,6 +150,7 @@ impl Relay {
                 out.i64(-1); // log_append_time_ms
             }
         }
+
         out.i32(0); // throttle_time_ms
         Ok(if request.acks == 0 { Vec::new() } else { finish_frame(out) })
     }

@@ -21,15 +21,15 @@ use super::frames::Inbox;
 use super::store::Store;
 use super::{Kind, Options};
 
-/// Where the correlation id stands in a request, after length, key and version.
+/// The position of the correlation ID in a request, after the length, the key and the version.
 const REQUEST_CORRELATION: Range<usize> = 8..12;
-/// Where it stands in a response, after the length.
+/// The position of the correlation ID in a response, after the length.
 const RESPONSE_CORRELATION: Range<usize> = 4..8;
-/// The field of a batch that holds its CRC, and what it covers.
+/// The position of a batch's CRC, which covers everything after it.
 const BATCH_CRC: Range<usize> = 17..21;
 const BATCH_BYTES_MIN: usize = 61;
 
-/// The response to one connection's requests: made once, then only its correlation id changes.
+/// The response to one connection's requests. It is encoded once, and only its correlation ID changes.
 #[derive(Debug, Default)]
 struct Canned(Vec<u8>);
 
@@ -40,6 +40,7 @@ impl Canned {
             "invalid request size: {} bytes",
             frame.len()
         );
+
         if self.0.is_empty() {
             self.0 = canned_response(&frame[4..])?;
         }
@@ -61,7 +62,7 @@ impl Peer {
     }
 }
 
-/// The response to a Produce request for one partition.
+/// Encodes a successful response to a Produce request.
 fn canned_response(request: &[u8]) -> Result<Vec<u8>> {
     let mut reader = Reader::new(request);
     let header = RequestHeader::decode(&mut reader).context("invalid request header")?;
@@ -70,6 +71,7 @@ fn canned_response(request: &[u8]) -> Result<Vec<u8>> {
         "the sink baseline supports only Produce, not {:?}",
         header.key
     );
+
     let view = ProduceRequestView::decode(&mut reader, header.version)?;
     let responses = view.topics().map(|topic| TopicProduceResponse {
         name: String::from_utf8_lossy(topic.name).into_owned(),
@@ -92,23 +94,24 @@ fn check_batches(frame: &[u8]) -> Result<()> {
     reader.i32()?;
     let header = RequestHeader::decode(&mut reader)?;
     let view = ProduceRequestView::decode(&mut reader, header.version)?;
+
     for topic in view.topics() {
         for partition in topic.partitions() {
             let batch = &frame[partition.records.context("the request has no records")?];
             ensure!(batch.len() >= BATCH_BYTES_MIN, "invalid batch size: {} bytes", batch.len());
-            let reported = u32::from_be_bytes(*batch[BATCH_CRC].first_chunk().context("CRC")?);
-            let found =
+            let stored = u32::from_be_bytes(*batch[BATCH_CRC].first_chunk().context("CRC")?);
+            let computed =
                 crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[BATCH_CRC.end..]);
             ensure!(
-                u64::from(reported) == found,
-                "CRC-32C mismatch: computed {found:#x}, but the batch has {reported:#x}"
+                u64::from(stored) == computed,
+                "CRC-32C mismatch: computed {computed:#x}, but the batch has {stored:#x}"
             );
         }
     }
     Ok(())
 }
 
-/// Receives once and serves the whole frames, each by itself. `false` when the peer left.
+/// Reads once and serves each complete frame separately. Returns `false` at the end of the stream.
 fn serve(
     peer: &mut Peer,
     kind: Kind,
@@ -117,6 +120,7 @@ fn serve(
     if !peer.inbox.receive(&peer.stream)? {
         return Ok(false);
     }
+
     while let Some(frame) = peer.inbox.take()? {
         let frame = &peer.inbox.bytes()[frame];
         if kind == Kind::Echo {
@@ -129,11 +133,12 @@ fn serve(
         append(frame)?;
         (&peer.stream).write_all(peer.canned.response_to(frame)?)?;
     }
+
     peer.inbox.compact();
     Ok(true)
 }
 
-/// One thread a connection. They share the file, as connections share a broker's partition.
+/// Runs one thread per connection. They share the file, as connections share a broker's partition.
 pub(super) fn run_threads(listener: &TcpListener, options: &Options) -> Result<()> {
     let store = Mutex::new(Store::open(&options.dir, options.files)?);
     std::thread::scope(|scope| {
@@ -162,7 +167,7 @@ struct Peers<'a> {
 
 /// The number of the listener's events.
 const LISTENER: u64 = 0;
-/// Peers that one wait returns at most.
+/// The maximum number of events from one wait.
 const EVENTS_MAX: usize = 256;
 
 impl<'a> Peers<'a> {
@@ -173,13 +178,14 @@ impl<'a> Peers<'a> {
         Ok(Self { listener, poller, by_number: BTreeMap::new(), last: LISTENER })
     }
 
-    /// Waits, accepts who came, and puts into `ready` who sent something.
+    /// Waits, accepts new connections, and fills `ready` with the peers that are readable.
     fn wait(&mut self, ready: &mut Vec<u64>) -> io::Result<()> {
         ready.clear();
         ready.extend(self.poller.wait(None)?.map(|event| event.data));
         if !ready.contains(&LISTENER) {
             return Ok(());
         }
+
         ready.retain(|peer| *peer != LISTENER);
         loop {
             match self.listener.accept() {
@@ -196,31 +202,32 @@ impl<'a> Peers<'a> {
     }
 }
 
-/// One thread, each frame served by itself.
+/// Runs on one thread, and serves each frame separately.
 pub(super) fn run_epoll(listener: &TcpListener, options: &Options) -> Result<()> {
     let mut store = Store::open(&options.dir, options.files)?;
-    let mut all = Peers::new(listener)?;
+    let mut peers = Peers::new(listener)?;
     let mut ready = Vec::new();
     let follower = |port: &u16| Peer::new(TcpStream::connect(("127.0.0.1", *port))?);
     let mut followers = options.to.iter().map(follower).collect::<io::Result<Vec<_>>>()?;
+
     loop {
-        all.wait(&mut ready)?;
+        peers.wait(&mut ready)?;
         for number in &ready {
-            let Some(peer) = all.by_number.get_mut(number) else { continue };
-            // Whoever breaks off is forgotten; the generator notices if it did not mean to.
-            let stays =
+            let Some(peer) = peers.by_number.get_mut(number) else { continue };
+            // A failed connection is dropped, which the generator reports.
+            let is_open =
                 serve(peer, options.kind, |frame| forward(&mut followers, &mut store, frame))
                     .unwrap_or(false);
-            if !stays {
-                all.by_number.remove(number);
+            if !is_open {
+                peers.by_number.remove(number);
             }
         }
     }
 }
 
-/// Writes a frame, while followers do, if there are any.
+/// Writes a frame while any followers do the same, and waits for their responses.
 fn forward(followers: &mut [Peer], store: &mut Store, frame: &[u8]) -> io::Result<()> {
-    followers.iter().try_for_each(|it| (&it.stream).write_all(frame))?;
+    followers.iter().try_for_each(|follower| (&follower.stream).write_all(frame))?;
     store.append(frame)?;
     for Peer { stream, inbox, .. } in followers {
         while inbox.take()?.is_none() {
@@ -233,29 +240,31 @@ fn forward(followers: &mut [Peer], store: &mut Store, frame: &[u8]) -> io::Resul
     Ok(())
 }
 
-/// One thread; all frames of a turn go down as one write, all answers of a connection as one send.
+/// Runs on one thread, with one write per turn and one send per connection and turn.
 pub(super) fn run_coalesced(listener: &TcpListener, options: &Options) -> Result<()> {
     let mut store = Store::open(&options.dir, options.files)?;
-    let mut all = Peers::new(listener)?;
+    let mut peers = Peers::new(listener)?;
     let mut ready = Vec::new();
     let mut frames: Vec<(u64, Range<usize>)> = Vec::new();
     let mut responses = Vec::new();
+
     loop {
-        all.wait(&mut ready)?;
+        peers.wait(&mut ready)?;
         frames.clear();
         for number in &ready {
-            let Some(peer) = all.by_number.get_mut(number) else { continue };
+            let Some(peer) = peers.by_number.get_mut(number) else { continue };
             if !peer.inbox.receive(&peer.stream).unwrap_or(false) {
-                all.by_number.remove(number);
+                peers.by_number.remove(number);
                 continue;
             }
             while let Some(frame) = peer.inbox.take()? {
                 frames.push((*number, frame));
             }
         }
+
         let mut parts: Vec<IoSlice<'_>> = Vec::with_capacity(frames.len());
         for (number, frame) in &frames {
-            if let Some(peer) = all.by_number.get(number) {
+            if let Some(peer) = peers.by_number.get(number) {
                 parts.push(IoSlice::new(&peer.inbox.bytes()[frame.clone()]));
             }
         }
@@ -263,19 +272,22 @@ pub(super) fn run_coalesced(listener: &TcpListener, options: &Options) -> Result
         if options.kind == Kind::Syncsink && !frames.is_empty() {
             store.sync()?;
         }
-        for of_one in frames.chunk_by(|a, b| a.0 == b.0) {
-            let Some(peer) = all.by_number.get_mut(&of_one[0].0) else { continue };
+
+        for of_peer in frames.chunk_by(|(a, _), (b, _)| a == b) {
+            let (number, _) = &of_peer[0];
+            let Some(peer) = peers.by_number.get_mut(number) else { continue };
             responses.clear();
-            for (_, frame) in of_one {
+            for (_, frame) in of_peer {
                 let frame = &peer.inbox.bytes()[frame.clone()];
                 responses.extend_from_slice(peer.canned.response_to(frame)?);
             }
             if (&peer.stream).write_all(&responses).is_err() {
-                all.by_number.remove(&of_one[0].0);
+                peers.by_number.remove(number);
             }
         }
+
         for number in &ready {
-            if let Some(peer) = all.by_number.get_mut(number) {
+            if let Some(peer) = peers.by_number.get_mut(number) {
                 peer.inbox.compact();
             }
         }

@@ -36,13 +36,13 @@ impl SourceOptions {
     }
 }
 
-/// Length of the file whose bytes go out, all of it in the page cache.
+/// The size of the file that is served, all of which is in the page cache.
 const FILE_BYTES: u64 = 256 << 20;
-/// What one write of it holds while the file is made: that decides how large the page cache's
-/// pieces are, and a log is written batch by batch.
+/// The size of each write that creates the file. It determines the size of the page cache's folios,
+/// so it resembles a batch.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Connections start so far apart in the file, as if each read a partition of its own.
-const APART_BYTES: u64 = FILE_BYTES / 4;
+/// Connections start this far apart in the file, as if each read its own partition.
+const STRIDE_BYTES: u64 = FILE_BYTES / 4;
 
 fn cached_file(dir: &Path) -> io::Result<File> {
     std::fs::create_dir_all(dir)?;
@@ -55,13 +55,13 @@ fn cached_file(dir: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// What stands before and behind the records of an answer.
+/// The bytes before and after the records of a response.
 struct Envelope {
     head: Vec<u8>,
     tail: Vec<u8>,
 }
 
-/// Where the correlation id stands in a response.
+/// The position of the correlation ID in a response.
 const RESPONSE_CORRELATION: std::ops::Range<usize> = 4..8;
 
 fn envelope(frame: &[u8], fetch_bytes: u32) -> Result<Envelope> {
@@ -72,10 +72,12 @@ fn envelope(frame: &[u8], fetch_bytes: u32) -> Result<Envelope> {
         "the source baseline supports only Fetch, not {:?}",
         header.key
     );
+
     let request = FetchRequest::decode(&mut reader, header.version)?;
     let topic = request.topics.first().context("the fetch request has no topic")?;
     let partition = topic.partitions.first().context("the fetch request has no partition")?;
-    // Never zero, so that it can be told from the fields around it.
+
+    // The marker byte shows where the records end in the encoded response.
     let records = Bytes::from(vec![0xa5; fetch_bytes as usize]);
     let data = PartitionData {
         partition_index: partition.partition,
@@ -91,24 +93,25 @@ fn envelope(frame: &[u8], fetch_bytes: u32) -> Result<Envelope> {
         }],
         ..FetchResponse::default()
     };
+
     let whole = response_frame(&response, header.version, 0);
     let end = whole.iter().rposition(|byte| *byte == 0xa5).context("records")? + 1;
     let head = whole[..end - fetch_bytes as usize].to_vec();
     Ok(Envelope { head, tail: whole[end..].to_vec() })
 }
 
-/// One connection: its requests, and what is still to be sent of an answer.
+/// One connection, with its requests and the unsent part of its response.
 struct Feed {
     stream: TcpStream,
     inbox: Inbox,
     envelope: Option<Envelope>,
-    /// Where in the file the next answer begins.
+    /// The file position of the next response.
     next: u64,
     /// The file position and the remaining bytes of the response in flight.
     in_flight: Option<(u64, usize)>,
 }
 
-/// Whether all of an answer went.
+/// How much of a response was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sent {
     All,
@@ -119,25 +122,28 @@ enum Sent {
 impl Feed {
     fn new(stream: TcpStream, number: u64) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        let next = number * APART_BYTES % FILE_BYTES;
+        let next = number * STRIDE_BYTES % FILE_BYTES;
         Ok(Self { stream, inbox: Inbox::new(), envelope: None, next, in_flight: None })
     }
 
-    /// Begins the answer to the next whole request, if there is one.
+    /// Starts the response to the next complete request, and returns whether there was one.
     fn begin(&mut self, fetch_bytes: u32) -> Result<bool> {
         let Some(frame) = self.inbox.take()? else {
             self.inbox.compact();
             return Ok(false);
         };
+
         let frame = &self.inbox.bytes()[frame];
         let envelope = match &mut self.envelope {
-            Some(made) => made,
+            Some(existing) => existing,
             none => none.insert(envelope(frame, fetch_bytes)?),
         };
         envelope.head[RESPONSE_CORRELATION].copy_from_slice(&frame[8..12]);
+
         let head = [IoSlice::new(&envelope.head)];
         let sent = sys::send_vectored(self.stream.as_fd(), &head, More::Follows)?;
         ensure!(sent == envelope.head.len(), "only {sent} bytes of the response header were sent");
+
         if self.next + u64::from(fetch_bytes) > FILE_BYTES {
             self.next = 0;
         }
@@ -146,7 +152,7 @@ impl Feed {
         Ok(true)
     }
 
-    /// Sends on until the answer is out or, if the socket does not block, full.
+    /// Continues the response until it is complete or a non-blocking socket is full.
     fn send(&mut self, file: &File) -> Result<Sent> {
         let Some((mut position, mut left)) = self.in_flight else { return Ok(Sent::All) };
         while left > 0 {
@@ -163,6 +169,7 @@ impl Feed {
                 Err(error) => return Err(error.into()),
             }
         }
+
         self.in_flight = None;
         let tail = self.envelope.as_ref().map_or(&[][..], |envelope| &envelope.tail);
         (&self.stream).write_all(tail)?;
@@ -170,13 +177,14 @@ impl Feed {
     }
 }
 
-/// One thread a connection, blocking sends.
+/// Runs one thread per connection, with blocking sends.
 pub(super) fn run_threads(listener: &TcpListener, options: &SourceOptions) -> Result<()> {
     let file = cached_file(&options.dir)?;
     std::thread::scope(|scope| {
         for number in 0.. {
             let (stream, _) = listener.accept()?;
-            let (file, bytes) = (&file, options.fetch_bytes);
+            let file = &file;
+            let bytes = options.fetch_bytes;
             scope.spawn(move || -> Result<()> {
                 let mut feed = Feed::new(stream, number)?;
                 while feed.inbox.receive(&feed.stream)? {
@@ -191,12 +199,13 @@ pub(super) fn run_threads(listener: &TcpListener, options: &SourceOptions) -> Re
     })
 }
 
-/// One thread, epoll, sends that do not wait.
+/// Runs on one thread, with epoll and non-blocking sends.
 pub(super) fn run_epoll(listener: &TcpListener, options: &SourceOptions) -> Result<()> {
     let file = cached_file(&options.dir)?;
     let mut poller = Poller::new(256)?;
     listener.set_nonblocking(true)?;
     poller.add(listener.as_fd(), 0)?;
+
     let mut feeds: BTreeMap<u64, Feed> = BTreeMap::new();
     let mut ready = Vec::new();
     let mut last = 0;
@@ -213,34 +222,38 @@ pub(super) fn run_epoll(listener: &TcpListener, options: &SourceOptions) -> Resu
                 }
                 continue;
             }
+
             let Some(feed) = feeds.get_mut(&event.data) else { continue };
-            // Whoever breaks off is forgotten.
-            if !on_event(feed, &file, options.fetch_bytes, (&poller, event.data)).unwrap_or(false) {
+            // A failed connection is dropped, which the generator reports.
+            if !on_event(feed, &file, options.fetch_bytes, &poller, event.data).unwrap_or(false) {
                 feeds.remove(&event.data);
             }
         }
     }
 }
 
-/// Serves one connection as far as it goes. `false` when the peer left.
+/// Serves one connection until it would block. Returns `false` at the end of the stream.
 fn on_event(
     feed: &mut Feed,
     file: &File,
     fetch_bytes: u32,
-    (poller, number): (&Poller, u64),
+    poller: &Poller,
+    number: u64,
 ) -> Result<bool> {
-    let waited = feed.in_flight.is_some();
-    if !waited && !feed.inbox.receive(&feed.stream)? {
+    let was_blocked = feed.in_flight.is_some();
+    if !was_blocked && !feed.inbox.receive(&feed.stream)? {
         return Ok(false);
     }
+
     let mut sent = feed.send(file)?;
     while sent == Sent::All && feed.begin(fetch_bytes)? {
         sent = feed.send(file)?;
     }
-    let waits = sent == Sent::Part;
-    if waits != waited {
+
+    let is_blocked = sent == Sent::Part;
+    if is_blocked != was_blocked {
         poller.remove(feed.stream.as_fd())?;
-        if waits {
+        if is_blocked {
             poller.add_both(feed.stream.as_fd(), number)?;
         } else {
             poller.add(feed.stream.as_fd(), number)?;

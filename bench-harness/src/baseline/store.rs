@@ -22,10 +22,10 @@ pub enum Files {
     Nowhere,
 }
 
-/// Length of the recycled file, and of all files that a fresh store keeps. A few runs fill it, so
-/// that what is recycled has been written before.
+/// The size of the recycled file, and the total size of the fresh files that are kept. A few runs
+/// fill it, so that recycled pages have been written before.
 const KEPT_BYTES: u64 = 256 << 20;
-/// Length of one of the fresh files.
+/// The size of each fresh file.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// An append-only store in one directory.
@@ -55,6 +55,7 @@ impl Store {
         if self.files == Files::Nowhere {
             return Ok(());
         }
+
         let limit = match self.files {
             Files::Recycled | Files::Nowhere => KEPT_BYTES,
             Files::Fresh | Files::Renamed => SEGMENT_BYTES,
@@ -62,6 +63,7 @@ impl Store {
         if self.position >= limit {
             self.roll()?;
         }
+
         let mut left = frames;
         while !left.is_empty() {
             let written = sys::write_vectored_at(self.file.as_fd(), left, self.position)?;
@@ -81,6 +83,7 @@ impl Store {
         if matches!(self.files, Files::Recycled | Files::Nowhere) {
             return Ok(());
         }
+
         self.segment += 1;
         let old = self.segment.checked_sub(KEPT_BYTES / SEGMENT_BYTES);
         let old = old.map(|old| segment_path(&self.dir, old));

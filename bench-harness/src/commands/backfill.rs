@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use clap::Args;
-use millrace_bench::report::figures_table;
 use millrace_bench::suites::{BackfillOptions, backfill};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct BackfillArgs {
@@ -24,15 +23,18 @@ pub(crate) struct BackfillArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn backfill_command(args: &BackfillArgs) -> Result<()> {
     let BackfillArgs { memory_mb, read_mb, rate, pairs: rounds, .. } = *args;
     let options = BackfillOptions { memory_mb, read_mb, rate, rounds };
     let mut report = new_report();
-    let (figures, curves) = backfill(&args.brokers.specs()?, options, &args.place.place()?)?;
-    say(&format!("{}\n{}", report.machine, figures_table(&figures)))?;
-    (report.tables, report.latencies) = (vec![figures], curves);
-    finish(&report, &args.place)
+    let (figures, curves) =
+        backfill(&args.brokers.specs()?, options, &args.placement.placement()?)?;
+
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
+    report.latencies = curves;
+    finish(&report, &args.placement)
 }

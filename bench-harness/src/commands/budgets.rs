@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, ValueEnum as _};
 use millrace_bench::report::{figures_table, read_json};
-use millrace_bench::server::{Place, Spec};
+use millrace_bench::server::{Placement, Spec};
 use millrace_bench::suites::{Case, Costs, cost_figures, costs, over_budget};
 
-use crate::{PlaceArgs, say};
+use crate::{PlacementArgs, print_line};
 
 #[derive(Args)]
 pub(crate) struct BudgetsArgs {
@@ -28,28 +28,32 @@ pub(crate) struct BudgetsArgs {
     #[arg(long)]
     set: Vec<String>,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn budgets_command(args: &BudgetsArgs) -> Result<()> {
     let budgets = args.check.as_deref().map(read_json::<Costs>);
     let budgets = budgets.transpose()?;
-    let beside = std::env::current_exe()?.with_file_name("millrace");
+
+    let adjacent = std::env::current_exe()?.with_file_name("millrace");
     let spec = Spec::Millrace {
-        program: args.millrace.clone().unwrap_or(beside),
+        program: args.millrace.clone().unwrap_or(adjacent),
         backend: "epoll".to_owned(),
         shards: 1,
         set: args.set.clone(),
     };
+
     // The brokers inherit this thread's CPU, so they never run at the same time as their client.
-    let place = Place { server_cpu: None, ..args.place.place()? };
+    let placement = Placement { server_cpu: None, ..args.placement.placement()? };
     let cases = if args.cases.is_empty() { Case::value_variants() } else { &args.cases };
-    let costs = costs(&spec, cases, &place, args.profiles.as_deref())?;
-    say(&figures_table(&cost_figures(&costs)))?;
-    if let Some(path) = &args.place.json {
+    let costs = costs(&spec, cases, &placement, args.profiles.as_deref())?;
+    print_line(&figures_table(&cost_figures(&costs)))?;
+
+    if let Some(path) = &args.placement.json {
         std::fs::write(path, serde_json::to_string_pretty(&costs)? + "\n")
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
+
     let messages = budgets.map_or_else(Vec::new, |budgets| over_budget(&costs, &budgets));
     ensure!(messages.is_empty(), "the budgets are exceeded:\n{}", messages.join("\n"));
     Ok(())

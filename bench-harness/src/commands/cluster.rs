@@ -2,13 +2,12 @@
 
 use anyhow::Result;
 use clap::Args;
-use millrace_bench::baseline::{Files, Kind, Loop};
-use millrace_bench::compare::Rounds;
-use millrace_bench::report::figures_table;
-use millrace_bench::server::{Place, Spec};
+use millrace_bench::baseline::{Files, Kind};
+use millrace_bench::rounds::Rounds;
+use millrace_bench::server::{Placement, Spec};
 use millrace_bench::suites::{ReplicasOptions, failover, replicas};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct ReplicasArgs {
@@ -24,7 +23,7 @@ pub(crate) struct ReplicasArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 #[derive(Args)]
@@ -35,37 +34,35 @@ pub(crate) struct FailoverArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 /// Measures `tee` and the brokers.
 pub(crate) fn replicas_command(args: &ReplicasArgs) -> Result<()> {
-    let (kind, serve, files) = (Kind::Tee, Loop::Epoll, Files::Fresh);
-    let mut specs = vec![Spec::Baseline { kind, serve, files, fetch_bytes: 0 }];
+    let mut specs = vec![Spec::epoll_baseline(Kind::Tee, Files::Fresh)];
     specs.extend(args.brokers.specs()?);
     let rounds = Rounds { warmup: args.warmup, measured: args.pairs };
     let options = ReplicasOptions { batches: args.batches, rounds };
+
     let mut report = new_report();
-    let (figures, curves) = replicas(&specs, options, &anywhere(&args.place)?)?;
-    say(&report.machine)?;
-    say(&figures_table(&figures))?;
-    report.tables.push(figures);
+    let (figures, curves) = replicas(&specs, options, &unpinned(&args.placement)?)?;
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
     report.latencies = curves;
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }
 
 /// Measures one kind of broker after the other.
 pub(crate) fn failover_command(args: &FailoverArgs) -> Result<()> {
     let mut report = new_report();
     for spec in args.brokers.specs()? {
-        let figures = failover(&spec, &args.topics, &anywhere(&args.place)?)?;
-        say(&figures_table(&figures))?;
-        report.tables.push(figures);
+        let figures = failover(&spec, &args.topics, &unpinned(&args.placement)?)?;
+        add_table(&mut report, figures)?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }
 
-/// Three servers need all processors.
-fn anywhere(args: &PlaceArgs) -> Result<Place> {
-    Ok(Place { dir: args.directory()?, server_cpu: None })
+/// Returns a placement without pinning, because three servers need all CPUs.
+fn unpinned(args: &PlacementArgs) -> Result<Placement> {
+    Ok(Placement { dir: args.directory()?, server_cpu: None })
 }

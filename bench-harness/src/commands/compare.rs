@@ -6,21 +6,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, ensure};
 use clap::Args;
 use millrace_bench::cgroup::{Cgroup, check_quota};
-use millrace_bench::compare::Rounds;
 use millrace_bench::html::versus_page;
 use millrace_bench::report::figures_table;
+use millrace_bench::rounds::Rounds;
 use millrace_bench::run::Target;
 use millrace_bench::run::fault::Fault;
 use millrace_bench::run::setup::{Client, Pace, Plan};
-use millrace_bench::server::Place;
-use millrace_bench::versus::{Compared, Load, Side, figures, play, ratios};
+use millrace_bench::server::Placement;
+use millrace_bench::versus::{Comparison, Load, Side, figures, ratios, run_rounds};
 use millrace_bench::{raw, workloads};
 
 use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};
 use super::target::{Launcher, TargetKind, profile_target, security_in};
 use super::{PlanArgs, load_named};
-use crate::{BrokerArgs, PlaceArgs, say};
+use crate::{BrokerArgs, PlacementArgs, print_line};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct VersusArgs {
@@ -63,11 +63,13 @@ impl VersusArgs {
     }
 
     fn loads(&self) -> Result<Vec<Load>> {
-        let is_all = self.workload.iter().any(|name| name == "all");
-        let names = workloads::ALL.iter().filter(|_| is_all).map(|one| one.name.to_owned());
-        let names = names.chain(self.workload.iter().filter(|_| !is_all).cloned());
+        let mut names: Vec<&str> = self.workload.iter().map(String::as_str).collect();
+        if names.contains(&"all") {
+            names = workloads::ALL.iter().map(|workload| workload.name).collect();
+        }
         let timing = |plan| default_timing(plan, self.plan.client);
-        let mut loads = names.map(|name| load_named(&name, timing)).collect::<Result<Vec<_>>>()?;
+        let mut loads =
+            names.iter().map(|name| load_named(name, timing)).collect::<Result<Vec<_>>>()?;
 
         let is_stock = self.plan.client.is_some_and(|client| client != Client::BuiltIn);
         let cpu_quota = self.cpu_quota.map(check_quota).transpose()?;
@@ -79,7 +81,7 @@ impl VersusArgs {
             if is_stock {
                 plan.producers = 1;
             }
-            loads.push(Load { name: "load".to_owned(), why: String::new(), plan });
+            loads.push(Load { name: "load".to_owned(), description: String::new(), plan });
         }
 
         for load in &mut loads {
@@ -96,27 +98,27 @@ fn split_targets(text: &str) -> Vec<&str> {
 
 /// Gives a plan the warm-up and the duration of one run among several. `client` overrides the plan's.
 pub(super) fn default_timing(plan: Plan, client: Option<Client>) -> Plan {
-    let is_ended = matches!(plan.fault, Some(Fault::Kill | Fault::Full { .. }));
+    let restarts_broker = matches!(plan.fault, Some(Fault::Kill | Fault::Full { .. }));
     let is_java = client.unwrap_or(plan.client) == Client::Java;
     Plan {
         warmup_s: if is_java { JAVA_WARMUP_S } else { WARMUP_S },
-        duration_s: if is_ended { RECOVERING_DURATION_S } else { DURATION_S },
+        duration_s: if restarts_broker { RECOVERING_DURATION_S } else { DURATION_S },
         ..plan
     }
 }
 
-/// Seconds of a run before anything counts. A new process gets whole rounds that do not count, too.
+/// The unmeasured seconds of each run. A new broker also gets whole warm-up rounds.
 const WARMUP_S: f64 = 2.0;
 /// Each run starts new Java clients, which compile their code first.
 const JAVA_WARMUP_S: f64 = 4.0;
 const DURATION_S: f64 = 10.0;
-/// Long enough for a JVM to come back within it.
+/// This is long enough for a JVM to restart.
 const RECOVERING_DURATION_S: f64 = 45.0;
 
 pub(crate) fn versus_command(
     args: &VersusArgs,
     brokers: &BrokerArgs,
-    place: &PlaceArgs,
+    placement: &PlacementArgs,
     rounds: Rounds,
 ) -> Result<()> {
     let loads = args.loads()?;
@@ -125,8 +127,8 @@ pub(crate) fn versus_command(
         Cgroup::cpu()?;
     }
 
-    let mut launcher = Launcher::new(place)?;
-    let files = FileArgs { html: args.html.clone(), json: place.json.clone() };
+    let mut launcher = Launcher::new(placement)?;
+    let files = FileArgs { html: args.html.clone(), json: placement.json.clone() };
     files.check()?;
 
     let mut named: Vec<(String, TargetKind)> = Vec::new();
@@ -141,7 +143,7 @@ pub(crate) fn versus_command(
     }
 
     let config = args.command_config.as_deref();
-    let security = security_in(config.filter(|_| !named.is_empty()))?;
+    let security = security_in(if named.is_empty() { None } else { config })?;
     let profiles = args.profile.iter().map(|name| profile_target(name, config));
     let profiles = profiles.collect::<Result<Vec<_>>>()?;
 
@@ -151,65 +153,83 @@ pub(crate) fn versus_command(
     let mut targets = targets.collect::<Result<Vec<_>>>()?;
     targets.extend(profiles);
 
-    let write = |all: &[Compared]| files.write(&all, || versus_page(all));
-    let (all, ended) = play_all(&targets, &loads, rounds, &launcher.place, &stop, write);
-    for own in targets.iter().filter_map(|target| target.own.as_ref()) {
-        own.stop()?;
+    let write = |comparisons: &[Comparison]| files.write(&comparisons, || versus_page(comparisons));
+    let mut comparisons = Vec::new();
+    let outcome =
+        compare_all(&targets, &loads, rounds, &launcher.placement, &stop, &mut comparisons, write);
+    for server in targets.iter().filter_map(|target| target.managed.as_ref()) {
+        server.stop()?;
     }
-    if all.is_empty() {
-        return ended;
+
+    if comparisons.is_empty() {
+        return outcome;
     }
-    report(&all)?;
+    report(&comparisons)?;
     files.announce()?;
-    ended
+    outcome
 }
 
-/// One load after the other. What was measured before an error is kept.
-///
-/// - `write`: is given all after each load, so that the files have it whatever ends this process.
-fn play_all(
+/// Compares the targets on each workload, and appends the results to `comparisons`. It calls `write`
+/// after each workload, so that the results survive an error or a kill.
+fn compare_all(
     targets: &[Target],
     loads: &[Load],
     rounds: Rounds,
-    place: &Place,
+    placement: &Placement,
     stop: &AtomicBool,
-    write: impl Fn(&[Compared]) -> Result<()>,
-) -> (Vec<Compared>, Result<()>) {
-    let mut all = Vec::new();
-    let ended = progress_bar().and_then(|bar| {
-        for load in loads.iter().take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let compared = all.push_mut(play(targets, load, rounds, stop, |running| {
-                let (round, rounds) = running.round;
-                let name = format!("{} {} {round}/{rounds}", running.load, running.target);
-                show_second(&bar, &name, running.progress);
-            })?);
-            let typical = compared.sides.first().and_then(Side::typical);
-            let typical = typical.filter(|_| !stop.load(Ordering::Relaxed));
-            let raw = typical.map_or(Ok(None), |found| raw::cpu_s_per_gb(found, place));
-            compared.raw_cpu_s_per_gb = raw.as_ref().ok().copied().flatten();
-            if all.iter().flat_map(|it| &it.sides).any(|side| !side.runs.is_empty()) {
-                write(&all)?;
-            }
-            raw?;
+    comparisons: &mut Vec<Comparison>,
+    write: impl Fn(&[Comparison]) -> Result<()>,
+) -> Result<()> {
+    let bar = progress_bar()?;
+    for load in loads {
+        if stop.load(Ordering::Relaxed) {
+            break;
         }
-        bar.finish_and_clear();
-        Ok(())
-    });
-    (all, ended)
+
+        let mut comparison = run_rounds(targets, load, rounds, stop, |running| {
+            let name =
+                format!("{} {} {}/{}", running.load, running.target, running.round, running.rounds);
+            show_second(&bar, &name, running.progress);
+        })?;
+
+        let raw_cost = match comparison.sides.first().and_then(Side::typical) {
+            Some(typical) if !stop.load(Ordering::Relaxed) => raw::cpu_s_per_gb(typical, placement),
+            _ => Ok(None),
+        };
+        if let Ok(cost) = raw_cost {
+            comparison.raw_cpu_s_per_gb = cost;
+        }
+
+        // The comparison is saved even if the baselines have failed.
+        comparisons.push(comparison);
+        if has_runs(comparisons) {
+            write(comparisons)?;
+        }
+        raw_cost?;
+    }
+
+    bar.finish_and_clear();
+    Ok(())
 }
 
-fn report(all: &[Compared]) -> Result<()> {
-    for compared in all {
-        for verdict in compared.verdicts() {
+fn has_runs(comparisons: &[Comparison]) -> bool {
+    comparisons.iter().flat_map(|comparison| &comparison.sides).any(|side| !side.runs.is_empty())
+}
+
+fn report(comparisons: &[Comparison]) -> Result<()> {
+    for comparison in comparisons {
+        for verdict in comparison.verdicts() {
             let mark = verdict.state.mark();
-            say(&format!("{mark} {}, {}: {}", compared.load.name, verdict.about, verdict.says))?;
+            print_line(&format!(
+                "{mark} {}, {}: {}",
+                comparison.load.name, verdict.check, verdict.explanation
+            ))?;
         }
     }
-    ensure!(
-        all.iter().any(|one| one.sides.iter().any(|side| !side.runs.is_empty())),
-        "nothing was measured"
-    );
-    say(&format!("\n{}\n", figures_table(&figures(all))))?;
-    let ratios = ratios(all);
-    if ratios.rows.is_empty() { Ok(()) } else { say(&figures_table(&ratios)) }
+
+    ensure!(has_runs(comparisons), "nothing was measured");
+
+    print_line(&format!("\n{}\n", figures_table(&figures(comparisons))))?;
+    let ratios = ratios(comparisons);
+    if ratios.rows.is_empty() { Ok(()) } else { print_line(&figures_table(&ratios)) }
 }

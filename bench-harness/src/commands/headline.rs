@@ -14,7 +14,7 @@ use millrace_bench::targets::node::Product;
 
 use super::output;
 use super::run::stop_flag;
-use crate::say;
+use crate::print_line;
 
 #[derive(Args)]
 pub(crate) struct HeadlineArgs {
@@ -79,14 +79,18 @@ impl DeploymentArgs {
         ensure!(self.hosts.len() <= 3, "--hosts takes at most three hosts, one for each node");
         let adjacent = std::env::current_exe()?.with_file_name("millrace");
         let program = self.millrace.as_ref().unwrap_or(&adjacent);
-        let millrace = has_millrace.then(|| fs::canonicalize(program));
+        let missing = || format!("cannot find {}; build it or set --millrace", program.display());
+        let millrace = if has_millrace {
+            Some(fs::canonicalize(program).with_context(missing)?)
+        } else {
+            None
+        };
+
         Ok(Deployment {
             hosts: self.hosts.clone(),
             remote_shell: self.remote_shell.clone(),
             dir: self.dir.clone(),
-            millrace: millrace.transpose().with_context(|| {
-                format!("cannot find {}; build it or set --millrace", program.display())
-            })?,
+            millrace,
             set: self.set.clone(),
             launcher: None,
         })
@@ -104,10 +108,12 @@ impl HeadlineArgs {
             set: self.deployment.set.clone(),
             machine: machine_line(),
         };
+
         let path = self.out.join("headline.json");
         if !self.merge || !path.exists() {
             return Ok(Headline::new(method));
         }
+
         let earlier: Headline = read_json(&path)?;
         let conditions = serde_json::to_string(&earlier.method)?;
         ensure!(earlier.method == method, "--merge needs the earlier conditions: {conditions}");
@@ -127,9 +133,15 @@ impl HeadlineArgs {
 }
 
 pub(crate) fn headline_command(args: &HeadlineArgs) -> Result<()> {
-    ensure!(args.replicas.iter().all(|it| [1, 3].contains(it)), "--replicas must be 1, 3 or 1,3");
-    let (mut headline, stop) = (args.table()?, stop_flag()?);
-    let rows = args.target.iter().flat_map(|it| args.replicas.iter().map(|nodes| (*it, *nodes)));
+    ensure!(
+        args.replicas.iter().all(|count| [1, 3].contains(count)),
+        "--replicas must be 1, 3 or 1,3"
+    );
+
+    let mut headline = args.table()?;
+    let stop = stop_flag()?;
+    let rows =
+        args.target.iter().flat_map(|product| args.replicas.iter().map(|nodes| (*product, *nodes)));
     let session = Session {
         deployment: args.deployment.resolve(args.target.contains(&Product::Millrace))?,
         rows: rows.collect(),
@@ -137,18 +149,20 @@ pub(crate) fn headline_command(args: &HeadlineArgs) -> Result<()> {
         budget_s: f64::from(args.time_budget),
         stop: &stop,
         // The files receive the results even if the output is closed.
-        log: &|line| drop(say(line)),
+        log: &|line| drop(print_line(line)),
     };
+
     let versions = session.install()?;
     if args.install_only {
         return Ok(());
     }
+
     let out = args.out.display();
     fs::create_dir_all(&args.out).with_context(|| format!("cannot create --out {out}"))?;
     output::check_writable(&args.out.join("headline.json"))?;
 
     let measured = session.measure(&versions, &mut headline, |headline| args.save(headline));
-    say(&format!("\n{}\nreport: {out}/headline.{{md,json,svg}}", headline.markdown()))?;
+    print_line(&format!("\n{}\nreport: {out}/headline.{{md,json,svg}}", headline.markdown()))?;
     measured?;
     ensure!(!headline.has_errors(), "some rows could not be measured");
     Ok(())

@@ -90,7 +90,9 @@ pub(crate) fn arrange(program: Command) -> Command {
                 .after_help(format!("Examples:\n{}", examples.join("\n")));
         }
 
-        if let Some(about) = command.get_about().filter(|_| !command.is_hide_set()) {
+        if !command.is_hide_set()
+            && let Some(about) = command.get_about()
+        {
             specialized.push(format!("  {:<14} {about}", command.get_name()));
         }
         command.hide(true).mut_args(with_common_name)

@@ -13,7 +13,7 @@ use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};
 use super::target::SingleTargetArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
-use crate::say;
+use crate::print_line;
 
 #[derive(Args)]
 pub(crate) struct MaxArgs {
@@ -44,6 +44,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
         base.pace = Plan::default().pace;
     }
     let plan = args.plan.over(args.warmup.over(base))?;
+
     let Pace::Open(steps) = &plan.pace else {
         bail!(
             "--rate must be the starting rate of the search; for a closed loop use `run --rate max`"
@@ -54,16 +55,18 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
         "`max` needs --client built-in, because stock clients do not report how late they send"
     );
     ensure!(steps.len() == 1, "--steps cannot be used with `max`, which chooses the rates itself");
-    for (what, value) in [("--p99", args.p99), ("--precision", args.precision)] {
-        ensure!(value > 0.0 && value.is_finite(), "{what} must be above 0, got {value}");
+    for (flag, value) in [("--p99", args.p99), ("--precision", args.precision)] {
+        ensure!(value > 0.0 && value.is_finite(), "{flag} must be above 0, got {value}");
     }
     ensure!((0.0..=1e7).contains(&args.confirm), "invalid --confirm: {}", args.confirm);
+
     let options = MaxOptions {
         bound: Bound { p99_us: args.p99 * 1e3 },
         start: steps[0].rate,
         precision: args.precision / 100.0,
         confirm_s: args.confirm,
     };
+
     let stop = stop_flag()?;
     let bar = progress_bar()?;
     let maximum = args.target.with(&args.files, &stop, |target| {
@@ -71,28 +74,33 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
             Event::Second(rate, progress) => {
                 show_second(&bar, &format!("{}/s", millrace_bench::units::short(rate)), progress);
             }
-            Event::Tried(tried) => report(&bar, &text::tried_line(tried)),
+            Event::RateTrial(tried) => report(&bar, &text::tried_line(tried)),
         })
     });
     bar.finish_and_clear();
     let maximum = maximum?;
+
     if let Some(reported) = maximum.confirmation().or(maximum.tried.last()) {
-        say(&format!("\n{}", text::report(&reported.found)))?;
+        print_line(&format!("\n{}", text::report(&reported.result)))?;
     }
-    say(&text::maximum_line(&maximum))?;
-    if let Some(limit) = maximum.limit().filter(|_| maximum.rate.is_some()) {
-        say(&format!("limit at higher rates: {}", limit.says()))?;
+    print_line(&text::maximum_line(&maximum))?;
+    if maximum.rate.is_some()
+        && let Some(limit) = maximum.limit()
+    {
+        print_line(&format!("limit at higher rates: {}", limit.description()))?;
     }
     if maximum.generator_limit.is_some() {
-        say("Give the generator more --threads or its own machine, or start at a lower --rate.")?;
+        print_line(
+            "Give the generator more --threads or its own machine, or start at a lower --rate.",
+        )?;
     }
 
     args.files.write(&maximum, || max_page(&maximum))?;
     args.files.announce()
 }
 
-/// A line above the bar, or where there is no terminal, as all lines are.
+/// Prints a line above the progress bar.
 fn report(bar: &ProgressBar, line: &str) {
-    // A reader that has gone away is told of at the end.
-    bar.suspend(|| drop(say(line)));
+    // A write error is reported by the summary, which fails in the same way.
+    bar.suspend(|| drop(print_line(line)));
 }

@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use clap::Args;
-use millrace_bench::report::figures_table;
 use millrace_bench::suites::{MirrorOptions, mirror};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct MirrorArgs {
@@ -14,12 +13,14 @@ pub(crate) struct MirrorArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn mirror_command(args: &MirrorArgs) -> Result<()> {
     let mut report = new_report();
-    report.tables.push(mirror(&args.brokers.specs()?, &args.options, &args.place.place()?)?);
-    say(&format!("{}\n{}", report.machine, figures_table(&report.tables[0])))?;
-    finish(&report, &args.place)
+    let figures = mirror(&args.brokers.specs()?, &args.options, &args.placement.placement()?)?;
+
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
+    finish(&report, &args.placement)
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::say;
+use crate::print_line;
 
 /// The files that receive a report.
 #[derive(Args, Clone, Debug, Default)]
@@ -38,7 +38,7 @@ impl FileArgs {
 
     /// Prints the path of the HTML page, if there is one.
     pub(crate) fn announce(&self) -> Result<()> {
-        self.html.iter().try_for_each(|path| say(&format!("report: {}", path.display())))
+        self.html.iter().try_for_each(|path| print_line(&format!("report: {}", path.display())))
     }
 }
 

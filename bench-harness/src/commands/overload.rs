@@ -9,7 +9,7 @@ use millrace_bench::plot;
 use millrace_bench::report::figures_table;
 use millrace_bench::suites::{OverloadOptions, overload};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct OverloadArgs {
@@ -31,12 +31,13 @@ pub(crate) struct OverloadArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn overload_command(args: &OverloadArgs) -> Result<()> {
     std::fs::create_dir_all(&args.out)
         .with_context(|| format!("cannot create --out {}", args.out.display()))?;
+
     let options = OverloadOptions {
         producers: args.producers.into(),
         duration: Duration::from_secs(args.duration.into()),
@@ -44,19 +45,19 @@ pub(crate) fn overload_command(args: &OverloadArgs) -> Result<()> {
         rounds: args.pairs.into(),
     };
     let mut report = new_report();
-    let place = args.place.place()?;
-    say(&report.machine)?;
+    let placement = args.placement.placement()?;
+    print_line(&report.machine)?;
 
     for spec in args.brokers.specs()? {
-        let result = overload(&spec, options, &place)?;
+        let result = overload(&spec, options, &placement)?;
         let figures = result.figures();
-        say(&format!("\n{}\n{}", figures_table(&figures), result.summary()))?;
+        print_line(&format!("\n{}\n{}", figures_table(&figures), result.summary()))?;
         report.tables.push(figures);
         report.overloads.push(result);
     }
 
     for file in plot::draw(&report, &args.out)? {
-        say(&format!("\nThe plot is in {}", file.display()))?;
+        print_line(&format!("\nThe plot is in {}", file.display()))?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }

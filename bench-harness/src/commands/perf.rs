@@ -10,14 +10,14 @@ use clap::Args;
 use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::perf::{self, Window};
 use millrace_bench::run::content::{Content, Sizes};
+use millrace_bench::run::recorder::Counts;
 use millrace_bench::run::schedule::Step;
 use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
-use millrace_bench::run::tape::Counts;
 use millrace_bench::run::{self, Target, text};
 use millrace_bench::security::{properties_of, read_security, security_of};
 
 use super::run::stop_flag;
-use crate::say;
+use crate::print_line;
 
 /// The connection flags, as in Kafka's tools.
 #[derive(Args, Clone, Debug)]
@@ -35,10 +35,10 @@ struct ServerArgs {
 
 impl ServerArgs {
     fn properties(&self) -> Result<BTreeMap<String, String>> {
-        let mut all =
+        let mut properties =
             self.command_config.as_deref().map(properties_of).transpose()?.unwrap_or_default();
-        all.extend(super::pairs(&self.command_property)?);
-        Ok(all)
+        properties.extend(super::pairs(&self.command_property)?);
+        Ok(properties)
     }
 
     fn target(&self, properties: &BTreeMap<String, String>) -> Result<Target> {
@@ -48,9 +48,9 @@ impl ServerArgs {
     }
 }
 
-/// Kafka's tools go on where a property means nothing to them; a reader of the figures should know.
-#[allow(clippy::print_stderr, reason = "beside the figures, which are read by scripts")]
-fn note(text: &str) {
+/// Prints a remark on standard error, because scripts parse the figures on standard output.
+#[allow(clippy::print_stderr, reason = "standard output is reserved for the figures")]
+fn print_stderr(text: &str) {
     eprintln!("{text}");
 }
 
@@ -112,6 +112,7 @@ impl ProducerPerfArgs {
             ensure!(self.throughput > 0.0, "--throughput 0 sends nothing; use -1 for no limit");
             Pace::Open(vec![Step { rate: self.throughput, seconds: f64::INFINITY }])
         };
+
         let mut plan = Plan {
             topic: Some(self.topic.clone()),
             partitions: -1,
@@ -126,11 +127,12 @@ impl ProducerPerfArgs {
             warmup_records: self.warmup_records,
             ..Plan::default()
         };
+
         let has_id = self.transactional_id.is_some() || properties.contains_key("transactional.id");
         let default_ms = if has_id { 3000.0 } else { 0.0 };
         plan.transaction_ms = self.transaction_duration_ms.unwrap_or(default_ms);
         for name in perf::apply_properties(&mut plan, properties)? {
-            note(&format!("{name} is ignored"));
+            print_stderr(&format!("{name} is ignored"));
         }
         Ok(plan)
     }
@@ -140,35 +142,42 @@ pub(crate) fn producer_command(args: &ProducerPerfArgs) -> Result<()> {
     let properties = args.server.properties()?;
     let plan = args.plan(&properties)?;
     let stop = stop_flag()?;
-    let every = args.reporting_interval.div_ceil(1000).max(1);
-    let (mut window, mut full) = (Window::default(), None::<Window>);
-    let found = run::run(&args.server.target(&properties)?, &plan, &stop, |progress| {
-        // The last second is a part of one, and is in the total alone.
+
+    let interval_s = args.reporting_interval.div_ceil(1000).max(1);
+    let mut window = Window::default();
+    let mut full = None::<Window>;
+    let result = run::run(&args.server.target(&properties)?, &plan, &stop, |progress| {
+        // A line is printed one second late, because the last second is partial and only
+        // counts toward the total.
         if let Some(full) = full.take() {
-            // A reader that has gone away is told of at the end.
-            drop(say(&full.sent_line()));
+            // A write error is reported by the summary, which fails in the same way.
+            drop(print_line(&full.sent_line()));
         }
-        if window.add(progress.second) >= every {
+        if window.add(progress.second) >= interval_s {
             full = Some(std::mem::take(&mut window));
         }
     })?;
-    for (reason, count) in &found.errors {
-        note(&format!("{count} records: {reason}"));
+
+    for (reason, count) in &result.errors {
+        print_stderr(&format!("{count} records: {reason}"));
     }
-    let (bytes, seconds) = (found.totals.acknowledged_bytes, found.steady_s);
-    say(&perf::sent_total(&found.publish, bytes, seconds, ""))?;
-    if found.settled.count > 0 {
-        // Whatever the first records took is left out, so the rest had what is left of the time.
-        let share = found.settled.count as f64 / found.publish.count.max(1) as f64;
+
+    let bytes = result.totals.acknowledged_bytes;
+    let seconds = result.steady_s;
+    print_line(&perf::sent_total(&result.publish, bytes, seconds, ""))?;
+    if result.settled.count > 0 {
+        // The steady state excludes the bytes and the time of the warm-up records.
+        let share = result.settled.count as f64 / result.publish.count.max(1) as f64;
         #[allow(clippy::cast_possible_truncation, reason = "a share of bytes")]
         let bytes = (bytes as f64 * share) as u64;
-        let seconds = seconds - found.settled_after_s;
-        say(&perf::sent_total(&found.settled, bytes, seconds, " steady state"))?;
+        let seconds = seconds - result.settled_after_s;
+        print_line(&perf::sent_total(&result.settled, bytes, seconds, " steady state"))?;
     }
+
     if args.print_metrics {
-        say(&format!("\n{}", text::report(&found)))?;
+        print_line(&format!("\n{}", text::report(&result)))?;
     }
-    ensure!(found.errors.is_empty(), "the broker rejected records");
+    ensure!(result.errors.is_empty(), "the broker rejected records");
     Ok(())
 }
 
@@ -226,50 +235,61 @@ pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
         duration_s: 1e7,
         records_max: Some(args.num_records),
         reads_from_end: args.from_latest,
-        patience_s: args.timeout as f64 / 1e3,
+        idle_timeout_s: args.timeout as f64 / 1e3,
         partition_fetch_bytes: args.fetch_size,
         assignment: args.assignment,
         group_id: args.group.clone(),
         ..Plan::default()
     };
-    let begun = SystemTime::now();
-    perf::date(begun, &args.date_format)?;
+
+    let started = SystemTime::now();
+    perf::date(started, &args.date_format)?;
     if !args.hide_header {
-        say(&perf::read_header(args.show_detailed_stats))?;
+        print_line(&perf::read_header(args.show_detailed_stats))?;
     }
+
     let stop = stop_flag()?;
-    let every = args.reporting_interval.div_ceil(1000).max(1);
-    let (mut all, mut last, mut seconds) = (Counts::default(), Counts::default(), 0);
-    let found = run::run(&args.server.target(&properties)?, &plan, &stop, |progress| {
-        last.add(&progress.second.counts);
+    let interval_s = args.reporting_interval.div_ceil(1000).max(1);
+    let mut total = Counts::default();
+    let mut interval = Counts::default();
+    let mut seconds = 0;
+    let result = run::run(&args.server.target(&properties)?, &plan, &stop, |progress| {
+        interval.add(&progress.second.counts);
         seconds += 1;
-        if args.show_detailed_stats && seconds == every {
-            all.add(&last);
+        if args.show_detailed_stats && seconds == interval_s {
+            total.add(&interval);
             let time = perf::date(SystemTime::now(), &args.date_format).unwrap_or_default();
-            // A reader that has gone away is told of at the end.
-            drop(say(&format!("{time}, 0, {}", perf::read_figures(&all, &last, seconds as f64))));
-            (last, seconds) = (Counts::default(), 0);
+            // A progress callback cannot fail, so a write error is ignored.
+            drop(print_line(&format!(
+                "{time}, 0, {}",
+                perf::read_figures(&total, &interval, seconds as f64)
+            )));
+            interval = Counts::default();
+            seconds = 0;
         }
     })?;
-    for (reason, count) in &found.errors {
-        note(&format!("{count} times: {reason}"));
+
+    for (reason, count) in &result.errors {
+        print_stderr(&format!("{count} times: {reason}"));
     }
-    if found.totals.received < args.num_records {
-        note(&format!(
+    if result.totals.received < args.num_records {
+        print_stderr(&format!(
             "WARNING: Exiting before consuming the expected number of records: timeout ({} ms) exceeded. You can use \
              the --timeout option to increase the timeout.",
             args.timeout
         ));
     }
+
     if !args.show_detailed_stats {
-        let (seconds, total) = perf::read_total(&found);
-        let ended = begun + std::time::Duration::from_secs_f64(seconds);
-        let times = [begun, ended].map(|at| perf::date(at, &args.date_format));
-        let [begun, ended] = times;
-        say(&format!("{}, {}, {total}", begun?, ended?))?;
+        let (seconds, total) = perf::read_total(&result);
+        let ended = started + std::time::Duration::from_secs_f64(seconds);
+        let start_time = perf::date(started, &args.date_format)?;
+        let end_time = perf::date(ended, &args.date_format)?;
+        print_line(&format!("{start_time}, {end_time}, {total}"))?;
     }
+
     if args.print_metrics {
-        say(&format!("\n{}", text::report(&found)))?;
+        print_line(&format!("\n{}", text::report(&result)))?;
     }
     Ok(())
 }
@@ -312,22 +332,24 @@ pub(crate) struct EndToEndArgs {
     record_header_size: i64,
 }
 
-/// Which records are printed individually, as in Kafka's tool.
+/// One record in this many is printed individually, as in Kafka's tool.
 const REPORTED_EVERY: u64 = 1000;
 
 pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
-    let old = |at: usize| args.positional.get(at).cloned();
+    let positional = |index: usize| args.positional.get(index).cloned();
     let number =
         |text: &str| text.parse::<u64>().with_context(|| format!("expected a number, got {text}"));
-    let bootstrap = args.bootstrap_server.clone().or(old(0)).context("--bootstrap-server")?;
-    let topic = args.topic.clone().or(old(1)).context("--topic")?;
-    let count = args.num_records.map_or_else(|| number(&old(2).unwrap_or_default()), Ok)?;
-    let acks = args.producer_acks.clone().or(old(3)).context("--producer-acks")?;
+    let bootstrap =
+        args.bootstrap_server.clone().or(positional(0)).context("--bootstrap-server")?;
+    let topic = args.topic.clone().or(positional(1)).context("--topic")?;
+    let count = args.num_records.map_or_else(|| number(&positional(2).unwrap_or_default()), Ok)?;
+    let acks = args.producer_acks.clone().or(positional(3)).context("--producer-acks")?;
     let bytes = match args.record_size {
         Some(bytes) => bytes,
-        None => usize::try_from(number(&old(4).unwrap_or_default())?)?,
+        None => usize::try_from(number(&positional(4).unwrap_or_default())?)?,
     };
-    let config = args.command_config.clone().or(old(5).map(PathBuf::from));
+
+    let config = args.command_config.clone().or(positional(5).map(PathBuf::from));
     let security = config.as_deref().map(read_security).transpose()?.unwrap_or_default();
     let target = Target { bootstrap, security, ..Target::default() };
     let records = Records {
@@ -339,16 +361,23 @@ pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
         header_key_bytes: args.record_header_key_size,
         header_value_bytes: usize::try_from(args.record_header_size).ok(),
     };
-    let mut times = end_to_end(&target, &topic, records, |index, took| {
+
+    let mut times = end_to_end(&target, &topic, records, |index, elapsed| {
         if index % REPORTED_EVERY == 0 {
-            // A reader that has gone away is told of at the end.
-            drop(say(&format!("{index}\t{}", took as f64 / 1e6)));
+            // A write error is reported by the summary, which fails in the same way.
+            drop(print_line(&format!("{index}\t{}", elapsed as f64 / 1e6)));
         }
     })?;
+
     ensure!(!times.is_empty(), "the number of records must be above 0");
     let mean = times.iter().sum::<u64>() as f64 / times.len() as f64 / 1e6;
     times.sort_unstable();
-    let at = |share: usize| times[times.len() * share / 1000] / 1_000_000;
-    say(&format!("Avg latency: {mean:.4} ms"))?;
-    say(&format!("Percentiles: 50th = {}, 99th = {}, 99.9th = {}", at(500), at(990), at(999)))
+    let quantile_ms = |per_mille: usize| times[times.len() * per_mille / 1000] / 1_000_000;
+    print_line(&format!("Avg latency: {mean:.4} ms"))?;
+    print_line(&format!(
+        "Percentiles: 50th = {}, 99th = {}, 99.9th = {}",
+        quantile_ms(500),
+        quantile_ms(990),
+        quantile_ms(999)
+    ))
 }

@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use clap::Args;
-use millrace_bench::report::figures_table;
 use millrace_bench::suites::{ReturningOptions, returning};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct ReturningArgs {
@@ -18,14 +17,15 @@ pub(crate) struct ReturningArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn returning_command(args: &ReturningArgs) -> Result<()> {
     let mut report = new_report();
     let options = ReturningOptions { clients: args.clients, rounds: args.pairs };
-    let figures = returning(&args.brokers.specs()?, options, &args.place.place()?)?;
-    say(&format!("{}\n{}", report.machine, figures_table(&figures)))?;
-    report.tables.push(figures);
-    finish(&report, &args.place)
+    let figures = returning(&args.brokers.specs()?, options, &args.placement.placement()?)?;
+
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
+    finish(&report, &args.placement)
 }

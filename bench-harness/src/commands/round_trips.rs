@@ -3,10 +3,9 @@
 use anyhow::Result;
 use clap::Args;
 use millrace_bench::baseline::Loop;
-use millrace_bench::report::figures_table;
 use millrace_bench::suites::{RoundTripsOptions, round_trips};
 
-use crate::{PlaceArgs, finish, new_report, say};
+use crate::{PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct RoundTripsArgs {
@@ -20,7 +19,7 @@ pub(crate) struct RoundTripsArgs {
     #[arg(long, default_value_t = 7)]
     pairs: usize,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn round_trips_command(args: &RoundTripsArgs) -> Result<()> {
@@ -28,15 +27,17 @@ pub(crate) fn round_trips_command(args: &RoundTripsArgs) -> Result<()> {
     if cfg!(feature = "glommio") {
         loops.push(Loop::Glommio);
     } else {
-        say(
+        print_line(
             "skipping glommio; to include it, run cargo build --release -p millrace-bench --features glommio",
         )?;
     }
+
     let RoundTripsArgs { connections, messages, pairs: rounds, .. } = *args;
     let mut report = new_report();
     let options = RoundTripsOptions { connections, messages, rounds };
-    let figures = round_trips(&loops, options, &args.place.place()?)?;
-    say(&format!("{}\n{}", report.machine, figures_table(&figures)))?;
-    report.tables.push(figures);
-    finish(&report, &args.place)
+    let figures = round_trips(&loops, options, &args.placement.placement()?)?;
+
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
+    finish(&report, &args.placement)
 }

@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use super::output::FileArgs;
 use super::target::SingleTargetArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
-use crate::say;
+use crate::print_line;
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
@@ -35,7 +35,7 @@ pub(crate) struct RunArgs {
     hdr_log: Option<PathBuf>,
 }
 
-/// A flag that Ctrl-C sets; the second one ends the process at once.
+/// Returns a flag that SIGINT or SIGTERM sets. A second signal ends the process at once.
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -45,13 +45,13 @@ pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-/// A line on the terminal that shows how a run goes.
+/// Returns a progress bar for the seconds of a run.
 pub(crate) fn progress_bar() -> Result<ProgressBar> {
     let style = ProgressStyle::with_template("{prefix:>8} {bar:24} {pos}/{len} s  {msg}")?;
     Ok(ProgressBar::new(0).with_style(style))
 }
 
-/// Shows a second there. `name` stands for what is run, beside the warm-up.
+/// Shows the latest second on `bar`, with the label `name` unless it belongs to the warm-up.
 pub(crate) fn show_second(bar: &ProgressBar, name: &str, progress: Progress<'_>) {
     #[allow(clippy::cast_possible_truncation, reason = "a run lasts less than 2^64 seconds")]
     bar.set_length(progress.seconds.ceil() as u64);
@@ -64,27 +64,30 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
     let plan = args.plan.over(args.warmup.over(args.workload.plan(identity)?))?;
     let stop = stop_flag()?;
     let bar = progress_bar()?;
+
     let create =
         |path: &PathBuf| IntervalLog::create(path).with_context(|| path.display().to_string());
     let mut log = args.hdr_log.as_ref().map(create).transpose()?;
     let show = |progress: Progress<'_>| {
         show_second(&bar, "steady", progress);
         if let Some(log) = &mut log {
-            log.take(progress);
+            log.record(progress);
         }
     };
-    let found = args.target.with(&args.files, &stop, |target| {
+
+    let result = args.target.with(&args.files, &stop, |target| {
         let warmup =
             jvm::warm_up(target, &plan, &stop, |progress| show_second(&bar, "", progress))?;
-        let mut found = run::run(target, &plan, &stop, show)?;
-        found.add_warmup(warmup);
-        Ok(found)
+        let mut result = run::run(target, &plan, &stop, show)?;
+        result.add_warmup(warmup);
+        Ok(result)
     });
-    bar.finish_and_clear();
-    let found = found?;
-    say(&text::report(&found))?;
 
-    let runs = [found];
+    bar.finish_and_clear();
+    let result = result?;
+    print_line(&text::report(&result))?;
+
+    let runs = [result];
     args.files.write(&runs, || html::page(&runs))?;
     args.files.announce()?;
     log.map_or(Ok(()), IntervalLog::finish).context("--hdr-log")

@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use clap::{Args, value_parser};
-use millrace_bench::report::figures_table;
 use millrace_bench::suites::{SessionsOptions, sessions};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report};
 
 #[derive(Args)]
 pub(crate) struct SessionsArgs {
@@ -21,17 +20,16 @@ pub(crate) struct SessionsArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn sessions_command(args: &SessionsArgs) -> Result<()> {
     let SessionsArgs { partitions, fetches, pairs, .. } = *args;
     let options = SessionsOptions { partitions, fetches, pairs: pairs.into() };
-    let (mut report, place) = (new_report(), args.place.place()?);
+    let mut report = new_report();
+    let placement = args.placement.placement()?;
     for spec in args.brokers.specs()? {
-        let figures = sessions(&spec, options, &place)?;
-        say(&figures_table(&figures))?;
-        report.tables.push(figures);
+        add_table(&mut report, sessions(&spec, options, &placement)?)?;
     }
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }

@@ -2,12 +2,11 @@
 
 use anyhow::Result;
 use clap::Args;
-use millrace_bench::baseline::{Files, Kind, Loop};
-use millrace_bench::report::figures_table;
+use millrace_bench::baseline::{Files, Kind};
 use millrace_bench::server::{NO_WAL, Spec};
 use millrace_bench::suites::{SyncedOptions, synced};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct SyncedArgs {
@@ -30,26 +29,28 @@ pub(crate) struct SyncedArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 /// Measures the baseline, the brokers, and the first of them without its write-ahead log.
 pub(crate) fn synced_command(args: &SyncedArgs) -> Result<()> {
-    let (kind, serve, files) = (Kind::Syncsink, Loop::Epoll, Files::Fresh);
-    let mut specs = vec![Spec::Baseline { kind, serve, files, fetch_bytes: 0 }];
+    let mut specs = vec![Spec::epoll_baseline(Kind::Syncsink, Files::Fresh)];
     specs.extend(args.brokers.specs()?);
-    let mut without = specs.get(1).filter(|_| !args.brief).cloned();
-    if let Some(Spec::Millrace { set, .. }) = &mut without {
+    let mut without_wal = specs.get(1).cloned();
+    if !args.brief
+        && let Some(Spec::Millrace { set, .. }) = &mut without_wal
+    {
         set.push(NO_WAL.to_owned());
-        specs.extend(without);
+        specs.extend(without_wal);
     }
+
     let SyncedArgs { partitions, rate, seconds, pairs: rounds, brief, .. } = *args;
     let options = SyncedOptions { partitions, rate, seconds, rounds, brief };
     let mut report = new_report();
-    let (figures, curves) = synced(&specs, options, &args.place.place()?)?;
-    say(&report.machine)?;
-    say(&figures_table(&figures))?;
-    report.tables.push(figures);
+    let (figures, curves) = synced(&specs, options, &args.placement.placement()?)?;
+
+    print_line(&report.machine)?;
+    add_table(&mut report, figures)?;
     report.latencies = curves;
-    finish(&report, &args.place)
+    finish(&report, &args.placement)
 }

@@ -22,7 +22,7 @@ use super::output::FileArgs;
 use super::run::stop_flag;
 use super::target::{find_script, script_name, split_name};
 use super::{PlanArgs, load_named, payload_file};
-use crate::say;
+use crate::print_line;
 
 const TARGETS: &str = "millrace,kafka,pulsar,rabbitmq-stream";
 const WORKLOADS: &str = "java-defaults,json-lz4,json-zstd,json-plain,no-linger,peak";
@@ -94,7 +94,7 @@ impl TableArgs {
         let load = load_named(name, |plan| default_timing(plan, None))?;
         let flags = PlanArgs {
             duration: self.duration.map(f64::from),
-            rate: self.rate.clone().filter(|_| load.plan.constant_rate().is_some()),
+            rate: if load.plan.constant_rate().is_some() { self.rate.clone() } else { None },
             payload_file: self.payload_file.clone(),
             jvm_warmup: self.jvm_warmup,
             ..PlanArgs::default()
@@ -148,7 +148,10 @@ fn check_distinct<'a>(names: impl Iterator<Item = &'a String>) -> Result<()> {
 }
 
 pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
-    ensure!(args.replicas.iter().all(|it| [1, 3].contains(it)), "--replicas must be 1, 3 or 1,3");
+    ensure!(
+        args.replicas.iter().all(|count| [1, 3].contains(count)),
+        "--replicas must be 1, 3 or 1,3"
+    );
     args.files.check()?;
 
     let loads = args.workload.iter().map(|name| args.load(name)).collect::<Result<Vec<_>>>()?;
@@ -159,7 +162,7 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
     let deployment = args.deployment.resolve(has_millrace)?;
     let mut table = args.table(&deployment)?;
     let stop = stop_flag()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let session = Session {
         divides_rates: args.rate.is_none() && deployment.hosts.is_empty(),
         deployment,
@@ -169,7 +172,7 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
         stop: &stop,
         // The files receive the results even if the terminal is gone.
         log: &|line| {
-            drop(writeln!(std::io::stderr(), "{:>5} s  {line}", begun.elapsed().as_secs()));
+            drop(writeln!(std::io::stderr(), "{:>5} s  {line}", started.elapsed().as_secs()));
         },
     };
 
@@ -180,7 +183,7 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
 
     let measured =
         session.measure(&versions, &mut table, |table| args.files.write(table, || table.html()));
-    say(table.markdown().trim_end())?;
+    print_line(table.markdown().trim_end())?;
     measured?;
     ensure!(
         table.is_complete(),

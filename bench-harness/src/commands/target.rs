@@ -6,19 +6,19 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, Error, Result};
 use clap::Args;
-use millrace_bench::baseline::{Files, Kind, Loop};
+use millrace_bench::baseline::{Files, Kind};
 use millrace_bench::run::Target;
-use millrace_bench::run::injection::Own;
+use millrace_bench::run::injection::ManagedServer;
 use millrace_bench::run::protocol::{Protocol, without_login};
 use millrace_bench::security::{Security, read_security};
-use millrace_bench::server::{Place, Server, Spec};
+use millrace_bench::server::{Placement, Server, Spec};
 use millrace_bench::targets::node::NO_REBALANCE_DELAY;
 use millrace_bench::targets::{self, Foreign};
 use millrace_client::{Properties, profile};
 use tempfile::TempDir;
 
 use super::output::FileArgs;
-use crate::{BrokerArgs, PlaceArgs};
+use crate::{BrokerArgs, PlacementArgs};
 
 /// The kind of a target.
 #[derive(Clone, Debug)]
@@ -89,7 +89,8 @@ pub(super) fn security_in(config: Option<&Path>) -> Result<Security> {
 pub(super) fn profile_target(name: &str, config: Option<&Path>) -> Result<Target> {
     let directory =
         profile::directory().context("profiles need HOME or XDG_CONFIG_HOME to be set")?;
-    let path = profile::file_name(name).map(|file| directory.join(file)).filter(|it| it.exists());
+    let path =
+        profile::file_name(name).map(|file| directory.join(file)).filter(|path| path.exists());
     let path = path
         .with_context(|| format!("profile {name} does not exist; see `millrace profile list`"))?;
 
@@ -128,7 +129,7 @@ impl SingleTargetArgs {
         }
 
         let mut launcher =
-            Launcher::new(&PlaceArgs { dir: self.dir.clone(), no_pin: true, json: None })?;
+            Launcher::new(&PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None })?;
         files.check()?;
 
         let brokers = BrokerArgs {
@@ -144,16 +145,16 @@ impl SingleTargetArgs {
 
 /// Starts temporary brokers. Each runs until its target and the launcher have been dropped.
 pub(super) struct Launcher {
-    pub(super) place: Place,
+    pub(super) placement: Placement,
     scripts: TempDir,
     foreign: Vec<Foreign>,
 }
 
 impl Launcher {
-    pub(super) fn new(args: &PlaceArgs) -> Result<Self> {
+    pub(super) fn new(args: &PlacementArgs) -> Result<Self> {
         // The targets may use all CPUs, because how well they do is part of the result.
-        let place = Place { dir: args.directory()?, server_cpu: None };
-        Ok(Self { place, scripts: tempfile::tempdir()?, foreign: Vec::new() })
+        let placement = Placement { dir: args.directory()?, server_cpu: None };
+        Ok(Self { placement, scripts: tempfile::tempdir()?, foreign: Vec::new() })
     }
 
     /// Starts the broker unless it is an address. `security` applies only to an address.
@@ -172,7 +173,8 @@ impl Launcher {
                 return Ok(Target { bootstrap, security: security.clone(), ..target });
             }
             TargetKind::Foreign(protocol) => {
-                let broker = Foreign::start(protocol, &self.place.dir, stop).context(failure)?;
+                let broker =
+                    Foreign::start(protocol, &self.placement.dir, stop).context(failure)?;
                 let broker = self.foreign.push_mut(broker);
                 return Ok(Target {
                     bootstrap: broker.address.clone(),
@@ -180,53 +182,51 @@ impl Launcher {
                     ..target
                 });
             }
-            TargetKind::Started(spec) => Server::start(&spec, &self.place),
+            TargetKind::Started(spec) => Server::start(&spec, &self.placement),
             TargetKind::Script(script) => {
-                Server::start_script(&script, SETTINGS.map(str::to_owned).into(), &self.place)
+                Server::start_script(&script, SETTINGS.map(str::to_owned).into(), &self.placement)
             }
         };
 
         let server = server.context(failure)?;
         let bootstrap = server.addr().to_string();
-        Ok(Target { bootstrap, own: Some(Arc::new(Own::new(server))), ..target })
+        Ok(Target { bootstrap, managed: Some(Arc::new(ManagedServer::new(server))), ..target })
     }
 
     /// Reads `[NAME=]TARGET`.
     pub(super) fn parse(&self, text: &str, brokers: &BrokerArgs) -> Result<(String, TargetKind)> {
-        let (name, what) = split_name(text);
-        let kind = match what.split_once('@').unwrap_or((what, "")) {
-        ("script", path) => TargetKind::Script(find_script(path)?),
-        ("millrace", program) => {
-            let mut brokers = BrokerArgs { no_millrace: false, kafka: None, ..brokers.clone() };
-            if !program.is_empty() {
-                brokers.millrace = vec![program.into()];
+        let (name, target) = split_name(text);
+        let kind = match target.split_once('@').unwrap_or((target, "")) {
+            ("script", path) => TargetKind::Script(find_script(path)?),
+            ("millrace", program) => {
+                let mut brokers = BrokerArgs { no_millrace: false, kafka: None, ..brokers.clone() };
+                if !program.is_empty() {
+                    brokers.millrace = vec![program.into()];
+                }
+                brokers.set.splice(..0, SETTINGS.map(str::to_owned));
+                // Only suites compare several drivers or shard counts. A target uses the first.
+                let first = brokers.specs()?.into_iter().next();
+                TargetKind::Started(
+                    first.context("at least one driver and one shard count are required")?,
+                )
             }
-            brokers.set.splice(..0, SETTINGS.map(str::to_owned));
-            // Several drivers or shards are compared by suites; here the first is meant.
-            let first = brokers.specs()?.into_iter().next();
-            TargetKind::Started(first.context("at least one driver and one shard count are required")?)
-        }
-        ("kafka", "") => {
-            let script = match &brokers.kafka {
-                Some(script) => script.clone(),
-                None => targets::kafka_script(self.scripts.path())?,
-            };
-            TargetKind::Started(Spec::Kafka { script, set: SETTINGS.map(str::to_owned).into() })
-        }
-        ("relay", "") => TargetKind::Started(Spec::Baseline {
-            kind: Kind::Relay,
-            serve: Loop::Epoll,
-            files: Files::Fresh,
-            fetch_bytes: 0,
-        }),
-        (address, _) if address.contains(':') => TargetKind::Address(what.to_owned()),
-        _ => TargetKind::Foreign(Protocol::named(what).with_context(|| {
-            let others = Protocol::ALL.map(Protocol::scheme).join(", ");
-            format!(
-                "invalid target {what}: expected HOST:PORT, millrace, millrace@PROGRAM, kafka, script@FILE, relay, {others}"
-            )
-        })?),
-    };
+            ("kafka", "") => {
+                let script = match &brokers.kafka {
+                    Some(script) => script.clone(),
+                    None => targets::kafka_script(self.scripts.path())?,
+                };
+                TargetKind::Started(Spec::Kafka { script, set: SETTINGS.map(str::to_owned).into() })
+            }
+            ("relay", "") => TargetKind::Started(Spec::epoll_baseline(Kind::Relay, Files::Fresh)),
+            (address, _) if address.contains(':') => TargetKind::Address(target.to_owned()),
+            _ => TargetKind::Foreign(Protocol::named(target).with_context(|| {
+                let others = Protocol::ALL.map(Protocol::scheme).join(", ");
+                format!(
+                    "invalid target {target}: expected HOST:PORT, millrace, millrace@PROGRAM, \
+                 kafka, script@FILE, relay, {others}"
+                )
+            })?),
+        };
 
         let name = match &kind {
             _ if !name.is_empty() => name.to_owned(),

@@ -5,7 +5,7 @@ use clap::Args;
 use millrace_bench::report::figures_table;
 use millrace_bench::suites::{TierOptions, tier};
 
-use crate::{BrokerArgs, PlaceArgs, finish, new_report, say};
+use crate::{BrokerArgs, PlacementArgs, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct TierArgs {
@@ -14,14 +14,14 @@ pub(crate) struct TierArgs {
     #[command(flatten)]
     brokers: BrokerArgs,
     #[command(flatten)]
-    place: PlaceArgs,
+    placement: PlacementArgs,
 }
 
 pub(crate) fn tier_command(args: &TierArgs) -> Result<()> {
     let mut report = new_report();
     (report.tables, report.latencies) =
-        tier(&args.brokers.specs()?, args.options, &args.place.place()?)?;
-    say(&report.machine)?;
-    report.tables.iter().try_for_each(|table| say(&figures_table(table)))?;
-    finish(&report, &args.place)
+        tier(&args.brokers.specs()?, args.options, &args.placement.placement()?)?;
+    print_line(&report.machine)?;
+    report.tables.iter().try_for_each(|table| print_line(&figures_table(table)))?;
+    finish(&report, &args.placement)
 }

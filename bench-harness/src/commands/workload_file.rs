@@ -51,8 +51,9 @@ impl WorkloadFile {
             // The message ends with the usage of a command line, which does not apply to a file.
             let message = error.to_string();
             let lines = message.trim_start_matches("error: ").lines().map(str::trim);
-            let lines =
-                lines.take_while(|it| !it.starts_with("Usage:")).filter(|it| !it.is_empty());
+            let lines = lines
+                .take_while(|line| !line.starts_with("Usage:"))
+                .filter(|line| !line.is_empty());
             anyhow!("{}", lines.collect::<Vec<_>>().join("; "))
         })
     }
@@ -71,7 +72,9 @@ fn flags(settings: &Mapping, directory: &Path) -> Result<Vec<String>> {
     for (key, value) in settings {
         let key = scalar(key)?.replace('_', "-");
         if let Some(is_set) = value.as_bool() {
-            flags.extend(is_set.then(|| format!("--{key}")));
+            if is_set {
+                flags.push(format!("--{key}"));
+            }
             continue;
         }
 

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::cgroup::PERIOD_US;
 use crate::hosts::Cluster;
 use crate::hosts::agent::Usage;
-use crate::run::found::{Found, State, Verdict};
 use crate::run::jvm::COMPILER_SHARE_MAX;
+use crate::run::result::{RunResult, State, Verdict};
 use crate::run::setup::{Pace, Plan};
 use crate::run::verdict::{
     BUSY_MAX, STEAL_MAX, state, steady_mean, steady_seconds, throughput_noise, verdict,
@@ -27,7 +27,7 @@ const CPU_STEAL_MAX: f64 = 10.0;
 const QUOTA_TOLERANCE: f64 = 0.1;
 /// How far the acknowledged rate may be from the fixed rate, as a share.
 const RATE_TOLERANCE: f64 = 0.03;
-/// The same for stock clients, which send faster until they have made up for their slow start.
+/// The tolerance for stock clients, which send faster until they have made up for their slow start.
 const STOCK_RATE_TOLERANCE: f64 = 0.1;
 /// The share of periods in which a node must be throttled.
 const THROTTLED_MIN: f64 = 0.5;
@@ -64,64 +64,72 @@ impl Attempt {
     ) -> Result<Self> {
         // A run reports its progress on every whole second, which includes both ends of its
         // measured time. The second reading therefore covers that time.
-        let (ends, mut readings) = ([plan.warmup_s, plan.load_s()], Vec::new());
-        let found = run(target, plan, stop, |progress| {
+        let ends = [plan.warmup_s, plan.load_s()];
+        let mut readings = Vec::new();
+        let result = run(target, plan, stop, |progress| {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             let second = now.saturating_sub(progress.began).as_secs_f64().round();
             if ends.get(readings.len()).is_some_and(|end| second >= *end) {
                 readings.push(cluster.usage());
             }
         });
+
         // If a node has exited, this error explains more than that of the run.
         let memory = cluster.memory()?;
         ensure!(!stop.load(Ordering::Relaxed), "interrupted");
-        let found = match found {
-            Ok(found) => found,
+        let result = match result {
+            Ok(result) => result,
             Err(error) => return Ok(Self::failed(quota, &error)),
         };
+
         ensure!(readings.len() == ends.len(), "the run ended early");
-        Ok(Self::new(&found, quota, readings.remove(1)?, memory))
+        Ok(Self::new(&result, quota, readings.remove(1)?, memory))
     }
 
-    fn new(found: &Found, quota: Option<f64>, nodes: Vec<Usage>, memory: u64) -> Self {
-        let seconds = steady_seconds(found);
-        let written = || seconds.iter().map(|it| it.counts.acknowledged_bytes as f64);
-        let read: f64 = seconds.iter().map(|it| it.counts.received_bytes as f64).sum();
+    fn new(result: &RunResult, quota: Option<f64>, nodes: Vec<Usage>, memory: u64) -> Self {
+        let seconds = steady_seconds(result);
+        let written = || seconds.iter().map(|second| second.counts.acknowledged_bytes as f64);
+        let read: f64 = seconds.iter().map(|second| second.counts.received_bytes as f64).sum();
         let bytes = written().sum::<f64>().max(1.0);
-        let mut verdicts = found.verdicts.clone();
+
+        let mut verdicts = result.verdicts.clone();
         if let Some(quota) = quota {
             // A closed loop has no schedule to keep, and throttling determines its latency.
-            verdicts.retain(|it| it.about != "rate" || it.state == State::Failed);
-            verdicts.retain(|it| it.about != "noise");
-            verdicts.extend([throughput_noise(found), quota_check(&nodes, quota)]);
+            verdicts.retain(|verdict| verdict.check != "rate" || verdict.state == State::Failed);
+            verdicts.retain(|verdict| verdict.check != "noise");
+            verdicts.extend([throughput_noise(result), quota_check(&nodes, quota)]);
         } else {
             verdicts.push(compiler_check("compiler", &nodes, COMPILER_SHARE_MAX));
             verdicts.push(steal_check("noise", &nodes, STEAL_MAX));
-            verdicts.extend((found.plan.pace == Pace::Closed).then(|| machine_check(found)));
+            if result.plan.pace == Pace::Closed {
+                verdicts.push(machine_check(result));
+            }
         }
-        let records: u64 = seconds.iter().map(|it| it.counts.acknowledged).sum();
-        let achieved = records as f64 / found.plan.duration_s;
+
+        let records: u64 = seconds.iter().map(|second| second.counts.acknowledged).sum();
+        let achieved = records as f64 / result.plan.duration_s;
         let tolerance =
-            if found.plan.has_stock_clients() { STOCK_RATE_TOLERANCE } else { RATE_TOLERANCE };
+            if result.plan.has_stock_clients() { STOCK_RATE_TOLERANCE } else { RATE_TOLERANCE };
         verdicts.extend(
-            found.plan.constant_rate().map(|rate| schedule_check(achieved, rate, tolerance)),
+            result.plan.constant_rate().map(|rate| schedule_check(achieved, rate, tolerance)),
         );
-        verdicts.extend(cluster_checks(&nodes, bytes, read / found.plan.groups as f64));
-        if found.plan.codec != "none" {
-            verdicts.retain(|it| it.about != "replicas");
+
+        verdicts.extend(cluster_checks(&nodes, bytes, read / result.plan.groups as f64));
+        if result.plan.codec != "none" {
+            verdicts.retain(|verdict| verdict.check != "replicas");
             verdicts.push(compressed_replicas_check(&nodes));
         }
-        if found.plan.consumers == 0 {
-            verdicts.retain(|it| it.about != "backlog" && it.about != "integrity");
+        if result.plan.consumers == 0 {
+            verdicts.retain(|verdict| verdict.check != "backlog" && verdict.check != "integrity");
         }
 
         Self {
             quota,
-            mb_per_s: bytes / 1e6 / found.plan.duration_s,
+            mb_per_s: bytes / 1e6 / result.plan.duration_s,
             mb_by_second: written().map(|bytes| bytes / 1e6).collect(),
-            publish_p99_us: found.publish.p99,
-            end_to_end_p50_us: found.end_to_end.p50,
-            end_to_end_p99_us: found.end_to_end.p99,
+            publish_p99_us: result.publish.p99,
+            end_to_end_p50_us: result.end_to_end.p50,
+            end_to_end_p99_us: result.end_to_end.p99,
             memory,
             nodes,
             verdicts,
@@ -136,7 +144,7 @@ impl Attempt {
 
     /// Returns the CPU use of all nodes without JIT compilation, which a long-running JVM has finished.
     pub(crate) fn cores(&self) -> f64 {
-        self.nodes.iter().map(|it| it.cores() - it.compiler_s / it.seconds).sum()
+        self.nodes.iter().map(|node| node.cores() - node.compiler_s / node.seconds).sum()
     }
 
     pub(crate) fn mb_per_core_s(&self) -> f64 {
@@ -149,14 +157,17 @@ impl Attempt {
 
     /// Returns whether records were lost, duplicated, reordered or changed.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.verdicts.iter().any(|it| it.about == "integrity" && it.state == State::Failed)
+        self.verdicts
+            .iter()
+            .any(|verdict| verdict.check == "integrity" && verdict.state == State::Failed)
     }
 
     /// Describes the checks that did not pass, except for the `irrelevant` ones.
     pub(crate) fn failures(&self, irrelevant: &[&str]) -> Vec<String> {
-        let relevant = self.verdicts.iter().filter(|it| !irrelevant.contains(&it.about.as_str()));
-        let failed = relevant.filter(|it| it.state != State::Passed);
-        failed.map(|it| format!("{} ({})", it.about, it.says)).collect()
+        let relevant =
+            self.verdicts.iter().filter(|verdict| !irrelevant.contains(&verdict.check.as_str()));
+        let failed = relevant.filter(|verdict| verdict.state != State::Passed);
+        failed.map(|verdict| format!("{} ({})", verdict.check, verdict.explanation)).collect()
     }
 
     /// Describes the attempt in a line of progress.
@@ -173,32 +184,33 @@ impl Attempt {
 
 /// Returns the share of the nodes' CPU time that JIT compilers used.
 pub(crate) fn compiler_share(nodes: &[Usage]) -> f64 {
-    let all: f64 = nodes.iter().map(|it| it.cpu.cpu_s).sum();
-    nodes.iter().map(|it| it.compiler_s).sum::<f64>() / all.max(1e-9)
+    let total_s: f64 = nodes.iter().map(|node| node.cpu.cpu_s).sum();
+    nodes.iter().map(|node| node.compiler_s).sum::<f64>() / total_s.max(1e-9)
 }
 
 /// Checks the rate within the measured time. The general rate check also accepts records that a
 /// broker acknowledges after the load has ended.
 fn schedule_check(achieved: f64, rate: f64, tolerance: f64) -> Verdict {
-    let says = format!("{achieved:.0} of {rate:.0} records/s were acknowledged during the run");
-    verdict("rate", state((achieved / rate - 1.0).abs() <= tolerance), says)
+    let explanation =
+        format!("{achieved:.0} of {rate:.0} records/s were acknowledged during the run");
+    verdict("rate", state((achieved / rate - 1.0).abs() <= tolerance), explanation)
 }
 
 /// Checks that the generator's machine had CPU time to spare in a closed loop.
-fn machine_check(found: &Found) -> Verdict {
-    let busy = steady_mean(found, |second| second.busy).unwrap_or(0.0);
+fn machine_check(result: &RunResult) -> Verdict {
+    let busy = steady_mean(result, |second| second.busy).unwrap_or(0.0);
     verdict("generator", state(busy <= BUSY_MAX), format!("its machine was {busy:.0} % busy"))
 }
 
-fn steal_check(about: &str, nodes: &[Usage], limit: f64) -> Verdict {
-    let steal = nodes.iter().map(|it| it.steal).fold(0.0, f64::max);
-    verdict(about, state(steal <= limit), format!("CPU steal was {steal:.1} % on a broker's host"))
+fn steal_check(check: &str, nodes: &[Usage], limit: f64) -> Verdict {
+    let steal = nodes.iter().map(|node| node.steal).fold(0.0, f64::max);
+    verdict(check, state(steal <= limit), format!("CPU steal was {steal:.1} % on a broker's host"))
 }
 
-fn compiler_check(about: &str, nodes: &[Usage], limit: f64) -> Verdict {
+fn compiler_check(check: &str, nodes: &[Usage], limit: f64) -> Verdict {
     let share = compiler_share(nodes);
-    let says = format!("JIT compilers used {:.1} % of the CPU time", share * 100.0);
-    verdict(about, state(share <= limit), says)
+    let explanation = format!("JIT compilers used {:.1} % of the CPU time", share * 100.0);
+    verdict(check, state(share <= limit), explanation)
 }
 
 /// Checks that the quota was the bottleneck. Throttling alone does not show that, because short
@@ -206,16 +218,17 @@ fn compiler_check(about: &str, nodes: &[Usage], limit: f64) -> Verdict {
 fn quota_check(nodes: &[Usage], quota: f64) -> Verdict {
     let used = nodes.iter().map(Usage::cores).fold(0.0, f64::max) / quota;
     // Replicas wait for each other, so they can take turns at being throttled.
-    let per_s: f64 = nodes.iter().map(|it| it.cpu.throttled_periods as f64 / it.seconds).sum();
+    let per_s: f64 =
+        nodes.iter().map(|node| node.cpu.throttled_periods as f64 / node.seconds).sum();
     let throttled = per_s * f64::from(PERIOD_US) / 1e6;
-    let says = format!(
+    let explanation = format!(
         "the busiest node used {:.0} % of its quota, and {throttled:.2} nodes were throttled per period",
         used * 100.0
     );
     verdict(
         "quota",
         state((used - 1.0).abs() <= QUOTA_TOLERANCE && throttled >= THROTTLED_MIN),
-        says,
+        explanation,
     )
 }
 
@@ -223,22 +236,23 @@ fn quota_check(nodes: &[Usage], quota: f64) -> Verdict {
 fn compressed_replicas_check(nodes: &[Usage]) -> Verdict {
     let stored = || nodes.iter().map(|node| node.stored);
     let share = stored().min().unwrap_or(0) as f64 / stored().max().unwrap_or(0).max(1) as f64;
-    let says = format!("each node stored at least {:.1} % of what any other did", share * 100.0);
-    verdict("replicas", state(share >= STORED_MIN), says)
+    let explanation =
+        format!("each node stored at least {:.1} % of what any other did", share * 100.0);
+    verdict("replicas", state(share >= STORED_MIN), explanation)
 }
 
 /// Checks that the nodes were warm and undisturbed, and left none of their work for later.
 fn cluster_checks(nodes: &[Usage], written: f64, read: f64) -> [Verdict; 4] {
-    let check = |about, is_good, subject: &str, share: f64, whole: &str| {
-        verdict(about, state(is_good), format!("{subject} {:.1} % of {whole}", share * 100.0))
+    let share_verdict = |check, is_good, subject: &str, share: f64, whole: &str| {
+        verdict(check, state(is_good), format!("{subject} {:.1} % of {whole}", share * 100.0))
     };
     let consumed = read / written;
-    let stored = nodes.iter().map(|it| it.stored).min().unwrap_or(0) as f64 / written;
+    let stored = nodes.iter().map(|node| node.stored).min().unwrap_or(0) as f64 / written;
     let bytes = "the acknowledged bytes";
     [
         compiler_check("warm-up", nodes, SUBTRACTED_MAX),
-        check("backlog", consumed >= CONSUMED_MIN, "consumers received", consumed, bytes),
-        check("replicas", stored >= STORED_MIN, "each node stored at least", stored, bytes),
+        share_verdict("backlog", consumed >= CONSUMED_MIN, "consumers received", consumed, bytes),
+        share_verdict("replicas", stored >= STORED_MIN, "each node stored at least", stored, bytes),
         steal_check("steal", nodes, CPU_STEAL_MAX),
     ]
 }
@@ -265,22 +279,22 @@ mod tests {
 
     #[test]
     fn a_broker_that_falls_behind_or_catches_up_is_not_at_the_fixed_rate() {
-        let states =
-            [900.0, 995.0, 1100.0].map(|it| schedule_check(it, 1000.0, RATE_TOLERANCE).state);
+        let states = [900.0, 995.0, 1100.0]
+            .map(|achieved| schedule_check(achieved, 1000.0, RATE_TOLERANCE).state);
         assert_eq!(states, [State::Failed, State::Passed, State::Failed]);
     }
 
     #[test]
     fn each_distortion_fails_its_own_check() {
         let good = node(2.5, 100);
-        for (other, read, about) in [
+        for (other, read, check) in [
             (Usage { compiler_s: 2.0, ..good }, 1000.0, "warm-up"),
             (good, 900.0, "backlog"),
             (Usage { stored: 0, ..good }, 1000.0, "replicas"),
             (Usage { steal: 15.0, ..good }, 1000.0, "steal"),
         ] {
-            for check in cluster_checks(&[good, other], 1000.0, read) {
-                assert_eq!(check.state == State::Failed, check.about == about, "{check:?}");
+            for verdict in cluster_checks(&[good, other], 1000.0, read) {
+                assert_eq!(verdict.state == State::Failed, verdict.check == check, "{verdict:?}");
             }
         }
     }

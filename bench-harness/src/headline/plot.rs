@@ -27,9 +27,10 @@ impl Headline {
     fn draw(&self, svg: &mut String) -> Drawn {
         let groups: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.nodes == b.nodes).collect();
         let mut notes = self.conditions();
-        if self.rows.iter().any(|row| COLUMNS.iter().any(|it| row.figure(it).is_none())) {
+        if self.rows.iter().any(|row| COLUMNS.iter().any(|column| row.figure(column).is_none())) {
             notes.push("A figure is left out if no run passed its validity checks.".to_owned());
         }
+
         let height = HEADER
             + ROW * i32::try_from(self.rows.len())?
             + 2 * MARGIN * i32::try_from(groups.len())?
@@ -37,6 +38,7 @@ impl Headline {
         let size = (WIDTH.unsigned_abs(), height.unsigned_abs());
         let root = SVGBackend::with_string(svg, size).into_drawing_area();
         root.fill(&WHITE)?;
+
         let style = |size: i32, weight: FontStyle, colour: &RGBColor| {
             let font = ("sans-serif", size, weight).into_font();
             font.color(colour).pos(Pos::new(HPos::Left, VPos::Center))
@@ -44,6 +46,7 @@ impl Headline {
         let bold = style(18, FontStyle::Bold, &BLACK);
         let plain = style(16, FontStyle::Normal, &BLACK);
         let faint = style(14, FontStyle::Normal, &MARK);
+
         let columns = || COLUMNS.iter().zip((0..).map(|index| NAMES + index * PANEL));
         for (column, x) in columns() {
             let better = if column.is_capacity { "more" } else { "less" };
@@ -51,6 +54,7 @@ impl Headline {
             let unit = format!("{}, {better} is better", column.unit);
             root.draw_text(&unit, &faint, (x, 2 * MARGIN + 4))?;
         }
+
         let mut y = HEADER;
         for rows in groups {
             root.draw(&PathElement::new([(MARGIN, y), (WIDTH - MARGIN, y)], GRID))?;
@@ -65,7 +69,8 @@ impl Headline {
                         root.draw_text(LEFT_OUT, &faint, (x, y))?;
                         continue;
                     };
-                    let top = rows.iter().filter_map(|it| it.figure(column)).fold(0.0, f64::max);
+                    let top =
+                        rows.iter().filter_map(|other| other.figure(column)).fold(0.0, f64::max);
                     #[expect(clippy::cast_possible_truncation, reason = "it is at most BAR_MAX")]
                     let end = x + (value / top * BAR_MAX).ceil() as i32;
                     let colour = COLOURS[row.product as usize].filled();
@@ -75,6 +80,7 @@ impl Headline {
             }
             y += MARGIN;
         }
+
         for note in notes {
             y += NOTE;
             root.draw_text(&note, &faint, (MARGIN, y))?;

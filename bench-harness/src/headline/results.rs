@@ -53,7 +53,7 @@ pub(super) struct Column {
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
     pub(super) is_capacity: bool,
-    /// The checks that say nothing about this figure.
+    /// The checks that do not affect this figure.
     irrelevant: &'static [&'static str],
     value: fn(&Attempt) -> f64,
 }
@@ -72,7 +72,7 @@ pub(super) const COLUMNS: [Column; 4] = [
         unit: "ms",
         is_capacity: false,
         irrelevant: &[],
-        value: |it| it.end_to_end_p99_us / 1e3,
+        value: |attempt| attempt.end_to_end_p99_us / 1e3,
     },
     Column {
         name: "CPU",
@@ -86,7 +86,7 @@ pub(super) const COLUMNS: [Column; 4] = [
         unit: "MB",
         is_capacity: false,
         irrelevant: &["compiler", "generator", "noise", "steal", "warm-up"],
-        value: |it| it.memory as f64 / 1e6,
+        value: |attempt| attempt.memory as f64 / 1e6,
     },
 ];
 
@@ -122,7 +122,7 @@ impl Row {
     /// Selects an attempt by its checks, and never by its result. Damaged records void the row.
     fn valid<'a>(&self, attempts: &'a [Attempt], irrelevant: &[&str]) -> Option<&'a Attempt> {
         let is_damaged = self.measurements().flatten().any(Attempt::is_damaged);
-        attempts.iter().rfind(|it| !is_damaged && it.failures(irrelevant).is_empty())
+        attempts.iter().rfind(|attempt| !is_damaged && attempt.failures(irrelevant).is_empty())
     }
 
     fn measurements(&self) -> impl Iterator<Item = &Vec<Attempt>> {
@@ -134,14 +134,17 @@ impl Row {
         let mut notes = Vec::new();
         for attempts in self.measurements() {
             for (attempt, count) in attempts.iter().zip(1..) {
-                let run = attempt.quota.map_or("fixed rate".to_owned(), |it| format!("quota {it}"));
-                let (failures, all) = (attempt.failures(&[]).join(", "), attempts.len());
+                let run =
+                    attempt.quota.map_or("fixed rate".to_owned(), |quota| format!("quota {quota}"));
+                let failures = attempt.failures(&[]).join(", ");
+                let total = attempts.len();
                 if !failures.is_empty() {
-                    notes.push(format!("{run}, attempt {count} of {all}: {failures}"));
+                    notes.push(format!("{run}, attempt {count} of {total}: {failures}"));
                 }
             }
         }
-        notes.extend(self.error.iter().filter_map(|it| Some(it.lines().next()?.to_owned())));
+
+        notes.extend(self.error.iter().filter_map(|error| Some(error.lines().next()?.to_owned())));
         notes.iter().map(|note| format!("- {} x {}, {note}", self.name(), self.nodes)).collect()
     }
 }
@@ -159,9 +162,9 @@ impl Headline {
 
     /// Adds a row, or replaces its earlier result.
     pub(super) fn insert(&mut self, row: Row) {
-        self.rows.retain(|it| (it.nodes, it.product) != (row.nodes, row.product));
+        self.rows.retain(|other| (other.nodes, other.product) != (row.nodes, row.product));
         self.rows.push(row);
-        self.rows.sort_by_key(|it| (it.nodes, it.product));
+        self.rows.sort_by_key(|other| (other.nodes, other.product));
     }
 
     /// Describes the conditions in a few lines.
@@ -177,6 +180,7 @@ impl Headline {
                 quotas[0]
             ),
         ];
+
         if *hosts == 0 {
             lines.push(format!("All nodes and the generator share one machine: {machine}."));
         } else {
@@ -190,11 +194,13 @@ impl Headline {
 
     /// Returns the tables, the conditions, and the reasons for retries and missing figures.
     pub fn markdown(&self) -> String {
-        let (mut main, mut scaling) = (Vec::new(), Vec::new());
+        let mut main = Vec::new();
+        let mut scaling = Vec::new();
         for row in &self.rows {
-            let front = [row.name(), row.nodes.to_string()];
-            let cells = COLUMNS.map(|it| row.figure(&it).map_or(LEFT_OUT.to_owned(), number));
-            main.push([&front[..], &cells].concat());
+            let labels = [row.name(), row.nodes.to_string()];
+            let cells =
+                COLUMNS.map(|column| row.figure(&column).map_or(LEFT_OUT.to_owned(), number));
+            main.push([&labels[..], &cells].concat());
             for attempt in row.capacity.iter().filter_map(|attempts| row.valid(attempts, &[])) {
                 let cells = [
                     attempt.quota.unwrap_or_default().to_string(),
@@ -204,9 +210,10 @@ impl Headline {
                     format!("{:.0}", row.warmup_s),
                     format!("{:.0}", compiler_share(&attempt.nodes) * 100.0),
                 ];
-                scaling.push([&front[..], &cells].concat());
+                scaling.push([&labels[..], &cells].concat());
             }
         }
+
         let table = |title: &str, columns: &[String], rows| {
             let columns = [&["Broker".to_owned(), "Replicas".to_owned()], columns].concat();
             figures_table(&Figures { title: format!("## {title}\n"), columns, rows })
@@ -214,10 +221,15 @@ impl Headline {
         let details =
             ["Quota per node", "Cores used", "MB/s", "MB/s per core", "Warm-up, s", "JIT, %"];
         let mut parts = vec![
-            table("Results", &COLUMNS.map(|it| format!("{}, {}", it.name, it.unit)), main),
+            table(
+                "Results",
+                &COLUMNS.map(|column| format!("{}, {}", column.name, column.unit)),
+                main,
+            ),
             self.conditions().join("\n"),
             table("Capacity by quota", &details.map(str::to_owned), scaling),
         ];
+
         let notes: Vec<String> = self.rows.iter().flat_map(Row::notes).collect();
         if !notes.is_empty() {
             parts.push(format!("## Failed checks and errors\n\n{}", notes.join("\n")));
@@ -229,11 +241,11 @@ impl Headline {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::found::State;
+    use crate::run::result::State;
     use crate::run::verdict::verdict;
 
-    fn attempt(p99_ms: f64, about: &str, state: State) -> Attempt {
-        let verdicts = vec![verdict(about, state, "a reason".to_owned())];
+    fn attempt(p99_ms: f64, check: &str, state: State) -> Attempt {
+        let verdicts = vec![verdict(check, state, "a reason".to_owned())];
         Attempt { end_to_end_p99_us: p99_ms * 1e3, mb_per_s: 1.0, verdicts, ..Attempt::default() }
     }
 
@@ -241,18 +253,19 @@ mod tests {
     fn only_valid_figures_are_shown_and_retries_are_disclosed() {
         let mut row = Row { version: "<1>".to_owned(), ..Row::new(Product::Kafka, 3) };
         row.fixed_rate.push(attempt(1234.0, "noise", State::Unchecked));
-        assert_eq!(COLUMNS.map(|it| row.figure(&it).is_some()), [false, false, true, true]);
+        assert_eq!(COLUMNS.map(|column| row.figure(&column).is_some()), [false, false, true, true]);
 
         row.fixed_rate.push(attempt(5678.0, "noise", State::Passed));
         let mut headline = Headline::new(Method { quotas: vec![0.25], ..Method::default() });
         headline.insert(row.clone());
-        let (markdown, svg) = (headline.markdown(), headline.svg());
+        let markdown = headline.markdown();
+        let svg = headline.svg();
         for text in [&markdown, &svg] {
             assert!(text.contains("5678") && text.contains(LEFT_OUT) && !text.contains("1234"));
         }
         assert!(markdown.contains("attempt 1 of 2: noise (a reason)") && svg.contains("&lt;1&gt;"));
 
         row.capacity.push(vec![attempt(1.0, "integrity", State::Failed)]);
-        assert!(COLUMNS.iter().all(|it| row.figure(it).is_none()));
+        assert!(COLUMNS.iter().all(|column| row.figure(column).is_none()));
     }
 }

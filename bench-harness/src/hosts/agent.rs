@@ -1,25 +1,24 @@
-//! Runs one node in a cgroup, and answers requests with one line of JSON each.
+//! Runs one node in a cgroup, and responds to each request with one line of JSON.
 //!
 //! When its input ends, the agent kills the node and removes its data and its cgroup. A lost
 //! connection or a killed benchmark therefore leaves nothing running.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, Metadata};
 use std::io::{BufRead, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::cgroup::{Cgroup, CpuUsage};
 use crate::meter::{self, Machine};
-use crate::server::{DIRECTORY_PREFIX, free_port, log_tail};
+use crate::process::{ServerDir, ServerProcess, free_port};
 use crate::targets::node::{Endpoint, Node};
 
 /// The first request. The response is the node's [`Endpoint`] and a description of its machine.
@@ -67,7 +66,7 @@ impl Usage {
     }
 }
 
-/// Answers requests until `input` ends.
+/// Handles requests until `input` ends.
 pub fn serve(input: impl BufRead, mut output: impl Write) -> Result<()> {
     let mut agent: Option<Agent> = None;
     for line in input.lines() {
@@ -86,8 +85,8 @@ pub fn serve(input: impl BufRead, mut output: impl Write) -> Result<()> {
 struct Agent {
     endpoint: Endpoint,
     cgroup: Cgroup,
-    root: TempDir,
-    child: Option<Child>,
+    dir: ServerDir,
+    process: Option<ServerProcess>,
     counters: Counters,
 }
 
@@ -96,37 +95,42 @@ impl Agent {
         let Setup { dir, ip, taken } = setup;
         TcpListener::bind((*ip, 0))
             .with_context(|| format!("{ip} is not an address of this host"))?;
+
         let mut ports = [0; 3];
         for port in &mut ports {
             while *port == 0 || taken.contains(port) {
                 *port = free_port()?;
             }
         }
+
         let cgroup = Cgroup::cpu()?;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let root = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(dir)?;
-        let counters = Counters::read(&cgroup, root.path())?;
-        Ok(Self { endpoint: Endpoint { ip: *ip, ports }, cgroup, root, child: None, counters })
+        let dir = ServerDir::create(dir)?;
+        let counters = Counters::read(&cgroup, dir.path())?;
+        Ok(Self { endpoint: Endpoint { ip: *ip, ports }, cgroup, dir, process: None, counters })
     }
 
     fn handle(&mut self, request: Request) -> Result<Value> {
-        let root = self.root.path();
-        if let Some(status) = self.child.as_mut().map(Child::try_wait).transpose()?.flatten() {
-            bail!("the broker ended with {status}:\n{}", log_tail(root));
+        let root = self.dir.path();
+        if let Some(process) = &mut self.process
+            && let Some(status) = process.child.try_wait()?
+        {
+            bail!("the broker ended with {status}:\n{}", self.dir.log_tail());
         }
+
         Ok(match request {
             Request::Install(node) => {
-                let output = node.install_command(root)?.stderr(Stdio::inherit()).output()?;
+                let output = node.install_command(&self.dir)?.stderr(Stdio::inherit()).output()?;
                 let text = String::from_utf8_lossy(&output.stdout);
                 ensure!(output.status.success(), "cannot install the broker\n{text}");
                 let mut words = text.lines().last().unwrap_or_default().split_whitespace();
                 json!(words.find(|word| word.contains('.')).unwrap_or_default())
             }
             Request::Start(node) => {
-                let (mut command, log) =
-                    (node.command(root)?, File::create(root.join("server.log"))?);
-                command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-                self.cgroup.add(self.child.insert(command.spawn()?).id())?;
+                let process = self.dir.spawn(&mut node.command(&self.dir)?, &[])?;
+                let pid = process.pid();
+                self.process = Some(process);
+                self.cgroup.add(pid)?;
                 Value::Null
             }
             Request::Exists(file) => json!(root.join(file).exists()),
@@ -156,10 +160,12 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        let Some(child) = &mut self.child else { return };
+        let Some(process) = self.process.take() else { return };
+
         // A throttled process is slow to exit. Other errors mean that a process has already exited.
         let _released = self.cgroup.set_quota(None);
-        let _ended = child.kill().and_then(|()| child.wait());
+        drop(process);
+
         for _ in 0..200 {
             let processes = self.cgroup.processes().unwrap_or_default();
             if processes.is_empty() {
@@ -174,7 +180,7 @@ impl Drop for Agent {
 }
 
 struct Counters {
-    at: Instant,
+    read_at: Instant,
     cpu: CpuUsage,
     machine: Machine,
     /// The CPU time in ns by thread, and the sizes by inode. Entries can disappear.
@@ -186,7 +192,7 @@ struct Counters {
 impl Counters {
     fn read(cgroup: &Cgroup, root: &Path) -> Result<Self> {
         Ok(Self {
-            at: Instant::now(),
+            read_at: Instant::now(),
             cpu: cgroup.usage()?,
             machine: Machine::read()?,
             lengths: file_sizes(root, Metadata::len),
@@ -200,7 +206,7 @@ impl Counters {
             now.iter().map(|(key, value)| value.saturating_sub(*then.get(key).unwrap_or(&0))).sum()
         };
         Usage {
-            seconds: (self.at - earlier.at).as_secs_f64(),
+            seconds: (self.read_at - earlier.read_at).as_secs_f64(),
             cpu: self.cpu.since(earlier.cpu),
             compiler_s: growth(&self.compilers, &earlier.compilers) as f64 / 1e9,
             // The length misses writes into a sparse file, and compression reduces the allocation.

@@ -1,22 +1,20 @@
 //! Starts, limits and measures the nodes of a cluster through their agents.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use millrace_net::messages::metadata::MetadataRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Deployment;
 use super::agent::{Request, Setup, Usage};
-use crate::client::Client;
+use crate::membership::{cluster_metadata, has_nodes};
 use crate::run::Target;
-use crate::suites::has_nodes;
 use crate::targets::node::{Endpoint, Node, Product};
 
 const START_TIMEOUT: Duration = Duration::from_mins(3);
@@ -36,8 +34,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts the agents, but not yet the nodes.
     pub(crate) fn connect(deployment: &Deployment, product: Product, nodes: usize) -> Result<Self> {
-        let (mut agents, mut machines, mut peers) =
-            (Vec::new(), Vec::new(), Vec::<Endpoint>::new());
+        let mut agents = Vec::new();
+        let mut machines = Vec::new();
+        let mut peers = Vec::<Endpoint>::new();
         for node in 0..nodes {
             let agent = agents.push_mut(Connection::open(deployment, node)?);
             let taken = peers.iter().flat_map(|peer| peer.ports).collect();
@@ -46,13 +45,14 @@ impl Cluster {
             peers.push(endpoint);
             machines.push(machine);
         }
+
         let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
         let first = Node {
             product,
             peers,
             index: 0,
             secret: std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned(),
-            millrace: deployment.millrace.clone().filter(|_| deployment.hosts.is_empty()),
+            millrace: if deployment.hosts.is_empty() { deployment.millrace.clone() } else { None },
             set: deployment.set.clone(),
             launcher: deployment.launcher.clone(),
             environment: FORWARDED.into_iter().filter_map(variable).collect(),
@@ -71,27 +71,30 @@ impl Cluster {
 
     /// Starts the nodes, and waits until they have formed a cluster.
     pub(crate) fn start(&mut self, stop: &AtomicBool) -> Result<Target> {
-        let (product, count) = (self.first.product, self.agents.len());
+        let product = self.first.product;
+        let count = self.agents.len();
         let Endpoint { ip, ports: [port, ..] } = self.first.peers[0];
         let exists = |file: &str| Request::Exists(file.to_owned());
+
         for index in 0..count {
             if product == Product::Pulsar && index == 1 {
                 wait(stop, || self.agents[0].call(&exists("joinable")))?;
             }
             self.agents[index].call::<()>(&Request::Start(Node { index, ..self.first.clone() }))?;
         }
+
         wait(stop, || {
             let ready: Vec<bool> = self.call_all(&exists("ready"))?;
             Ok(match product.protocol() {
                 Some(_) => !ready.contains(&false),
                 // Another broker may have no KRaft quorum to describe.
-                None if self.first.launcher.is_some() => {
-                    broker_count((ip, port).into()).is_ok_and(|brokers| brokers == count)
-                }
+                None if self.first.launcher.is_some() => cluster_metadata((ip, port).into())
+                    .is_ok_and(|metadata| metadata.brokers.len() == count),
                 None => has_nodes((ip, port).into(), count).unwrap_or(false),
             })
         })
         .with_context(|| format!("cannot start the cluster at {ip}:{port}"))?;
+
         let prefix = match product {
             Product::Millrace | Product::Kafka => String::new(),
             Product::Pulsar => "pulsar://".to_owned(),
@@ -129,16 +132,11 @@ impl Cluster {
     }
 }
 
-fn broker_count(address: SocketAddr) -> Result<usize> {
-    let request = MetadataRequest { topics: None, ..Default::default() };
-    Ok(Client::connect(address)?.call(&request, 9)?.brokers.len())
-}
-
 fn wait(stop: &AtomicBool, mut is_ready: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !is_ready()? {
         ensure!(!stop.load(Ordering::Relaxed), "interrupted");
-        ensure!(begun.elapsed() < START_TIMEOUT, "it was not ready within {START_TIMEOUT:?}");
+        ensure!(started.elapsed() < START_TIMEOUT, "it was not ready within {START_TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(200));
     }
     Ok(())
@@ -168,8 +166,12 @@ impl Connection {
 
     /// Closes the pipe on failure. The agent then exits, which [`Self::receive`] reports.
     fn send(&mut self, request: &impl Serialize) {
-        let line = serde_json::to_string(request);
-        self.child.stdin.take_if(|pipe| !line.is_ok_and(|line| writeln!(pipe, "{line}").is_ok()));
+        let Some(pipe) = &mut self.child.stdin else { return };
+        let is_sent =
+            serde_json::to_string(request).is_ok_and(|line| writeln!(pipe, "{line}").is_ok());
+        if !is_sent {
+            self.child.stdin = None;
+        }
     }
 
     /// Skips lines that are not responses, such as a login shell's greeting.

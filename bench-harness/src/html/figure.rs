@@ -17,25 +17,30 @@ impl Chart {
             escape(&self.title),
             escape(&self.note)
         );
+
         if self.series.len() > 1 {
             out.push_str("<ul class=\"legend\">");
             for (index, series) in self.series.iter().enumerate() {
-                let (colour, name) = (index % COLOURS.len(), escape(&series.name));
+                let colour = index % COLOURS.len();
+                let name = escape(&series.name);
                 let _written = write!(out, "<li><i class=\"c{colour}\"></i>{name}</li>");
             }
             out.push_str("</ul>");
         }
+
         for (class, size) in [("wide", (760, 260)), ("narrow", (340, 230))] {
-            let (title, svg) = (escape(&self.title), self.svg(size, Frame::Embedded));
+            let title = escape(&self.title);
+            let svg = self.svg(size, Frame::Embedded);
             let _written = write!(
                 out,
                 "<div class=\"{class}\" role=\"img\" aria-label=\"{title}\">{svg}</div>"
             );
         }
+
         if !self.marks.is_empty() {
             out.push_str("<ol class=\"soft\">");
-            for (at, what) in &self.marks {
-                let _written = write!(out, "<li>at {at:.2}: {}</li>", escape(what));
+            for (time, event) in &self.marks {
+                let _written = write!(out, "<li>at {time:.2}: {}</li>", escape(event));
             }
             out.push_str("</ol>");
         }
@@ -50,7 +55,7 @@ mod tests {
     use crate::chart::{Axis, Scale, Series};
 
     #[test]
-    fn text_of_users_stays_text() {
+    fn user_text_is_escaped() {
         let label = |value: f64| format!("<{value}>");
         let axis = Axis { scale: Scale::Linear, label };
         let chart = Chart {
@@ -62,6 +67,7 @@ mod tests {
             shaded_to: None,
             marks: vec![(0.5, "<script>".to_owned())],
         };
+
         let html = chart.html();
         assert!(!html.contains("<script") && !html.contains("'y'") && html.contains("a &amp; b"));
         assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");

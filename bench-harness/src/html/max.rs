@@ -3,8 +3,8 @@
 
 use super::{Page, TIMES};
 use crate::chart::{Axis, Chart, Scale, Series};
-use crate::run::found::Latency;
-use crate::run::max::{Maximum, Tried};
+use crate::run::max::{Maximum, RateTrial};
+use crate::run::result::Latency;
 use crate::run::text::{maximum_line, plan_line, tried_figures};
 use crate::units::short;
 
@@ -15,26 +15,30 @@ pub fn max_page(maximum: &Maximum) -> String {
     };
     let reported = maximum.confirmation().unwrap_or(last);
     let page = Page {
-        title: format!("{}: {}", reported.found.target, maximum_line(maximum)),
-        lead: plan_line(&reported.found.plan),
+        title: format!("{}: {}", reported.result.target, maximum_line(maximum)),
+        lead: plan_line(&reported.result.plan),
         tables: vec![tried_figures(maximum)],
         charts: vec![against_throughput(maximum)],
     };
-    page.html(std::slice::from_ref(&reported.found))
+    page.html(std::slice::from_ref(&reported.result))
 }
 
-/// Latency by the rate that was kept.
+/// Returns a chart of latency by tested rate.
 pub(crate) fn against_throughput(maximum: &Maximum) -> Chart {
     let line = |name: &str, figure: fn(&Latency) -> f64| {
-        let kept = |one: &&Tried| one.found.publish.count > 0 && !one.found.is_interrupted;
-        let kept = maximum.tried.iter().filter(kept);
+        let completed =
+            |trial: &&RateTrial| trial.result.publish.count > 0 && !trial.result.is_interrupted;
+        let completed = maximum.tried.iter().filter(completed);
         let mut points: Vec<(f64, f64)> =
-            kept.map(|one| (one.rate, figure(&one.found.publish).max(1.0))).collect();
-        // Of a rate that was tried twice the better time counts, as it did in the search.
-        points.sort_by(|one, other| one.0.total_cmp(&other.0).then(one.1.total_cmp(&other.1)));
-        points.dedup_by_key(|point| point.0.to_bits());
+            completed.map(|trial| (trial.rate, figure(&trial.result.publish).max(1.0))).collect();
+        // If a rate was tested twice, the better result counts, as it did in the search.
+        points.sort_by(|(rate_a, us_a), (rate_b, us_b)| {
+            rate_a.total_cmp(rate_b).then(us_a.total_cmp(us_b))
+        });
+        points.dedup_by_key(|(rate, _)| rate.to_bits());
         Series { name: name.to_owned(), points }
     };
+
     Chart {
         title: "Latency against throughput".to_owned(),
         note: "Time from a record's scheduled send to its acknowledgement, for each rate that ran \

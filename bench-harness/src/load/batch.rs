@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use millrace_engine::ProducerStamp;
 use millrace_wire::Writer;
 
 /// The sizes of a batch and its records.
@@ -15,14 +16,14 @@ pub struct BatchShape {
     pub records_max: usize,
 }
 
-/// The batch header.
+/// The size of a batch's header.
 const HEADER_BYTES: usize = 61;
-/// From here on the CRC covers.
+/// The position of the first byte that the CRC covers.
 const CRC_FROM: usize = 21;
-/// Where the producer's id lies, with its epoch and the first sequence behind it.
+/// The position of the producer ID, which the epoch and the base sequence follow.
 const PRODUCER_AT: usize = 43;
 
-/// Now, ms since 1970: a broker deletes what is older than its retention.
+/// Returns the current time. A broker would delete records with a fixed, old timestamp.
 fn timestamp_ms() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
@@ -33,21 +34,22 @@ fn timestamp_ms() -> i64 {
 /// Panics if no sequence of records has exactly `batch_bytes` bytes, which happens only near sizes
 /// at which a varint grows.
 pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
-    let mut noise = Noise(seed | 1);
+    let mut rng = Rng(seed | 1);
     let mut records = Writer::new();
     let mut count = 0;
     let room = shape.batch_bytes.saturating_sub(HEADER_BYTES);
     while (count as usize) < shape.records_max {
-        let record = encode_record(count, shape.record_bytes, &mut noise);
+        let record = encode_record(count, shape.record_bytes, &mut rng);
         if shape.batch_bytes > 0 && records.len() + 2 * record.len() + 16 > room {
             let value = fit(count, room - records.len());
-            records.raw(&encode_record(count, value, &mut noise));
+            records.raw(&encode_record(count, value, &mut rng));
             count += 1;
             break;
         }
         records.raw(&record);
         count += 1;
     }
+
     let batch = with_header(records.as_slice(), count);
     assert!(
         shape.batch_bytes == 0 || batch.len() == shape.batch_bytes,
@@ -60,33 +62,33 @@ pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
 
 /// Builds a batch with one record for each 8-byte key. The values are derived from `seed`.
 pub fn build_keyed_batch(keys: &[u64], record_bytes: usize, seed: u64) -> Vec<u8> {
-    let mut noise = Noise(seed | 1);
+    let mut rng = Rng(seed | 1);
     let mut records = Writer::new();
     let mut count = 0;
     for key in keys {
-        records.raw(&encode_keyed(count, Some(&key.to_be_bytes()), record_bytes, &mut noise));
+        records.raw(&encode_keyed(count, Some(&key.to_be_bytes()), record_bytes, &mut rng));
         count += 1;
     }
     with_header(records.as_slice(), count)
 }
 
-/// The value's length that makes record number `index` exactly `bytes` long.
+/// Returns the value size that makes record number `index` exactly `bytes` long.
 fn fit(index: i32, bytes: usize) -> usize {
-    let mut noise = Noise(1);
+    let mut rng = Rng(1);
     (bytes.saturating_sub(32)..bytes)
-        .find(|value| encode_record(index, *value, &mut noise).len() == bytes)
+        .find(|value| encode_record(index, *value, &mut rng).len() == bytes)
         .unwrap_or_else(|| panic!("no value size gives a record of {bytes} bytes"))
 }
 
-fn encode_record(index: i32, value_bytes: usize, noise: &mut Noise) -> Vec<u8> {
-    encode_keyed(index, None, value_bytes, noise)
+fn encode_record(index: i32, value_bytes: usize, rng: &mut Rng) -> Vec<u8> {
+    encode_keyed(index, None, value_bytes, rng)
 }
 
-fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, noise: &mut Noise) -> Vec<u8> {
+fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, rng: &mut Rng) -> Vec<u8> {
     let mut body = Writer::over(Vec::with_capacity(value_bytes + 16));
-    body.i8(0);
-    body.varlong(0);
-    body.varint(index);
+    body.i8(0); // attributes
+    body.varlong(0); // timestamp delta
+    body.varint(index); // offset delta
     match key {
         Some(key) => {
             body.varint(i32::try_from(key.len()).expect("a key is short"));
@@ -96,9 +98,10 @@ fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, noise: &mut 
     }
     body.varint(i32::try_from(value_bytes).expect("a record is no longer than a batch"));
     let mut value = vec![0; value_bytes];
-    noise.fill(&mut value);
+    rng.fill(&mut value);
     body.raw(&value);
-    body.varint(0);
+    body.varint(0); // header count
+
     let mut record = Writer::over(Vec::with_capacity(body.len() + 5));
     record.varint(i32::try_from(body.len()).expect("a record is no longer than a batch"));
     record.raw(body.as_slice());
@@ -107,21 +110,22 @@ fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, noise: &mut 
 
 fn with_header(records: &[u8], count: i32) -> Vec<u8> {
     let mut batch = Writer::over(Vec::with_capacity(HEADER_BYTES + records.len()));
-    batch.i64(0);
+    batch.i64(0); // base offset
     batch.i32(i32::try_from(HEADER_BYTES + records.len() - 12).expect("a batch fits a frame"));
-    batch.i32(-1);
-    batch.i8(2);
-    batch.u32(0);
-    batch.i16(0);
-    batch.i32(count - 1);
+    batch.i32(-1); // leader epoch
+    batch.i8(2); // magic
+    batch.u32(0); // CRC, which `seal` sets
+    batch.i16(0); // attributes
+    batch.i32(count - 1); // last offset delta
     let timestamp = timestamp_ms();
-    batch.i64(timestamp);
-    batch.i64(timestamp);
-    batch.i64(-1);
-    batch.i16(-1);
-    batch.i32(-1);
+    batch.i64(timestamp); // base timestamp
+    batch.i64(timestamp); // maximum timestamp
+    batch.i64(-1); // producer ID
+    batch.i16(-1); // producer epoch
+    batch.i32(-1); // base sequence
     batch.i32(count);
     batch.raw(records);
+
     let mut batch = batch.into_vec();
     seal(&mut batch);
     batch
@@ -129,11 +133,12 @@ fn with_header(records: &[u8], count: i32) -> Vec<u8> {
 
 /// Marks a batch as transactional with the producer ID, epoch and base sequence in `stamp`, or as
 /// non-transactional for `None`.
-pub fn stamp_batch(batch: &mut [u8], stamp: Option<(i64, i16, i32)>) {
+pub fn stamp_batch(batch: &mut [u8], stamp: Option<ProducerStamp>) {
     const TRANSACTIONAL: u8 = 0x10;
-    let (id, epoch, sequence) = stamp.unwrap_or((-1, -1, -1));
+
+    let ProducerStamp { id, epoch, base_sequence: sequence } = stamp.unwrap_or_default();
     batch[CRC_FROM + 1] = if stamp.is_some() { TRANSACTIONAL } else { 0 };
-    batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.to_be_bytes());
+    batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.0.to_be_bytes());
     batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&epoch.to_be_bytes());
     batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&sequence.to_be_bytes());
     seal(batch);
@@ -147,9 +152,9 @@ fn seal(batch: &mut [u8]) {
 
 /// A xorshift64* generator of reproducible, incompressible bytes.
 #[derive(Debug)]
-pub struct Noise(u64);
+pub struct Rng(u64);
 
-impl Noise {
+impl Rng {
     /// Creates a generator. The same seed gives the same bytes.
     pub const fn new(seed: u64) -> Self {
         Self(seed | 1)
@@ -157,19 +162,20 @@ impl Noise {
 
     /// Returns a number below `bound`.
     pub const fn below(&mut self, bound: u64) -> u64 {
+        self.next_u64() % bound
+    }
+
+    const fn next_u64(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) % bound
+        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
     /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
-            self.0 ^= self.0 >> 12;
-            self.0 ^= self.0 << 25;
-            self.0 ^= self.0 >> 27;
-            let word = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d).to_le_bytes();
+            let word = self.next_u64().to_le_bytes();
             chunk.copy_from_slice(&word[..chunk.len()]);
         }
     }
@@ -180,14 +186,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_has_exactly_the_bytes_asked_for() {
+    fn batch_has_exactly_the_requested_size() {
         for batch_bytes in [65_536, 1_048_576, 16_384] {
             for record_bytes in [100, 1_000] {
                 let shape = BatchShape { batch_bytes, record_bytes, records_max: usize::MAX };
                 let (batch, count) = build_batch(shape, 7);
                 assert_eq!(batch.len(), batch_bytes);
-                let least = batch_bytes / (record_bytes + 16);
-                assert!(count as usize >= least, "{count} records, at least {least}");
+                let minimum = batch_bytes / (record_bytes + 16);
+                assert!(count as usize >= minimum, "{count} records, at least {minimum}");
             }
         }
     }
@@ -197,12 +203,12 @@ mod tests {
         let shape = BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 2 };
         let (without, _) = build_batch(shape, 7);
         let with = build_keyed_batch(&[1, 2], 200, 7);
-        // Eight bytes each; the key's length takes one byte with and without.
+        // The key's length takes one byte in both cases.
         assert_eq!(with.len(), without.len() + 2 * 8);
     }
 
     #[test]
-    fn a_batch_of_one_record_is_as_long_as_it_is() {
+    fn batch_without_a_requested_size_is_not_padded() {
         let shape = BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 };
         let (batch, count) = build_batch(shape, 7);
         assert_eq!((batch.len(), count), (61 + 2 + 1 + 1 + 1 + 1 + 2 + 200 + 1, 1));

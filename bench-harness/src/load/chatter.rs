@@ -18,6 +18,13 @@ use millrace_net::messages::sync_group::SyncGroupRequest;
 use super::{Leader, Plan};
 use crate::client::Client;
 
+const TOPIC: &str = "bench-chatter";
+const PARTITIONS: i32 = 16;
+const POLL_MS: i32 = 2;
+/// Members must outlast the runs of all other arms.
+const SESSION_MS: i32 = 1_800_000;
+const TRIES_MAX: usize = 600;
+
 /// The request that each connection repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chatter {
@@ -48,7 +55,7 @@ struct Exchange {
 pub struct ChatterConnection {
     index: usize,
     unsent: Vec<u8>,
-    /// Bytes of the next answer that have come.
+    /// The number of bytes of the next response that have arrived.
     received: usize,
 }
 
@@ -58,15 +65,21 @@ impl ChatterPlan {
         let mut client = Client::connect(addr)?;
         client.create_topic(TOPIC, PARTITIONS, &[])?;
         let leaders = client.leaders(TOPIC)?;
+
         let exchanges = match kind {
             Chatter::Heartbeats => heartbeats(&mut client, connections)?,
             Chatter::Metadata | Chatter::LongPolls => {
-                let one = |partition| {
-                    let leader = leaders.iter().find(|it| it.partitions.contains(&partition));
+                let exchange_for = |partition| {
+                    let leader =
+                        leaders.iter().find(|leader| leader.partitions.contains(&partition));
                     let addr = leader.context("the partition has no leader")?.addr;
                     if kind == Chatter::Metadata { metadata(addr) } else { poll(addr, partition) }
                 };
-                (0..PARTITIONS).cycle().take(connections).map(one).collect::<Result<_>>()?
+                (0..PARTITIONS)
+                    .cycle()
+                    .take(connections)
+                    .map(exchange_for)
+                    .collect::<Result<_>>()?
             }
         };
         Ok(Self { exchanges, scratch: vec![0; 64 << 10] })
@@ -74,7 +87,7 @@ impl ChatterPlan {
 
     /// Returns the server of each connection.
     pub fn servers(&self) -> Vec<Leader> {
-        self.exchanges.iter().flat_map(|it| Leader::of_all(it.addr, 1)).collect()
+        self.exchanges.iter().flat_map(|exchange| Leader::of_all(exchange.addr, 1)).collect()
     }
 }
 
@@ -93,10 +106,14 @@ impl Plan for ChatterPlan {
         connection.unsent.extend_from_slice(&self.exchanges[connection.index].request);
     }
 
-    fn send(&mut self, c: &mut ChatterConnection, mut stream: &TcpStream) -> io::Result<bool> {
-        while !c.unsent.is_empty() {
-            match stream.write(&c.unsent) {
-                Ok(count) => drop(c.unsent.drain(..count)),
+    fn send(
+        &mut self,
+        connection: &mut ChatterConnection,
+        mut stream: &TcpStream,
+    ) -> io::Result<bool> {
+        while !connection.unsent.is_empty() {
+            match stream.write(&connection.unsent) {
+                Ok(count) => drop(connection.unsent.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
             }
@@ -106,7 +123,7 @@ impl Plan for ChatterPlan {
 
     fn receive(
         &mut self,
-        c: &mut ChatterConnection,
+        connection: &mut ChatterConnection,
         mut stream: &TcpStream,
     ) -> Result<Option<usize>> {
         let count = match stream.read(&mut self.scratch) {
@@ -115,12 +132,14 @@ impl Plan for ChatterPlan {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let response = &self.exchanges[c.index].response;
-        let due = response.iter().cycle().skip(c.received).take(count);
-        ensure!(due.eq(&self.scratch[..count]), "a response differs from the first one");
-        let all = c.received + count;
-        c.received = all % response.len();
-        Ok(Some(all / response.len()))
+
+        let response = &self.exchanges[connection.index].response;
+        let expected = response.iter().cycle().skip(connection.received).take(count);
+        ensure!(expected.eq(&self.scratch[..count]), "a response differs from the first one");
+
+        let total = connection.received + count;
+        connection.received = total % response.len();
+        Ok(Some(total / response.len()))
     }
 
     fn record_bytes(&self) -> u64 {
@@ -128,10 +147,11 @@ impl Plan for ChatterPlan {
     }
 }
 
-/// - `is_good`: judges the answer that all later ones are held to.
+/// Sends a request once. If `is_good` accepts the response, all later ones must equal it.
 fn exchange<R: Request>(
     addr: SocketAddr,
-    (request, version): (&R, i16),
+    request: &R,
+    version: i16,
     is_good: impl Fn(&R::Response) -> bool,
 ) -> Result<Exchange> {
     let response = Client::connect(addr)?.call(request, version)?;
@@ -142,7 +162,7 @@ fn exchange<R: Request>(
 
 fn metadata(addr: SocketAddr) -> Result<Exchange> {
     let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
-    exchange(addr, (&request, 9), |response| !response.topics.is_empty())
+    exchange(addr, &request, 9, |response| !response.topics.is_empty())
 }
 
 fn poll(addr: SocketAddr, partition: i32) -> Result<Exchange> {
@@ -155,13 +175,18 @@ fn poll(addr: SocketAddr, partition: i32) -> Result<Exchange> {
         topics: vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }],
         ..FetchRequest::default()
     };
-    exchange(addr, (&request, 12), |response| {
-        response.responses.iter().flat_map(|it| &it.partitions).any(|it| it.error_code == 0)
+
+    exchange(addr, &request, 12, |response| {
+        response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .any(|data| data.error_code == 0)
     })
 }
 
 fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
-    // All ask before any is answered: a new group waits for further members.
+    // All joins are sent first, because each new group waits for further members.
     let mut joining = Vec::new();
     for group_id in (0..count).map(|number| format!("bench-{number}")) {
         let addr = coordinator(client, &group_id)?;
@@ -179,39 +204,42 @@ fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
         let mut member = Client::connect(addr)?;
         joining.push((member.send(&request, 3)?, member, addr, group_id));
     }
-    let settle = |(sent, mut member, addr, group_id): (_, Client, SocketAddr, String)| {
+
+    let mut exchanges = Vec::new();
+    for (sent, mut member, addr, group_id) in joining {
         let joined = member.receive::<JoinGroupRequest>(sent)?;
         ensure!(
             joined.error_code == 0,
             "cannot join group {group_id}: error code {}",
             joined.error_code
         );
-        let (generation_id, member_id) = (joined.generation_id, joined.member_id);
-        let beat = HeartbeatRequest { group_id, generation_id, member_id, ..Default::default() };
-        let (group_id, member_id) = (beat.group_id.clone(), beat.member_id.clone());
-        let sync = SyncGroupRequest { group_id, generation_id, member_id, ..Default::default() };
+
+        let generation_id = joined.generation_id;
+        let member_id = joined.member_id;
+        let sync = SyncGroupRequest {
+            group_id: group_id.clone(),
+            generation_id,
+            member_id: member_id.clone(),
+            ..Default::default()
+        };
         member.call(&sync, 3)?;
-        exchange(addr, (&beat, 3), |response| response.error_code == 0)
-    };
-    joining.into_iter().map(settle).collect()
+
+        let heartbeat =
+            HeartbeatRequest { group_id, generation_id, member_id, ..Default::default() };
+        exchanges.push(exchange(addr, &heartbeat, 3, |response| response.error_code == 0)?);
+    }
+    Ok(exchanges)
 }
 
-/// The first question makes the topic of the groups.
+/// Finds a group's coordinator. It retries, because the first request creates the offsets topic.
 fn coordinator(client: &mut Client, group: &str) -> Result<SocketAddr> {
     let request = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
     for _ in 0..TRIES_MAX {
-        let found = client.call(&request, 2)?;
-        if found.error_code == 0 {
-            return Ok(SocketAddr::new(found.host.parse()?, u16::try_from(found.port)?));
+        let response = client.call(&request, 2)?;
+        if response.error_code == 0 {
+            return Ok(SocketAddr::new(response.host.parse()?, u16::try_from(response.port)?));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     bail!("group {group} has no coordinator")
 }
-
-const TOPIC: &str = "bench-chatter";
-const PARTITIONS: i32 = 16;
-const POLL_MS: i32 = 2;
-/// Members outlast the runs of all other arms.
-const SESSION_MS: i32 = 1_800_000;
-const TRIES_MAX: usize = 600;

@@ -67,9 +67,9 @@ impl Outcome {
 
 /// The longest latency that the histogram distinguishes, ns.
 const LATENCY_NS_MAX: u64 = 120 * 1_000_000_000;
-/// What a wait for readiness may end late, ns: epoll counts in milliseconds, rounded up.
+/// How late a wait may end, because epoll rounds its timeout up to milliseconds.
 const SPIN_NS: u64 = 2_000_000;
-/// No answer for so long ends a run, ns.
+/// A run fails after this long without a response.
 const SILENCE_NS_MAX: u64 = 30 * 1_000_000_000;
 /// The shortest timeout in a run of fixed duration, whose CPU time must show the generator's work.
 const TIMED_WAIT_NS_MIN: u64 = 1_000_000;
@@ -90,9 +90,9 @@ struct Link<C> {
     in_flight: VecDeque<u64>,
     /// Requests that are due and found no room.
     backlog: VecDeque<u64>,
-    /// Waits for room in the socket.
+    /// Whether the link waits for its socket to become writable.
     blocked: bool,
-    /// Requests that it may still make in a closed loop.
+    /// The number of requests that the link may still send in a closed loop.
     share: u64,
 }
 
@@ -128,6 +128,7 @@ impl<P: Plan> Connected<P> {
     /// Opens the connections, each to the leader that the plan selects.
     pub fn open(leaders: &[Leader], plan: &P, connections: usize) -> Result<Self> {
         ensure!(connections > 0, "at least one connection is required");
+
         let poller = Poller::new(connections)?;
         let mut links = Vec::with_capacity(connections);
         for index in 0..connections {
@@ -138,8 +139,10 @@ impl<P: Plan> Connected<P> {
             stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
             poller.add(stream.as_fd(), index as u64)?;
+
             let plan = plan.connect(index);
-            let (in_flight, backlog) = (VecDeque::new(), VecDeque::new());
+            let in_flight = VecDeque::new();
+            let backlog = VecDeque::new();
             links.push(Link { stream, plan, in_flight, backlog, blocked: false, share: 0 });
         }
         Ok(Self { links, poller })
@@ -182,19 +185,24 @@ impl<P: Plan> Connected<P> {
             options.connections > 0 && options.depth > 0,
             "at least one request must be allowed in flight"
         );
+
         let links =
             self.links.get_mut(..options.connections).context("too few connections are open")?;
         let empty = || Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).context("histogram");
-        let (latency, lateness, poller) = (empty()?, empty()?, &mut self.poller);
+        let latency = empty()?;
+        let lateness = empty()?;
+        let poller = &mut self.poller;
         let bytes_before = plan.record_bytes();
         let mut engine =
             Engine { plan, options, links, poller, issued: 0, responded: 0, latency, lateness };
+
         let cpu = sys::usage();
         let start = sys::mono().0;
         engine.run(start, until)?;
         let Engine { responded, latency, lateness, .. } = engine;
         let end = sys::mono().0;
         let used = sys::usage();
+
         Ok(Outcome {
             requests: responded,
             record_bytes: plan.record_bytes() - bytes_before,
@@ -215,21 +223,24 @@ impl<P: Plan> Engine<'_, P> {
                 self.fill(index, start)?;
             }
         }
+
         let mut ready = Vec::new();
-        let mut heard = start;
-        while !self.has_reached(end, heard) {
+        let mut last_event_ns = start;
+        while !self.has_reached(end, last_event_ns) {
             let wait = self.issue_due(start)?;
-            // A wait ends a millisecond late, which would be in every latency: the last of it is spun.
+            // A late wakeup would add to every latency, so the end of a wait is spent spinning.
             let timeout = match end {
                 End::Responses(_) => wait.saturating_sub(SPIN_NS),
                 End::Time(_) => wait.max(TIMED_WAIT_NS_MIN),
             };
+
             ready.clear();
             ready.extend(self.poller.wait(Some(timeout))?);
             let now = sys::mono().0;
-            ensure!(now - heard < SILENCE_NS_MAX, "no response for 30 s");
+            ensure!(now - last_event_ns < SILENCE_NS_MAX, "no response for 30 s");
+
             for event in &ready {
-                heard = now;
+                last_event_ns = now;
                 let index = usize::try_from(event.data).context("link")?;
                 if event.readable {
                     self.on_readable(index, now)?;
@@ -249,18 +260,20 @@ impl<P: Plan> Engine<'_, P> {
         }
     }
 
-    /// Issues what the schedule says is due and returns how long to wait for the next, ns.
+    /// Issues the requests that are due, and returns the ns until the next one.
     fn issue_due(&mut self, start: u64) -> Result<u64> {
         let Pace::Open(rate) = self.options.pace else { return Ok(1_000_000_000) };
         loop {
             if self.issued >= self.options.requests {
                 return Ok(1_000_000_000);
             }
+
             let due = start + duration_ns(self.issued as f64 / rate);
             let now = sys::mono().0;
             if due > now {
                 return Ok(due - now);
             }
+
             self.lateness.saturating_record(now - due);
             let links = self.links.len() as u64;
             let index = usize::try_from(self.issued % links).context("link")?;
@@ -276,7 +289,7 @@ impl<P: Plan> Engine<'_, P> {
         }
     }
 
-    /// Puts as many requests in flight as may be, closed loop.
+    /// Fills a link's free slots, from its backlog in an open loop and with new requests otherwise.
     fn fill(&mut self, index: usize, now: u64) -> Result<()> {
         let link = &mut self.links[index];
         let before = link.in_flight.len();
@@ -298,20 +311,21 @@ impl<P: Plan> Engine<'_, P> {
                 self.plan.queue(&mut link.plan);
             }
         }
+
         if link.in_flight.len() > before { self.send(index) } else { Ok(()) }
     }
 
     fn send(&mut self, index: usize) -> Result<()> {
         let link = &mut self.links[index];
-        let done = self.plan.send(&mut link.plan, &link.stream)?;
-        if done == link.blocked {
-            // Started or stopped waiting for room.
-            link.blocked = !done;
+        let is_blocked = !self.plan.send(&mut link.plan, &link.stream)?;
+
+        if is_blocked != link.blocked {
+            link.blocked = is_blocked;
             self.poller.remove(link.stream.as_fd())?;
-            if done {
-                self.poller.add(link.stream.as_fd(), index as u64)?;
-            } else {
+            if is_blocked {
                 self.poller.add_both(link.stream.as_fd(), index as u64)?;
+            } else {
+                self.poller.add(link.stream.as_fd(), index as u64)?;
             }
         }
         Ok(())
@@ -339,7 +353,7 @@ impl<P: Plan> Engine<'_, P> {
     }
 }
 
-/// Seconds as ns.
+/// Converts seconds to nanoseconds.
 #[allow(clippy::cast_possible_truncation, reason = "runs last minutes, not centuries")]
 fn duration_ns(seconds: f64) -> u64 {
     (seconds * 1e9) as u64

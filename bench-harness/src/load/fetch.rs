@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::os::fd::AsFd as _;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::ValueEnum;
 use millrace_net::header::request_frame;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_uring::sys::{self, More};
@@ -14,7 +13,7 @@ use super::Plan;
 use super::produce::field_i32;
 
 /// What the client does with the fetched bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consume {
     /// The kernel discards the bytes, which is the cheapest possible consumer.
     Discard,
@@ -45,17 +44,17 @@ pub struct FetchShape {
 
 /// The last version that names topics instead of using ids.
 const VERSION: i16 = 12;
-/// A marker offset, looked for in the built request to find where offsets go.
+/// A marker that shows the position of the fetch offset in an encoded request.
 const OFFSET_MARK: i64 = 0x7a5a_5a5a_5a5a_5a5a;
-/// What stands in an answer before the topic's name: length, correlation id, tags, throttle time,
-/// error, session, topic count, the name's length.
+/// The position of the topic's name in a response. It follows the length, the correlation ID, the
+/// tags, the throttle time, the error, the session, the topic count and the name's length.
 const NAME_AT: usize = 4 + 4 + 1 + 4 + 2 + 4 + 1 + 1;
-/// Behind the name: partition count, index; then the error code.
-const ERROR_BEHIND_NAME: usize = 1 + 4;
-/// Behind the error code: three offsets, aborted transactions, preferred replica; then the records'
-/// length.
-const LENGTH_BEHIND_ERROR: usize = 2 + 8 + 8 + 8 + 1 + 4;
-/// The least that follows: the length of no records and three tag sections.
+/// The partition count and index lie between the name and the error code.
+const ERROR_AFTER_NAME: usize = 1 + 4;
+/// The records' length follows the error code, three offsets, the aborted transactions and the
+/// preferred replica.
+const LENGTH_AFTER_ERROR: usize = 2 + 8 + 8 + 8 + 1 + 4;
+/// The minimum size of the rest: an empty records field and three tag sections.
 const TAIL_BYTES: usize = 4;
 
 /// Fetches the existing data repeatedly, wrapping around at the end.
@@ -73,11 +72,12 @@ pub struct FetchConnection {
     request: Vec<u8>,
     offset_at: usize,
     batch: u32,
-    /// Bytes of the request that are still to be sent; requests queued behind it.
+    /// The number of unsent bytes of the current request.
     unsent: usize,
+    /// The number of requests after the current one.
     queued: usize,
     head: Vec<u8>,
-    /// Bytes of the answer behind its head that are still to come.
+    /// The number of bytes after the response's head that have yet to arrive.
     rest: usize,
 }
 
@@ -92,8 +92,9 @@ impl FetchPlan {
             shape.batches * shape.batch_bytes >= shape.fetch_bytes,
             "the partition holds less data than one fetch"
         );
-        let error_at = NAME_AT + shape.topic.len() + ERROR_BEHIND_NAME;
-        let head_bytes = error_at + LENGTH_BEHIND_ERROR + TAIL_BYTES;
+
+        let error_at = NAME_AT + shape.topic.len() + ERROR_AFTER_NAME;
+        let head_bytes = error_at + LENGTH_AFTER_ERROR + TAIL_BYTES;
         Ok(Self { shape, scratch: vec![0; 256 * 1024], head_bytes, record_bytes: 0 })
     }
 
@@ -124,14 +125,15 @@ impl FetchPlan {
         request_frame(&request, VERSION, 1, Some("bench"))
     }
 
-    /// Reads the head of an answer: how much follows, and how many batches it brings.
+    /// Parses the head of a response, which gives its size and its number of batches.
     fn on_head(&mut self, connection: &mut FetchConnection) -> Result<()> {
         let head = &connection.head;
         let frame_bytes = 4 + usize::try_from(field_i32(head, 0)?).context("length")?;
-        let error_at = NAME_AT + self.shape.topic.len() + ERROR_BEHIND_NAME;
+        let error_at = NAME_AT + self.shape.topic.len() + ERROR_AFTER_NAME;
         let code = &head[error_at..error_at + 2];
         ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
-        let mut records = millrace_wire::Reader::new(&head[error_at + LENGTH_BEHIND_ERROR..]);
+
+        let mut records = millrace_wire::Reader::new(&head[error_at + LENGTH_AFTER_ERROR..]);
         let records = records.uvarint()?.saturating_sub(1);
         ensure!(
             records.is_multiple_of(self.shape.batch_bytes),
@@ -139,8 +141,9 @@ impl FetchPlan {
         );
         connection.rest =
             frame_bytes.checked_sub(self.head_bytes).context("the response is truncated")?;
+
         let batches = records / self.shape.batch_bytes;
-        // At the end of the log, or with a rest too short for a full answer: from the front again.
+        // The reader wraps around when the rest of the log is too short for a full response.
         connection.batch += batches;
         let per_fetch = self.shape.fetch_bytes / self.shape.batch_bytes;
         if batches == 0 || connection.batch + per_fetch > self.shape.batches {
@@ -181,20 +184,23 @@ impl Plan for FetchPlan {
         connection.queued += 1;
     }
 
-    fn send(&mut self, c: &mut FetchConnection, stream: &TcpStream) -> io::Result<bool> {
+    fn send(&mut self, connection: &mut FetchConnection, stream: &TcpStream) -> io::Result<bool> {
         loop {
-            if c.unsent == 0 {
-                if c.queued == 0 {
+            if connection.unsent == 0 {
+                if connection.queued == 0 {
                     return Ok(true);
                 }
-                c.queued -= 1;
-                let offset = i64::from(c.batch) * i64::from(self.shape.batch_records);
-                c.request[c.offset_at..c.offset_at + 8].copy_from_slice(&offset.to_be_bytes());
-                c.unsent = c.request.len();
+                connection.queued -= 1;
+                let offset = i64::from(connection.batch) * i64::from(self.shape.batch_records);
+                connection.request[connection.offset_at..connection.offset_at + 8]
+                    .copy_from_slice(&offset.to_be_bytes());
+                connection.unsent = connection.request.len();
             }
-            let part = IoSlice::new(&c.request[c.request.len() - c.unsent..]);
+
+            let part =
+                IoSlice::new(&connection.request[connection.request.len() - connection.unsent..]);
             match sys::send_vectored(stream.as_fd(), &[part], More::Last) {
-                Ok(count) => c.unsent -= count,
+                Ok(count) => connection.unsent -= count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
             }
@@ -203,38 +209,42 @@ impl Plan for FetchPlan {
 
     fn receive(
         &mut self,
-        c: &mut FetchConnection,
+        connection: &mut FetchConnection,
         mut stream: &TcpStream,
     ) -> Result<Option<usize>> {
-        let received = if c.rest == 0 {
-            let (have, want) = (c.head.len(), self.head_bytes);
-            c.head.resize(want, 0);
-            let received = stream.read(&mut c.head[have..]);
-            c.head.truncate(have + received.as_ref().copied().unwrap_or(0));
+        let received = if connection.rest == 0 {
+            let have = connection.head.len();
+            let want = self.head_bytes;
+            connection.head.resize(want, 0);
+            let received = stream.read(&mut connection.head[have..]);
+            connection.head.truncate(have + received.as_ref().copied().unwrap_or(0));
             received
         } else if self.shape.consume == Consume::Discard {
-            sys::receive_discard(stream.as_fd(), c.rest)
+            sys::receive_discard(stream.as_fd(), connection.rest)
         } else {
-            let length = c.rest.min(self.scratch.len());
+            let length = connection.rest.min(self.scratch.len());
             stream.read(&mut self.scratch[..length])
         };
+
         let count = match received {
             Ok(0) => bail!("the server closed a connection"),
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        if c.rest > 0 {
-            c.rest -= count;
-        } else if c.head.len() == self.head_bytes {
-            self.on_head(c)?;
+
+        if connection.rest > 0 {
+            connection.rest -= count;
+        } else if connection.head.len() == self.head_bytes {
+            self.on_head(connection)?;
         } else {
             return Ok(Some(0));
         }
-        if c.rest > 0 {
+
+        if connection.rest > 0 {
             return Ok(Some(0));
         }
-        c.head.clear();
+        connection.head.clear();
         Ok(Some(1))
     }
 

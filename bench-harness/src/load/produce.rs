@@ -30,26 +30,26 @@ pub struct ProduceShape {
 /// The last version that names topics instead of using ids, so that baselines and brokers get the
 /// same bytes.
 const VERSION: i16 = 12;
-/// All frames together, about; enough that they do not sit in the second-level cache.
+/// The approximate size of all frames, which is too large for the second-level cache.
 const BLOB_BYTES: usize = 16 << 20;
-/// The most different frames.
+/// The limit on the number of distinct frames.
 const FRAMES_MAX: usize = 1024;
-/// Frames from here on are pushed from a memory file.
+/// Batches of at least this size are sent from a memory file.
 const SENDFILE_BYTES: usize = 32 * 1024;
-/// What stands in an answer before the topic's name: length, correlation id, tags, topic count and
-/// the name's length.
+/// The position of the topic's name in a response. It follows the length, the correlation ID, the
+/// tags, the topic count and the name's length.
 const NAME_AT: usize = 4 + 4 + 1 + 1 + 1;
 
 /// The prebuilt frames, which are sent in rotation.
 #[derive(Debug)]
 pub struct ProducePlan {
-    /// By leader.
+    /// The frames for each leader.
     rings: Vec<Ring>,
     batch_bytes: usize,
-    /// Where an answer holds its error code.
+    /// The position of the error code in a response.
     error_at: usize,
     responded: u64,
-    /// Frames between the first ones of two connections.
+    /// The distance between the first frames of consecutive connections.
     stride: usize,
 }
 
@@ -59,7 +59,7 @@ struct Ring {
     blob: Vec<u8>,
     /// The same bytes as a memory file, if frames are large.
     file: Option<File>,
-    /// End of each frame in the blob.
+    /// The end of each frame in the blob.
     ends: Vec<usize>,
 }
 
@@ -69,11 +69,11 @@ pub struct ProduceConnection {
     ring: usize,
     /// The frame that is queued next.
     next: usize,
-    /// Frames queued and not sent whole.
+    /// The number of queued frames that are not completely sent.
     queued: usize,
-    /// Bytes of the blob up to which was sent.
+    /// The position in the blob up to which bytes were sent.
     sent: usize,
-    /// The frame whose answer is due.
+    /// The frame whose response is expected next.
     due: usize,
     input: Vec<u8>,
     filled: usize,
@@ -88,14 +88,16 @@ impl ProducePlan {
 
     /// Builds the frames of each leader for the partitions that it leads.
     pub fn over(shape: &ProduceShape, led: &[&[i32]]) -> Result<Self> {
-        let (mut rings, mut batch_bytes) = (Vec::new(), 0);
+        let mut rings = Vec::new();
+        let mut batch_bytes = 0;
         for partitions in led {
             let (ring, bytes) = Ring::new(shape, partitions)?;
             rings.push(ring);
             batch_bytes = bytes;
         }
         ensure!(!rings.is_empty(), "no partition has a leader");
-        // Behind the name: the partition count and the partition's index.
+
+        // The partition count and the partition's index follow the name.
         let error_at = NAME_AT + shape.topic.len() + 1 + 4;
         Ok(Self { rings, batch_bytes, error_at, responded: 0, stride: 1 })
     }
@@ -115,7 +117,7 @@ impl ProducePlan {
     pub fn damage(&mut self) {
         for Ring { blob, file, ends } in &mut self.rings {
             for end in ends {
-                // The last bytes are the tags of partition, topic and request; before them, a record.
+                // A frame ends with the tags of its partition, topic and request, after the records.
                 blob[*end - 6] ^= 1;
             }
             *file = None;
@@ -126,6 +128,7 @@ impl ProducePlan {
         let correlation_id = field_i32(response, 4)?;
         let due = i32::try_from(connection.due).context("frames")?;
         ensure!(correlation_id == due, "expected correlation ID {due}, got {correlation_id}");
+
         let code =
             response.get(self.error_at..self.error_at + 2).context("the response is truncated")?;
         ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
@@ -134,12 +137,12 @@ impl ProducePlan {
 }
 
 impl Ring {
-    /// Builds frames for partitions in turn. Returns the length of a batch, too.
+    /// Builds frames for the partitions in rotation, and also returns the size of a batch.
     fn new(shape: &ProduceShape, partitions: &[i32]) -> Result<(Self, usize)> {
         let mut blob = Vec::new();
         let mut ends: Vec<usize> = Vec::new();
         let mut batch_bytes = 0;
-        // Whole rounds of all partitions, so that going round keeps the order.
+        // The ring holds whole rotations, so that wrapping around keeps the order of partitions.
         while ends.len() < FRAMES_MAX && blob.len() < BLOB_BYTES
             || !ends.len().is_multiple_of(partitions.len())
         {
@@ -158,25 +161,27 @@ impl Ring {
                     ..TopicProduceData::default()
                 }],
             };
+
             let number = i32::try_from(ends.len()).context("frames")?;
             blob.extend_from_slice(&request_frame(&request, VERSION, number, Some("bench")));
             ends.push(blob.len());
         }
+
         let file = if batch_bytes >= SENDFILE_BYTES { Some(memory_file(&blob)?) } else { None };
         Ok((Self { blob, file, ends }, batch_bytes))
     }
 }
 
-/// A file without a name in memory.
+/// Returns an unnamed file in memory that holds `bytes`.
 fn memory_file(bytes: &[u8]) -> Result<File> {
     let mut file = tempfile::tempfile_in("/dev/shm").or_else(|_| tempfile::tempfile())?;
     file.write_all(bytes)?;
     Ok(file)
 }
 
-/// A big-endian integer at a fixed place.
-pub(super) fn field_i32(frame: &[u8], at: usize) -> Result<i32> {
-    let bytes = frame.get(at..at + 4).and_then(|bytes| bytes.first_chunk());
+/// Reads a big-endian integer at a fixed position.
+pub(super) fn field_i32(frame: &[u8], position: usize) -> Result<i32> {
+    let bytes = frame.get(position..position + 4).and_then(|bytes| bytes.first_chunk());
     Ok(i32::from_be_bytes(*bytes.context("the response is truncated")?))
 }
 
@@ -185,9 +190,9 @@ impl Plan for ProducePlan {
 
     fn connect(&self, index: usize) -> ProduceConnection {
         // Connections start at different frames, so that they do not all meet at one partition.
-        let (ring, index) = (self.server(index), index / self.rings.len());
+        let ring = self.server(index);
         let ends = &self.rings[ring].ends;
-        let first = index * self.stride % ends.len();
+        let first = index / self.rings.len() * self.stride % ends.len();
         let sent = if first == 0 { 0 } else { ends[first - 1] };
         let input = vec![0; 64 * 1024];
         ProduceConnection { ring, next: first, queued: 0, sent, due: first, input, filled: 0 }
@@ -202,32 +207,38 @@ impl Plan for ProducePlan {
         connection.queued += 1;
     }
 
-    fn send(&mut self, c: &mut ProduceConnection, stream: &TcpStream) -> io::Result<bool> {
-        let Ring { blob, file, ends } = &self.rings[c.ring];
-        while c.queued > 0 {
-            // Up to where the queued frames lie in one piece.
-            let in_piece = if c.next == 0 { ends.len() } else { c.next }.min(ends.len());
-            let first = (c.next + ends.len() - c.queued % ends.len()) % ends.len();
-            let end = if in_piece > first { ends[in_piece - 1] } else { blob.len() };
-            let length = end - c.sent;
+    fn send(&mut self, connection: &mut ProduceConnection, stream: &TcpStream) -> io::Result<bool> {
+        let Ring { blob, file, ends } = &self.rings[connection.ring];
+        while connection.queued > 0 {
+            // One call sends the queued frames up to the point where the ring wraps around.
+            let contiguous =
+                if connection.next == 0 { ends.len() } else { connection.next }.min(ends.len());
+            let first =
+                (connection.next + ends.len() - connection.queued % ends.len()) % ends.len();
+            let end = if contiguous > first { ends[contiguous - 1] } else { blob.len() };
+            let length = end - connection.sent;
+
             let sent = match file {
-                Some(file) => sys::sendfile(stream.as_fd(), file.as_fd(), c.sent as u64, length),
+                Some(file) => {
+                    sys::sendfile(stream.as_fd(), file.as_fd(), connection.sent as u64, length)
+                }
                 None => {
-                    let part = IoSlice::new(&blob[c.sent..end]);
+                    let part = IoSlice::new(&blob[connection.sent..end]);
                     sys::send_vectored(stream.as_fd(), &[part], More::Last)
                 }
             };
             match sent {
-                Ok(count) => c.sent += count,
+                Ok(count) => connection.sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
             }
-            let mut at = first;
-            while c.queued > 0 && c.sent >= ends[at] {
-                c.queued -= 1;
-                at += 1;
-                if at == ends.len() {
-                    c.sent = 0;
+
+            let mut frame = first;
+            while connection.queued > 0 && connection.sent >= ends[frame] {
+                connection.queued -= 1;
+                frame += 1;
+                if frame == ends.len() {
+                    connection.sent = 0;
                     break;
                 }
             }
@@ -235,27 +246,35 @@ impl Plan for ProducePlan {
         Ok(true)
     }
 
-    fn receive(&mut self, c: &mut ProduceConnection, stream: &TcpStream) -> Result<Option<usize>> {
-        match (&*stream).read(&mut c.input[c.filled..]) {
+    fn receive(
+        &mut self,
+        connection: &mut ProduceConnection,
+        stream: &TcpStream,
+    ) -> Result<Option<usize>> {
+        match (&*stream).read(&mut connection.input[connection.filled..]) {
             Ok(0) => bail!("the server closed a connection"),
-            Ok(count) => c.filled += count,
+            Ok(count) => connection.filled += count,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             Err(error) => return Err(error.into()),
         }
-        let (mut start, mut responses) = (0, 0);
-        while c.filled - start >= 4 {
-            let bytes = 4 + usize::try_from(field_i32(&c.input, start)?).context("length")?;
-            ensure!(bytes <= c.input.len(), "invalid response size: {bytes} bytes");
-            if c.filled - start < bytes {
+
+        let mut start = 0;
+        let mut responses = 0;
+        while connection.filled - start >= 4 {
+            let bytes =
+                4 + usize::try_from(field_i32(&connection.input, start)?).context("length")?;
+            ensure!(bytes <= connection.input.len(), "invalid response size: {bytes} bytes");
+            if connection.filled - start < bytes {
                 break;
             }
-            self.check(c, &c.input[start..start + bytes])?;
-            c.due = (c.due + 1) % self.rings[c.ring].ends.len();
+            self.check(connection, &connection.input[start..start + bytes])?;
+            connection.due = (connection.due + 1) % self.rings[connection.ring].ends.len();
             start += bytes;
             responses += 1;
         }
-        c.input.copy_within(start..c.filled, 0);
-        c.filled -= start;
+
+        connection.input.copy_within(start..connection.filled, 0);
+        connection.filled -= start;
         self.responded += responses as u64;
         Ok(Some(responses))
     }

@@ -8,7 +8,7 @@ use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Header, OpenBatch};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_uring::sys;
 
-use crate::load::Noise;
+use crate::load::Rng;
 use crate::run::Target;
 use crate::run::broker::{Broker, name_of};
 
@@ -31,9 +31,9 @@ pub struct Records {
     pub header_value_bytes: Option<usize>,
 }
 
-/// How long a record may take to come.
+/// How long a record may take to arrive.
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// What a batch may unpack to, bytes.
+/// The limit on the decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 256 << 20;
 
 /// Sends the records through partition 0 of `topic`, creating the topic if necessary. Returns each
@@ -49,39 +49,47 @@ pub fn end_to_end(
         [1, -1].contains(&records.acks),
         "acks must be 1 or all, because the latency includes the acknowledgement"
     );
+
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
     if broker.topic(topic)?.is_none() {
         broker.create_topic(topic, 1, -1, &[])?;
     }
+
     let leader =
         broker.await_topic(topic)?.leaders[0].clone().context("partition 0 has no leader")?;
     let mut producer = Broker::connect(&leader, &target.security)?;
     let mut consumer = Broker::connect(&leader, &target.security)?;
     let ends = consumer.offsets(topic, &[0], -1)?;
     let mut next = ends.first().context("cannot find the end offset of partition 0")?.1;
-    let mut noise = Noise::new(0x6532_6500);
-    let mut messages = |bytes: usize| {
-        let message = || b'A' + u8::try_from(noise.below(26)).unwrap_or(0);
-        std::iter::repeat_with(message).take(bytes).collect::<Vec<u8>>()
+
+    let mut rng = Rng::new(0x6532_6500);
+    let mut letters = |bytes: usize| {
+        let letter = || b'A' + u8::try_from(rng.below(26)).unwrap_or(0);
+        std::iter::repeat_with(letter).take(bytes).collect::<Vec<u8>>()
     };
+
     let mut times = Vec::new();
     for number in 0..records.count {
-        let (key, value) = (records.key_bytes.map(&mut messages), messages(records.value_bytes));
+        let key = records.key_bytes.map(&mut letters);
+        let value = letters(records.value_bytes);
         let header =
-            |_| (messages(records.header_key_bytes), records.header_value_bytes.map(&mut messages));
+            |_| (letters(records.header_key_bytes), records.header_value_bytes.map(&mut letters));
         let headers: Vec<(Vec<u8>, Option<Vec<u8>>)> = (0..records.headers).map(header).collect();
         let headers = headers.iter().map(|(key, value)| Header { key, value: value.as_deref() });
+
         let mut batch = BatchBuilder::new(BatchSpec::default());
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let headers: Vec<Header<'_>> = headers.collect();
         batch.append(i64::try_from(now.as_millis())?, key.as_deref(), Some(&value), &headers);
         let records_bytes = batch.build()?;
-        let begun = sys::mono().0;
+
+        let started = sys::mono().0;
         produce(&mut producer, topic, records.acks, records_bytes)?;
         next = consume(&mut consumer, topic, next, &value)?;
-        let took = sys::mono().0 - begun;
-        times.push(took);
-        on_record(number, took);
+        let elapsed = sys::mono().0 - started;
+
+        times.push(elapsed);
+        on_record(number, elapsed);
     }
     Ok(times)
 }
@@ -98,6 +106,7 @@ fn produce(broker: &mut Broker, topic: &str, acks: i16, records: bytes::Bytes) -
             ..TopicProduceData::default()
         }],
     };
+
     let response = broker.call(&request, 12)?;
     let response = response.responses.first().and_then(|topic| topic.partition_responses.first());
     let code = response.context("the response does not include the partition")?.error_code;
@@ -105,10 +114,10 @@ fn produce(broker: &mut Broker, topic: &str, acks: i16, records: bytes::Bytes) -
     Ok(())
 }
 
-/// Reads from an offset on until the record has come, and returns the offset behind it.
+/// Fetches at `from` until the record arrives, and returns the next offset.
 fn consume(broker: &mut Broker, topic: &str, from: i64, value: &[u8]) -> Result<i64> {
-    let begun = sys::mono().0;
-    while Duration::from_nanos(sys::mono().0 - begun) < TIMEOUT {
+    let started = sys::mono().0;
+    while Duration::from_nanos(sys::mono().0 - started) < TIMEOUT {
         let records = broker.fetch(topic, 0, from)?;
         let Some(view) = BatchIter::new(&records).next() else { continue };
         let open = OpenBatch::open(&view, BODY_BYTES_MAX)?;

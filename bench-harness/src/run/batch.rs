@@ -12,37 +12,39 @@ use millrace_wire::Writer;
 
 use super::broker::CLIENT_ID;
 
-/// Bytes of a batch's header.
+/// The size of a batch's header.
 const HEADER_BYTES: usize = 61;
-/// Where its checksum stands, and where what the checksum covers begins.
+/// The position of the checksum.
 const CRC_AT: usize = 17;
+/// The position of the first byte that the checksum covers.
 const ATTRIBUTES_AT: usize = 21;
-/// What a record takes besides key and value, at most: its length, attributes, time, offset, the lengths of both.
+/// The maximum size of a record's length, attributes, timestamp, offset, key length, value length
+/// and header count.
 const RECORD_OVERHEAD_MAX: usize = 5 + 1 + 10 + 5 + 5 + 5 + 1;
 
 /// Records for one partition, and when each was due.
 #[derive(Debug)]
 pub(super) struct OpenBatch {
-    /// The header's place, then the records.
+    /// Space for the header, followed by the records.
     bytes: Vec<u8>,
-    /// When each record was due, ns.
-    pub(super) dues: Vec<u64>,
+    /// The scheduled time of each record, in ns.
+    pub(super) due_times: Vec<u64>,
     /// The first record's number in its lane.
     pub(super) first_number: u64,
-    /// Bytes of keys and values.
+    /// The total size of the keys and values.
     pub(super) payload_bytes: u64,
     base_timestamp: i64,
     max_timestamp: i64,
 }
 
 impl OpenBatch {
-    /// An empty batch. `now_ms` is the wall clock's.
+    /// Creates an empty batch. `now_ms` is the wall-clock time.
     pub(super) fn new(first_number: u64, now_ms: i64, capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(capacity + 1024);
         bytes.resize(HEADER_BYTES, 0);
         Self {
             bytes,
-            dues: Vec::new(),
+            due_times: Vec::new(),
             first_number,
             payload_bytes: 0,
             base_timestamp: now_ms,
@@ -50,39 +52,40 @@ impl OpenBatch {
         }
     }
 
-    /// Bytes up to now.
+    /// Returns the current size in bytes.
     pub(super) const fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether another record of this size still fits into `bytes_max`.
+    /// Returns whether another record of this size fits into `bytes_max`.
     pub(super) fn has_room(&self, key_and_value_bytes: usize, bytes_max: usize) -> bool {
-        self.dues.is_empty()
+        self.due_times.is_empty()
             || self.bytes.len() + key_and_value_bytes + RECORD_OVERHEAD_MAX <= bytes_max
     }
 
-    /// Appends a record whose value is `stamp` and `content`.
-    ///
-    /// - `headers`: encoded, their count in front.
+    /// Appends a record whose value is `stamp` followed by `content`. `headers` is already encoded,
+    /// including its count.
     pub(super) fn append(
         &mut self,
         key: Option<&[u8]>,
-        [stamp, content]: [&[u8]; 2],
+        stamp: &[u8],
+        content: &[u8],
         headers: &[u8],
         due: u64,
         now_ms: i64,
     ) {
         let value_bytes = i32::try_from(stamp.len() + content.len()).unwrap_or(i32::MAX);
-        let index = i32::try_from(self.dues.len()).unwrap_or(i32::MAX);
-        let time = now_ms - self.base_timestamp;
+        let index = i32::try_from(self.due_times.len()).unwrap_or(i32::MAX);
+        let timestamp_delta = now_ms - self.base_timestamp;
         let key_bytes = key.map_or(-1, |key| i32::try_from(key.len()).unwrap_or(i32::MAX));
-        let fixed = 1 + headers.len() + varint_bytes(time) + varint_bytes(index.into());
+        let fixed = 1 + headers.len() + varint_bytes(timestamp_delta) + varint_bytes(index.into());
         let fields = fixed + varint_bytes(key_bytes.into()) + varint_bytes(value_bytes.into());
         let length = fields + key.map_or(0, <[u8]>::len) + stamp.len() + content.len();
+
         let mut body = Writer::over(std::mem::take(&mut self.bytes));
         body.varint(i32::try_from(length).unwrap_or(i32::MAX));
         body.i8(0);
-        body.varlong(time);
+        body.varlong(timestamp_delta);
         body.varint(index);
         body.varint(key_bytes);
         body.raw(key.unwrap_or_default());
@@ -91,12 +94,14 @@ impl OpenBatch {
         body.raw(content);
         body.raw(headers);
         self.bytes = body.into_vec();
+
         self.payload_bytes += (key.map_or(0, <[u8]>::len) + stamp.len() + content.len()) as u64;
         self.max_timestamp = self.max_timestamp.max(now_ms);
-        self.dues.push(due);
+        self.due_times.push(due);
     }
 
-    /// Ends the batch: packed, with its header and checksum. With `transaction` it is part of that producer's.
+    /// Compresses the batch, and adds its header and checksum. A transactional batch has the
+    /// producer's stamp in `transaction`.
     pub(super) fn seal(
         &mut self,
         codec: Codec,
@@ -104,13 +109,15 @@ impl OpenBatch {
     ) -> Result<Vec<u8>> {
         let flags = BatchFlags { transactional: transaction.is_some(), ..BatchFlags::default() };
         let producer = transaction.unwrap_or_default();
+
         let mut bytes = std::mem::take(&mut self.bytes);
         if codec != Codec::None {
-            let packed = compress(codec, &bytes[HEADER_BYTES..], None)?;
+            let compressed = compress(codec, &bytes[HEADER_BYTES..], None)?;
             bytes.truncate(HEADER_BYTES);
-            bytes.extend_from_slice(&packed);
+            bytes.extend_from_slice(&compressed);
         }
-        let count = i32::try_from(self.dues.len())?;
+
+        let count = i32::try_from(self.due_times.len())?;
         let header = BatchHeader {
             base_offset: Offset(0),
             batch_length: i32::try_from(bytes.len() - 12)?,
@@ -125,6 +132,7 @@ impl OpenBatch {
             base_sequence: producer.base_sequence,
             record_count: count,
         };
+
         bytes[..HEADER_BYTES].copy_from_slice(&header.encode());
         let crc = crc32c(&bytes[ATTRIBUTES_AT..]);
         bytes[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
@@ -132,34 +140,36 @@ impl OpenBatch {
     }
 }
 
-/// Bytes of a number as a signed variable-length integer.
+/// Returns the size of `value` as a signed variable-length integer.
 fn varint_bytes(value: i64) -> usize {
     let zigzag = (value << 1) ^ (value >> 63);
     let bits = 64 - (zigzag.cast_unsigned() | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }
 
-/// Where a produce request goes, and what it asks for.
+/// The fields of a produce request other than its batches.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Address<'a> {
+pub(super) struct ProduceParams<'a> {
     pub(super) topic: &'a str,
     pub(super) acks: i16,
     pub(super) transactional_id: Option<&'a str>,
 }
 
-/// A produce request as pieces that are sent one after the other: the batches are not copied.
+/// Encodes a produce request as pieces for a vectored write, so that the batches are not copied.
 pub(super) fn produce_pieces(
     version: i16,
     correlation_id: i32,
-    Address { topic, acks, transactional_id }: Address<'_>,
+    ProduceParams { topic, acks, transactional_id }: ProduceParams<'_>,
     batches: Vec<(i32, Vec<u8>)>,
 ) -> Vec<Vec<u8>> {
     let flexible = version >= ProduceRequest::FLEXIBLE_FROM;
     let mut pieces = Vec::with_capacity(2 * batches.len() + 1);
     let mut writer = Writer::over(Vec::with_capacity(128));
+    // The frame's length is filled in at the end.
     writer.i32(0);
     let client_id = Some(CLIENT_ID);
     RequestHeader { key: ApiKey::Produce, version, correlation_id, client_id }.encode(&mut writer);
+
     if flexible {
         writer.compact_nullable_string(transactional_id);
     } else {
@@ -167,6 +177,7 @@ pub(super) fn produce_pieces(
     }
     writer.i16(acks);
     writer.i32(30_000);
+
     let count = |writer: &mut Writer, count: usize| {
         if flexible {
             writer.compact_array_count(Some(count));
@@ -180,6 +191,7 @@ pub(super) fn produce_pieces(
     } else {
         writer.nullable_string(Some(topic));
     }
+
     count(&mut writer, batches.len());
     for (partition, batch) in batches {
         writer.i32(partition);
@@ -195,11 +207,13 @@ pub(super) fn produce_pieces(
             writer.no_tagged_fields();
         }
     }
+
     if flexible {
         writer.no_tagged_fields();
         writer.no_tagged_fields();
         pieces.push(writer.into_vec());
     }
+
     let length = pieces.iter().map(Vec::len).sum::<usize>() - 4;
     let length = i32::try_from(length).unwrap_or(i32::MAX);
     pieces[0][..4].copy_from_slice(&length.to_be_bytes());
@@ -216,9 +230,9 @@ mod tests {
 
     fn batch(codec: Codec) -> Vec<u8> {
         let mut open = OpenBatch::new(5, 1_000_000, 1000);
-        open.append(Some(b"key"), [b"stamp", &[b'x'; 300]], &[0], 7, 1_000_000);
-        open.append(None, [b"stamp", b""], &[0], 8, 1_000_200);
-        assert_eq!((open.dues.len(), open.payload_bytes), (2, 313));
+        open.append(Some(b"key"), b"stamp", &[b'x'; 300], &[0], 7, 1_000_000);
+        open.append(None, b"stamp", b"", &[0], 8, 1_000_200);
+        assert_eq!((open.due_times.len(), open.payload_bytes), (2, 313));
         open.seal(codec, None).unwrap()
     }
 
@@ -230,6 +244,7 @@ mod tests {
             assert!(view.is_crc_right() && view.bytes.len() == bytes.len());
             let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
             let records: Vec<_> = open.records().map(Result::unwrap).collect();
+
             assert_eq!(records[0].record.key, Some(&b"key"[..]));
             assert_eq!(records[0].record.value.map(<[u8]>::len), Some(305));
             assert_eq!((records[1].timestamp, records[1].record.key), (1_000_200, None));
@@ -254,7 +269,8 @@ mod tests {
                 ..TopicProduceData::default()
             }],
         };
-        let address = Address { topic: "topic", acks: -1, transactional_id: Some("me") };
+        let address = ProduceParams { topic: "topic", acks: -1, transactional_id: Some("me") };
+
         for version in 3..=12 {
             let pieces = produce_pieces(version, 77, address, batches.clone());
             let whole = request_frame(&request, version, 77, Some(CLIENT_ID));

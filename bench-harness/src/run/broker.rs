@@ -47,23 +47,26 @@ pub struct Topic {
 impl Broker {
     /// Connects to the first reachable broker in a comma-separated list of `host:port`.
     pub fn connect(address: &str, security: &Security) -> Result<Self> {
-        let mut last = None;
-        for one in address.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-            let opened = Self::greet(one, security).and_then(|stream| Self::open(stream, security));
-            match opened.with_context(|| format!("broker {one}")) {
+        let mut last_error = None;
+        for candidate in address.split(',').map(str::trim).filter(|candidate| !candidate.is_empty())
+        {
+            let opened = Self::begin_handshake(candidate, security)
+                .and_then(|stream| Self::open(stream, security));
+            match opened.with_context(|| format!("broker {candidate}")) {
                 Ok(broker) => return Ok(broker),
-                Err(error) => last = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| anyhow::anyhow!("no broker address was given")))
+        Err(last_error.unwrap_or_else(|| anyhow::anyhow!("no broker address was given")))
     }
 
     /// Connects to one `host:port` and starts the TLS handshake, without waiting for a reply.
-    pub(crate) fn greet(address: &str, security: &Security) -> Result<Connection> {
-        let mut last = None;
+    pub(crate) fn begin_handshake(address: &str, security: &Security) -> Result<Connection> {
+        let mut last_error = None;
         // Kafka's clients read an address without a host as localhost.
         let local = format!("localhost{address}");
         let address = if address.starts_with(':') { local.as_str() } else { address };
+
         for addr in address.to_socket_addrs().context("the address must be HOST:PORT")? {
             match TcpStream::connect_timeout(&addr, TIMEOUT) {
                 Ok(socket) => {
@@ -71,13 +74,13 @@ impl Broker {
                     connection.socket().set_read_timeout(Some(TIMEOUT))?;
                     return Ok(connection);
                 }
-                Err(error) => last = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last.map_or_else(|| anyhow::anyhow!("cannot resolve the host name"), Into::into))
+        Err(last_error.map_or_else(|| anyhow::anyhow!("cannot resolve the host name"), Into::into))
     }
 
-    /// Completes the handshake that [`Self::greet`] started, negotiates versions and authenticates.
+    /// Completes the handshake that [`Self::begin_handshake`] started, negotiates versions and authenticates.
     pub(crate) fn open(connection: Connection, security: &Security) -> Result<Self> {
         Ok(Self(Client::new(connection, security)?))
     }
@@ -100,14 +103,17 @@ impl Broker {
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
+
         let response = self.call(&request, 9)?;
         let topic = response.topics.first().context("the response has no topic")?;
         if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
             return Ok(None);
         }
+
         let mut leaders = vec![None; topic.partitions.len()];
         for partition in &topic.partitions {
-            let leader = response.brokers.iter().find(|one| one.node_id == partition.leader_id);
+            let leader =
+                response.brokers.iter().find(|broker| broker.node_id == partition.leader_id);
             let address = leader.map(address_of);
             let index = usize::try_from(partition.partition_index)?;
             *leaders.get_mut(index).context("the metadata has invalid partition numbers")? =
@@ -139,9 +145,11 @@ impl Broker {
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
+
         let response = self.call(&request, 5)?;
         let result = response.topics.first().context("the response has no result")?;
-        made(name, result.error_code, result.error_message.as_deref())?;
+        check_created(name, result.error_code, result.error_message.as_deref())?;
+
         let mut count = PARTITIONS_MAX;
         while count < partitions {
             count = count.saturating_add(PARTITIONS_MAX).min(partitions);
@@ -153,7 +161,7 @@ impl Broker {
             };
             let response = self.call(&request, i16::MAX)?;
             let result = response.results.first().context("the response has no result")?;
-            made(name, result.error_code, result.error_message.as_deref())?;
+            check_created(name, result.error_code, result.error_message.as_deref())?;
         }
         Ok(())
     }
@@ -165,16 +173,16 @@ impl Broker {
 
     /// Like [`Self::await_topic`], and also waits for a minimum partition count. A broker learns of
     /// new partitions only after the controller has responded.
-    pub fn await_partitions(&mut self, name: &str, least: usize) -> Result<Topic> {
-        let begun = Instant::now();
+    pub fn await_partitions(&mut self, name: &str, partitions_min: usize) -> Result<Topic> {
+        let started = Instant::now();
         loop {
             if let Some(topic) = self.topic(name)?
-                && topic.leaders.len() >= least
+                && topic.leaders.len() >= partitions_min
                 && topic.leaders.iter().all(Option::is_some)
             {
                 return Ok(topic);
             }
-            ensure!(begun.elapsed() < TIMEOUT, "topic {name} has partitions without a leader");
+            ensure!(started.elapsed() < TIMEOUT, "topic {name} has partitions without a leader");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -187,6 +195,7 @@ impl Broker {
             topic_names: vec![name.to_owned()],
             timeout_ms: 30_000,
         };
+
         let response = self.call(&request, i16::MAX)?;
         let result = response.responses.first().context("the response has no result")?;
         ensure!(
@@ -205,7 +214,7 @@ impl Broker {
         partitions: &[i32],
         timestamp: i64,
     ) -> Result<Vec<(i32, i64)>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let requested = partitions.iter().map(|partition_index| ListOffsetsPartition {
                 partition_index: *partition_index,
@@ -218,17 +227,22 @@ impl Broker {
                 topics: vec![ListOffsetsTopic { name, partitions: requested.collect() }],
                 ..ListOffsetsRequest::default()
             };
+
             let response = self.call(&request, 6)?;
-            let found: Vec<_> = response.topics.iter().flat_map(|one| &one.partitions).collect();
-            let Some(wrong) = found.iter().find(|one| one.error_code != 0) else {
-                return Ok(found.iter().map(|one| (one.partition_index, one.offset)).collect());
+            let results: Vec<_> =
+                response.topics.iter().flat_map(|topic| &topic.partitions).collect();
+            let Some(failed) = results.iter().find(|partition| partition.error_code != 0) else {
+                return Ok(results
+                    .iter()
+                    .map(|partition| (partition.partition_index, partition.offset))
+                    .collect());
             };
             // Metadata may name a leader before that broker has applied the change.
             ensure!(
-                begun.elapsed() < TIMEOUT,
+                started.elapsed() < TIMEOUT,
                 "cannot list the offsets of {topic}-{}: {}",
-                wrong.partition_index,
-                name_of(wrong.error_code)
+                failed.partition_index,
+                name_of(failed.error_code)
             );
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -256,6 +270,7 @@ impl Broker {
             topics: vec![topic],
             ..FetchRequest::default()
         };
+
         let response = self.call(&request, 12)?;
         ensure!(response.error_code == 0, "fetch failed: {}", name_of(response.error_code));
         let part = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
@@ -270,12 +285,12 @@ impl Broker {
     }
 }
 
-fn made(topic: &str, code: i16, says: Option<&str>) -> Result<()> {
+fn check_created(topic: &str, code: i16, message: Option<&str>) -> Result<()> {
     ensure!(
         code == 0,
         "cannot create topic {topic}: {} {}",
         name_of(code),
-        says.unwrap_or_default()
+        message.unwrap_or_default()
     );
     Ok(())
 }

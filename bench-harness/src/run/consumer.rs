@@ -22,26 +22,26 @@ use millrace_uring::sys::{self, Poller};
 use super::broker::{CLIENT_ID, name_of};
 use super::group::state::{Assignment, Group};
 use super::leaders::Map;
-use super::link::{Dials, Link};
+use super::link::{Dialer, Link};
+use super::recorder::{Bucket, Recorder};
 use super::schedule::nanos;
 use super::shared::Shared;
-use super::tape::{Sheet, Tape};
 use verify::{Fetched, verify_batch};
 
-/// Kafka: `fetch.max.bytes`.
+/// Kafka's default `fetch.max.bytes`.
 const FETCH_BYTES_MAX: i32 = 50 << 20;
-/// How long the broker may wait for records, ms. Kafka: `fetch.max.wait.ms`.
+/// Kafka's default `fetch.max.wait.ms`.
 const WAIT_MS: i32 = 500;
-/// The same once nobody produces any more.
-const WAIT_MS_IN_THE_END: i32 = 50;
-/// How long acknowledged records may stay out once all ends were reached, ns: a replicated partition's high
-/// watermark follows its acknowledgements.
-const BEHIND_NS_MAX: u64 = 2_000_000_000;
-/// How long reading may go on once nobody produces, ns.
+/// The maximum wait of a fetch after the last producer has ended.
+const DRAIN_WAIT_MS: i32 = 50;
+/// How long acknowledged records may be missing after all log ends were reached. The high watermark
+/// of a replicated partition can lag its acknowledgements.
+const LAG_NS_MAX: u64 = 2_000_000_000;
+/// How long consumers may continue after the last producer has ended.
 const DRAIN_NS_MAX: u64 = 60_000_000_000;
-/// How long a run without producers waits for a broker that sends no records, at least, ns.
+/// The minimum time that a run without producers waits for a broker that sends no records.
 const STALL_NS_MAX: u64 = 10_000_000_000;
-/// How long nothing is asked after an answer that was an error, ns.
+/// The delay before the next fetch after an error.
 const RETRY_NS: u64 = 100_000_000;
 
 struct Position {
@@ -51,33 +51,34 @@ struct Position {
     reported: i64,
 }
 
-/// Of one consumer to one broker.
+/// The connection of one consumer to one broker.
 #[derive(Default)]
 struct Connection {
     /// The index in [`Worker::consumers`].
     consumer: usize,
     broker: usize,
     link: Option<Link>,
-    /// In the order of their partitions.
+    /// The positions, sorted by partition.
     positions: Vec<Position>,
-    /// Whether an answer is due, and whether it was asked for after the last producer had ended.
+    /// Whether a fetch is in flight.
     is_requested: bool,
+    /// Whether the latest fetch was sent after the last producer had ended.
     is_last: bool,
-    /// Not before this time, ns: a response was an error.
+    /// The earliest time for the next fetch after an error, in ns.
     request_at: u64,
     session: Session,
 }
 
-/// What the broker remembers of a connection's last request.
+/// The fetch session of a connection.
 #[derive(Clone, Copy, Default)]
 struct Session {
-    /// 0 for none.
+    /// The session's ID, or 0 without a session.
     id: i32,
-    /// The next request's.
+    /// The epoch of the next request.
     epoch: i32,
 }
 
-/// The epoch of a request that stands alone, and ends the session that it names.
+/// The epoch of a full fetch that closes its session.
 const NO_SESSION: i32 = -1;
 
 struct Consumer {
@@ -90,7 +91,7 @@ struct Consumer {
 /// All consumers of a thread.
 pub(super) struct Worker {
     shared: Arc<Shared>,
-    tape: Tape,
+    recorder: Recorder,
     poller: Poller,
     connections: Vec<Connection>,
     consumers: Vec<Consumer>,
@@ -100,16 +101,16 @@ pub(super) struct Worker {
     active_ns: u64,
     correlation_id: i32,
     map: Arc<Map>,
-    dials: Dials,
+    dialer: Dialer,
 }
 
 impl Worker {
-    /// Connects the consumers of thread number `thread` of as many as produce.
-    pub(super) fn new(shared: Arc<Shared>, thread: usize, sheets: Sender<Sheet>) -> Result<Self> {
+    /// Connects the consumers of thread number `thread`.
+    pub(super) fn new(shared: Arc<Shared>, thread: usize, buckets: Sender<Bucket>) -> Result<Self> {
         let members = shared.plan.members().skip(thread).step_by(shared.plan.threads);
         let consumers = members.map(|(group, index)| Consumer { group, index, assignment: None });
         let mut worker = Self {
-            tape: Tape::new(shared.plan.threads + thread, sheets),
+            recorder: Recorder::new(shared.plan.threads + thread, buckets),
             poller: Poller::new(1024)?,
             connections: Vec::new(),
             consumers: consumers.collect(),
@@ -117,7 +118,7 @@ impl Worker {
             active_ns: 0,
             correlation_id: 0,
             map: shared.leaders.map(),
-            dials: Dials::new(),
+            dialer: Dialer::new(),
             shared,
         };
         worker.follow_assignments(0)?;
@@ -127,14 +128,19 @@ impl Worker {
     /// Consumes until the last producer has ended and all of its records are read. Returns `false` if
     /// the time for that ran out.
     pub(super) fn run(mut self, start_ns: u64) -> Result<bool> {
-        self.tape.begin(start_ns);
-        (self.start_ns, self.active_ns) = (start_ns, start_ns);
+        self.recorder.begin(start_ns);
+        self.start_ns = start_ns;
+        self.active_ns = start_ns;
+
         let shared = Arc::clone(&self.shared);
         let plan = &shared.plan;
-        let is_alone = plan.producers == 0;
-        let timeout = if is_alone { nanos(plan.patience_s) } else { BEHIND_NS_MAX };
-        let (mut over_at, mut ended_at) = (None, None);
-        let (mut is_whole, mut previous) = (true, start_ns);
+        let is_consume_only = plan.producers == 0;
+        let timeout = if is_consume_only { nanos(plan.idle_timeout_s) } else { LAG_NS_MAX };
+        let mut over_at = None;
+        let mut ended_at = None;
+        let mut reached_end = true;
+        let mut previous = start_ns;
+
         while !self.consumers.is_empty() {
             let now = sys::mono().0;
             if plan.joins_groups() {
@@ -143,51 +149,62 @@ impl Worker {
                 self.follow_assignments(now.saturating_sub(previous))?;
                 previous = previous.max(now);
             }
-            self.tape.turn(now);
+            self.recorder.advance(now);
+
             let is_over = shared.producing.load(Ordering::Acquire) == 0;
             if is_over && self.is_at_end() {
                 let since = *ended_at.get_or_insert(now);
-                let since = if is_alone { self.active_ns } else { since };
-                let has_all = !is_alone && self.has(shared.acknowledged.load(Ordering::Relaxed));
+                let since = if is_consume_only { self.active_ns } else { since };
+                let has_all = !is_consume_only
+                    && self.have_all_received(shared.acknowledged.load(Ordering::Relaxed));
                 if has_all || now.saturating_sub(since) >= timeout {
                     break;
                 }
             } else {
                 ended_at = None;
             }
+
             let is_stopped = shared.stop.load(Ordering::Relaxed);
             let is_stalled = now.saturating_sub(self.active_ns) > timeout.max(STALL_NS_MAX);
-            if is_alone
-                && (is_stopped || is_stalled || self.has(plan.records_max.unwrap_or(u64::MAX)))
+            if is_consume_only
+                && (is_stopped
+                    || is_stalled
+                    || self.have_all_received(plan.records_max.unwrap_or(u64::MAX)))
             {
                 break;
             }
-            let most = if is_stopped { BEHIND_NS_MAX } else { DRAIN_NS_MAX };
-            if is_over && !is_alone && now - *over_at.get_or_insert(now) > most {
-                is_whole = false;
+
+            let drain_max = if is_stopped { LAG_NS_MAX } else { DRAIN_NS_MAX };
+            if is_over && !is_consume_only && now - *over_at.get_or_insert(now) > drain_max {
+                reached_end = false;
                 break;
             }
+
             self.follow_leaders()?;
             self.request(now, is_over)?;
+
             // Assignments and new connections arrive from other threads, which do not wake this one.
-            let is_waiting = self.consumers.iter().any(|it| it.assignment.is_none())
-                || self.connections.iter().any(|it| it.link.is_none() && !it.positions.is_empty());
+            let is_waiting = self.consumers.iter().any(|consumer| consumer.assignment.is_none())
+                || self.connections.iter().any(|connection| {
+                    connection.link.is_none() && !connection.positions.is_empty()
+                });
             let wait_max = if is_waiting { 1_000_000 } else { 20_000_000 };
-            let wait = self.tape.sheet_ends().saturating_sub(now).min(wait_max);
+            let wait = self.recorder.bucket_end().saturating_sub(now).min(wait_max);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
                 let index = usize::try_from(event.data)?;
                 if let Err(error) = self.serve(index) {
-                    self.lose(index, &error)?;
+                    self.on_disconnect(index, &error)?;
                 }
             }
         }
-        self.tape.finish();
-        Ok(is_whole)
+
+        self.recorder.finish();
+        Ok(reached_end)
     }
 
     /// Returns whether every group has received this many records.
-    fn has(&self, records: u64) -> bool {
+    fn have_all_received(&self, records: u64) -> bool {
         self.shared.groups.iter().all(|group| group.has_received(records))
     }
 
@@ -197,9 +214,12 @@ impl Worker {
         if self.shared.plan.group_id.is_none() {
             return self.shared.groups.iter().all(Group::is_at_end);
         }
+
         self.consumers.iter().all(|Consumer { group, assignment, .. }| {
-            let is_read = |it: &(i32, i64)| self.shared.groups[*group].partition(it.0).is_at_end;
-            assignment.as_ref().is_some_and(|it| it.partitions.iter().all(is_read))
+            let is_read = |&(partition, _): &(i32, i64)| {
+                self.shared.groups[*group].partition(partition).is_at_end
+            };
+            assignment.as_ref().is_some_and(|assignment| assignment.partitions.iter().all(is_read))
         })
     }
 
@@ -208,24 +228,29 @@ impl Worker {
         for consumer in 0..self.consumers.len() {
             let Consumer { group, index, assignment } = &mut self.consumers[consumer];
             if assignment.is_none() {
-                self.tape.sheet.counts.rebalance_ns += elapsed_ns;
+                self.recorder.bucket.counts.rebalance_ns += elapsed_ns;
                 self.active_ns = sys::mono().0;
             }
+
             let new = self.shared.groups[*group].assignment(*index);
             if new.as_ref().map(Arc::as_ptr) == assignment.as_ref().map(Arc::as_ptr) {
                 continue;
             }
+
             assignment.clone_from(&new);
             for index in 0..self.connections.len() {
                 let connection = &mut self.connections[index];
                 if connection.consumer == consumer && !connection.positions.is_empty() {
                     connection.positions.clear();
                     // This discards a fetch in flight, whose offsets are no longer valid.
-                    self.renew(index)?;
+                    self.reconnect(index)?;
                 }
             }
-            let Some(new) = new.filter(|it| !it.partitions.is_empty()) else { continue };
-            self.tape.sheet.counts.assignments += u64::from(self.start_ns > 0);
+
+            let Some(new) = new.filter(|assignment| !assignment.partitions.is_empty()) else {
+                continue;
+            };
+            self.recorder.bucket.counts.assignments += u64::from(self.start_ns > 0);
             for &(partition, next) in &new.partitions {
                 let index = self.connection(consumer, self.map.leaders[partition as usize])?;
                 self.connections[index].positions.push(Position { partition, next, reported: -1 });
@@ -234,10 +259,12 @@ impl Worker {
         Ok(())
     }
 
+    /// Sends a fetch on every connection that is ready for one.
     fn request(&mut self, now: u64, is_over: bool) -> Result<()> {
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             let Some(link) = &mut connection.link else { continue };
+
             let plan = &self.shared.plan;
             let is_late =
                 plan.producers > 0 && plan.is_late(self.consumers[connection.consumer].group);
@@ -250,13 +277,15 @@ impl Worker {
             {
                 continue;
             }
-            // In the end all partitions have to be heard of, and a session leaves out those without news.
+
+            // The end of a run needs every partition's high watermark, but an incremental
+            // response omits unchanged partitions.
             let Session { id: session_id, epoch } = connection.session;
             let session_epoch = if is_over { NO_SESSION } else { epoch };
-            let is_known = session_epoch > 0;
+            let is_incremental = session_epoch > 0;
             let mut partitions = Vec::new();
             for position in &mut connection.positions {
-                if is_known && position.reported == position.next {
+                if is_incremental && position.reported == position.next {
                     continue;
                 }
                 position.reported = position.next;
@@ -270,31 +299,31 @@ impl Worker {
                     ..FetchPartition::default()
                 });
             }
+
             let topic = FetchTopic {
                 topic: self.shared.topic.clone(),
                 partitions,
                 ..FetchTopic::default()
             };
             let request = FetchRequest {
-                max_wait_ms: if is_over { WAIT_MS_IN_THE_END } else { WAIT_MS },
+                max_wait_ms: if is_over { DRAIN_WAIT_MS } else { WAIT_MS },
                 min_bytes: 1,
                 max_bytes: FETCH_BYTES_MAX,
                 isolation_level: i8::from(self.shared.plan.has_transactions()),
                 session_id,
                 session_epoch,
-                topics: Some(topic)
-                    .filter(|topic| !topic.partitions.is_empty())
-                    .into_iter()
-                    .collect(),
+                topics: if topic.partitions.is_empty() { Vec::new() } else { vec![topic] },
                 ..FetchRequest::default()
             };
+
             self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
             let version = link.versions.of::<FetchRequest>(12)?;
             let frame = request_frame(&request, version, self.correlation_id, Some(CLIENT_ID));
             link.queue(frame);
-            (connection.is_requested, connection.is_last) = (true, is_over);
+            connection.is_requested = true;
+            connection.is_last = is_over;
             if let Err(error) = link.flush(&self.poller, index as u64) {
-                self.lose(index, &error.into())?;
+                self.on_disconnect(index, &error.into())?;
             }
         }
         Ok(())
@@ -309,55 +338,59 @@ impl Worker {
                 let (_, response) = read_response::<FetchRequest>(frame, version)
                     .map_err(|error| anyhow!("cannot decode a response: {error}"))?;
                 self.connections[index].is_requested = false;
-                self.take_response(index, &response)?;
+                self.on_response(index, &response)?;
             } else if !link.receive()? {
                 return Ok(());
             }
         }
     }
 
-    fn take_response(&mut self, index: usize, response: &FetchResponse) -> Result<()> {
+    fn on_response(&mut self, index: usize, response: &FetchResponse) -> Result<()> {
         let session = &mut self.connections[index].session;
         let lost = [ErrorCode::FetchSessionIdNotFound, ErrorCode::InvalidFetchSessionEpoch];
         if lost.iter().any(|code| code.code() == response.error_code) {
-            // The broker has given its place to another one.
+            // The broker has evicted the session.
             *session = Session::default();
             return Ok(());
         }
         if response.error_code != 0 {
             bail!("fetch failed: {}", name_of(response.error_code));
         }
+
         *session = match response.session_id {
             0 => Session::default(),
             id if id == session.id => Session { id, epoch: (session.epoch % i32::MAX) + 1 },
             id => Session { id, epoch: 1 },
         };
+
         let now = sys::mono().0;
         let mut has_records = false;
         for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
             if data.error_code != 0 {
-                self.refuse(index, data, now);
+                self.on_partition_error(index, data, now);
                 continue;
             }
             has_records |= data.records.as_ref().is_some_and(|records| !records.is_empty());
-            self.take_records(index, data, now)?;
+            self.on_records(index, data, now)?;
         }
+
         if has_records {
-            self.tape.sheet.counts.fetches += 1;
-            self.tape.moved(now);
+            self.recorder.bucket.counts.fetches += 1;
+            self.recorder.record_activity(now);
             self.active_ns = now;
         }
         Ok(())
     }
 
     /// Reports a partition's error. The partition is fetched again a little later.
-    fn refuse(&mut self, index: usize, data: &PartitionData, now: u64) {
+    fn on_partition_error(&mut self, index: usize, data: &PartitionData, now: u64) {
         self.shared.leaders.on_error(data.error_code);
         let reason = format!("fetch failed: {}", name_of(data.error_code));
-        *self.tape.sheet.errors.entry(reason).or_default() += 1;
+        *self.recorder.bucket.errors.entry(reason).or_default() += 1;
+
         let connection = &mut self.connections[index];
         connection.request_at = now + RETRY_NS;
-        // Records that retention took before they were read are lost to this reader.
+        // The consumer skips the records that retention has deleted.
         if data.error_code == ErrorCode::OffsetOutOfRange.code()
             && data.log_start_offset >= 0
             && let Some(position) = position_of(connection, data.partition_index)
@@ -366,13 +399,15 @@ impl Worker {
         }
     }
 
-    fn take_records(&mut self, index: usize, data: &PartitionData, now: u64) -> Result<()> {
+    fn on_records(&mut self, index: usize, data: &PartitionData, now: u64) -> Result<()> {
         let bytes = data.records.as_deref().unwrap_or_default();
         let connection = &mut self.connections[index];
-        let (group, is_last) = (self.consumers[connection.consumer].group, connection.is_last);
+        let group = self.consumers[connection.consumer].group;
+        let is_last = connection.is_last;
         let Some(position) = position_of(connection, data.partition_index) else {
             bail!("the response includes a partition that was not requested");
         };
+
         let fetched = Fetched {
             group,
             partition: position.partition,
@@ -384,48 +419,54 @@ impl Worker {
         for view in BatchIter::new(bytes) {
             position.next = position.next.max(view.header.next_offset().0);
             if !view.header.is_control() {
-                verify_batch(&self.shared, &mut consumed, &mut self.tape, &view, fetched);
+                verify_batch(&self.shared, &mut consumed, &mut self.recorder, &view, fetched);
             }
         }
+
         consumed.verified = consumed.verified.max(position.next);
         consumed.is_at_end = is_last && position.next >= data.high_watermark;
         Ok(())
     }
 
-    /// Drops a broken connection and has it opened again.
-    fn lose(&mut self, index: usize, error: &anyhow::Error) -> Result<()> {
+    /// Counts the error of a broken connection, and reconnects.
+    fn on_disconnect(&mut self, index: usize, error: &anyhow::Error) -> Result<()> {
         let reason = format!("consumer connection lost: {error}");
-        *self.tape.sheet.errors.entry(reason).or_default() += 1;
-        self.renew(index)
+        *self.recorder.bucket.errors.entry(reason).or_default() += 1;
+        self.reconnect(index)
     }
 
-    /// Forgets a connection's session and what it has asked for, with the connection itself.
-    fn renew(&mut self, index: usize) -> Result<()> {
+    /// Replaces a connection, which discards its session and any fetch in flight.
+    fn reconnect(&mut self, index: usize) -> Result<()> {
         let connection = &mut self.connections[index];
-        (connection.is_requested, connection.session) = (false, Session::default());
+        connection.is_requested = false;
+        connection.session = Session::default();
         let Some(link) = connection.link.take() else { return Ok(()) };
         link.unwatch(&self.poller)?;
-        self.dials.dial(&self.shared, (index, connection.broker));
+        self.dialer.dial(&self.shared, index, connection.broker);
         Ok(())
     }
 
-    /// Takes connections that were made, and gives each partition to that of its leader.
+    /// Adopts new connections, and moves each partition to the connection to its current leader.
     fn follow_leaders(&mut self) -> Result<()> {
-        while let Some((index, link)) = self.dials.take(&self.poller)? {
+        while let Some((index, link)) = self.dialer.take(&self.poller)? {
             self.connections[index].link = Some(link);
         }
+
         let Some(map) = self.shared.leaders.newer_than(&self.map) else { return Ok(()) };
-        let leader = |it: &Position| usize::try_from(it.partition).map_or(0, |at| map.leaders[at]);
+        let leader = |position: &Position| {
+            usize::try_from(position.partition).map_or(0, |partition| map.leaders[partition])
+        };
         for from in 0..self.connections.len() {
             let Connection { broker, positions, .. } = &mut self.connections[from];
-            let moved: Vec<_> = positions.extract_if(.., |it| leader(it) != *broker).collect();
+            let moved: Vec<_> =
+                positions.extract_if(.., |position| leader(position) != *broker).collect();
             for position in moved {
                 let to = self.connection(self.connections[from].consumer, leader(&position))?;
-                self.renew(from)?;
-                self.renew(to)?;
+                self.reconnect(from)?;
+                self.reconnect(to)?;
                 let positions = &mut self.connections[to].positions;
-                let at = positions.partition_point(|it| it.partition < position.partition);
-                positions.insert(at, position);
+                let index = positions.partition_point(|other| other.partition < position.partition);
+                positions.insert(index, position);
             }
         }
         self.map = map;
@@ -434,17 +475,18 @@ impl Worker {
 
     /// Returns the index of a consumer's connection to a broker, which is opened if necessary.
     fn connection(&mut self, consumer: usize, broker: usize) -> Result<usize> {
-        let is_it = |it: &Connection| (it.consumer, it.broker) == (consumer, broker);
-        if let Some(index) = self.connections.iter().rposition(is_it) {
+        let is_match = |other: &Connection| other.consumer == consumer && other.broker == broker;
+        if let Some(index) = self.connections.iter().rposition(is_match) {
             return Ok(index);
         }
+
         let index = self.connections.len();
         let mut connection = Connection { consumer, broker, ..Connection::default() };
         if self.start_ns == 0 {
             let link = Link::open(&self.map.brokers[broker], &self.shared.security)?;
             connection.link.insert(link).watch(&self.poller, index as u64)?;
         } else {
-            self.dials.dial(&self.shared, (index, broker));
+            self.dialer.dial(&self.shared, index, broker);
         }
         self.connections.push(connection);
         Ok(index)
@@ -452,7 +494,9 @@ impl Worker {
 }
 
 fn position_of(connection: &mut Connection, partition: i32) -> Option<&mut Position> {
-    // Partitions are in order, and mostly asked for from the first.
-    let at = connection.positions.binary_search_by_key(&partition, |one| one.partition).ok()?;
-    connection.positions.get_mut(at)
+    let index = connection
+        .positions
+        .binary_search_by_key(&partition, |position| position.partition)
+        .ok()?;
+    connection.positions.get_mut(index)
 }

@@ -12,7 +12,7 @@ use std::str::FromStr;
 use anyhow::{Context as _, Result, ensure};
 
 use super::schedule::unit;
-use crate::load::Noise;
+use crate::load::Rng;
 
 /// The kind of record content.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -68,7 +68,7 @@ pub enum Sizes {
     Range(usize, usize),
 }
 
-/// The longest value, bytes.
+/// The maximum size of a value.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
 impl FromStr for Sizes {
@@ -78,24 +78,27 @@ impl FromStr for Sizes {
     fn from_str(text: &str) -> Result<Self, String> {
         let size = |text: &str| {
             let bytes = text.trim().parse::<usize>().map_err(|_| format!("invalid size {text}"))?;
-            let most = VALUE_BYTES_MAX;
-            if bytes <= most {
+            let max = VALUE_BYTES_MAX;
+            if bytes <= max {
                 Ok(bytes)
             } else {
-                Err(format!("the size {bytes} exceeds the maximum of {most}"))
+                Err(format!("the size {bytes} exceeds the maximum of {max}"))
             }
         };
+
         if text == "line" {
             return Ok(Self::Lines);
         }
-        if let Some((least, most)) = text.split_once('-') {
-            let (least, most) = (size(least)?, size(most)?);
-            return if least <= most {
-                Ok(Self::Range(least, most))
+        if let Some((min, max)) = text.split_once('-') {
+            let min = size(min)?;
+            let max = size(max)?;
+            return if min <= max {
+                Ok(Self::Range(min, max))
             } else {
-                Err(format!("the minimum {least} exceeds the maximum {most}"))
+                Err(format!("the minimum {min} exceeds the maximum {max}"))
             };
         }
+
         let mut mix = Vec::new();
         for part in text.split(',') {
             let (bytes, weight) = part.split_once(':').unwrap_or((part, "1"));
@@ -115,7 +118,7 @@ impl Sizes {
     pub fn bounds(&self) -> Option<(usize, usize)> {
         match self {
             Self::Lines => None,
-            Self::Range(least, most) => Some((*least, *most)),
+            Self::Range(min, max) => Some((*min, *max)),
             Self::Mix(mix) => Some((mix.first()?.0, mix.last()?.0)),
         }
     }
@@ -125,7 +128,7 @@ impl Sizes {
 #[derive(Clone, Debug)]
 pub struct Pool {
     bytes: Vec<u8>,
-    /// Where each line starts; one more at the end.
+    /// The start of each line, followed by the end of the last one.
     starts: Vec<usize>,
     sizes: Sizes,
 }
@@ -135,19 +138,20 @@ pub struct Pool {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NextLine(usize);
 
-/// Bytes of a pool, at least.
+/// The minimum size of a pool.
 const POOL_BYTES: usize = 8 << 20;
 
 impl Pool {
     /// Builds the pool. The same arguments give the same pool.
     pub fn new(content: &Content, sizes: &Sizes) -> Result<Self> {
-        let wanted = POOL_BYTES.max(2 * sizes.bounds().map_or(0, |(_, most)| most));
-        let mut noise = Noise::new(0x6c69_6e65);
+        let wanted = POOL_BYTES.max(2 * sizes.bounds().map_or(0, |(_, max)| max));
+        let mut rng = Rng::new(0x6c69_6e65);
         let mut bytes = Vec::with_capacity(wanted + 1024);
         let mut starts = vec![0];
+
         let parts = match content {
             Content::File(path) => Some((path, "\n")),
-            Content::Parts(path, between) => Some((path, between.as_str())),
+            Content::Parts(path, delimiter) => Some((path, delimiter.as_str())),
             Content::Access
             | Content::Syslog
             | Content::Json
@@ -155,18 +159,19 @@ impl Pool {
             | Content::Random
             | Content::Numbers => None,
         };
-        if let Some((path, between)) = parts {
+        if let Some((path, delimiter)) = parts {
             let text = if matches!(content, Content::File(_)) {
                 read_log(path)
             } else {
                 std::fs::read(path).map_err(Into::into)
             };
             let text = text.with_context(|| path.display().to_string())?;
-            ensure!(!between.is_empty(), "the payload delimiter is empty");
+            ensure!(!delimiter.is_empty(), "the payload delimiter is empty");
             let is_utf16 = matches!(text[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..]);
             ensure!(!is_utf16, "{} is UTF-16; save it as UTF-8", path.display());
-            let lines = split(&text, between.as_bytes());
+            let lines = split(&text, delimiter.as_bytes());
             ensure!(!lines.is_empty(), "{} has no lines", path.display());
+
             while bytes.len() < wanted {
                 for line in &lines {
                     bytes.extend_from_slice(line);
@@ -175,19 +180,20 @@ impl Pool {
             }
             return Ok(Self { bytes, starts, sizes: sizes.clone() });
         }
+
         let mut line = String::new();
         let mut time_us = 0;
         while bytes.len() < wanted {
             line.clear();
-            time_us += noise.below(20_000);
+            time_us += rng.below(20_000);
             match content {
-                Content::Access => access_line(&mut line, time_us, &mut noise),
-                Content::Syslog => syslog_line(&mut line, time_us, &mut noise),
-                Content::Json => json_line(&mut line, time_us, &mut noise),
-                Content::JsonAccess => json_access_line(&mut line, time_us, &mut noise),
+                Content::Access => access_line(&mut line, time_us, &mut rng),
+                Content::Syslog => syslog_line(&mut line, time_us, &mut rng),
+                Content::Json => json_line(&mut line, time_us, &mut rng),
+                Content::JsonAccess => json_access_line(&mut line, time_us, &mut rng),
                 Content::Random | Content::File(_) | Content::Parts(..) | Content::Numbers => {
                     let mut block = [0; 256];
-                    noise.fill(&mut block);
+                    rng.fill(&mut block);
                     bytes.extend_from_slice(&block);
                 }
             }
@@ -198,35 +204,37 @@ impl Pool {
     }
 
     /// Returns the next value without its stamp. The `stamp_bytes` count towards the record size.
-    pub fn draw(&self, stamp_bytes: usize, noise: &mut Noise, next: &mut NextLine) -> &[u8] {
+    pub fn draw(&self, stamp_bytes: usize, rng: &mut Rng, next: &mut NextLine) -> &[u8] {
         let size = match &self.sizes {
             Sizes::Lines => {
-                let line = self.pick(noise);
+                let line = self.pick(rng);
                 return &self.bytes[self.starts[line]..self.starts[line + 1]];
             }
-            Sizes::Range(least, most) => {
-                least + usize::try_from(noise.below((most - least) as u64 + 1)).unwrap_or(0)
+            Sizes::Range(min, max) => {
+                min + usize::try_from(rng.below((max - min) as u64 + 1)).unwrap_or(0)
             }
             Sizes::Mix(mix) if mix.len() == 1 => mix[0].0,
             Sizes::Mix(mix) => {
-                let all: f64 = mix.iter().map(|(_, weight)| weight).sum();
-                let mut left = unit(noise) * all;
-                let found = mix.iter().find(|(_, weight)| {
-                    left -= weight;
-                    left < 0.0
+                let total_weight: f64 = mix.iter().map(|(_, weight)| weight).sum();
+                let mut remaining = unit(rng) * total_weight;
+                let chosen = mix.iter().find(|(_, weight)| {
+                    remaining -= weight;
+                    remaining < 0.0
                 });
-                found.or(mix.last()).map_or(0, |(bytes, _)| *bytes)
+                chosen.or(mix.last()).map_or(0, |(bytes, _)| *bytes)
             }
         };
-        self.cut(size.saturating_sub(stamp_bytes), next)
+        self.slice(size.saturating_sub(stamp_bytes), next)
     }
 
     /// Returns `length` bytes from the start of the next line.
-    pub fn cut(&self, length: usize, NextLine(line): &mut NextLine) -> &[u8] {
+    pub fn slice(&self, length: usize, NextLine(line): &mut NextLine) -> &[u8] {
         if self.starts[*line] + length > self.bytes.len() {
             *line = 0;
         }
-        let (start, end) = (self.starts[*line], self.starts[*line] + length);
+
+        let start = self.starts[*line];
+        let end = self.starts[*line] + length;
         while self.starts[*line] < end {
             *line += 1;
         }
@@ -239,9 +247,9 @@ impl Pool {
         lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line))
     }
 
-    /// The number of some line.
-    fn pick(&self, noise: &mut Noise) -> usize {
-        usize::try_from(noise.below(self.starts.len() as u64 - 1)).unwrap_or(0)
+    /// Returns the index of a random line.
+    fn pick(&self, rng: &mut Rng) -> usize {
+        usize::try_from(rng.below(self.starts.len() as u64 - 1)).unwrap_or(0)
     }
 
     /// Returns the mean size of a value, including the stamp.
@@ -250,10 +258,10 @@ impl Pool {
             Sizes::Lines => {
                 return (self.bytes.len() / (self.starts.len() - 1) + stamp_bytes) as f64;
             }
-            Sizes::Range(least, most) => f64::midpoint(*least as f64, *most as f64),
+            Sizes::Range(min, max) => f64::midpoint(*min as f64, *max as f64),
             Sizes::Mix(mix) => {
-                let all: f64 = mix.iter().map(|(_, weight)| weight).sum();
-                mix.iter().map(|(bytes, weight)| *bytes as f64 * weight / all).sum()
+                let total_weight: f64 = mix.iter().map(|(_, weight)| weight).sum();
+                mix.iter().map(|(bytes, weight)| *bytes as f64 * weight / total_weight).sum()
             }
         };
         mean.max(stamp_bytes as f64)
@@ -298,9 +306,9 @@ pub fn check_log(path: &Path) -> Result<usize> {
     Ok(text.len())
 }
 
-/// One of these, the first ones more often.
-fn of<'a>(words: &[&'a str], noise: &mut Noise) -> &'a str {
-    let share = unit(noise);
+/// Returns a random word, and favors the first ones.
+fn choose_skewed<'a>(words: &[&'a str], rng: &mut Rng) -> &'a str {
+    let share = unit(rng);
     let count = words.len() as f64;
     #[allow(clippy::cast_possible_truncation, reason = "below the number of words")]
     let index = (share * share * count) as usize;
@@ -331,7 +339,7 @@ const AGENTS: [&str; 6] = [
 ];
 const SERVICES: [&str; 8] =
     ["checkout", "gateway", "users", "inventory", "search", "mailer", "billing", "sessions"];
-const SAYS: [&str; 8] = [
+const MESSAGES: [&str; 8] = [
     "request completed",
     "cache miss",
     "connection accepted",
@@ -342,73 +350,100 @@ const SAYS: [&str; 8] = [
     "upstream closed the connection before sending a response",
 ];
 
-/// The parts of a text that are not empty, without a byte-order mark and, if they are lines, a CR at their ends.
-fn split<'a>(text: &'a [u8], between: &[u8]) -> Vec<&'a [u8]> {
+/// Returns the nonempty parts of a text. It removes a byte-order mark, and the CR at the end of a line.
+fn split<'a>(text: &'a [u8], delimiter: &[u8]) -> Vec<&'a [u8]> {
     let mut text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     let mut parts = Vec::new();
     loop {
-        let end = text.windows(between.len()).position(|window| window == between);
+        let end = text.windows(delimiter.len()).position(|window| window == delimiter);
         let part = &text[..end.unwrap_or(text.len())];
-        parts.push(part.strip_suffix(b"\r").filter(|_| between == b"\n").unwrap_or(part));
+        let is_line = delimiter == b"\n";
+        parts.push(if is_line { part.strip_suffix(b"\r").unwrap_or(part) } else { part });
         let Some(end) = end else { break };
-        text = &text[end + between.len()..];
+        text = &text[end + delimiter.len()..];
     }
     parts.retain(|part| !part.is_empty());
     parts
 }
 
-fn clock(time_us: u64) -> (u64, u64, u64, u64) {
+struct TimeOfDay {
+    hour: u64,
+    minute: u64,
+    second: u64,
+    us: u64,
+}
+
+fn time_of_day(time_us: u64) -> TimeOfDay {
     let seconds = time_us / 1_000_000;
-    (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60, time_us % 1_000_000)
+    TimeOfDay {
+        hour: seconds / 3600 % 24,
+        minute: seconds / 60 % 60,
+        second: seconds % 60,
+        us: time_us % 1_000_000,
+    }
 }
 
 // Writing to a string does not fail.
 
-fn access_line(line: &mut String, time_us: u64, noise: &mut Noise) {
-    let (hour, minute, second, _) = clock(time_us);
-    let (a, b) = (noise.below(250), noise.below(40) * noise.below(6));
-    let status = of(&["200", "304", "301", "404", "500", "503"], noise);
-    let (path, agent) = (of(&PATHS, noise), of(&AGENTS, noise));
-    let (item, bytes) = (noise.below(40_000), noise.below(60_000));
+fn access_line(line: &mut String, time_us: u64, rng: &mut Rng) {
+    let TimeOfDay { hour, minute, second, .. } = time_of_day(time_us);
+    let host = rng.below(250);
+    let subnet = rng.below(40) * rng.below(6);
+    let status = choose_skewed(&["200", "304", "301", "404", "500", "503"], rng);
+    let path = choose_skewed(&PATHS, rng);
+    let agent = choose_skewed(&AGENTS, rng);
+    let item = rng.below(40_000);
+    let bytes = rng.below(60_000);
+
     let _written = writeln!(
         line,
-        "10.4.{b}.{a} - - [14/Mar/2026:{hour:02}:{minute:02}:{second:02} +0000] \"GET {path}?id={item} HTTP/1.1\" \
+        "10.4.{subnet}.{host} - - [14/Mar/2026:{hour:02}:{minute:02}:{second:02} +0000] \"GET {path}?id={item} HTTP/1.1\" \
          {status} {bytes} \"https://shop.example/{item}\" \"{agent}\""
     );
 }
 
-fn syslog_line(line: &mut String, time_us: u64, noise: &mut Noise) {
-    let (hour, minute, second, us) = clock(time_us);
-    let (host, process) = (noise.below(24), 300 + noise.below(4000));
-    let (service, says) = (of(&SERVICES, noise), of(&SAYS, noise));
-    let (peer, port, took) = (noise.below(250), 30_000 + noise.below(30_000), noise.below(900));
+fn syslog_line(line: &mut String, time_us: u64, rng: &mut Rng) {
+    let TimeOfDay { hour, minute, second, us } = time_of_day(time_us);
+    let host = rng.below(24);
+    let process = 300 + rng.below(4000);
+    let service = choose_skewed(&SERVICES, rng);
+    let message = choose_skewed(&MESSAGES, rng);
+    let peer = rng.below(250);
+    let port = 30_000 + rng.below(30_000);
+    let elapsed = rng.below(900);
+
     let _written = writeln!(
         line,
-        "<134>1 2026-03-14T{hour:02}:{minute:02}:{second:02}.{us:06}Z node-{host:02} {service} {process} - - {says} \
-         peer=10.4.0.{peer}:{port} took={took}ms"
+        "<134>1 2026-03-14T{hour:02}:{minute:02}:{second:02}.{us:06}Z node-{host:02} {service} {process} - - {message} \
+         peer=10.4.0.{peer}:{port} took={elapsed}ms"
     );
 }
 
-fn json_line(line: &mut String, time_us: u64, noise: &mut Noise) {
-    let (hour, minute, second, us) = clock(time_us);
-    let level = of(&["info", "debug", "warn", "error"], noise);
-    let (service, says, path) = (of(&SERVICES, noise), of(&SAYS, noise), of(&PATHS, noise));
-    let (trace, span) = (noise.below(u64::MAX), noise.below(u64::MAX));
-    let (user, took) = (noise.below(200_000), noise.below(90_000));
+fn json_line(line: &mut String, time_us: u64, rng: &mut Rng) {
+    let TimeOfDay { hour, minute, second, us } = time_of_day(time_us);
+    let level = choose_skewed(&["info", "debug", "warn", "error"], rng);
+    let service = choose_skewed(&SERVICES, rng);
+    let message = choose_skewed(&MESSAGES, rng);
+    let path = choose_skewed(&PATHS, rng);
+    let trace = rng.below(u64::MAX);
+    let span = rng.below(u64::MAX);
+    let user = rng.below(200_000);
+    let elapsed = rng.below(90_000);
+
     let _written = writeln!(
         line,
         "{{\"time\":\"2026-03-14T{hour:02}:{minute:02}:{second:02}.{us:06}Z\",\"level\":\"{level}\",\"service\":\"{service}\",\
-         \"trace_id\":\"{trace:016x}{span:016x}\",\"user\":\"u-{user}\",\"path\":\"{path}\",\"duration_us\":{took},\
-         \"message\":\"{says}\"}}"
+         \"trace_id\":\"{trace:016x}{span:016x}\",\"user\":\"u-{user}\",\"path\":\"{path}\",\"duration_us\":{elapsed},\
+         \"message\":\"{message}\"}}"
     );
 }
 
-fn json_access_line(line: &mut String, time_us: u64, noise: &mut Noise) {
-    json_line(line, time_us, noise);
+fn json_access_line(line: &mut String, time_us: u64, rng: &mut Rng) {
+    json_line(line, time_us, rng);
     line.truncate(line.len() - "}\n".len());
 
-    let host = noise.below(250);
-    let agent = of(&AGENTS, noise);
+    let host = rng.below(250);
+    let agent = choose_skewed(&AGENTS, rng);
     let _written = writeln!(line, ",\"client_ip\":\"10.4.0.{host}\",\"agent\":\"{agent}\"}}");
 }
 
@@ -423,20 +458,24 @@ mod tests {
     }
 
     #[test]
-    fn sizes_come_as_they_were_asked_for() {
-        let (mut noise, next) = (Noise::new(1), &mut NextLine::default());
+    fn sizes_follow_their_distribution() {
+        let mut rng = Rng::new(1);
+        let next = &mut NextLine::default();
         let mix = pool(&Content::Json, "200:80,1000:15,50000:5");
         let mut seen = std::collections::BTreeMap::new();
         for _ in 0..20_000 {
-            *seen.entry(mix.draw(28, &mut noise, next).len() + 28).or_insert(0) += 1;
+            *seen.entry(mix.draw(28, &mut rng, next).len() + 28).or_insert(0) += 1;
         }
+
         assert_eq!(seen.keys().copied().collect::<Vec<_>>(), [200, 1000, 50_000]);
         assert!((15_500..16_500).contains(&seen[&200]), "{seen:?}");
         assert!((mix.mean_bytes(28) - 2810.0).abs() < 0.1);
+
         let range = pool(&Content::Syslog, "100-200");
-        assert!((0..1000).all(|_| (72..=172).contains(&range.draw(28, &mut noise, next).len())));
-        for wrong in ["", "x", "5-2", "10:0", "10:nan", "999999999999", "1,,2"] {
-            assert!(wrong.parse::<Sizes>().is_err(), "{wrong}");
+        assert!((0..1000).all(|_| (72..=172).contains(&range.draw(28, &mut rng, next).len())));
+
+        for invalid in ["", "x", "5-2", "10:0", "10:nan", "999999999999", "1,,2"] {
+            assert!(invalid.parse::<Sizes>().is_err(), "{invalid}");
         }
     }
 
@@ -448,31 +487,34 @@ mod tests {
     }
 
     #[test]
-    fn no_piece_comes_again_before_the_pool_is_through() {
-        let (pool, next) = (pool(&Content::Random, "1000"), &mut NextLine::default());
-        let pieces: Vec<&[u8]> = (0..=POOL_BYTES / 1024).map(|_| pool.cut(1000, next)).collect();
+    fn slices_repeat_only_after_the_whole_pool() {
+        let pool = pool(&Content::Random, "1000");
+        let next = &mut NextLine::default();
+        let pieces: Vec<&[u8]> = (0..=POOL_BYTES / 1024).map(|_| pool.slice(1000, next)).collect();
         let different: std::collections::BTreeSet<_> = pieces.iter().collect();
         assert_eq!(different.len(), POOL_BYTES / 1024);
         assert_eq!(pieces.first(), pieces.last());
     }
 
     #[test]
-    fn lines_shrink_as_logs_do_and_random_bytes_do_not() {
-        for (content, least, most) in [
+    fn lines_compress_like_logs_and_random_bytes_do_not() {
+        for (content, min, max) in [
             (Content::Access, 3.0, 9.0),
             (Content::Syslog, 2.5, 8.0),
             (Content::Json, 2.0, 6.0),
             (Content::Random, 0.9, 1.01),
         ] {
             let pool = pool(&content, "line");
-            let (mut noise, next) = (Noise::new(5), &mut NextLine::default());
+            let mut rng = Rng::new(5);
+            let next = &mut NextLine::default();
             let mut batch = Vec::new();
             while batch.len() < 100_000 {
-                batch.extend_from_slice(pool.draw(28, &mut noise, next));
+                batch.extend_from_slice(pool.draw(28, &mut rng, next));
             }
-            let packed = compress(Codec::Gzip, &batch, None).unwrap().len();
-            let ratio = batch.len() as f64 / packed as f64;
-            assert!((least..most).contains(&ratio), "{content:?}: {ratio}");
+
+            let compressed = compress(Codec::Gzip, &batch, None).unwrap().len();
+            let ratio = batch.len() as f64 / compressed as f64;
+            assert!((min..max).contains(&ratio), "{content:?}: {ratio}");
         }
     }
 }

@@ -34,21 +34,25 @@ pub struct Event {
     /// The time since the start of the load.
     pub at_s: f64,
     /// The kind of event.
-    pub what: Happened,
+    #[serde(rename = "what")]
+    pub kind: EventKind,
 }
 
 /// The kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the Display implementation describes each variant")]
-pub enum Happened {
+pub enum EventKind {
     Killed,
     Halted,
-    GoesOn,
+    #[serde(rename = "GoesOn")]
+    Resumed,
     Evicted,
     Filled,
     Freed,
-    FoundEnded,
-    Answers,
+    #[serde(rename = "FoundEnded")]
+    Exited,
+    #[serde(rename = "Answers")]
+    Responds,
     Acknowledges,
     ConsumerLeft,
     ConsumerReturned,
@@ -82,17 +86,17 @@ impl fmt::Display for Fault {
     }
 }
 
-impl fmt::Display for Happened {
+impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Killed => "is killed",
             Self::Halted => "is paused",
-            Self::GoesOn => "resumes",
+            Self::Resumed => "resumes",
             Self::Evicted => "has its logs evicted from the page cache",
             Self::Filled => "has a nearly full disk",
             Self::Freed => "has free disk space again",
-            Self::FoundEnded => "has exited and is restarted",
-            Self::Answers => "responds again",
+            Self::Exited => "has exited and is restarted",
+            Self::Responds => "responds again",
             Self::Acknowledges => "acknowledges records again",
             Self::ConsumerLeft => "loses a consumer",
             Self::ConsumerReturned => "regains a consumer",
@@ -105,10 +109,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_read_as_it_is_shown() {
+    fn fault_round_trips_through_its_text() {
         for text in ["kill", "cold", "halt:100", "full:16", "rebalance"] {
             assert_eq!(text.parse::<Fault>().unwrap().to_string(), text);
         }
-        assert!(["halt", "kill:1", "full:x", ""].iter().all(|it| it.parse::<Fault>().is_err()));
+        assert!(["halt", "kill:1", "full:x", ""].iter().all(|text| text.parse::<Fault>().is_err()));
     }
 }

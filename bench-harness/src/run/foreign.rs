@@ -1,17 +1,17 @@
 //! A run against a broker with another protocol, using that protocol's client library.
 //!
-//! One thread creates batches on schedule (`maker`). Another runs the clients, which write and read
-//! them and record the results (`books`).
+//! One thread creates batches on schedule (`batcher`). Another runs the clients, which write and read
+//! them and record the results (`tracker`).
 //!
 //! The schedule, batches, stamps and verdicts are the same as in any run. Each partition is a
 //! separate stream, queue or topic. A key selects the partition but is not sent.
 
-mod books;
+mod batcher;
 mod client;
-mod maker;
 mod pulsar_topics;
 mod quorum_queues;
 mod streams;
+mod tracker;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -25,137 +25,150 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
+use super::collector::Collector;
 use super::content::Pool;
-use super::found::{Found, Progress};
-use super::log::Log;
-use super::outcome::{Begun, integrity_of};
+use super::outcome::{RunStart, integrity_of};
 use super::protocol::{Address, Protocol};
+use super::recorder::Recorder;
+use super::result::{Progress, RunResult};
 use super::schedule::nanos;
 use super::setup::Plan;
 use super::shared::{HEAD_START_NS, spawn_worker};
-use super::tape::Tape;
 use super::target::Target;
 use super::watch::Watch;
 use crate::meter::SyscallCounter;
-use books::{Books, Inbox};
+use batcher::{Batch, Batcher};
 use client::Client;
-use maker::{Batch, Maker};
+use tracker::{Inbox, Tracker};
 
-/// How long making partitions and connections may take, and removing them.
+/// How long creating or removing partitions and connections may take.
 const SETUP_TIMEOUT: Duration = Duration::from_mins(3);
-/// Writers or readers that are being made at a time.
-const TOGETHER_MAX: usize = 32;
-/// How often the books are looked at.
+/// The number of writers or readers that are created concurrently.
+const CONCURRENCY: usize = 32;
+/// The interval at which the end of the run is checked.
 const TICK: Duration = Duration::from_millis(20);
 
-/// As [`super::run`].
+/// Runs `plan` against the broker at `address`, like [`super::run`].
 pub(super) fn run(
-    (target, address): (&Target, Address),
+    target: &Target,
+    address: Address,
     plan: &Plan,
     stop: &AtomicBool,
     mut on_second: impl FnMut(Progress<'_>),
-) -> Result<Found> {
-    let begun = Begun::now();
+) -> Result<RunResult> {
+    let started = RunStart::now();
     let mut watch = target.watch(&address.to_string());
-    let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
-    let (sheets, written) = channel();
-    let books = Arc::new(Books::new(plan, begun.run(), Tape::new(1, sheets.clone())));
-    let lanes = 0..plan.producers * books.partitions.len();
+    let calls = if plan.counts_calls { watch.as_ref().map(Watch::count_calls) } else { None };
+
+    let (buckets, receiver) = channel();
+    let tracker = Arc::new(Tracker::new(plan, started.run(), Recorder::new(1, buckets.clone())));
+    let lanes = 0..plan.producers * tracker.partitions.len();
     let (senders, batches) = lanes.map(|_| unbounded_channel()).unzip();
     let pool = Pool::new(&plan.content, &plan.sizes)?;
-    let maker = Maker::new(Arc::clone(&books), pool, senders, Tape::new(0, sheets));
+    let batcher = Batcher::new(Arc::clone(&tracker), pool, senders, Recorder::new(0, buckets));
+
     let (ready, start) = channel();
-    let theirs = Arc::clone(&books);
+    let client_tracker = Arc::clone(&tracker);
     let clients = spawn_worker("clients", plan, move || {
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let (ready, books) = (|start_ns| ready.send(start_ns).is_ok(), &theirs);
+        let ready = |start_ns| ready.send(start_ns).is_ok();
+        let tracker = &client_tracker;
         let first = runtime()?;
         let mut served = LocalSet::new().block_on(&first, async {
             match address.protocol {
                 Protocol::Streams => {
-                    serve::<streams::Streams>(&address, books, batches, ready).await
+                    serve::<streams::Streams>(&address, tracker, batches, ready).await
                 }
                 Protocol::QuorumQueues => {
-                    serve::<quorum_queues::Queues>(&address, books, batches, ready).await
+                    serve::<quorum_queues::Queues>(&address, tracker, batches, ready).await
                 }
                 Protocol::Pulsar => {
-                    Box::pin(serve::<pulsar_topics::Topics>(&address, books, batches, ready)).await
+                    Box::pin(serve::<pulsar_topics::Topics>(&address, tracker, batches, ready))
+                        .await
                 }
             }
         });
-        books.close();
+
+        tracker.close();
         drop(first);
         if address.protocol == Protocol::Streams {
-            let removed = patiently(streams::remove(&address, &books.partitions));
+            let removed = with_timeout(streams::remove(&address, &tracker.partitions));
             served = served.and(runtime()?.block_on(removed));
         }
         served.with_context(|| address.to_string())
     })?;
-    let mut log = None;
+
+    let mut collector = None;
     if let Ok(start_ns) = start.recv() {
-        spawn_worker("producers", plan, move || maker.run(start_ns))?;
-        let log = log.insert(Log::new(plan, start_ns));
-        log.follow(&written, &books.stop, stop, watch.as_mut(), &mut on_second);
+        spawn_worker("producers", plan, move || batcher.run(start_ns))?;
+        let collector = collector.insert(Collector::new(plan, start_ns));
+        collector.follow(&receiver, &tracker.stop, stop, watch.as_mut(), &mut on_second);
     }
     clients.join().map_err(|_| anyhow!("the client thread panicked"))??;
-    let (writings, readings) = books.take_ledger();
-    // Nobody here asks where a partition ends: what never came is told as not read.
-    let integrity = integrity_of(plan, &writings, readings, false);
+
+    let (producer_ledger, consumer_ledger) = tracker.take_ledger();
+    // The end offsets are unknown, so missing records at the end count as unread, not as lost.
+    let integrity = integrity_of(plan, &producer_ledger, consumer_ledger, false);
     let calls = calls.and_then(SyscallCounter::finish);
-    let found = log.context("the run did not start")?.finish(plan, watch.as_ref(), calls);
-    Ok(begun.judge(found, target, integrity, stop))
+    let result = collector.context("the run did not start")?.finish(plan, watch.as_ref(), calls);
+    Ok(started.evaluate(result, target, integrity, stop))
 }
 
 async fn serve<C: Client>(
     address: &Address,
-    books: &Arc<Books>,
+    tracker: &Arc<Tracker>,
     lanes: Vec<UnboundedReceiver<Batch>>,
     ready: impl FnOnce(u64) -> bool,
 ) -> Result<()> {
-    let client = patiently(C::open(address, &books.partitions)).await?;
+    let client = with_timeout(C::open(address, &tracker.partitions)).await?;
     let mut tasks = JoinSet::new();
-    let played = play(&client, books, lanes, &mut tasks, ready).await;
-    books.close();
+    let outcome = run_load(&client, tracker, lanes, &mut tasks, ready).await;
+    tracker.close();
     tasks.shutdown().await;
-    played.and(patiently(client.close(&books.partitions)).await)
+    outcome.and(with_timeout(client.close(&tracker.partitions)).await)
 }
 
-async fn play<C: Client>(
+async fn run_load<C: Client>(
     client: &C,
-    books: &Arc<Books>,
+    tracker: &Arc<Tracker>,
     lanes: Vec<UnboundedReceiver<Batch>>,
     tasks: &mut JoinSet<Result<()>>,
     ready: impl FnOnce(u64) -> bool,
 ) -> Result<()> {
-    let partitions = books.partitions.iter().cycle().take(lanes.len());
-    let writers = together(partitions.map(|partition| client.writer(partition))).await?;
+    let partitions = tracker.partitions.iter().cycle().take(lanes.len());
+    let writers = concurrently(partitions.map(|partition| client.writer(partition))).await?;
     for (mut lane, mut writer) in lanes.into_iter().zip(writers) {
         tasks.spawn_local(async move {
             while let Some((values, receipt)) = lane.recv().await {
                 C::write(&mut writer, values, receipt).await?;
             }
-            // The last answers still need the writer.
+            // The writer must stay alive for the last responses.
             std::future::pending().await
         });
     }
-    let plan = &books.plan;
+
+    let plan = &tracker.plan;
     let mut late = None;
-    for group in (0..plan.groups).filter(|_| plan.consumers > 0) {
+    let groups = if plan.consumers > 0 { plan.groups } else { 0 };
+    for group in 0..groups {
         if plan.is_late(group) {
             late = Some(group);
         } else {
-            subscribe(client, books, group, tasks).await?;
+            subscribe(client, tracker, group, tasks).await?;
         }
     }
-    // Two of the libraries leave Nagle's algorithm on, whose pauses of 40 ms would be taken for the broker's.
+
+    // Two of the libraries leave Nagle's algorithm on, and its 40 ms pauses would be attributed to
+    // the broker.
     sys::no_delay_everywhere()?;
     let start_ns = sys::mono().0 + HEAD_START_NS;
-    books.begin(start_ns);
-    let is_heard = ready(start_ns);
+    tracker.begin(start_ns);
+    let has_started = ready(start_ns);
     let late_ns = start_ns + nanos(plan.load_s() * plan.late);
-    while is_heard && !books.is_over() {
+
+    while has_started && !tracker.is_over() {
         if let Some(group) = late.take_if(|_| sys::mono().0 >= late_ns) {
-            subscribe(client, books, group, tasks).await?;
+            subscribe(client, tracker, group, tasks).await?;
             sys::no_delay_everywhere()?;
         }
         if let Some(ended) = tasks.try_join_next() {
@@ -168,28 +181,28 @@ async fn play<C: Client>(
 
 async fn subscribe(
     client: &impl Client,
-    books: &Arc<Books>,
+    tracker: &Arc<Tracker>,
     group: usize,
     tasks: &mut JoinSet<Result<()>>,
 ) -> Result<()> {
-    let consumers = if books.plan.is_queue() { books.plan.consumers } else { 1 };
+    let consumers = if tracker.plan.is_queue() { tracker.plan.consumers } else { 1 };
     let readers =
-        (0..consumers).flat_map(|_| (0..).zip(&books.partitions)).map(|(partition, name)| {
-            client.reader(name, Inbox::new(Arc::clone(books), group, partition))
+        (0..consumers).flat_map(|_| (0..).zip(&tracker.partitions)).map(|(partition, name)| {
+            client.reader(name, Inbox::new(Arc::clone(tracker), group, partition))
         });
-    for reader in together(readers).await? {
+    for reader in concurrently(readers).await? {
         tasks.spawn_local(reader);
     }
     Ok(())
 }
 
-/// Several at a time, as each waits for a few answers; the results are in order.
-async fn together<T>(
+/// Runs several steps at a time, because each needs a few round trips. The results are in order.
+async fn concurrently<T>(
     steps: impl Iterator<Item = impl Future<Output = Result<T>>>,
 ) -> Result<Vec<T>> {
-    patiently(stream::iter(steps).buffered(TOGETHER_MAX).try_collect()).await
+    with_timeout(stream::iter(steps).buffered(CONCURRENCY).try_collect()).await
 }
 
-async fn patiently<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
+async fn with_timeout<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(SETUP_TIMEOUT, step).await.context("the broker does not respond")?
 }

@@ -38,8 +38,13 @@ impl Members {
     pub(super) fn start(shared: &Arc<Shared>) -> Result<Self> {
         let mut members =
             Self { shared: Arc::clone(shared), is_closing: Arc::default(), threads: Vec::new() };
-        for (group, consumer) in shared.plan.members().filter(|_| shared.plan.joins_groups()) {
-            let (shared, is_closing) = (Arc::clone(shared), Arc::clone(&members.is_closing));
+        if !shared.plan.joins_groups() {
+            return Ok(members);
+        }
+
+        for (group, consumer) in shared.plan.members() {
+            let shared = Arc::clone(shared);
+            let is_closing = Arc::clone(&members.is_closing);
             members.threads.push(spawn("member", move || {
                 Member::new(&shared, &shared.groups[group], consumer).run(&is_closing);
             })?);
@@ -49,11 +54,12 @@ impl Members {
 
     /// Waits until the members of each group have their assignments of one generation.
     pub(super) fn await_stable(&self, stop: &AtomicBool) -> Result<()> {
-        let (begun, groups) = (Instant::now(), &self.shared.groups);
+        let started = Instant::now();
+        let groups = &self.shared.groups;
         while let Some(group) = groups.iter().find(|group| !group.is_stable()) {
             groups.iter().try_for_each(Group::check)?;
             ensure!(!stop.load(Ordering::Relaxed), "interrupted");
-            ensure!(begun.elapsed() < 2 * JOIN_TIMEOUT, "group {} keeps rebalancing", group.id);
+            ensure!(started.elapsed() < 2 * JOIN_TIMEOUT, "group {} keeps rebalancing", group.id);
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
@@ -63,14 +69,16 @@ impl Members {
 impl Drop for Members {
     fn drop(&mut self) {
         self.is_closing.store(true, Ordering::Relaxed);
-        self.threads.iter().for_each(|it| it.thread().unpark());
-        let begun = Instant::now();
+        self.threads.iter().for_each(|thread| thread.thread().unpark());
+
+        let started = Instant::now();
         while !self.threads.iter().all(JoinHandle::is_finished) {
-            if begun.elapsed() > LEAVE_TIMEOUT {
+            if started.elapsed() > LEAVE_TIMEOUT {
                 return;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         if !self.threads.is_empty() && self.shared.plan.group_id.is_none() {
             for group in &self.shared.groups {
                 // A group that cannot be deleted expires with its offsets.

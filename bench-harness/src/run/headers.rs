@@ -15,11 +15,11 @@ pub struct Headers {
     pub value_bytes: u16,
 }
 
-/// About what a trace id has.
+/// The default size of a value, which is about that of a trace ID.
 const VALUE_BYTES: u16 = 32;
 
 impl Headers {
-    /// As they stand at the end of a record, their count in front.
+    /// Encodes the headers as they appear at the end of a record, including their count.
     pub(super) fn encode(self) -> Vec<u8> {
         let mut writer = Writer::default();
         writer.varint(self.count.into());
@@ -28,24 +28,30 @@ impl Headers {
             writer.varint(i32::try_from(key.len()).expect("the key is short"));
             writer.raw(key.as_bytes());
             writer.varint(self.value_bytes.into());
-            writer.raw(&vec![message(index); self.value_bytes.into()]);
+            writer.raw(&vec![fill_byte(index); self.value_bytes.into()]);
         }
         writer.into_vec()
     }
 
-    /// Whether these are what a record has.
-    pub(super) fn are(self, found: millrace_engine::record::Headers<'_>) -> bool {
-        found.count == usize::from(self.count)
-            && found.iter().zip(0..self.count).all(|(header, index)| {
-                let number = header.key.strip_prefix(b"h").and_then(|it| str::from_utf8(it).ok());
-                let value = header.value.filter(|it| it.len() == usize::from(self.value_bytes));
-                number.and_then(|it| it.parse().ok()) == Some(index)
-                    && value.is_some_and(|value| value.iter().all(|byte| *byte == message(index)))
-            })
+    /// Returns whether a record has exactly these headers.
+    pub(super) fn matches(self, actual: millrace_engine::record::Headers<'_>) -> bool {
+        if actual.count != usize::from(self.count) {
+            return false;
+        }
+
+        actual.iter().zip(0..self.count).all(|(header, index)| {
+            let digits = header.key.strip_prefix(b"h");
+            let number = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+            let Some(value) = header.value else { return false };
+
+            number == Some(index)
+                && value.len() == usize::from(self.value_bytes)
+                && value.iter().all(|byte| *byte == fill_byte(index))
+        })
     }
 }
 
-const fn message(index: u8) -> u8 {
+const fn fill_byte(index: u8) -> u8 {
     b'a' + index % 26
 }
 
@@ -70,17 +76,18 @@ mod tests {
     use crate::run::batch::OpenBatch;
 
     #[test]
-    fn a_reader_knows_them_and_no_others() {
+    fn encoded_headers_match_only_their_own_configuration() {
         let headers: Headers = "12:40".parse().unwrap();
         let mut open = OpenBatch::new(0, 0, 0);
-        open.append(None, [b"", b"value"], &headers.encode(), 0, 0);
+        open.append(None, b"", b"value", &headers.encode(), 0, 0);
         let bytes = open.seal(Codec::None, None).unwrap();
         let view = BatchView::first(&bytes).unwrap();
         let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
-        let found = open.records().next().unwrap().unwrap().record.headers;
-        assert!(headers.are(found));
+        let decoded = open.records().next().unwrap().unwrap().record.headers;
+
+        assert!(headers.matches(decoded));
         for other in ["0", "11:40", "12:41"] {
-            assert!(!other.parse::<Headers>().unwrap().are(found), "{other}");
+            assert!(!other.parse::<Headers>().unwrap().matches(decoded), "{other}");
         }
         assert!("300".parse::<Headers>().is_err() && "1:x".parse::<Headers>().is_err());
     }

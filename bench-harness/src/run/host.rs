@@ -31,6 +31,7 @@ impl Host {
             ("huge pages", text("/sys/kernel/mm/transparent_hugepage/enabled")),
             ("millrace-bench", env!("CARGO_PKG_VERSION").to_owned()),
         ];
+
         let lines = lines.into_iter().filter(|(_, value)| !value.is_empty());
         Self(lines.map(|(name, value)| (name.to_owned(), value)).collect())
     }

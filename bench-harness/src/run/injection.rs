@@ -12,26 +12,27 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use millrace_uring::sys;
 
-use super::fault::{Event, Fault, Happened};
+use super::fault::{Event, EventKind, Fault};
 use super::shared::Shared;
 use crate::leash::Leash;
-use crate::server::{DIRECTORY_PREFIX, Server};
+use crate::process::DIRECTORY_PREFIX;
+use crate::server::Server;
 
 /// A server that this program has started, shared by the monitoring and fault injection threads.
 #[derive(Debug)]
-pub struct Own {
+pub struct ManagedServer {
     server: Mutex<Server>,
-    /// Known while the server is busy with a start.
+    /// A copy of the process ID, which can be read while a restart holds the lock.
     pid: AtomicU32,
     leash: Mutex<Option<Leash>>,
 }
 
 /// A disk is filled to within about twice this.
 const FILLED_BYTES_MIN: u64 = 128 << 10;
-/// How often it is looked at whether something has come.
-const LOOK: Duration = Duration::from_millis(1);
+/// The interval at which a condition is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Own {
+impl ManagedServer {
     /// Takes ownership of a running server.
     pub fn new(server: Server) -> Self {
         let leash = Mutex::new(server.leash().ok());
@@ -50,16 +51,17 @@ impl Own {
     /// Stops the server gracefully and waits for it to exit.
     pub fn stop(&self) -> Result<()> {
         let mut server = self.server();
-        if server.has_ended()? { Ok(()) } else { server.terminate().map(drop) }
+        if server.has_exited()? { Ok(()) } else { server.terminate().map(drop) }
     }
 
-    /// Refuses a fault that would hit others, and starts the server if another one's full disk has ended it.
+    /// Refuses a fault that would affect other programs, and restarts the server if it has exited,
+    /// for example because another target's run filled the disk.
     pub(super) fn prepare_for(&self, fault: Option<Fault>) -> Result<()> {
         if matches!(fault, Some(Fault::Full { .. })) {
-            ensure_apart(&self.server().place().dir)?;
+            ensure_dedicated(&self.server().placement().dir)?;
         }
-        let has_ended = self.server().has_ended()?;
-        if has_ended && fault.is_some() { self.restart() } else { Ok(()) }
+        let has_exited = self.server().has_exited()?;
+        if has_exited && fault.is_some() { self.restart() } else { Ok(()) }
     }
 
     fn restart(&self) -> Result<()> {
@@ -76,30 +78,31 @@ impl Own {
 }
 
 impl Fault {
-    /// Waits for its time, does it, and tells what happened. Nothing, if the load ends before.
-    ///
-    /// - `start_ns`: when the load starts, by the monotonic clock.
-    pub(super) fn play(
+    /// Injects the fault after a third of the measured time, and returns the events. There are none
+    /// if the load ends earlier. `start_ns` is the start of the load on the monotonic clock.
+    pub(super) fn inject(
         self,
-        own: Option<&Own>,
+        managed: Option<&ManagedServer>,
         shared: &Shared,
         start_ns: u64,
     ) -> Result<Vec<Event>> {
         let now_s = || sys::mono().0.saturating_sub(start_ns) as f64 / 1e9;
-        // False if the load has ended first.
-        let wait = |is_there: &dyn Fn() -> bool| {
-            while !is_there() && shared.producing.load(Ordering::Acquire) > 0 {
-                std::thread::sleep(LOOK);
+        // This returns `false` if the load ends before the condition holds.
+        let wait = |condition: &dyn Fn() -> bool| {
+            while !condition() && shared.producing.load(Ordering::Acquire) > 0 {
+                std::thread::sleep(POLL_INTERVAL);
             }
-            is_there()
+            condition()
         };
-        let after = |thirds: f64| shared.plan.warmup_s + shared.plan.duration_s * thirds / 3.0;
+        let thirds_s = |thirds: f64| shared.plan.warmup_s + shared.plan.duration_s * thirds / 3.0;
         let mut events = Vec::new();
-        let mut note = |what| events.push(Event { at_s: now_s(), what });
-        if !wait(&|| now_s() >= after(1.0)) {
+        let mut record = |kind| events.push(Event { at_s: now_s(), kind });
+
+        if !wait(&|| now_s() >= thirds_s(1.0)) {
             return Ok(Vec::new());
         }
-        let own = || own.context("this fault needs a broker that this program has started");
+
+        let managed = || managed.context("this fault needs a broker that this program has started");
         match self {
             Self::Rebalance => {
                 let set_absent = |is_absent| {
@@ -108,53 +111,56 @@ impl Fault {
                     }
                 };
                 set_absent(true);
-                note(Happened::ConsumerLeft);
-                wait(&|| now_s() >= after(2.0));
+                record(EventKind::ConsumerLeft);
+                wait(&|| now_s() >= thirds_s(2.0));
                 set_absent(false);
-                note(Happened::ConsumerReturned);
+                record(EventKind::ConsumerReturned);
                 return Ok(events);
             }
             Self::Halt { ms } => {
-                note(Happened::Halted);
-                own()?.server().halt(Duration::from_millis(ms.into()))?;
-                note(Happened::GoesOn);
+                record(EventKind::Halted);
+                managed()?.server().halt(Duration::from_millis(ms.into()))?;
+                record(EventKind::Resumed);
                 return Ok(events);
             }
             Self::Cold => {
-                evict(&own()?.server().log_dir())?;
-                note(Happened::Evicted);
+                evict(&managed()?.server().log_dir())?;
+                record(EventKind::Evicted);
                 return Ok(events);
             }
             Self::Kill => {
-                note(Happened::Killed);
-                own()?.server().kill()?;
+                record(EventKind::Killed);
+                managed()?.server().kill()?;
             }
             Self::Full { left_mb } => {
-                let ballast = fill(&own()?.server().place().dir, u64::from(left_mb) * 1_000_000)?;
-                note(Happened::Filled);
-                wait(&|| now_s() >= after(2.0));
+                let ballast =
+                    fill(&managed()?.server().placement().dir, u64::from(left_mb) * 1_000_000)?;
+                record(EventKind::Filled);
+                wait(&|| now_s() >= thirds_s(2.0));
                 drop(ballast);
-                note(Happened::Freed);
+                record(EventKind::Freed);
             }
         }
-        let has_ended = own()?.server().has_ended()?;
-        if has_ended {
+
+        let has_exited = managed()?.server().has_exited()?;
+        if has_exited {
             if self != Self::Kill {
-                note(Happened::FoundEnded);
+                record(EventKind::Exited);
             }
-            own()?.restart()?;
-            note(Happened::Answers);
+            managed()?.restart()?;
+            record(EventKind::Responds);
         }
+
         let before = shared.acknowledged.load(Ordering::Relaxed);
         if wait(&|| shared.acknowledged.load(Ordering::Relaxed) > before) {
-            note(Happened::Acknowledges);
+            record(EventKind::Acknowledges);
         }
         Ok(events)
     }
 }
 
 /// Fails unless `dir` is the mount point of a file system with only this program's directories.
-fn ensure_apart(dir: &Path) -> Result<()> {
+fn ensure_dedicated(dir: &Path) -> Result<()> {
     let is_mounted = fs::metadata(dir)?.dev() != fs::metadata(dir.join(".."))?.dev();
     let is_ours = |name: &str| name.starts_with(DIRECTORY_PREFIX) || name == "lost+found";
     let mut names = fs::read_dir(dir)?.flatten().map(|entry| entry.file_name());
@@ -166,10 +172,11 @@ fn ensure_apart(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Takes all but `left_bytes` of a filesystem with a file that has no name: it goes with this process at the latest.
+/// Fills all but `left_bytes` of a file system with an unnamed file, which cannot outlive this process.
 fn fill(dir: &Path, left_bytes: u64) -> Result<File> {
     let ballast = tempfile::tempfile_in(dir)?;
-    // By halves: the target takes its part meanwhile, and the filesystem some for itself.
+
+    // Each step takes half of the rest, because the target and the file system also allocate.
     let mut taken = 0;
     while let half @ FILLED_BYTES_MIN.. =
         sys::fs_info_at(dir)?.bytes_free.saturating_sub(left_bytes) / 2
@@ -183,7 +190,8 @@ fn fill(dir: &Path, left_bytes: u64) -> Result<File> {
     Ok(ballast)
 }
 
-/// Writes all files below `dir` out, and lets the page cache forget them. Files may come and go meanwhile.
+/// Flushes all files under `dir` and evicts them from the page cache. Files may be created and
+/// deleted concurrently.
 fn evict(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -202,6 +210,6 @@ mod tests {
 
     #[test]
     fn a_disk_that_others_use_is_not_filled() {
-        assert!(ensure_apart(tempfile::tempdir().unwrap().path()).is_err());
+        assert!(ensure_dedicated(tempfile::tempdir().unwrap().path()).is_err());
     }
 }

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use super::found::{Progress, Verdict};
+use super::result::{Progress, Verdict};
 use super::setup::Plan;
 use super::target::Target;
 use super::verdict::{state, verdict};
@@ -55,7 +55,7 @@ pub fn warm_up(
         let result = super::run(target, &trial, stop, |progress| {
             on_second(Progress { is_warmup: true, ..progress });
         })?;
-        ensure!(result.integrity.is_whole(), "the warm-up failed the integrity check");
+        ensure!(result.integrity.is_intact(), "the warm-up failed the integrity check");
 
         let cpu_s = jvm.read().cpu_s - cpu_before_s;
         let compiler_s = compiler_ns(jvm.pid()).saturating_sub(compiler_before_ns) as f64 / 1e9;
@@ -72,7 +72,7 @@ pub(crate) fn repeat_until_warm(
     stop: &AtomicBool,
     mut run_trial: impl FnMut() -> Result<Trial>,
 ) -> Result<Verdict> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut costs = Vec::new();
     let mut shares = Vec::new();
     loop {
@@ -86,18 +86,18 @@ pub(crate) fn repeat_until_warm(
 
         let is_level = has_stopped_falling(&costs) && compiler_share <= COMPILER_BACKLOG_SHARE;
         let is_warm = is_level && compiler_share <= COMPILER_SHARE_MAX;
-        let elapsed_s = begun.elapsed().as_secs_f64();
+        let elapsed_s = started.elapsed().as_secs_f64();
         if is_warm || elapsed_s >= limit_s || stop.load(Ordering::Relaxed) {
             let outcome =
                 if is_level { "has stopped falling" } else { "may still fall; raise --jvm-warmup" };
-            let says = format!(
+            let explanation = format!(
                 "the JVM's CPU time went from {:.1} to {:.1} s/GB in {elapsed_s:.0} s, with {:.0} % \
                  in JIT compilers at the end, and {outcome}",
                 costs[0],
                 trial.cost,
                 compiler_share * 100.0
             );
-            return Ok(verdict("warm-up", state(is_level), says));
+            return Ok(verdict("warm-up", state(is_level), explanation));
         }
     }
 }
@@ -116,7 +116,7 @@ pub(super) fn compiler_ns(pid: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::found::State;
+    use crate::run::result::State;
 
     #[test]
     fn a_slow_decline_is_still_a_decline_but_noise_is_not() {

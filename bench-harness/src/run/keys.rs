@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::schedule::unit;
-use crate::load::Noise;
+use crate::load::Rng;
 
 /// The distribution of keys.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -32,27 +32,27 @@ impl FromStr for Keys {
 
 impl Keys {
     /// Draws a key number, counted from 0. Returns `None` if records have no keys.
-    pub fn draw(&self, noise: &mut Noise) -> Option<u64> {
+    pub fn draw(&self, rng: &mut Rng) -> Option<u64> {
         if self.count == 0 {
             return None;
         }
         if self.skew == 0.0 {
-            return Some(noise.below(self.count));
+            return Some(rng.below(self.count));
         }
-        Some(self.at(unit(noise)).min(self.count - 1))
+        Some(self.quantile(unit(rng)).min(self.count - 1))
     }
 
-    /// The key below which a share of `share` of all uses lies, by the continuous form of Zipf's law.
+    /// Returns the key below which `share` of all uses lie, by the continuous form of Zipf's law.
     #[allow(clippy::cast_possible_truncation, reason = "below the number of keys")]
-    fn at(&self, share: f64) -> u64 {
+    fn quantile(&self, share: f64) -> u64 {
         let count = self.count as f64 + 1.0;
-        let place = if (self.skew - 1.0).abs() < 1e-9 {
+        let rank = if (self.skew - 1.0).abs() < 1e-9 {
             count.powf(share)
         } else {
             let rest = 1.0 - self.skew;
             ((count.powf(rest) - 1.0) * share + 1.0).powf(1.0 / rest)
         };
-        (place - 1.0) as u64
+        (rank - 1.0) as u64
     }
 }
 
@@ -69,21 +69,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn skewed_keys_are_used_as_zipf_says() {
-        let mut noise = Noise::new(3);
+    fn skewed_keys_follow_zipfs_law() {
+        let mut rng = Rng::new(3);
         let keys: Keys = "1000:1".parse().unwrap();
         let mut uses = vec![0_u32; 1000];
         for _ in 0..200_000 {
-            uses[usize::try_from(keys.draw(&mut noise).unwrap()).unwrap()] += 1;
+            uses[usize::try_from(keys.draw(&mut rng).unwrap()).unwrap()] += 1;
         }
-        // ln(2)/ln(1001) of all uses are the first key's, ln(101)/ln(1001) the first hundred's.
+
+        // The first key has ln(2)/ln(1001) of all uses, and the first hundred ln(101)/ln(1001).
         let first = f64::from(uses[0]) / 200_000.0;
         let hundred = f64::from(uses[..100].iter().sum::<u32>()) / 200_000.0;
         assert!((0.09..0.11).contains(&first), "{first}");
         assert!((0.65..0.69).contains(&hundred), "{hundred}");
+
         let even: Keys = "10".parse().unwrap();
-        assert!((0..1000).all(|_| even.draw(&mut noise).is_some_and(|key| key < 10)));
-        assert_eq!(Keys { count: 0, skew: 0.0 }.draw(&mut noise), None);
+        assert!((0..1000).all(|_| even.draw(&mut rng).is_some_and(|key| key < 10)));
+        assert_eq!(Keys { count: 0, skew: 0.0 }.draw(&mut rng), None);
         assert!("10:x".parse::<Keys>().is_err() && "10:-1".parse::<Keys>().is_err());
     }
 }

@@ -18,8 +18,8 @@ use crate::security::Security;
 /// The current leaders and the thread that refreshes them.
 #[derive(Debug)]
 pub struct Leaders {
-    known: Arc<Known>,
-    doubts: SyncSender<()>,
+    cache: Arc<Cache>,
+    refresh_requests: SyncSender<()>,
 }
 
 /// A snapshot of the leaders.
@@ -29,18 +29,18 @@ pub struct Map {
     pub brokers: Vec<String>,
     /// The index of each partition's leader, or of its previous leader while it has none.
     pub leaders: Vec<usize>,
-    /// How many maps there were before it.
-    moves: u64,
+    /// The number of earlier snapshots.
+    version: u64,
 }
 
 #[derive(Debug)]
-struct Known {
+struct Cache {
     map: Mutex<Arc<Map>>,
-    /// The map's, to be read without the lock.
-    moves: AtomicU64,
+    /// A copy of the map's version, which can be read without the lock.
+    version: AtomicU64,
 }
 
-/// The least time between two questions to the cluster. Kafka: `retry.backoff.ms`.
+/// The minimum time between two metadata requests, like Kafka's `retry.backoff.ms`.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 /// The ListOffsets timestamp of a log's start.
@@ -53,82 +53,86 @@ impl Leaders {
     /// is dropped.
     pub fn follow(name: &str, topic: &Topic, security: &Security) -> Result<Self> {
         let mut map = Map { leaders: vec![0; topic.leaders.len()], ..Map::default() };
-        map.learn(topic);
-        let known = Arc::new(Known { map: Mutex::new(Arc::new(map)), moves: AtomicU64::new(0) });
-        let (doubts, doubted) = sync_channel(1);
-        let (own, brokers) = (Arc::clone(&known), topic.brokers.clone());
-        let (name, security) = (name.to_owned(), security.clone());
+        map.update(topic);
+        let cache = Arc::new(Cache { map: Mutex::new(Arc::new(map)), version: AtomicU64::new(0) });
+
+        let (refresh_requests, receiver) = sync_channel(1);
+        let thread_cache = Arc::clone(&cache);
+        let brokers = topic.brokers.clone();
+        let name = name.to_owned();
+        let security = security.clone();
         std::thread::Builder::new()
             .name("leaders".to_owned())
-            .spawn(move || own.look_into(&doubted, &name, brokers, &security))?;
-        Ok(Self { known, doubts })
+            .spawn(move || thread_cache.refresh_on_request(&receiver, &name, brokers, &security))?;
+        Ok(Self { cache, refresh_requests })
     }
 
     /// Returns the latest snapshot.
     pub fn map(&self) -> Arc<Map> {
-        Arc::clone(&self.known.map())
+        Arc::clone(&self.cache.map())
     }
 
     /// Returns the latest snapshot if a leader has changed since `old`.
     pub fn newer_than(&self, old: &Map) -> Option<Arc<Map>> {
-        (self.known.moves.load(Ordering::Acquire) != old.moves).then(|| self.map())
+        (self.cache.version.load(Ordering::Acquire) != old.version).then(|| self.map())
     }
 
     /// Triggers a refresh if a partition's error code indicates a leader change.
     pub fn on_error(&self, code: i16) {
-        let elsewhere = [
+        let leader_changes = [
             ErrorCode::NotLeaderOrFollower,
             ErrorCode::LeaderNotAvailable,
             ErrorCode::UnknownTopicOrPartition,
             ErrorCode::KafkaStorageError,
         ];
-        if elsewhere.iter().any(|it| it.code() == code) {
-            self.doubt();
+        if leader_changes.iter().any(|error| error.code() == code) {
+            self.request_refresh();
         }
     }
 
     /// Reports that the broker with index `broker` is unreachable.
     pub fn on_unreachable(&self, broker: usize) {
         if self.map().leaders.contains(&broker) {
-            self.doubt();
+            self.request_refresh();
         }
     }
 
-    fn doubt(&self) {
-        // One that waits already stands for this one, too.
-        let _waits = self.doubts.try_send(());
+    fn request_refresh(&self) {
+        // If the channel is full, the pending request covers this one.
+        let _queued = self.refresh_requests.try_send(());
     }
 }
 
-impl Known {
-    fn look_into(
+impl Cache {
+    fn refresh_on_request(
         &self,
-        doubts: &Receiver<()>,
+        refresh_requests: &Receiver<()>,
         name: &str,
         mut brokers: Vec<String>,
         security: &Security,
     ) {
-        while doubts.recv().is_ok() {
-            // In turn, because the one that was asked last may be cut off from the others.
+        while refresh_requests.recv().is_ok() {
+            // The brokers rotate, because the previous one may be partitioned from the others.
             let turn = brokers.len().min(1);
             brokers.rotate_left(turn);
-            let requested = Broker::connect(&brokers.join(","), security);
-            if let Ok(Some(topic)) = requested.and_then(|mut broker| broker.topic(name)) {
-                let new: Vec<_> = topic.brokers.iter().filter(|it| !brokers.contains(it)).collect();
+            let connection = Broker::connect(&brokers.join(","), security);
+            if let Ok(Some(topic)) = connection.and_then(|mut broker| broker.topic(name)) {
+                let new: Vec<_> =
+                    topic.brokers.iter().filter(|address| !brokers.contains(address)).collect();
                 brokers.extend(new.into_iter().cloned());
-                self.learn(&topic);
+                self.update(&topic);
             }
             std::thread::sleep(BACKOFF);
         }
     }
 
-    fn learn(&self, topic: &Topic) {
+    fn update(&self, topic: &Topic) {
         let mut old = self.map();
         let mut map = Map::clone(&old);
-        map.learn(topic);
+        map.update(topic);
         if map != **old {
-            map.moves += 1;
-            self.moves.store(map.moves, Ordering::Release);
+            map.version += 1;
+            self.version.store(map.version, Ordering::Release);
             *old = Arc::new(map);
         }
     }
@@ -140,7 +144,12 @@ impl Known {
 
 impl Map {
     /// Returns the [`EARLIEST`] or [`LATEST`] offset of each partition.
-    pub(super) fn offsets(&self, topic: &str, at: i64, security: &Security) -> Result<Vec<i64>> {
+    pub(super) fn offsets(
+        &self,
+        topic: &str,
+        timestamp: i64,
+        security: &Security,
+    ) -> Result<Vec<i64>> {
         let mut offsets = vec![0; self.leaders.len()];
         for (index, address) in self.brokers.iter().enumerate() {
             let led = (0..).zip(&self.leaders).filter(|(_, leader)| **leader == index);
@@ -148,25 +157,27 @@ impl Map {
             if led.is_empty() {
                 continue;
             }
+
             let mut leader = Broker::connect(address, security).context(
                 "cannot connect to a partition leader; check that its advertised address is reachable",
             )?;
-            for (partition, offset) in leader.offsets(topic, &led, at)? {
-                let place = offsets.get_mut(partition as usize);
-                *place.context("the response names an unknown partition")? = offset;
+            for (partition, offset) in leader.offsets(topic, &led, timestamp)? {
+                let slot = offsets.get_mut(partition as usize);
+                *slot.context("the response names an unknown partition")? = offset;
             }
         }
         Ok(offsets)
     }
 
-    /// Partitions that were added since the run began are not of it.
-    fn learn(&mut self, topic: &Topic) {
+    /// Applies new metadata. Partitions that were added during the run are ignored.
+    fn update(&mut self, topic: &Topic) {
         for (leader, address) in self.leaders.iter_mut().zip(&topic.leaders) {
             let Some(address) = address else { continue };
-            *leader = self.brokers.iter().position(|it| it == address).unwrap_or_else(|| {
-                self.brokers.push(address.clone());
-                self.brokers.len() - 1
-            });
+            *leader =
+                self.brokers.iter().position(|broker| broker == address).unwrap_or_else(|| {
+                    self.brokers.push(address.clone());
+                    self.brokers.len() - 1
+                });
         }
     }
 }
@@ -178,15 +189,17 @@ mod tests {
     #[test]
     fn brokers_keep_their_numbers_and_partitions_their_last_leader() {
         let topic = |leaders: &[Option<&str>]| Topic {
-            leaders: leaders.iter().map(|it| it.map(str::to_owned)).collect(),
+            leaders: leaders.iter().map(|leader| leader.map(str::to_owned)).collect(),
             brokers: Vec::new(),
         };
         let first = topic(&[Some("a"), Some("b")]);
         let leaders = Leaders::follow("t", &first, &Security::default()).expect("a thread");
         let old = leaders.map();
-        leaders.known.learn(&first);
+
+        leaders.cache.update(&first);
         assert_eq!(leaders.newer_than(&old), None);
-        leaders.known.learn(&topic(&[Some("c"), None, Some("d")]));
+
+        leaders.cache.update(&topic(&[Some("c"), None, Some("d")]));
         let new = leaders.newer_than(&old).expect("one has moved");
         assert_eq!((new.brokers.join(" "), &new.leaders[..]), ("a b c".to_owned(), &[2, 1][..]));
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::found::{Found, Progress, Second};
+use super::result::{Progress, RunResult, Second};
 use super::search::{Bound, Limit, Next, Search};
 use super::setup::{Pace, Plan};
 use super::target::Target;
@@ -27,7 +27,7 @@ pub struct MaxOptions {
 
 /// The result for one tested rate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Tried {
+pub struct RateTrial {
     /// The scheduled rate in records per second.
     pub rate: f64,
     /// Whether this was a confirmation run.
@@ -35,7 +35,8 @@ pub struct Tried {
     /// The reason why the rate was not sustained, if any.
     pub limit: Option<Limit>,
     /// The results of one run.
-    pub found: Found,
+    #[serde(rename = "found")]
+    pub result: RunResult,
 }
 
 /// The result of a search.
@@ -47,7 +48,7 @@ pub struct Maximum {
     /// was stopped.
     pub rate: Option<f64>,
     /// All tested rates, in order.
-    pub tried: Vec<Tried>,
+    pub tried: Vec<RateTrial>,
     /// The rate that the generator could not offer, if that ended the search.
     #[serde(default)]
     pub generator_limit: Option<f64>,
@@ -55,14 +56,14 @@ pub struct Maximum {
 
 impl Maximum {
     /// Returns the run that confirmed the highest rate.
-    pub fn confirmation(&self) -> Option<&Tried> {
+    pub fn confirmation(&self) -> Option<&RateTrial> {
         self.rate?;
-        self.tried.iter().rev().find(|one| one.is_confirmation && one.limit.is_none())
+        self.tried.iter().rev().find(|trial| trial.is_confirmation && trial.limit.is_none())
     }
 
     /// Returns the reason for the most recent failure.
     pub fn limit(&self) -> Option<&Limit> {
-        self.tried.iter().rev().find_map(|one| one.limit.as_ref())
+        self.tried.iter().rev().find_map(|trial| trial.limit.as_ref())
     }
 }
 
@@ -72,13 +73,13 @@ pub enum Event<'a> {
     /// One second of a run at this rate has passed.
     Second(f64, Progress<'a>),
     /// The test of a rate has finished.
-    Tried(&'a Tried),
+    RateTrial(&'a RateTrial),
 }
 
-/// Rates that are tried, at most: a target that does something else each time ends the search, too.
+/// The limit on tested rates, which ends the search on a target with erratic results.
 const TRIES_MAX: usize = 60;
-/// A rate whose p99 is less than so many times too long gets a second chance: the machine may have had a hiccup.
-const CLOSE: f64 = 3.0;
+/// A rate whose p99 misses the limit by less than this factor is tested again, in case of noise.
+const RETRY_FACTOR: f64 = 3.0;
 
 /// Finds the highest rate at which `target` meets the limits. The tested rates replace the pace of
 /// `plan`. Setting `stop` ends the search early with the rates tested so far.
@@ -101,7 +102,7 @@ pub fn find(
 
     let mut generator_limit = None;
     let mut search = Search::new(options.start, options.precision);
-    let mut tried: Vec<Tried> = Vec::new();
+    let mut tried: Vec<RateTrial> = Vec::new();
     let rate = loop {
         let (rate, seconds) = match search.next() {
             Next::Probe(rate) => (rate, plan.duration_s),
@@ -111,45 +112,49 @@ pub fn find(
         let is_confirmation = matches!(search.next(), Next::Confirm(_));
         let pace = Pace::constant(rate);
         let plan = Plan { pace, duration_s: seconds, ..plan.clone() };
-        let mut found = keep(target, &plan, options.bound, stop, |progress| {
+
+        let mut result = run_at_rate(target, &plan, options.bound, stop, |progress| {
             report(Event::Second(rate, progress));
         })?;
         if stop.load(Ordering::Relaxed) || tried.len() >= TRIES_MAX {
             break None;
         }
-        found.add_warmup(warmup.clone());
+        result.add_warmup(warmup.clone());
 
-        let limit = options.bound.limit_of(&found);
-        let is_close = found.publish.p99 < CLOSE * options.bound.p99_us && !found.is_interrupted;
-        let had_a_chance = tried.last().is_some_and(|last| last.rate.to_bits() == rate.to_bits());
-        let is_known = limit.is_none() || !is_close || had_a_chance;
-        if limit.as_ref().is_some_and(|limit| options.bound.is_generator_limit(limit, &found)) {
+        let limit = options.bound.limit_of(&result);
+        let is_close =
+            result.publish.p99 < RETRY_FACTOR * options.bound.p99_us && !result.is_interrupted;
+        let is_retry = tried.last().is_some_and(|last| last.rate.to_bits() == rate.to_bits());
+        let is_conclusive = limit.is_none() || !is_close || is_retry;
+
+        if limit.as_ref().is_some_and(|limit| options.bound.is_generator_limit(limit, &result)) {
             // One disturbed run must not end the search, so the rate is tested twice.
-            if had_a_chance {
+            if is_retry {
                 search.cap();
                 generator_limit = Some(rate);
             }
-        } else if is_known {
-            search.take(limit.is_none());
+        } else if is_conclusive {
+            search.record(limit.is_none());
         }
-        tried.push(Tried { rate, is_confirmation, limit, found });
-        report(Event::Tried(&tried[tried.len() - 1]));
+
+        tried.push(RateTrial { rate, is_confirmation, limit, result });
+        report(Event::RateTrial(&tried[tried.len() - 1]));
     };
     Ok(Maximum { options, rate, tried, generator_limit })
 }
 
-/// One run, which ends early once it is clear that the rate is far too high.
-fn keep(
+/// Runs `plan` once, and stops early if its rate is clearly too high.
+fn run_at_rate(
     target: &Target,
     plan: &Plan,
     bound: Bound,
     stop: &AtomicBool,
     mut on_second: impl FnMut(Progress<'_>),
-) -> Result<Found> {
+) -> Result<RunResult> {
     let is_over = AtomicBool::new(stop.load(Ordering::Relaxed));
     let mut seconds: Vec<Second> = Vec::new();
     run(target, plan, &is_over, |progress| {
-        // The first second has what connecting and the first touch of everything cost.
+        // The first second includes the cost of connecting and of cold caches.
         if progress.second.second > 0 {
             seconds.push(progress.second.clone());
         }

@@ -3,78 +3,84 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::found::{Found, Integrity};
 use super::host::Host;
-use super::ledger::{Readings, Writings};
+use super::ledger::{ConsumerLedger, Missing, ProducerLedger};
 use super::protocol::without_login;
+use super::result::{Integrity, Latency, RunResult};
 use super::setup::Plan;
 use super::target::Target;
 use super::verdict;
 
 /// Where and when a run began.
-pub(super) struct Begun {
+pub(super) struct RunStart {
     host: Host,
-    since_1970: Duration,
+    since_epoch: Duration,
 }
 
-impl Begun {
+impl RunStart {
     pub(super) fn now() -> Self {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { host: Host::read(), since_1970 }
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self { host: Host::read(), since_epoch }
     }
 
-    /// The run's mark in its records.
+    /// Returns the ID that the run's records carry.
     pub(super) fn run(&self) -> u32 {
-        self.since_1970.subsec_nanos() ^ u32::try_from(self.since_1970.as_secs()).unwrap_or(0)
+        self.since_epoch.subsec_nanos() ^ u32::try_from(self.since_epoch.as_secs()).unwrap_or(0)
     }
 
-    /// Says whose the figures are, and what to think of them.
-    pub(super) fn judge(
+    /// Adds the target, the host, the integrity check and the verdicts to a result.
+    pub(super) fn evaluate(
         self,
-        mut found: Found,
+        mut result: RunResult,
         target: &Target,
         integrity: Integrity,
         stop: &AtomicBool,
-    ) -> Found {
-        found.bootstrap = without_login(&target.bootstrap);
-        found.target.clone_from(if target.name.is_empty() {
-            &found.bootstrap
+    ) -> RunResult {
+        result.bootstrap = without_login(&target.bootstrap);
+        result.target.clone_from(if target.name.is_empty() {
+            &result.bootstrap
         } else {
             &target.name
         });
-        (found.host, found.started_s) = (self.host, self.since_1970.as_secs());
-        (found.integrity, found.is_interrupted) = (integrity, stop.load(Ordering::Relaxed));
-        found.verdicts.extend(verdict::judge(&found));
-        if found.plan.cpu_quota.is_some() {
+
+        result.host = self.host;
+        result.started_s = self.since_epoch.as_secs();
+        result.integrity = integrity;
+        result.is_interrupted = stop.load(Ordering::Relaxed);
+        result.verdicts.extend(verdict::evaluate(&result));
+        if result.plan.cpu_quota.is_some() {
             // Under a quota, latency mostly measures the scheduler's period.
-            (found.publish, found.end_to_end) = Default::default();
+            result.publish = Latency::default();
+            result.end_to_end = Latency::default();
         }
-        found
+        result
     }
 }
 
-/// Holds what each group has read against what was written; see [`Writings::missing`].
+/// Compares what each group has consumed with what was produced. See [`ProducerLedger::missing`].
 pub(super) fn integrity_of(
     plan: &Plan,
-    writings: &Writings,
-    groups: Vec<Readings>,
-    is_whole: bool,
+    producer_ledger: &ProducerLedger,
+    groups: Vec<ConsumerLedger>,
+    reached_end: bool,
 ) -> Integrity {
     let mut integrity = Integrity::default();
     if plan.consumers == 0 || plan.producers == 0 {
         return integrity;
     }
-    integrity.checked = writings.acknowledged();
-    for readings in groups {
-        let (lost, unread, examples) = writings.missing(&readings, is_whole);
-        // A changed record cannot say which it was, so its number is missing, too.
-        integrity.lost += lost.saturating_sub(readings.changed);
+
+    integrity.checked = producer_ledger.acknowledged();
+    for consumer_ledger in groups {
+        let Missing { lost, unread, examples } =
+            producer_ledger.missing(&consumer_ledger, reached_end);
+        // A corrupted record has no readable number, so it also leaves a gap.
+        integrity.lost += lost.saturating_sub(consumer_ledger.corrupted);
         integrity.unread += unread;
-        integrity.doubled += readings.doubled;
-        integrity.reordered += readings.reordered;
-        integrity.changed += readings.changed;
-        integrity.foreign += readings.foreign;
-        integrity.examples.extend(readings.examples.into_iter().chain(examples));
+        integrity.duplicated += consumer_ledger.duplicated;
+        integrity.reordered += consumer_ledger.reordered;
+        integrity.corrupted += consumer_ledger.corrupted;
+        integrity.foreign += consumer_ledger.foreign;
+        integrity.examples.extend(consumer_ledger.examples.into_iter().chain(examples));
     }
     integrity
 }

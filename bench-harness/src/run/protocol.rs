@@ -1,7 +1,7 @@
 //! The addresses of brokers with other protocols, and the workload features that they do not
 //! support.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use millrace_sasl::Secret;
 
 use super::content::Content;
@@ -35,7 +35,7 @@ pub struct Address {
     pub user: Option<(String, Secret)>,
 }
 
-/// Producers times partitions: each pair has a connection, a channel or a producer at the broker.
+/// The limit on producers times partitions. Each pair has its own connection, channel or producer.
 const LANES_MAX: usize = 2_000;
 
 impl Protocol {
@@ -53,7 +53,7 @@ impl Protocol {
 
     /// Returns the protocol with this scheme.
     pub fn named(scheme: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.scheme() == scheme)
+        Self::ALL.into_iter().find(|protocol| protocol.scheme() == scheme)
     }
 
     /// Returns the durability of this broker's acknowledgements, which does not depend on `acks`.
@@ -73,6 +73,7 @@ impl Protocol {
         // A quorum queue always fsyncs before it acknowledges.
         let is_implied =
             |(key, value): &(String, String)| has_queues && key == "flush.messages" && value == "1";
+
         let lacking = [
             (plan.is_queue() && !has_queues, "competing consumers"),
             (plan.topic.is_some() || plan.replicas > 1, "a named topic or a replication factor"),
@@ -90,7 +91,7 @@ impl Protocol {
             (lanes > LANES_MAX, "more than 2,000 producer-partition pairs"),
             (has_queues && plan.groups > 1, "more than one consumer group"),
         ];
-        lacking.into_iter().find_map(|(is_requested, what)| is_requested.then_some(what))
+        lacking.into_iter().find_map(|(is_requested, feature)| is_requested.then_some(feature))
     }
 }
 
@@ -100,15 +101,16 @@ impl Address {
     pub fn parse(text: &str) -> Result<Option<Self>> {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let Some(protocol) = Protocol::named(scheme) else { return Ok(None) };
-        let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
+
+        let (login, endpoint) = rest.rsplit_once('@').unwrap_or(("", rest));
         let user =
             login.split_once(':').map(|(user, password)| (user.to_owned(), Secret::new(password)));
-        let place = place.trim_end_matches('/').rsplit_once(':');
-        let (host, port) = place
-            .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)))
-            .filter(|_| user.is_some() || login.is_empty())
-            .with_context(|| format!("expected {scheme}://[USER:PASSWORD@]HOST:PORT"))?;
-        Ok(Some(Self { protocol, host, port, user }))
+        let usage = || format!("expected {scheme}://[USER:PASSWORD@]HOST:PORT");
+        ensure!(user.is_some() || login.is_empty(), usage());
+
+        let (host, port) = endpoint.trim_end_matches('/').rsplit_once(':').with_context(usage)?;
+        let port = port.parse().ok().with_context(usage)?;
+        Ok(Some(Self { protocol, host: host.to_owned(), port, user }))
     }
 
     /// Returns the user name and password, by default RabbitMQ's local guest account.
@@ -126,8 +128,8 @@ impl std::fmt::Display for Address {
 /// Removes any credentials from an argument, so that reports can show it.
 pub fn without_login(text: &str) -> String {
     let parts =
-        text.split_once("://").and_then(|(front, rest)| Some((front, rest.rsplit_once('@')?.1)));
-    parts.map_or_else(|| text.to_owned(), |(front, place)| format!("{front}://{place}"))
+        text.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+    parts.map_or_else(|| text.to_owned(), |(scheme, endpoint)| format!("{scheme}://{endpoint}"))
 }
 
 #[cfg(test)]
@@ -147,8 +149,11 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_not_given_a_load_with_two_readers() {
+    fn only_quorum_queues_lack_multiple_groups() {
         let plan = Plan { groups: 2, ..Plan::default() };
-        assert_eq!(Protocol::ALL.map(|it| it.lacks(&plan).is_some()), [false, true, false]);
+        assert_eq!(
+            Protocol::ALL.map(|protocol| protocol.lacks(&plan).is_some()),
+            [false, true, false]
+        );
     }
 }

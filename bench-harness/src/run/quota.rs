@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 
-use super::found::{State, Verdict};
 use super::jvm::{COMPILER_SHARE_MAX, compiler_ns};
+use super::result::{State, Verdict};
 use super::setup::Plan;
 use super::target::Target;
 use crate::cgroup::Cgroup;
@@ -18,8 +18,11 @@ pub(super) struct Quota {
 impl Quota {
     /// Applies the plan's quota, if it has one.
     pub(super) fn apply(target: &Target, plan: &Plan) -> Result<Option<Self>> {
-        let Some((cores, own)) = plan.cpu_quota.zip(target.own.as_ref()) else { return Ok(None) };
-        let (cgroup, pid) = (Cgroup::cpu()?, own.pid());
+        let Some((cores, server)) = plan.cpu_quota.zip(target.managed.as_ref()) else {
+            return Ok(None);
+        };
+        let cgroup = Cgroup::cpu()?;
+        let pid = server.pid();
         cgroup.add(pid)?;
         cgroup.set_quota(Some(cores))?;
         Ok(Some(Self { cgroup, pid, compiler_ns: compiler_ns(pid) }))
@@ -30,6 +33,7 @@ impl Quota {
         if self.compiler_ns == 0 {
             return None;
         }
+
         let compiler_s = compiler_ns(self.pid).saturating_sub(self.compiler_ns) as f64 / 1e9;
         let share = compiler_s / self.cgroup.usage().ok()?.cpu_s.max(1e-9);
         let (state, advice) = if share <= COMPILER_SHARE_MAX {
@@ -37,10 +41,10 @@ impl Quota {
         } else {
             (State::Failed, ", so its capacity is understated; add --warmup rounds")
         };
-        let says = format!(
+        let explanation = format!(
             "the JIT compiler took {:.0} % of the target's CPU time{advice}",
             share * 100.0
         );
-        Some(Verdict { about: "warm-up".to_owned(), state, says })
+        Some(Verdict { check: "warm-up".to_owned(), state, explanation })
     }
 }

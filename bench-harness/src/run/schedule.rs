@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::trace::{Entry, Trace};
-use crate::load::Noise;
+use crate::load::Rng;
 
 /// The arrival pattern of records.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -32,7 +32,7 @@ fn null_as_infinite<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result
     Ok(seconds.unwrap_or(f64::INFINITY))
 }
 
-/// More than the steps of some minutes are off by, records.
+/// An upper bound on the rounding error that accumulates over some minutes, in records.
 const ROUNDING: f64 = 1e-3;
 
 /// One worker's share of the arrivals, which the workers take in rotation.
@@ -40,25 +40,26 @@ const ROUNDING: f64 = 1e-3;
 pub struct Schedule {
     steps: Vec<Step>,
     arrivals: Arrivals,
-    noise: Noise,
+    rng: Rng,
     workers: f64,
-    /// The step that is kept, and when it ends, s.
+    /// The index of the current step.
     step: usize,
+    /// The end of the current step, in seconds from the start.
     step_end: f64,
-    /// When the next record is due, s from the start.
+    /// When the next record is due, in seconds from the start.
     next: f64,
-    /// Records of the present burst that are still to come.
+    /// The remaining records of the current burst.
     in_burst: u32,
-    /// What is played back in place of steps.
+    /// The trace that replaces the steps, if any.
     playback: Option<Playback>,
 }
 
-/// A recorded load, and how far it is.
+/// A trace and the position in it.
 #[derive(Debug)]
 struct Playback {
     trace: Arc<Trace>,
     speed: f64,
-    at: usize,
+    position: usize,
 }
 
 impl Schedule {
@@ -68,7 +69,7 @@ impl Schedule {
         let mut schedule = Self {
             steps: steps.to_vec(),
             arrivals,
-            noise: Noise::new(0x9e37_79b9 * (worker as u64 + 1)),
+            rng: Rng::new(0x9e37_79b9 * (worker as u64 + 1)),
             workers: workers.max(1) as f64,
             step: 0,
             step_end: first.seconds,
@@ -76,6 +77,7 @@ impl Schedule {
             in_burst: 0,
             playback: None,
         };
+
         match arrivals {
             Arrivals::Constant => schedule.advance(worker as f64),
             Arrivals::Poisson => {
@@ -90,7 +92,7 @@ impl Schedule {
     /// Creates the schedule of worker number `worker` from a trace, at `speed` times the original
     /// rate.
     pub fn of_trace(trace: Arc<Trace>, speed: f64, worker: usize, workers: usize) -> Self {
-        let playback = Some(Playback { trace, speed, at: worker });
+        let playback = Some(Playback { trace, speed, position: worker });
         Self { playback, ..Self::new(&[], Arrivals::Constant, worker, workers) }
     }
 
@@ -112,9 +114,10 @@ impl Schedule {
     #[allow(clippy::cast_possible_truncation, reason = "a number of threads")]
     pub fn step(&mut self) {
         if let Some(playback) = &mut self.playback {
-            playback.at += self.workers as usize;
+            playback.position += self.workers as usize;
             return;
         }
+
         match self.arrivals {
             Arrivals::Constant => self.advance(self.workers),
             Arrivals::Poisson => {
@@ -136,15 +139,16 @@ impl Schedule {
         ((f64::from(count) / self.workers).round() as u32).max(1)
     }
 
-    /// Moves on by the time that so many records take at the rates that hold on the way.
+    /// Advances by the time that `records` records take, which may span several steps.
     fn advance(&mut self, mut records: f64) {
         while let Some(step) = self.steps.get(self.step) {
             let room = (self.step_end - self.next) * step.rate;
-            // What many small steps leave by rounding is no room for another record.
+            // A rounding error must not make room for another record.
             if step.rate > 0.0 && records + ROUNDING < room {
                 self.next += records / step.rate;
                 return;
             }
+
             records -= room.max(0.0);
             self.next = self.step_end;
             self.step += 1;
@@ -152,24 +156,24 @@ impl Schedule {
         }
     }
 
-    /// A gap with mean 1.
+    /// Returns an exponentially distributed gap with mean 1.
     fn exponential(&mut self) -> f64 {
-        -(1.0 - unit(&mut self.noise)).ln()
+        -(1.0 - unit(&mut self.rng)).ln()
     }
 }
 
 impl Playback {
     fn next(&self) -> Option<&Entry> {
-        self.trace.entries().get(self.at)
+        self.trace.entries().get(self.position)
     }
 }
 
-/// A number from 0 to below 1.
-pub(crate) fn unit(noise: &mut Noise) -> f64 {
-    noise.below(1 << 52) as f64 / (1_u64 << 52) as f64
+/// Returns a uniformly distributed number in `0.0..1.0`.
+pub(crate) fn unit(rng: &mut Rng) -> f64 {
+    rng.below(1 << 52) as f64 / (1_u64 << 52) as f64
 }
 
-/// Seconds as ns.
+/// Converts seconds to nanoseconds.
 #[allow(clippy::cast_possible_truncation, reason = "runs last hours, not centuries")]
 pub(crate) fn nanos(seconds: f64) -> u64 {
     (seconds * 1e9).round() as u64
@@ -179,28 +183,29 @@ pub(crate) fn nanos(seconds: f64) -> u64 {
 mod tests {
     use super::*;
 
-    fn all(steps: &[Step], arrivals: Arrivals, workers: usize) -> Vec<u64> {
-        let mut dues = Vec::new();
+    fn schedule_all(steps: &[Step], arrivals: Arrivals, workers: usize) -> Vec<u64> {
+        let mut due_times = Vec::new();
         for worker in 0..workers {
             let mut schedule = Schedule::new(steps, arrivals, worker, workers);
             while let Some(due) = schedule.due_ns() {
-                dues.push(due);
+                due_times.push(due);
                 schedule.step();
             }
         }
-        dues.sort_unstable();
-        dues
+        due_times.sort_unstable();
+        due_times
     }
 
     #[test]
     fn workers_share_one_even_schedule() {
         let steps = [Step { rate: 1000.0, seconds: 2.0 }];
-        let one = all(&steps, Arrivals::Constant, 1);
-        let three = all(&steps, Arrivals::Constant, 3);
+        let one = schedule_all(&steps, Arrivals::Constant, 1);
+        let three = schedule_all(&steps, Arrivals::Constant, 3);
+
         assert_eq!(one.len(), 2000);
         assert_eq!(three.len(), 2000);
-        let apart = one.iter().zip(&three).map(|(a, b)| a.abs_diff(*b)).max();
-        assert!(apart < Some(1000), "the same times but for rounding: {apart:?}");
+        let difference = one.iter().zip(&three).map(|(a, b)| a.abs_diff(*b)).max();
+        assert!(difference < Some(1000), "the same times but for rounding: {difference:?}");
     }
 
     #[test]
@@ -210,9 +215,9 @@ mod tests {
             Step { rate: 0.0, seconds: 1.0 },
             Step { rate: 1000.0, seconds: 1.0 },
         ];
-        let dues = all(&steps, Arrivals::Constant, 2);
+        let due_times = schedule_all(&steps, Arrivals::Constant, 2);
         let within = |from: u64, to: u64| {
-            dues.iter().filter(|due| (from..to).contains(&(**due / 1_000_000))).count()
+            due_times.iter().filter(|due| (from..to).contains(&(**due / 1_000_000))).count()
         };
         assert_eq!((within(0, 1000), within(1001, 2000)), (100, 0));
         assert!((999..=1001).contains(&within(2000, 3000)), "{}", within(2000, 3000));
@@ -221,10 +226,11 @@ mod tests {
     #[test]
     fn random_arrivals_keep_the_mean_rate_and_their_spread() {
         let steps = [Step { rate: 10_000.0, seconds: 10.0 }];
-        let dues = all(&steps, Arrivals::Poisson, 2);
+        let due_times = schedule_all(&steps, Arrivals::Poisson, 2);
         // The standard deviation of a count with mean 100,000 is 316.
-        assert!((98_000..102_000).contains(&dues.len()), "{}", dues.len());
-        let gaps: Vec<f64> = dues.windows(2).map(|two| (two[1] - two[0]) as f64).collect();
+        assert!((98_000..102_000).contains(&due_times.len()), "{}", due_times.len());
+
+        let gaps: Vec<f64> = due_times.windows(2).map(|pair| (pair[1] - pair[0]) as f64).collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
         let spread = variance.sqrt() / mean;
@@ -232,10 +238,10 @@ mod tests {
     }
 
     #[test]
-    fn bursts_come_at_one_moment() {
+    fn records_of_a_burst_are_due_together() {
         let steps = [Step { rate: 1000.0, seconds: 1.0 }];
-        let dues = all(&steps, Arrivals::Bursts(100), 2);
-        assert_eq!(dues.len(), 1000);
-        assert!(dues.chunks(100).all(|burst| burst.iter().all(|due| *due == burst[0])));
+        let due_times = schedule_all(&steps, Arrivals::Bursts(100), 2);
+        assert_eq!(due_times.len(), 1000);
+        assert!(due_times.chunks(100).all(|burst| burst.iter().all(|due| *due == burst[0])));
     }
 }

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::found::{Found, Second, State};
+use super::result::{RunResult, Second, State};
 use super::verdict::BUSY_MAX;
 use crate::units::time;
 
@@ -26,11 +26,11 @@ pub enum Next {
 #[derive(Clone, Debug)]
 pub struct Search {
     start: f64,
-    /// How far a rate that holds and one that does not may lie apart, as a share.
+    /// The relative gap between a sustained and a failed rate at which the bisection ends.
     precision: f64,
-    held: Option<f64>,
+    sustained: Option<f64>,
     failed: Option<f64>,
-    /// How often a rate did not hold for longer.
+    /// The number of failed confirmations.
     retreats: i32,
     is_over: bool,
     /// Whether the generator has reached its limit, which ends the probing.
@@ -46,7 +46,7 @@ impl Search {
         Self {
             start,
             precision,
-            held: None,
+            sustained: None,
             failed: None,
             retreats: 0,
             is_over: false,
@@ -54,19 +54,19 @@ impl Search {
         }
     }
 
-    /// Returns the next step. It stays the same until [`Self::take`] is called.
+    /// Returns the next step. It stays the same until [`Self::record`] is called.
     pub fn next(&self) -> Next {
-        match (self.held, self.failed) {
-            (held, _) if self.is_over => Next::Done(held),
-            (Some(held), _) if self.retreats > 0 || self.is_capped => Next::Confirm(held),
+        match (self.sustained, self.failed) {
+            (sustained, _) if self.is_over => Next::Done(sustained),
+            (Some(sustained), _) if self.retreats > 0 || self.is_capped => Next::Confirm(sustained),
             (None, None) => Next::Probe(self.start.max(RATE_MIN)),
-            (Some(held), None) => Next::Probe(held * 2.0),
+            (Some(sustained), None) => Next::Probe(sustained * 2.0),
             (None, Some(failed)) if failed / 2.0 < RATE_MIN => Next::Done(None),
             (None, Some(failed)) => Next::Probe(failed / 2.0),
-            (Some(held), Some(failed)) if failed > held * (1.0 + self.precision) => {
-                Next::Probe((held * failed).sqrt())
+            (Some(sustained), Some(failed)) if failed > sustained * (1.0 + self.precision) => {
+                Next::Probe((sustained * failed).sqrt())
             }
-            (Some(held), Some(_)) => Next::Confirm(held),
+            (Some(sustained), Some(_)) => Next::Confirm(sustained),
         }
     }
 
@@ -75,25 +75,27 @@ impl Search {
     pub fn cap(&mut self) {
         if let Next::Confirm(rate) = self.next() {
             // A generator that fails at half the rate too is disturbed at any rate.
-            self.held = Some(rate / 2.0).filter(|lower| self.retreats == 0 && *lower >= RATE_MIN);
+            let lower = rate / 2.0;
+            self.sustained =
+                if self.retreats == 0 && lower >= RATE_MIN { Some(lower) } else { None };
             self.retreats += 1;
         }
         self.is_capped = true;
-        self.is_over = self.held.is_none();
+        self.is_over = self.sustained.is_none();
     }
 
     /// Records whether the rate from [`Self::next`] was sustained.
-    pub fn take(&mut self, has_held: bool) {
+    pub fn record(&mut self, is_sustained: bool) {
         match self.next() {
-            Next::Probe(rate) if has_held => self.held = Some(rate),
+            Next::Probe(rate) if is_sustained => self.sustained = Some(rate),
             Next::Probe(rate) => self.failed = Some(rate),
-            Next::Confirm(_) if has_held => self.is_over = true,
+            Next::Confirm(_) if is_sustained => self.is_over = true,
             Next::Confirm(rate) => {
-                // Short runs have been too kind, so only long ones count from here on, in steps that grow.
+                // The probes were too optimistic, so only confirmations follow, in growing steps.
                 self.retreats += 1;
                 let lower = rate / (1.0 + self.precision).powi(self.retreats);
-                self.held = Some(lower).filter(|lower| *lower >= RATE_MIN);
-                self.is_over = self.held.is_none();
+                self.sustained = if lower >= RATE_MIN { Some(lower) } else { None };
+                self.is_over = self.sustained.is_none();
             }
             Next::Done(_) => {}
         }
@@ -124,58 +126,64 @@ pub enum Limit {
 
 impl Limit {
     /// Returns a short description.
-    pub fn says(&self) -> &str {
+    pub fn description(&self) -> &str {
         match self {
-            Self::Integrity(says)
-            | Self::Refused(says)
-            | Self::Backlog(says)
-            | Self::Latency(says)
-            | Self::Generator(says) => says,
+            Self::Integrity(description)
+            | Self::Refused(description)
+            | Self::Backlog(description)
+            | Self::Latency(description)
+            | Self::Generator(description) => description,
         }
     }
 }
 
-/// The share of what was written that readers may fall behind by while it is measured.
-const BEHIND_SHARE_MAX: f64 = 0.02;
-/// Seconds in a row of which each shows that a rate is far beyond what holds.
+/// The share of the produced records by which consumers may lag over the measured time.
+const LAG_SHARE_MAX: f64 = 0.02;
+/// The number of consecutive slow seconds after which a run is abandoned.
 const HOPELESS_SECONDS: usize = 3;
 
 impl Bound {
     /// Returns why a run's rate was not sustained, or `None` if it was.
-    pub fn limit_of(&self, found: &Found) -> Option<Limit> {
-        if !found.integrity.is_whole() {
+    pub fn limit_of(&self, result: &RunResult) -> Option<Limit> {
+        if !result.integrity.is_intact() {
             return Some(Limit::Integrity("records were lost or corrupted".to_owned()));
         }
-        // What ended early may have ended before anything counted.
-        let seconds = found.seconds.iter().filter(|_| found.is_interrupted);
-        let seconds = seconds.filter_map(|one| one.publish.map(|four| four[1]));
-        let p99 = seconds.fold(found.publish.p99, f64::max);
+
+        let mut p99 = result.publish.p99;
+        if result.is_interrupted {
+            // The run may have ended during its warm-up, which the totals exclude.
+            let latencies = result.seconds.iter().filter_map(|second| second.publish);
+            p99 = latencies.map(|latency| latency.p99).fold(p99, f64::max);
+        }
         if p99 > self.p99_us {
-            let says = format!("p99 {}", time(p99));
-            return Some(if found.state_of("generator") == Some(State::Failed) {
-                Limit::Generator(format!("{says}; the load generator contributed to it"))
+            let explanation = format!("p99 {}", time(p99));
+            return Some(if result.state_of("generator") == Some(State::Failed) {
+                Limit::Generator(format!("{explanation}; the load generator contributed to it"))
             } else {
-                Limit::Latency(says)
+                Limit::Latency(explanation)
             });
         }
-        if let Some((reason, _)) = found.errors.iter().next() {
+
+        if let Some((reason, _)) = result.errors.iter().next() {
             return Some(Limit::Refused(format!("rejected: {reason}")));
         }
-        if found.totals.acknowledged == 0 {
+        if result.totals.acknowledged == 0 {
             return Some(Limit::Refused("nothing was acknowledged".to_owned()));
         }
-        let (behind, written) = fell_behind(found);
-        let share = behind / written.max(1.0);
-        (share > BEHIND_SHARE_MAX)
-            .then(|| Limit::Backlog(format!("consumers lagged by {:.0} %", share * 100.0)))
+
+        let share = lag_share(result);
+        if share > LAG_SHARE_MAX {
+            return Some(Limit::Backlog(format!("consumers lagged by {:.0} %", share * 100.0)));
+        }
+        None
     }
 
     /// Returns whether the generator alone explains a failure: one of its threads never slept, or
     /// its own delay used most of the permitted latency.
-    pub fn is_generator_limit(&self, limit: &Limit, found: &Found) -> bool {
-        let is_saturated = found.generator_busy + found.generator_waited > BUSY_MAX;
+    pub fn is_generator_limit(&self, limit: &Limit, result: &RunResult) -> bool {
+        let is_saturated = result.generator_busy + result.generator_waited > BUSY_MAX;
         match limit {
-            Limit::Generator(_) => is_saturated || found.lateness.p99 > self.p99_us / 2.0,
+            Limit::Generator(_) => is_saturated || result.lateness.p99 > self.p99_us / 2.0,
             Limit::Backlog(_) => is_saturated,
             Limit::Integrity(_) | Limit::Refused(_) | Limit::Latency(_) => false,
         }
@@ -183,42 +191,44 @@ impl Bound {
 
     /// Returns whether the last seconds are so slow that the run cannot meet the limit.
     pub fn is_hopeless(&self, last: &[Second]) -> bool {
-        let is_far_off = |one: &Second| {
-            let p50 = one.publish.map_or(f64::INFINITY, |four| four[0]);
-            p50 > 2.0 * self.p99_us && (one.counts.made + one.counts.acknowledged > 0)
+        let is_far_off = |second: &Second| {
+            let p50 = second.publish.map_or(f64::INFINITY, |latency| latency.p50);
+            p50 > 2.0 * self.p99_us && (second.counts.created + second.counts.acknowledged > 0)
         };
         last.len() >= HOPELESS_SECONDS && last.iter().rev().take(HOPELESS_SECONDS).all(is_far_off)
     }
 }
 
-/// By how many records readers fell behind in the seconds that count, and how many they should have read.
-fn fell_behind(found: &Found) -> (f64, f64) {
-    let plan = &found.plan;
+/// Returns the share of the records in the measured time that the consumers did not read in it.
+fn lag_share(result: &RunResult) -> f64 {
+    let plan = &result.plan;
     if plan.consumers == 0 {
-        return (0.0, 0.0);
+        return 0.0;
     }
-    let end = plan.warmup_s + found.steady_s;
-    let is_steady =
-        |one: &&Second| one.second as f64 >= plan.warmup_s && (one.second + 1) as f64 <= end;
-    let steady = found.seconds.iter().filter(is_steady);
-    let (written, read) = steady.fold((0, 0), |(written, read), one| {
-        (written + one.counts.acknowledged, read + one.counts.received)
-    });
-    let written = written as f64 * plan.groups as f64;
-    (written - read as f64, written)
+
+    let end = plan.warmup_s + result.steady_s;
+    let is_steady = |second: &&Second| {
+        second.second as f64 >= plan.warmup_s && (second.second + 1) as f64 <= end
+    };
+    let steady = || result.seconds.iter().filter(is_steady);
+    let acknowledged: u64 = steady().map(|second| second.counts.acknowledged).sum();
+    let received: u64 = steady().map(|second| second.counts.received).sum();
+
+    let expected = acknowledged as f64 * plan.groups as f64;
+    (expected - received as f64) / expected.max(1.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Searches where rates up to `probed` hold for a while, and up to `kept` for longer.
+    /// Searches a target that passes probes up to `probed` and confirmations up to `kept`.
     fn search(start: f64, probed: f64, kept: f64) -> (Option<f64>, usize) {
         let mut search = Search::new(start, 0.05);
         for tries in 0..100 {
             match search.next() {
-                Next::Probe(rate) => search.take(rate <= probed),
-                Next::Confirm(rate) => search.take(rate <= kept),
+                Next::Probe(rate) => search.record(rate <= probed),
+                Next::Confirm(rate) => search.record(rate <= kept),
                 Next::Done(rate) => return (rate, tries),
             }
         }
@@ -228,17 +238,17 @@ mod tests {
     #[test]
     fn the_highest_rate_is_found_from_below_and_from_above() {
         for start in [10.0, 10_000.0, 5e6] {
-            for most in [3.0, 777.0, 123_456.0] {
-                let (rate, tries) = search(start, most, most);
+            for capacity in [3.0, 777.0, 123_456.0] {
+                let (rate, tries) = search(start, capacity, capacity);
                 let rate = rate.unwrap();
-                assert!(rate <= most && rate * 1.05 >= most, "{rate} of {most}");
+                assert!(rate <= capacity && rate * 1.05 >= capacity, "{rate} of {capacity}");
                 assert!(tries < 40, "{tries}");
             }
         }
     }
 
     #[test]
-    fn a_rate_that_does_not_last_is_given_up_for_one_that_does() {
+    fn failed_confirmation_lowers_the_rate() {
         let (rate, _) = search(10_000.0, 100_000.0, 80_000.0);
         assert!((60_000.0..=80_000.0).contains(&rate.unwrap()), "{rate:?}");
     }
@@ -246,7 +256,7 @@ mod tests {
     #[test]
     fn the_generators_limit_ends_the_probing() {
         let mut search = Search::new(100.0, 0.05);
-        search.take(true);
+        search.record(true);
         search.cap();
         assert_eq!(search.next(), Next::Confirm(100.0));
         search.cap();
@@ -256,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_holds_nothing_ends_the_search() {
+    fn search_ends_if_no_rate_is_sustained() {
         assert_eq!(search(10_000.0, 0.0, 0.0).0, None);
         assert_eq!(search(10_000.0, 100_000.0, 0.0).0, None, "nothing lasts");
     }

@@ -13,7 +13,7 @@ use super::keys::Keys;
 use super::schedule::{Arrivals, Step};
 use super::stamp::STAMP_BYTES;
 
-/// Bytes that may wait for the broker in one thread, by schedule. Kafka: `buffer.memory`, which is a producer's.
+/// The send buffer limit of one thread in an open loop, like Kafka's `buffer.memory`.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// The most stock producers and consumers of a run, each of which is a process.
 const STOCK_CLIENTS_MAX: usize = 16;
@@ -77,7 +77,8 @@ pub struct Plan {
     /// Whether a run without producers starts reading at the log end.
     pub reads_from_end: bool,
     /// How long a run without producers waits for more records at the log end.
-    pub patience_s: f64,
+    #[serde(rename = "patience_s")]
+    pub idle_timeout_s: f64,
     /// The maximum number of records per transaction. If this and [`Self::transaction_ms`] are 0,
     /// transactions are not used.
     pub transaction_records: u64,
@@ -86,7 +87,7 @@ pub struct Plan {
     /// The maximum bytes per partition in a fetch response, like Kafka's
     /// `max.partition.fetch.bytes`.
     pub partition_fetch_bytes: i32,
-    /// The number of initial records that [`super::found::Found::settled`] excludes.
+    /// The number of initial records that [`super::result::RunResult::settled`] excludes.
     pub warmup_records: u64,
     /// The maximum time spent waiting for a steady state before the run. 0 skips this.
     pub until_stable_s: f64,
@@ -194,7 +195,7 @@ impl Default for Plan {
             unread_max: None,
             late: 0.0,
             reads_from_end: false,
-            patience_s: 0.0,
+            idle_timeout_s: 0.0,
             transaction_records: 0,
             transaction_ms: 0.0,
             partition_fetch_bytes: 1 << 20,
@@ -233,7 +234,10 @@ impl Plan {
     /// Returns the rate of an open loop with one step.
     pub fn constant_rate(&self) -> Option<f64> {
         let Pace::Open(steps) = &self.pace else { return None };
-        steps.first().map(|step| step.rate).filter(|rate| steps.len() == 1 && *rate > 0.0)
+        match steps[..] {
+            [Step { rate, .. }] if rate > 0.0 => Some(rate),
+            _ => None,
+        }
     }
 
     /// Returns whether the load comes from stock clients.
@@ -243,6 +247,10 @@ impl Plan {
 
     /// Returns a feature of the plan that its client does not support, if any.
     pub fn client_lacks(&self) -> Option<&'static str> {
+        if !self.has_stock_clients() {
+            return None;
+        }
+
         let is_steady = self.constant_rate().is_some() && self.arrivals == Arrivals::Constant;
         let processes = self.producers + self.groups * self.consumers;
         let has_content = if self.sizes == Sizes::Lines {
@@ -257,7 +265,7 @@ impl Plan {
             (self.topic.is_some(), "stock clients with --topic"),
             (!is_steady && self.pace != Pace::Closed, "stock clients at a varying rate"),
             (
-                self.sizes.bounds().is_some_and(|it| it.0 != it.1),
+                self.sizes.bounds().is_some_and(|(min, max)| min != max),
                 "stock clients with varying sizes",
             ),
             (!has_content, "stock clients with this combination of --content and --record-size"),
@@ -268,7 +276,7 @@ impl Plan {
             (self.late > 0.0, "stock clients with a late group"),
             (self.fault.is_some(), "stock clients with a fault"),
         ];
-        lacking.into_iter().find(|it| it.0 && self.has_stock_clients()).map(|it| it.1)
+        lacking.into_iter().find_map(|(is_requested, feature)| is_requested.then_some(feature))
     }
 
     /// Returns the size of the stamp that precedes each record's content, which is 0 without
@@ -297,7 +305,7 @@ impl Plan {
     pub fn waiting_bytes_max(&self, producers: usize) -> usize {
         match self.pace {
             Pace::Open(_) | Pace::Trace { .. } => WAITING_BYTES_MAX,
-            // One batch is filled while others are on their way.
+            // One batch is being filled while the others are in flight.
             Pace::Closed => producers * (self.in_flight + 1) * self.batch_bytes.max(1024),
         }
     }

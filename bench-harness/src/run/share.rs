@@ -20,8 +20,8 @@ use super::broker::{CLIENT_ID, name_of};
 use super::consumer::verify::{Fetched, verify_batch};
 use super::group::state::Group;
 use super::link::Link;
+use super::recorder::{Bucket, Recorder, SECOND_NS};
 use super::shared::Shared;
-use super::tape::{SECOND_NS, Sheet, Tape};
 use membership::Membership;
 
 /// After the last producer has ended, consumers give up when the groups make no progress for this long.
@@ -39,7 +39,7 @@ struct Connection {
 /// All share consumers of a thread.
 pub(super) struct Worker {
     shared: Arc<Shared>,
-    tape: Tape,
+    recorder: Recorder,
     poller: Poller,
     connections: Vec<Connection>,
     /// The connections without a fetch in flight. After an error, they wait for the next poll interval.
@@ -52,10 +52,12 @@ impl Worker {
         shared: Arc<Shared>,
         groups: &[Membership],
         thread: usize,
-        sheets: Sender<Sheet>,
+        buckets: Sender<Bucket>,
     ) -> Result<Self> {
-        let (plan, map) = (&shared.plan, shared.leaders.map());
-        let (poller, mut connections) = (Poller::new(1024)?, Vec::new());
+        let plan = &shared.plan;
+        let map = shared.leaders.map();
+        let poller = Poller::new(1024)?;
+        let mut connections = Vec::new();
         for (group, consumer) in plan.members().skip(thread).step_by(plan.threads) {
             let Membership { topic_id, member_ids, .. } = &groups[group];
             for (broker, address) in map.brokers.iter().enumerate() {
@@ -68,45 +70,59 @@ impl Worker {
                 connections.push(Connection { group, link, session });
             }
         }
-        let (tape, idle) =
-            (Tape::new(plan.threads + thread, sheets), (0..connections.len()).collect());
-        Ok(Self { shared, tape, poller, connections, idle })
+
+        let recorder = Recorder::new(plan.threads + thread, buckets);
+        let idle = (0..connections.len()).collect();
+        Ok(Self { shared, recorder, poller, connections, idle })
     }
 
     /// Consumes until all records are acknowledged. Returns `false` if the run was interrupted.
     pub(super) fn run(mut self, start_ns: u64) -> Result<bool> {
-        self.tape.begin(start_ns);
+        self.recorder.begin(start_ns);
         let result = self.consume().context("a share consumer failed");
         self.shared.stop.fetch_or(result.is_err(), Ordering::Relaxed);
-        self.tape.finish();
+        self.recorder.finish();
         result
     }
 
     fn consume(&mut self) -> Result<bool> {
         let shared = Arc::clone(&self.shared);
-        let (mut last_confirmed, mut progress_ns, mut retry_ns) = (0, sys::mono().0, 0);
+        let mut last_confirmed = 0;
+        let mut progress_ns = sys::mono().0;
+        let mut retry_ns = 0;
         loop {
             let now = sys::mono().0;
-            self.tape.turn(now);
+            self.recorder.advance(now);
             shared.groups.iter().try_for_each(Group::check)?;
+
             let is_over = shared.producing.load(Ordering::Acquire) == 0;
-            let confirmed = shared.groups.iter().map(|it| it.confirmed.load(Ordering::Relaxed));
+            let confirmed =
+                shared.groups.iter().map(|group| group.confirmed.load(Ordering::Relaxed));
             let confirmed = confirmed.min().unwrap_or(0);
             let missing = shared.acknowledged.load(Ordering::Relaxed).saturating_sub(confirmed);
             if is_over && (missing == 0 || shared.stop.load(Ordering::Relaxed)) {
                 return Ok(missing == 0);
             }
+
             if !is_over || confirmed > last_confirmed {
-                (last_confirmed, progress_ns) = (confirmed, now);
+                last_confirmed = confirmed;
+                progress_ns = now;
             } else if now - progress_ns > STALL_NS_MAX {
-                self.tape.sheet.errors.insert("acknowledgement not confirmed".to_owned(), missing);
+                self.recorder
+                    .bucket
+                    .errors
+                    .insert("acknowledgement not confirmed".to_owned(), missing);
                 return Ok(true);
             }
+
             if now >= retry_ns {
                 retry_ns = now + POLL_NS;
-                std::mem::take(&mut self.idle).into_iter().try_for_each(|it| self.fetch(it))?;
+                std::mem::take(&mut self.idle)
+                    .into_iter()
+                    .try_for_each(|index| self.fetch(index))?;
             }
-            let wait = self.tape.sheet_ends().saturating_sub(now).min(POLL_NS);
+
+            let wait = self.recorder.bucket_end().saturating_sub(now).min(POLL_NS);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
                 self.serve(usize::try_from(event.data)?)?;
@@ -125,6 +141,7 @@ impl Worker {
         let Connection { link, session, .. } = &mut self.connections[index];
         link.flush(&self.poller, index as u64)?;
         let version = link.versions.of::<ShareFetchRequest>(VERSION_MAX)?;
+
         while link.receive()? {
             let Some(frame) = link.frame()? else { continue };
             let (_, response) = read_response::<ShareFetchRequest>(frame, version)
@@ -134,9 +151,10 @@ impl Worker {
             if outcome.errors.is_empty() {
                 return self.fetch(index);
             }
+
             for error in outcome.errors {
                 let reason = format!("share fetch failed: {}", name_of(error.code()));
-                *self.tape.sheet.errors.entry(reason).or_default() += 1;
+                *self.recorder.bucket.errors.entry(reason).or_default() += 1;
             }
             self.idle.push(index);
             break;
@@ -148,23 +166,32 @@ impl Worker {
         let Connection { group, ref mut session, .. } = self.connections[index];
         let now = sys::mono().0;
         self.shared.groups[group].confirmed.fetch_add(outcome.confirmed, Ordering::Relaxed);
+
         for delivery in &outcome.deliveries {
             let partition = delivery.partition.1;
             let mut consumed = self.shared.groups[group].partition(partition);
             for range in &delivery.acquired {
-                let (from, last) = (range.first_offset, range.last_offset);
+                let from = range.first_offset;
+                let last = range.last_offset;
                 let fetched = Fetched { group, partition, from, last, now };
                 for view in BatchIter::new(&delivery.records) {
                     if view.header.next_offset().0 > from && view.header.base_offset.0 <= last {
-                        verify_batch(&self.shared, &mut consumed, &mut self.tape, &view, fetched);
+                        verify_batch(
+                            &self.shared,
+                            &mut consumed,
+                            &mut self.recorder,
+                            &view,
+                            fetched,
+                        );
                     }
                 }
                 session.acknowledge(delivery.partition, from..=last, Acknowledgement::Accept);
             }
         }
+
         if !outcome.deliveries.is_empty() {
-            self.tape.sheet.counts.fetches += 1;
-            self.tape.moved(now);
+            self.recorder.bucket.counts.fetches += 1;
+            self.recorder.record_activity(now);
         }
     }
 }

@@ -14,39 +14,34 @@ use super::setup::Plan;
 use super::trace::Trace;
 use crate::security::Security;
 
-/// The most time between the start of the threads and the first record, ns.
+/// The time that the threads get to start before the first record is due.
 pub(super) const HEAD_START_NS: u64 = 20_000_000;
 
-/// What the threads of a run share.
+/// The state that the threads of a run share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    /// What was asked for.
     pub(super) plan: Plan,
-    /// Its codec.
     pub(super) codec: Codec,
-    /// The broker that was named.
     pub(super) security: Security,
-    /// The topic.
     pub(super) topic: String,
-    /// Whether only this run writes to it.
+    /// Whether only this run writes to the topic.
     pub(super) is_own_topic: bool,
-    /// Who leads its partitions.
     pub(super) leaders: Leaders,
-    /// By partition: the offset that the run's first record gets, if nobody else writes.
+    /// The offset at which the run starts in each partition.
     pub(super) from: Vec<i64>,
-    /// This run's mark in its records.
+    /// The ID of the run in its records.
     pub(super) run: u32,
-    /// What records hold.
+    /// The source of the records' content.
     pub(super) pool: Arc<Pool>,
-    /// Each one's headers, as they are written.
+    /// The encoded headers of each record.
     pub(super) headers: Vec<u8>,
-    /// What is played back; empty if nothing is.
+    /// The trace to play back, which is empty without playback.
     pub(super) trace: Arc<Trace>,
-    /// Set when the load is to end.
+    /// Whether the load must end.
     pub(super) stop: AtomicBool,
-    /// Producers that have not ended.
+    /// The number of producer threads that are still running.
     pub(super) producing: AtomicU64,
-    /// Records that were acknowledged up to now.
+    /// The number of acknowledged records so far.
     pub(super) acknowledged: AtomicU64,
     /// The consumer groups.
     pub(super) groups: Vec<Group>,

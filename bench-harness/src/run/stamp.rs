@@ -31,7 +31,7 @@ impl Stamp {
         bytes[4..8].copy_from_slice(&self.producer.to_be_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_be_bytes());
         bytes[16..24].copy_from_slice(&self.due_ns.to_be_bytes());
-        let crc = sum(&bytes[..CRC_AT], key, content);
+        let crc = checksum(&bytes[..CRC_AT], key, content);
         bytes[CRC_AT..].copy_from_slice(&crc.to_be_bytes());
         bytes
     }
@@ -39,11 +39,13 @@ impl Stamp {
     /// Decodes the stamp of a value. It fails if the record is corrupt or was never stamped.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, Damaged> {
         let (stamp, content) = value.split_first_chunk::<STAMP_BYTES>().ok_or(Damaged)?;
-        let word = |at: usize| u32::from_be_bytes([0, 1, 2, 3].map(|byte| stamp[at + byte]));
-        if word(CRC_AT) != sum(&stamp[..CRC_AT], key, content) {
+        let word =
+            |position: usize| u32::from_be_bytes([0, 1, 2, 3].map(|byte| stamp[position + byte]));
+        if word(CRC_AT) != checksum(&stamp[..CRC_AT], key, content) {
             return Err(Damaged);
         }
-        let long = |at: usize| u64::from(word(at)) << 32 | u64::from(word(at + 4));
+        let long =
+            |position: usize| u64::from(word(position)) << 32 | u64::from(word(position + 4));
         Ok(Self { run: word(0), producer: word(4), number: long(8), due_ns: long(16) })
     }
 }
@@ -52,8 +54,8 @@ impl Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damaged;
 
-/// The parts' checksums in one. Turned, so that equal bytes in two parts do not cancel each other.
-fn sum(stamp: &[u8], key: &[u8], content: &[u8]) -> u32 {
+/// Combines the checksums of the parts. They are rotated, so that equal parts do not cancel out.
+fn checksum(stamp: &[u8], key: &[u8], content: &[u8]) -> u32 {
     crc32c(stamp) ^ crc32c(key).rotate_left(11) ^ crc32c(content).rotate_left(21)
 }
 
@@ -62,16 +64,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_changed_byte_is_seen() {
+    fn any_corrupted_byte_is_detected() {
         let stamp = Stamp { run: 7, producer: 3, number: 1 << 40, due_ns: 12_345 };
         let mut value = stamp.encode(b"key", b"content").to_vec();
         value.extend_from_slice(b"content");
+
         assert_eq!(Stamp::decode(b"key", &value), Ok(stamp));
         assert_eq!(Stamp::decode(b"kez", &value), Err(Damaged));
-        for at in 0..value.len() {
-            value[at] ^= 1;
-            assert_eq!(Stamp::decode(b"key", &value), Err(Damaged), "byte {at}");
-            value[at] ^= 1;
+
+        for position in 0..value.len() {
+            value[position] ^= 1;
+            assert_eq!(Stamp::decode(b"key", &value), Err(Damaged), "byte {position}");
+            value[position] ^= 1;
         }
         assert_eq!(Stamp::decode(b"key", &value[..20]), Err(Damaged));
     }

@@ -21,15 +21,15 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use millrace_uring::sys;
 
 use super::broker::Broker;
-use super::found::{Found, Integrity, Progress};
+use super::collector::Collector;
 use super::group::{JOIN_TIMEOUT, coordinator};
 use super::leaders::LATEST;
-use super::log::Log;
 use super::producer::wall_ms;
 use super::quota::Quota;
+use super::recorder::{Bucket, SECOND_NS};
+use super::result::{Integrity, Progress, RunResult};
 use super::schedule::nanos;
 use super::shared::Shared;
-use super::tape::{SECOND_NS, Sheet};
 use super::target::Target;
 use super::watch::{Watch, threads_of};
 use crate::meter::SyscallCounter;
@@ -39,68 +39,78 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3 * REPORT_INTERVAL_MS);
 /// How long producers may take to finish their schedule, and consumers may make no progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) fn play(
+pub(super) fn run_load(
     target: &Target,
     shared: &Shared,
     stop: &AtomicBool,
     mut on_second: &mut dyn FnMut(Progress<'_>),
-) -> Result<(Found, Integrity)> {
+) -> Result<(RunResult, Integrity)> {
     let plan = &shared.plan;
     let launcher = Launcher::new(shared)?;
-    let consumers = plan.members().map(|it| launcher.consumer(shared, &shared.groups[it.0].id));
+    let consumers =
+        plan.members().map(|(group, _)| launcher.consumer(shared, &shared.groups[group].id));
     let consumers = consumers.collect::<Result<Vec<_>>>()?;
-    for group in shared.groups.iter().filter(|_| plan.consumers > 0) {
-        await_clients("the consumers did not join their group", &consumers, stop, || {
-            coordinator::is_complete(shared, &group.id).unwrap_or(false)
-        })?;
+    if plan.consumers > 0 {
+        for group in &shared.groups {
+            await_clients("the consumers did not join their group", &consumers, stop, || {
+                coordinator::is_complete(shared, &group.id).unwrap_or(false)
+            })?;
+        }
     }
+
     let quota = Quota::apply(target, plan)?;
     let producers = (0..plan.producers).map(|_| launcher.producer(shared));
     let producers = producers.collect::<Result<Vec<_>>>()?;
     await_clients("no record was acknowledged", &producers, stop, || {
-        producers.iter().all(|it| it.output().records > 0)
+        producers.iter().all(|producer| producer.output().records > 0)
     })?;
 
     let mut watch = target.watch(&target.bootstrap);
-    let calls = watch.as_ref().filter(|_| plan.counts_calls).map(Watch::count_calls);
-    let ((sheets, written), start_ns) = (channel(), sys::mono().0);
-    let mut log = Log::new(plan, start_ns);
+    let calls = if plan.counts_calls { watch.as_ref().map(Watch::count_calls) } else { None };
+    let (buckets, receiver) = channel();
+    let start_ns = sys::mono().0;
+    let mut collector = Collector::new(plan, start_ns);
     std::thread::scope(|scope| {
-        scope.spawn(|| sample(shared, &launcher, &producers, &consumers, start_ns, sheets));
-        log.follow(&written, &shared.stop, stop, watch.as_mut(), &mut on_second);
+        scope.spawn(|| sample(shared, &launcher, &producers, &consumers, start_ns, buckets));
+        collector.follow(&receiver, &shared.stop, stop, watch.as_mut(), &mut on_second);
     });
-    let mut found = log.finish(plan, watch.as_ref(), calls.and_then(SyscallCounter::finish));
-    found.verdicts.extend(quota.and_then(Quota::finish));
+    let mut result = collector.finish(plan, watch.as_ref(), calls.and_then(SyscallCounter::finish));
+    result.verdicts.extend(quota.and_then(Quota::finish));
 
-    let begun = Instant::now();
-    let is_waiting = || begun.elapsed() < DRAIN_TIMEOUT && !stop.load(Ordering::Relaxed);
+    let started = Instant::now();
+    let is_waiting = || started.elapsed() < DRAIN_TIMEOUT && !stop.load(Ordering::Relaxed);
     while plan.constant_rate().is_some()
-        && !producers.iter().all(Process::has_ended)
+        && !producers.iter().all(Process::has_exited)
         && is_waiting()
     {
         std::thread::sleep(POLL_INTERVAL);
     }
+
     let latencies: Option<Vec<_>> =
-        producers.iter().map(|it| it.output().latency.clone()).collect();
+        producers.iter().map(|producer| producer.output().latency.clone()).collect();
     let slowest = latencies.into_iter().flatten().max_by(|a, b| a.p99.total_cmp(&b.p99));
+
     for process in producers.iter().chain(&consumers) {
         for (reason, count) in &process.output().errors {
-            *found.errors.entry(reason.clone()).or_default() += count;
+            *result.errors.entry(reason.clone()).or_default() += count;
         }
-        if process.has_ended() && process.output().latency.is_none() {
-            *found.errors.entry(format!("client exited: {}", process.messages())).or_default() += 1;
+        if process.has_exited() && process.output().latency.is_none() {
+            *result.errors.entry(format!("client exited: {}", process.messages())).or_default() +=
+                1;
         }
     }
-    let (acknowledged, is_exact) =
-        (records(&producers), slowest.is_some() && found.errors.is_empty());
+
+    let acknowledged = records(&producers);
+    let is_exact = slowest.is_some() && result.errors.is_empty();
     drop(producers);
-    found.publish = slowest.unwrap_or_default();
+    result.publish = slowest.unwrap_or_default();
+
     let mut integrity = drain(shared, &consumers, stop)?;
     integrity.lost = acknowledged.saturating_sub(integrity.checked);
     if is_exact {
-        integrity.doubled += integrity.checked.saturating_sub(acknowledged);
+        integrity.duplicated += integrity.checked.saturating_sub(acknowledged);
     }
-    Ok((found, integrity))
+    Ok((result, integrity))
 }
 
 /// Waits until `is_ready`, and fails with a client's messages if it exits or reports an error first.
@@ -110,24 +120,33 @@ fn await_clients(
     stop: &AtomicBool,
     is_ready: impl Fn() -> bool,
 ) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        let is_late = begun.elapsed() > 2 * JOIN_TIMEOUT;
-        let failed =
-            clients.iter().find(|it| is_late || it.has_ended() || !it.output().errors.is_empty());
+        let is_late = started.elapsed() > 2 * JOIN_TIMEOUT;
+        let failed = clients
+            .iter()
+            .find(|client| is_late || client.has_exited() || !client.output().errors.is_empty());
         if is_ready() {
             return Ok(());
         }
         if let Some(client) = failed {
             bail!("{failure}:\n{}", client.messages());
         }
+
         ensure!(!stop.load(Ordering::Relaxed), "interrupted");
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 fn records(clients: &[Process]) -> u64 {
-    clients.iter().map(|it| it.output().records).sum()
+    clients.iter().map(|client| client.output().records).sum()
+}
+
+/// The counters of all clients at one moment.
+struct ClientCounters {
+    sent: u64,
+    received: u64,
+    cpu_ns_by_thread: BTreeMap<usize, u64>,
 }
 
 /// Sends the clients' progress and the CPU time of their threads for each second of the load.
@@ -137,35 +156,47 @@ fn sample(
     producers: &[Process],
     consumers: &[Process],
     start_ns: u64,
-    sheets: Sender<Sheet>,
+    buckets: Sender<Bucket>,
 ) {
     let read = || {
-        let threads = producers.iter().chain(consumers).flat_map(|it| threads_of(it.pid()));
-        (records(producers), records(consumers), threads.collect::<BTreeMap<_, _>>())
+        let threads = producers.iter().chain(consumers).flat_map(|client| threads_of(client.pid()));
+        ClientCounters {
+            sent: records(producers),
+            received: records(consumers),
+            cpu_ns_by_thread: threads.collect(),
+        }
     };
+
     let load_ns = nanos(shared.plan.load_s());
     let mut before = read();
     for second in 0..load_ns.div_ceil(SECOND_NS) {
         let end_ns = start_ns + load_ns.min((second + 1) * SECOND_NS);
         let is_stopped = || shared.stop.load(Ordering::Relaxed);
-        while let Some(left) = end_ns.checked_sub(sys::mono().0).filter(|_| !is_stopped()) {
+        while let Some(left) = end_ns.checked_sub(sys::mono().0)
+            && !is_stopped()
+        {
             std::thread::sleep(Duration::from_nanos(left).min(POLL_INTERVAL));
         }
-        let (after, mut sheet) = (read(), Sheet::new(0, second));
-        let (sent, received) = (after.0.saturating_sub(before.0), after.1.saturating_sub(before.1));
-        let counts = &mut sheet.counts;
-        counts.made = sent;
+
+        let after = read();
+        let sent = after.sent.saturating_sub(before.sent);
+        let received = after.received.saturating_sub(before.received);
+
+        let mut bucket = Bucket::new(0, second);
+        let counts = &mut bucket.counts;
+        counts.created = sent;
         counts.acknowledged = sent;
         counts.acknowledged_bytes = launcher.bytes_of(sent);
         counts.received = received;
         counts.received_bytes = launcher.bytes_of(received);
 
-        let threads = after.2.iter().map(|(thread, cpu_ns)| {
-            let mut sheet = Sheet::new(*thread, second);
-            sheet.counts.cpu_ns = cpu_ns.saturating_sub(*before.2.get(thread).unwrap_or(&0));
-            sheet
+        let threads = after.cpu_ns_by_thread.iter().map(|(thread, cpu_ns)| {
+            let mut bucket = Bucket::new(*thread, second);
+            bucket.counts.cpu_ns =
+                cpu_ns.saturating_sub(*before.cpu_ns_by_thread.get(thread).unwrap_or(&0));
+            bucket
         });
-        if threads.chain([sheet]).any(|it| sheets.send(it).is_err()) || is_stopped() {
+        if threads.chain([bucket]).any(|bucket| buckets.send(bucket).is_err()) || is_stopped() {
             return;
         }
         before = after;
@@ -178,21 +209,26 @@ fn sample(
 /// one more record is therefore written for the next consumer.
 fn drain(shared: &Shared, consumers: &[Process], stop: &AtomicBool) -> Result<Integrity> {
     let members = shared.plan.consumers.max(1);
-    let (mut probes, mut least_unread, mut advanced_at) = (0, u64::MAX, Instant::now());
+    let mut probes = 0;
+    let mut least_unread = u64::MAX;
+    let mut advanced_at = Instant::now();
     loop {
         std::thread::sleep(POLL_INTERVAL);
         let consumed: Vec<u64> = consumers.chunks(members).map(records).collect();
         let ends = shared.leaders.map().offsets(&shared.topic, LATEST, &shared.security)?;
         let stored = ends.iter().sum::<i64>() as u64;
-        let unread = consumed.iter().map(|it| stored.saturating_sub(*it)).sum();
+        let unread = consumed.iter().map(|count| stored.saturating_sub(*count)).sum();
+
         let timeout = if stop.load(Ordering::Relaxed) { DRAIN_TIMEOUT / 10 } else { DRAIN_TIMEOUT };
         if unread == 0 || advanced_at.elapsed() > timeout {
-            let doubled = consumed.iter().map(|it| it.saturating_sub(stored)).sum();
+            let duplicated = consumed.iter().map(|count| count.saturating_sub(stored)).sum();
             let checked = stored.saturating_sub(probes as u64);
-            return Ok(Integrity { checked, doubled, unread, ..Integrity::default() });
+            return Ok(Integrity { checked, duplicated, unread, ..Integrity::default() });
         }
+
         if unread < least_unread {
-            (least_unread, advanced_at) = (unread, Instant::now());
+            least_unread = unread;
+            advanced_at = Instant::now();
         } else {
             // This is the first partition that the range assignor gives to that consumer.
             let next = probes % members.min(ends.len());
@@ -206,13 +242,18 @@ fn drain(shared: &Shared, consumers: &[Process], stop: &AtomicBool) -> Result<In
 fn probe(shared: &Shared, partition: usize) -> Result<bool> {
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(wall_ms(), None, Some(&[]), &[]);
-    let (index, records) = (i32::try_from(partition)?, Some(batch.build()?));
-    let (name, partition_data) =
-        (shared.topic.clone(), vec![PartitionProduceData { index, records }]);
+    let index = i32::try_from(partition)?;
+    let records = Some(batch.build()?);
+    let name = shared.topic.clone();
+    let partition_data = vec![PartitionProduceData { index, records }];
     let topic_data = vec![TopicProduceData { name, partition_data, ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 20_000, topic_data, ..Default::default() };
+
     let map = shared.leaders.map();
     let mut leader = Broker::connect(&map.brokers[map.leaders[partition]], &shared.security)?;
     let topics = leader.call(&request, 12)?.responses;
-    Ok(topics.iter().flat_map(|it| &it.partition_responses).all(|it| it.error_code == 0))
+    Ok(topics
+        .iter()
+        .flat_map(|topic| &topic.partition_responses)
+        .all(|partition| partition.error_code == 0))
 }

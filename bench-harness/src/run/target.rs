@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::broker::PARTITIONS_MAX;
 use super::fault::Fault;
-use super::injection::Own;
+use super::injection::ManagedServer;
 use super::protocol::Protocol;
 use super::setup::Plan;
 use super::watch::Watch;
@@ -22,7 +22,7 @@ pub struct Target {
     /// The process to monitor, if it is not the listening one.
     pub pid: Option<u32>,
     /// The server, if this program has started it. Faults are injected only into such a server.
-    pub own: Option<Arc<Own>>,
+    pub managed: Option<Arc<ManagedServer>>,
 }
 
 impl Target {
@@ -31,31 +31,32 @@ impl Target {
         Protocol::named(self.bootstrap.split_once("://")?.0)
     }
 
-    /// Watches its process, if that is known or listens at `address` on this machine.
+    /// Monitors the target's process, if it is known or listens at `address` on this machine.
     pub(super) fn watch(&self, address: &str) -> Option<Watch> {
-        let known = self.own.clone().map(Watch::own).or(self.pid.map(Watch::process));
-        known.or_else(|| Watch::listener(address))
+        let configured = self.managed.clone().map(Watch::managed).or(self.pid.map(Watch::process));
+        configured.or_else(|| Watch::listener(address))
     }
 
     /// Returns a feature of `plan` that this target does not support, if any.
     pub fn lacks(&self, plan: &Plan) -> Option<&'static str> {
-        let is_baseline = self.own.as_ref().is_some_and(|own| own.is_baseline());
-        let is_secured = self.security.tls.is_some() || self.security.credentials.is_some();
+        let is_baseline = self.managed.as_ref().is_some_and(|server| server.is_baseline());
+        let has_security = self.security.tls.is_some() || self.security.credentials.is_some();
         let has_broker_fault = plan.fault.is_some_and(|fault| fault != Fault::Rebalance);
         let has_topic_options =
             plan.topic.is_some() || !plan.topic_configs.is_empty() || plan.replicas > 1;
         let has_quota = plan.cpu_quota.is_some();
+
         let lacking = [
             (
-                has_broker_fault && self.own.is_none(),
+                has_broker_fault && self.managed.is_none(),
                 "this fault, which needs a broker that this program starts: use `--target millrace` or `--target kafka`",
             ),
             (
-                has_quota && self.own.is_none(),
+                has_quota && self.managed.is_none(),
                 "a CPU quota, which needs `--target millrace`, `kafka` or `relay`",
             ),
             (has_quota && has_broker_fault, "a CPU quota together with a fault"),
-            (is_secured && plan.has_stock_clients(), "stock clients with TLS or SASL"),
+            (has_security && plan.has_stock_clients(), "stock clients with TLS or SASL"),
             (is_baseline && (plan.joins_groups() || plan.is_queue()), "consumer groups"),
             (
                 is_baseline && (has_broker_fault || plan.has_transactions()),
@@ -64,7 +65,10 @@ impl Target {
             (is_baseline && has_topic_options, "a named topic, topic settings or replicas"),
             (is_baseline && plan.partitions > PARTITIONS_MAX, "more than 5,000 partitions"),
         ];
-        let of_protocol = self.protocol().and_then(|it| it.lacks(plan));
-        of_protocol.or(plan.client_lacks()).or(lacking.into_iter().find(|it| it.0).map(|it| it.1))
+
+        let of_protocol = self.protocol().and_then(|protocol| protocol.lacks(plan));
+        let of_target =
+            lacking.into_iter().find_map(|(is_requested, feature)| is_requested.then_some(feature));
+        of_protocol.or(plan.client_lacks()).or(of_target)
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::found::{Found, Latency, Second};
-use super::max::{Maximum, Tried};
+use super::max::{Maximum, RateTrial};
+use super::result::{Latency, Percentiles, RunResult, Second};
 use super::setup::{Pace, Plan};
 use super::stock::changed_properties;
 use crate::figures::Figures;
@@ -28,43 +28,45 @@ pub fn plan_line(plan: &Plan) -> String {
     };
     let size = match plan.sizes.bounds() {
         None => "lines".to_owned(),
-        Some((least, most)) if least == most => format!("{least} B"),
-        Some((least, most)) => format!("{least} to {most} B"),
+        Some((min, max)) if min == max => format!("{min} B"),
+        Some((min, max)) => format!("{min} to {max} B"),
     };
     let acks = if plan.acks == -1 { "all".to_owned() } else { plan.acks.to_string() };
-    let mut rest = String::new();
+
+    let mut extras = String::new();
     for (key, value) in &plan.topic_configs {
         // Writing to a string does not fail.
-        let _written = write!(rest, ", {key}={value}");
+        let _written = write!(extras, ", {key}={value}");
     }
     if plan.headers.count > 0 {
         let _written =
-            write!(rest, "; {} headers of {} B", plan.headers.count, plan.headers.value_bytes);
+            write!(extras, "; {} headers of {} B", plan.headers.count, plan.headers.value_bytes);
     }
     if let Some(fault) = plan.fault {
-        let _written = write!(rest, "; fault {fault}");
+        let _written = write!(extras, "; fault {fault}");
     }
     if plan.transaction_records > 0 {
-        let _written = write!(rest, "; transactions of {} records", plan.transaction_records);
+        let _written = write!(extras, "; transactions of {} records", plan.transaction_records);
     }
     if plan.transaction_ms > 0.0 {
-        let _written = write!(rest, "; transactions of {} ms", plan.transaction_ms);
+        let _written = write!(extras, "; transactions of {} ms", plan.transaction_ms);
     }
     if plan.late > 0.0 {
         let _written =
-            write!(rest, "; the last group starts after {:.0} s", plan.late * plan.load_s());
+            write!(extras, "; the last group starts after {:.0} s", plan.late * plan.load_s());
     }
     if plan.pins_producers {
-        rest.push_str("; one partition per producer");
+        extras.push_str("; one partition per producer");
     }
     if plan.joins_groups() {
-        rest.push_str("; group protocol");
+        extras.push_str("; group protocol");
     } else if plan.is_queue() {
-        rest.push_str("; competing consumers");
+        extras.push_str("; competing consumers");
     }
     if let Some(cores) = plan.cpu_quota {
-        let _written = write!(rest, "; broker limited to {cores} cores");
+        let _written = write!(extras, "; broker limited to {cores} cores");
     }
+
     let settings = if plan.has_stock_clients() {
         let defaults = format!("{} clients with their defaults", plan.client.name());
         [vec![defaults], changed_properties(plan)].concat().join(", ")
@@ -75,48 +77,52 @@ pub fn plan_line(plan: &Plan) -> String {
             plan.codec, plan.linger_ms
         )
     };
+
     format!(
-        "{load}; {size} each, {keys}; {} producers, {} x {} consumers, {} partitions; {settings}{rest}",
+        "{load}; {size} each, {keys}; {} producers, {} x {} consumers, {} partitions; {settings}{extras}",
         plan.producers, plan.groups, plan.consumers, plan.partitions,
     )
 }
 
 /// Returns the full report.
-pub fn report(found: &Found) -> String {
+pub fn report(result: &RunResult) -> String {
     let mut out = String::new();
     // Writing to a string does not fail.
-    for verdict in &found.verdicts {
+    for verdict in &result.verdicts {
         let mark = verdict.state.mark();
-        let _written = writeln!(out, "{mark} {}: {}", verdict.about, verdict.says);
+        let _written = writeln!(out, "{mark} {}: {}", verdict.check, verdict.explanation);
     }
-    if found.is_interrupted {
+    if result.is_interrupted {
         let _written =
             writeln!(out, "The run ended early. The results cover only the completed part.");
     }
-    for example in found.integrity.examples.iter().take(8) {
+    for example in result.integrity.examples.iter().take(8) {
         let _written = writeln!(out, "          {example}");
     }
-    let _written = writeln!(out, "\n{}: {}", found.target, plan_line(&found.plan));
+
+    let _written = writeln!(out, "\n{}: {}", result.target, plan_line(&result.plan));
     for (name, latency) in [
-        ("publish", &found.publish),
-        ("end-to-end", &found.end_to_end),
-        ("request only", &found.service),
-        ("generator delay", &found.lateness),
+        ("publish", &result.publish),
+        ("end-to-end", &result.end_to_end),
+        ("request only", &result.service),
+        ("generator delay", &result.lateness),
     ] {
         if latency.count > 0 {
             let _written = writeln!(out, "{name:>16}  {}", latency_line(latency));
         }
     }
-    let _written = writeln!(out, "{:>16}  {}", "throughput", throughput_line(found));
-    if let Some(seconds) = found.caught_up_s() {
+    let _written = writeln!(out, "{:>16}  {}", "throughput", throughput_line(result));
+
+    if let Some(seconds) = result.caught_up_s() {
         let _written =
             writeln!(out, "{:>16}  {seconds:.0} s after it started reading", "caught up");
     }
-    for event in &found.events {
-        let _written = writeln!(out, "{:>14.2} s  the target {}", event.at_s, event.what);
+    for event in &result.events {
+        let _written = writeln!(out, "{:>14.2} s  the target {}", event.at_s, event.kind);
     }
-    if let Some(us) = found.rebalance_us() {
-        let (count, repeated) = (found.totals.assignments, found.totals.redelivered);
+    if let Some(us) = result.rebalance_us() {
+        let count = result.totals.assignments;
+        let repeated = result.totals.redelivered;
         let _written = writeln!(
             out,
             "{:>16}  {count} assignments after {} on average; {repeated} uncommitted records repeated",
@@ -124,16 +130,17 @@ pub fn report(found: &Found) -> String {
             time(us)
         );
     }
-    if let Some(process) = &found.process {
-        let gb = found.totals.acknowledged_bytes.max(found.totals.received_bytes) as f64 / 1e9;
-        let million = found.totals.acknowledged.max(found.totals.received) as f64 / 1e6;
+
+    if let Some(process) = &result.process {
+        let gb = result.totals.acknowledged_bytes.max(result.totals.received_bytes) as f64 / 1e9;
+        let million = result.totals.acknowledged.max(result.totals.received) as f64 / 1e6;
         let _written = writeln!(
             out,
             "{:>16}  {:.2} CPU-s ({:.2} CPUs), {:.2} CPU-s/GB, {:.2} CPU-s per million \
              records; {} of memory excluding the page cache",
             process.name,
             process.cpu_s,
-            process.cpu_s / found.steady_s.max(1e-9),
+            process.cpu_s / result.steady_s.max(1e-9),
             process.cpu_s / gb.max(1e-9),
             process.cpu_s / million.max(1e-9),
             bytes(process.anonymous_max as f64)
@@ -142,14 +149,15 @@ pub fn report(found: &Found) -> String {
             let _written = writeln!(out, "{:>16}  {calls:.3} per record", "system calls");
         }
     }
-    let generator = found.totals.cpu_ns as f64 / 1e9 / found.steady_s.max(1e-9);
+
+    let generator = result.totals.cpu_ns as f64 / 1e9 / result.steady_s.max(1e-9);
     let _written = writeln!(out, "{:>16}  {generator:.2} CPUs", "generator");
     out
 }
 
 fn latency_line(latency: &Latency) -> String {
     let Latency { p50, p95, p99, p999, p9999, max, .. } = latency;
-    let all = [
+    let percentiles = [
         ("p50", p50),
         ("p95", p95),
         ("p99", p99),
@@ -158,14 +166,15 @@ fn latency_line(latency: &Latency) -> String {
         ("max", max),
     ];
     // Stock clients do not report the p99.99.
-    let known = all.iter().filter(|(name, us)| *name != "p99.99" || **us > 0.0);
-    known.map(|(name, us)| format!("{name} {}", time(**us))).collect::<Vec<_>>().join("  ")
+    let reported = percentiles.iter().filter(|(name, us)| *name != "p99.99" || **us > 0.0);
+    reported.map(|(name, us)| format!("{name} {}", time(**us))).collect::<Vec<_>>().join("  ")
 }
 
-fn throughput_line(found: &Found) -> String {
-    let counts = &found.totals;
-    let per_s = |count: u64| count as f64 / found.steady_s.max(1e-9);
+fn throughput_line(result: &RunResult) -> String {
+    let counts = &result.totals;
+    let per_s = |count: u64| count as f64 / result.steady_s.max(1e-9);
     let batch = counts.batch_bytes as f64 / counts.batches.max(1) as f64;
+
     let mut parts = Vec::new();
     if counts.acknowledged > 0 {
         let records = short(per_s(counts.acknowledged));
@@ -192,7 +201,8 @@ fn throughput_line(found: &Found) -> String {
 
 /// Returns the progress line for one second.
 pub fn second_line(second: &Second) -> String {
-    let p99 = |four: Option<[f64; 4]>| four.map_or("-".to_owned(), |four| time(four[1]));
+    let p99 =
+        |latency: Option<Percentiles>| latency.map_or("-".to_owned(), |latency| time(latency.p99));
     format!(
         "{} records/s  p99 {}  end-to-end {}",
         short(second.counts.acknowledged.max(second.counts.received) as f64),
@@ -202,10 +212,10 @@ pub fn second_line(second: &Second) -> String {
 }
 
 /// Describes a tested rate in one line.
-pub fn tried_line(tried: &Tried) -> String {
-    let outcome = tried.limit.as_ref().map_or("sustained", |limit| limit.says());
-    let long = if tried.is_confirmation { " (confirmation)" } else { "" };
-    format!("{:>8} records/s{long}: {outcome}", short(tried.rate))
+pub fn tried_line(tried: &RateTrial) -> String {
+    let outcome = tried.limit.as_ref().map_or("sustained", |limit| limit.description());
+    let suffix = if tried.is_confirmation { " (confirmation)" } else { "" };
+    format!("{:>8} records/s{suffix}: {outcome}", short(tried.rate))
 }
 
 /// Describes the result of a search in one line.
@@ -217,11 +227,12 @@ pub fn maximum_line(maximum: &Maximum) -> String {
             short(rate)
         )
     });
-    let Some(Tried { rate, found, .. }) = maximum.confirmation() else {
+    let Some(RateTrial { rate, result, .. }) = maximum.confirmation() else {
         return format!("no rate kept the p99 below {bound}{caveat}");
     };
-    let volume = found.totals.acknowledged_bytes as f64 / found.steady_s.max(1e-9);
-    let p99 = time(found.publish.p99);
+
+    let volume = result.totals.acknowledged_bytes as f64 / result.steady_s.max(1e-9);
+    let p99 = time(result.publish.p99);
     format!(
         "{} records/s ({}/s) with a p99 of {p99}, limit {bound}{caveat}",
         short(*rate),
@@ -233,22 +244,22 @@ pub fn maximum_line(maximum: &Maximum) -> String {
 pub fn tried_figures(maximum: &Maximum) -> Figures {
     let columns =
         ["records/s", "bytes/s", "p50", "p99", "p99.9", "end-to-end p99", "CPUs", "outcome"];
-    let rows = maximum.tried.iter().map(|one| {
-        let found = &one.found;
-        let seconds = found.steady_s.max(1e-9);
-        let read = Some(&found.end_to_end).filter(|latency| latency.count > 0);
-        let cpus = found.process.as_ref().map(|process| format!("{:.2}", process.cpu_s / seconds));
+    let rows = maximum.tried.iter().map(|trial| {
+        let result = &trial.result;
+        let seconds = result.steady_s.max(1e-9);
+        let cpus = result.process.as_ref().map(|process| format!("{:.2}", process.cpu_s / seconds));
         vec![
-            short(one.rate),
-            bytes(found.totals.acknowledged_bytes as f64 / seconds),
-            time(found.publish.p50),
-            time(found.publish.p99),
-            time(found.publish.p999),
-            read.map_or("-".to_owned(), |latency| time(latency.p99)),
+            short(trial.rate),
+            bytes(result.totals.acknowledged_bytes as f64 / seconds),
+            time(result.publish.p50),
+            time(result.publish.p99),
+            time(result.publish.p999),
+            if result.end_to_end.count > 0 { time(result.end_to_end.p99) } else { "-".to_owned() },
             cpus.unwrap_or("-".to_owned()),
-            one.limit.as_ref().map_or("sustained", |limit| limit.says()).to_owned(),
+            trial.limit.as_ref().map_or("sustained", |limit| limit.description()).to_owned(),
         ]
     });
-    let (title, rows) = ("Tested rates".to_owned(), rows.collect());
+    let title = "Tested rates".to_owned();
+    let rows = rows.collect();
     Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }
 }

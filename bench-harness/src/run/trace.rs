@@ -10,18 +10,10 @@
 //! 1000 388 0
 //! ```
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use millrace_engine::{BatchIter, OpenBatch};
-use millrace_uring::sys;
-
-use super::broker::Broker;
-use crate::security::Security;
 
 /// One record of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +30,16 @@ pub struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace(Vec<Entry>);
 
-const HEAD: &str = "millrace-bench trace 1";
-/// What a batch may unpack to, bytes.
-const BODY_BYTES_MAX: usize = 256 << 20;
-/// The longest value that is played back, bytes; a broker takes no longer ones by default.
+const HEADER: &str = "millrace-bench trace 1";
+/// The size limit of a value in a trace, which exceeds any broker's default limit.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
 impl Trace {
+    /// Creates a trace from records that are ordered by time.
+    pub const fn new(entries: Vec<Entry>) -> Self {
+        Self(entries)
+    }
+
     /// Reads a file in the format of [`Self::text`].
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
@@ -54,7 +49,8 @@ impl Trace {
     /// Parses the format of [`Self::text`].
     pub fn parse(text: &str) -> Result<Self> {
         let mut lines = text.lines().map(str::trim_end);
-        ensure!(lines.next() == Some(HEAD), "the file does not start with '{HEAD}'");
+        ensure!(lines.next() == Some(HEADER), "the file does not start with '{HEADER}'");
+
         let mut entries: Vec<Entry> = Vec::new();
         for (index, line) in lines.enumerate().filter(|(_, line)| !line.is_empty()) {
             let mut fields = line.split_whitespace();
@@ -63,6 +59,7 @@ impl Trace {
             let (Some(at_us), Some(bytes), Some(key)) = entry else {
                 anyhow::bail!("line {} is not TIME BYTES KEY", index + 2);
             };
+
             let bytes = usize::try_from(bytes)?;
             ensure!(
                 bytes <= VALUE_BYTES_MAX,
@@ -73,13 +70,14 @@ impl Trace {
             ensure!(at_us >= last, "line {}: the timestamp goes backwards", index + 2);
             entries.push(Entry { at_us, bytes, key });
         }
+
         ensure!(!entries.is_empty(), "the trace has no records");
         Ok(Self(entries))
     }
 
     /// Returns the trace as text.
     pub fn text(&self) -> String {
-        let mut out = format!("{HEAD}\n");
+        let mut out = format!("{HEADER}\n");
         for Entry { at_us, bytes, key } in &self.0 {
             // Writing to a string does not fail.
             let _written = writeln!(out, "{at_us} {bytes} {key:x}");
@@ -102,79 +100,6 @@ impl Trace {
         let sizes = || self.0.iter().map(|entry| entry.bytes);
         (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0))
     }
-
-    /// Records a topic's traffic of the last `seconds`, up to `records_max` records.
-    ///
-    /// The times are the records' timestamps, so their resolution is at best a millisecond.
-    pub fn record(
-        bootstrap: &str,
-        security: &Security,
-        topic: &str,
-        seconds: f64,
-        records_max: usize,
-    ) -> Result<Self> {
-        let mut broker = Broker::connect(bootstrap, security)?;
-        ensure!(broker.topic(topic)?.is_some(), "topic {topic} does not exist");
-        let leaders = broker.await_topic(topic)?.leaders;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let since = now.saturating_sub(Duration::from_secs_f64(seconds));
-        let since_ms = i64::try_from(since.as_millis())?;
-        let hasher = RandomState::new();
-        let mut brokers: BTreeMap<String, Broker> = BTreeMap::new();
-        let mut found: Vec<(i64, usize, u64)> = Vec::new();
-        for (partition, leader) in (0_i32..).zip(leaders.into_iter().flatten()) {
-            if !brokers.contains_key(&leader) {
-                brokers.insert(leader.clone(), Broker::connect(&leader, security)?);
-            }
-            let broker =
-                brokers.get_mut(&leader).context("no connection to the partition leader")?;
-            // -1 where nothing is as young as that.
-            let mut next = broker.offsets(topic, &[partition], since_ms)?[0].1;
-            let end = broker.offsets(topic, &[partition], -1)?[0].1;
-            let (mut of_partition, begun) = (0, sys::mono().0);
-            while next >= 0 && next < end && of_partition < records_max {
-                let records = broker.fetch(topic, partition, next)?;
-                for view in BatchIter::new(&records) {
-                    next = next.max(view.header.next_offset().0);
-                    if view.header.is_control() {
-                        continue;
-                    }
-                    for record in OpenBatch::open(&view, BODY_BYTES_MAX)?.records() {
-                        let record = record?;
-                        if record.timestamp < since_ms {
-                            continue;
-                        }
-                        let bytes = record.record.value.map_or(0, <[u8]>::len);
-                        let key = record.record.key.map_or(0, |key| hash(key, &hasher));
-                        found.push((record.timestamp, bytes, key));
-                        of_partition += 1;
-                    }
-                }
-                ensure!(
-                    sys::mono().0 - begun < TIMEOUT_NS,
-                    "cannot find the end offset of partition {partition}"
-                );
-            }
-        }
-        ensure!(!found.is_empty(), "topic {topic} received no records in the last {seconds} s");
-        found.sort_by_key(|(time, _, _)| *time);
-        found.truncate(records_max);
-        let first = found[0].0;
-        let entry = |(time, bytes, key): (i64, usize, u64)| Entry {
-            at_us: (time - first).unsigned_abs() * 1000,
-            bytes,
-            key,
-        };
-        Ok(Self(found.into_iter().map(entry).collect()))
-    }
-}
-
-/// How long reading one partition may take, ns.
-const TIMEOUT_NS: u64 = 600_000_000_000;
-
-/// A key as 32 bits above 0: those of one recording hardly meet.
-fn hash(key: &[u8], hasher: &RandomState) -> u64 {
-    (hasher.hash_one(key) >> 32).max(1)
 }
 
 #[cfg(test)]
@@ -182,12 +107,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_reads_back_as_it_was_written_and_says_what_is_wrong() {
+    fn trace_round_trips_and_invalid_text_is_explained() {
         let entry = |at_us, bytes, key| Entry { at_us, bytes, key };
         let trace = Trace(vec![entry(0, 412, 0x9f3c), entry(1_000, 0, 0), entry(1_000, 7, 1)]);
         assert_eq!(Trace::parse(&trace.text()).unwrap(), trace);
         assert_eq!((trace.bounds(), trace.seconds()), ((0, 412), 0.001));
-        for (text, says) in [
+
+        for (text, expected) in [
             ("", "does not start"),
             ("0 1 2\n", "does not start"),
             ("millrace-bench trace 1\n", "no records"),
@@ -196,16 +122,7 @@ mod tests {
             ("millrace-bench trace 1\n9 99999999999 2\n", "bytes"),
         ] {
             let error = Trace::parse(text).unwrap_err().to_string();
-            assert!(error.contains(says), "{text:?}: {error}");
+            assert!(error.contains(expected), "{text:?}: {error}");
         }
-    }
-
-    #[test]
-    fn a_key_keeps_its_number_within_a_recording_alone() {
-        let [one, other] = [RandomState::new(), RandomState::new()];
-        assert_eq!(hash(b"user-1", &one), hash(b"user-1", &one));
-        assert_ne!(hash(b"user-1", &one), hash(b"user-2", &one));
-        assert_ne!(hash(b"user-1", &one), hash(b"user-1", &other));
-        assert_ne!(hash(b"", &one), 0, "an empty key is one");
     }
 }

@@ -1,230 +1,254 @@
 //! The validity checks of a run, which appear at the top of every report with failures first.
 
-use super::found::{Found, Second, State, Verdict};
+use super::result::{RunResult, Second, State, Verdict};
 use super::setup::Pace;
-use crate::stats::median;
+use crate::stats::median_by;
 
-/// The generator's lateness that no latency notices, µs.
+/// A generator delay up to this is always acceptable.
 const LATE_US: f64 = 1_000.0;
-/// The share of the publish latency that the generator's lateness may be.
+/// The share of the publish latency that a longer generator delay may be.
 const LATE_SHARE: f64 = 0.1;
-/// The share of its time a thread may wait for a CPU, percent.
+/// The percentage of its time that a thread may wait for a CPU.
 const WAITED_MAX: f64 = 5.0;
-/// The share of its time the busiest thread may run, percent.
+/// The percentage of its time that the busiest thread may run.
 pub(crate) const BUSY_MAX: f64 = 90.0;
-/// The share of the machine's time its hypervisor may give to others, percent.
+/// The limit on CPU steal, in percent.
 pub(crate) const STEAL_MAX: f64 = 1.0;
-/// How far the two halves of a run may lie apart, p50 and throughput.
+/// The factor by which the two halves of a run may differ in p50 and in throughput.
 const HALVES_MAX: f64 = 1.2;
-/// The share of the asked rate that must be reached.
+/// The share of the scheduled rate that must be reached.
 const RATE_SHARE: f64 = 0.99;
-/// The same for stock clients, whose counts arrive in steps, and the share that consumers must read.
+/// The share for stock clients, whose counts arrive in steps, and the share that consumers must read.
 const STOCK_RATE_SHARE: f64 = 0.95;
 /// The median publish latency above which a target has a backlog, in seconds.
-const BEHIND_S_MAX: f64 = 1.0;
+const LAG_S_MAX: f64 = 1.0;
 /// The share of its CPU quota that a target must use to count as the bottleneck.
 const QUOTA_SHARE: f64 = 0.9;
 
-/// Judges a run; failures come first.
-pub fn judge(found: &Found) -> Vec<Verdict> {
-    let mut verdicts = vec![integrity(found), rate(found), generator(found), noise(found)];
+/// Returns the verdicts of a run, with failures first.
+pub fn evaluate(result: &RunResult) -> Vec<Verdict> {
+    let mut verdicts = vec![integrity(result), rate(result), generator(result), noise(result)];
     verdicts.sort_by_key(|verdict| verdict.state);
     verdicts
 }
 
-pub(crate) fn verdict(about: &str, state: State, says: String) -> Verdict {
-    Verdict { about: about.to_owned(), state, says }
+pub(crate) fn verdict(check: &str, state: State, explanation: String) -> Verdict {
+    Verdict { check: check.to_owned(), state, explanation }
 }
 
 pub(crate) fn state(is_good: bool) -> State {
     if is_good { State::Passed } else { State::Failed }
 }
 
-fn integrity(found: &Found) -> Verdict {
-    let it = &found.integrity;
-    if found.plan.producers == 0 {
+fn integrity(result: &RunResult) -> Verdict {
+    let integrity = &result.integrity;
+    if result.plan.producers == 0 {
         return verdict("integrity", State::Unchecked, "this run produced no records".to_owned());
     }
-    if found.plan.consumers == 0 {
-        let says = "the run had no consumers, so no record was verified";
-        return verdict("integrity", State::Unchecked, says.to_owned());
+    if result.plan.consumers == 0 {
+        let explanation = "the run had no consumers, so no record was verified";
+        return verdict("integrity", State::Unchecked, explanation.to_owned());
     }
+
     let kinds = [
-        (it.lost, "lost"),
-        (it.doubled, "duplicated"),
-        (it.reordered, "out of order"),
-        (it.changed, "corrupted"),
-        (it.unread, "not read in time"),
+        (integrity.lost, "lost"),
+        (integrity.duplicated, "duplicated"),
+        (integrity.reordered, "out of order"),
+        (integrity.corrupted, "corrupted"),
+        (integrity.unread, "not read in time"),
     ];
-    let is_stock = found.plan.has_stock_clients();
-    let found_kinds = kinds.iter().filter(|(count, _)| *count > 0);
-    let reported: Vec<String> =
-        found_kinds.map(|(count, kind)| format!("{count} {kind}")).collect();
-    let of = format!("of {} acknowledged records", it.checked);
-    if it.checked == 0 && reported.is_empty() {
+    let is_stock = result.plan.has_stock_clients();
+    let problems = kinds.iter().filter(|(count, _)| *count > 0);
+    let reported: Vec<String> = problems.map(|(count, kind)| format!("{count} {kind}")).collect();
+    let of_total = format!("of {} acknowledged records", integrity.checked);
+
+    if integrity.checked == 0 && reported.is_empty() {
         return verdict("integrity", State::Unchecked, "no record was acknowledged".to_owned());
     }
     if reported.is_empty() {
-        let says = if is_stock {
-            format!("each group consumed as many records as were stored: {}", it.checked)
+        let explanation = if is_stock {
+            format!("each group consumed as many records as were stored: {}", integrity.checked)
         } else {
-            format!("{of} each arrived once, in order and unchanged")
+            format!("{of_total} each arrived once, in order and unchanged")
         };
-        return verdict("integrity", State::Passed, says);
+        return verdict("integrity", State::Passed, explanation);
     }
-    let excuse = if found.plan.acks == 0 { " (acks=0 does not guarantee delivery)" } else { "" };
+
+    let caveat = if result.plan.acks == 0 { " (acks=0 does not guarantee delivery)" } else { "" };
     // Counts cannot tell a skipped record from an unread one.
-    let state = if it.is_whole() && (!is_stock || found.is_interrupted) {
+    let state = if integrity.is_intact() && (!is_stock || result.is_interrupted) {
         State::Unchecked
     } else {
         State::Failed
     };
-    verdict("integrity", state, format!("{}{excuse}, {of}", reported.join(", ")))
+    verdict("integrity", state, format!("{}{caveat}, {of_total}", reported.join(", ")))
 }
 
-fn rate(found: &Found) -> Verdict {
-    let refused: u64 = found.errors.values().sum();
-    let errors = found.errors.iter().map(|(reason, count)| format!("{count} {reason}"));
+fn rate(result: &RunResult) -> Verdict {
+    let refused: u64 = result.errors.values().sum();
+    let errors = result.errors.iter().map(|(reason, count)| format!("{count} {reason}"));
     let errors = errors.collect::<Vec<_>>().join(", ");
-    if let Some(says) = shortfall(found).filter(|_| refused == 0) {
-        return verdict("rate", State::Failed, says);
+    if refused == 0
+        && let Some(explanation) = shortfall(result)
+    {
+        return verdict("rate", State::Failed, explanation);
     }
-    if found.plan.pace == Pace::Closed {
-        let says = "closed loop: no record is scheduled while the broker stalls, so the latency \
+    if result.plan.pace == Pace::Closed {
+        let explanation = "closed loop: no record is scheduled while the broker stalls, so the latency \
             understates its pauses";
         return if refused > 0 {
             verdict("rate", State::Failed, errors)
         } else {
-            verdict("rate", State::Unchecked, says.to_owned())
+            verdict("rate", State::Unchecked, explanation.to_owned())
         };
     }
-    let counts = &found.totals;
-    let due = counts.made + counts.unmade;
+
+    let counts = &result.totals;
+    let due = counts.created + counts.uncreated;
     if due == 0 {
         return verdict("rate", State::Unchecked, "no record was scheduled".to_owned());
     }
     let share = counts.acknowledged as f64 / due as f64;
-    if refused > 0 && found.recovered_s().is_some() {
+    if refused > 0 && result.recovered_s().is_some() {
         return verdict("rate", State::Unchecked, format!("rejected during the fault: {errors}"));
     }
     if refused > 0 {
         return verdict("rate", State::Failed, format!("rejected: {errors}"));
     }
-    if counts.unmade as f64 > due as f64 * (1.0 - RATE_SHARE) || share < RATE_SHARE {
-        let says = format!(
+
+    if counts.uncreated as f64 > due as f64 * (1.0 - RATE_SHARE) || share < RATE_SHARE {
+        let explanation = format!(
             "the target did not keep up: {} records were scheduled and {} acknowledged, so \
              the latency reflects only the length of the run",
             due, counts.acknowledged
         );
-        return verdict("rate", State::Failed, says);
+        return verdict("rate", State::Failed, explanation);
     }
+
     // Acknowledgements after the end of the load count too, so a backlog shows only in the latency.
-    let behind_s = found.publish.p50 / 1e6;
-    if found.plan.fault.is_none() && behind_s > BEHIND_S_MAX {
-        let says =
-            format!("the target fell behind: half of the records waited {behind_s:.1} s or more");
-        return verdict("rate", State::Failed, says);
+    let lag_s = result.publish.p50 / 1e6;
+    if result.plan.fault.is_none() && lag_s > LAG_S_MAX {
+        let explanation =
+            format!("the target fell behind: half of the records waited {lag_s:.1} s or more");
+        return verdict("rate", State::Failed, explanation);
     }
-    let per_s = counts.acknowledged as f64 / found.steady_s.max(1e-9);
+
+    let per_s = counts.acknowledged as f64 / result.steady_s.max(1e-9);
     verdict("rate", State::Passed, format!("kept up with the schedule: {per_s:.0} records/s"))
 }
 
 /// Describes how far stock clients, or consumers under a CPU quota, fell behind during the load.
-fn shortfall(found: &Found) -> Option<String> {
-    let plan = &found.plan;
-    let written = steady_mean(found, |one| one.counts.acknowledged as f64)?;
-    let read = steady_mean(found, |one| one.counts.received as f64)? / plan.groups as f64;
-    if let Some(rate) = plan.constant_rate().filter(|_| plan.has_stock_clients())
+fn shortfall(result: &RunResult) -> Option<String> {
+    let plan = &result.plan;
+    let written = steady_mean(result, |second| second.counts.acknowledged as f64)?;
+    let read = steady_mean(result, |second| second.counts.received as f64)? / plan.groups as f64;
+    if plan.has_stock_clients()
+        && let Some(rate) = plan.constant_rate()
         && written < rate * STOCK_RATE_SHARE
     {
         return Some(format!("only {written:.0} of {rate:.0} records/s were acknowledged"));
     }
+
     let is_checked = plan.has_stock_clients() || plan.cpu_quota.is_some();
-    (is_checked && plan.consumers > 0 && plan.late == 0.0 && read < written * STOCK_RATE_SHARE)
-        .then(|| format!("the consumers read only {read:.0} of {written:.0} records/s"))
+    if is_checked && plan.consumers > 0 && plan.late == 0.0 && read < written * STOCK_RATE_SHARE {
+        return Some(format!("the consumers read only {read:.0} of {written:.0} records/s"));
+    }
+    None
 }
 
 /// Returns the full seconds of the measured time.
-pub(crate) fn steady_seconds(found: &Found) -> Vec<&Second> {
-    let measured = found.plan.warmup_s..=found.plan.warmup_s + found.steady_s - 1.0;
-    found.seconds.iter().filter(|one| measured.contains(&(one.second as f64))).collect()
+pub(crate) fn steady_seconds(result: &RunResult) -> Vec<&Second> {
+    let measured = result.plan.warmup_s..=result.plan.warmup_s + result.steady_s - 1.0;
+    result.seconds.iter().filter(|second| measured.contains(&(second.second as f64))).collect()
 }
 
-pub(crate) fn steady_mean(found: &Found, figure: fn(&Second) -> f64) -> Option<f64> {
-    let all = steady_seconds(found);
-    (!all.is_empty()).then(|| all.iter().copied().map(figure).sum::<f64>() / all.len() as f64)
+pub(crate) fn steady_mean(result: &RunResult, figure: fn(&Second) -> f64) -> Option<f64> {
+    let seconds = steady_seconds(result);
+    (!seconds.is_empty())
+        .then(|| seconds.iter().copied().map(figure).sum::<f64>() / seconds.len() as f64)
 }
 
-fn generator(found: &Found) -> Verdict {
-    if let Some(quota) = found.plan.cpu_quota.filter(|_| found.plan.pace == Pace::Closed) {
-        let share = steady_mean(found, |one| one.target_cpus.unwrap_or(0.0)).unwrap_or(0.0) / quota;
+fn generator(result: &RunResult) -> Verdict {
+    if result.plan.pace == Pace::Closed
+        && let Some(quota) = result.plan.cpu_quota
+    {
+        let share =
+            steady_mean(result, |second| second.target_cpus.unwrap_or(0.0)).unwrap_or(0.0) / quota;
         let is_limit = share >= QUOTA_SHARE;
         let advice = if is_limit { "" } else { ", so it was not the bottleneck; lower the quota" };
-        let says = format!("the target used {:.0} % of its CPU quota{advice}", share * 100.0);
-        return verdict("generator", state(is_limit), says);
+        let explanation =
+            format!("the target used {:.0} % of its CPU quota{advice}", share * 100.0);
+        return verdict("generator", state(is_limit), explanation);
     }
-    if found.plan.has_stock_clients() {
-        let (thread, machine) =
-            (found.generator_busy, steady_mean(found, |one| one.busy).unwrap_or(0.0));
+
+    if result.plan.has_stock_clients() {
+        let thread = result.generator_busy;
+        let machine = steady_mean(result, |second| second.busy).unwrap_or(0.0);
         let has_cpu = thread.max(machine) <= BUSY_MAX;
         let advice = if has_cpu {
             ""
         } else {
             ": the clients may be the bottleneck; use a lower --rate or `compare --cpu-quota`"
         };
-        let says = format!(
+        let explanation = format!(
             "the busiest client thread ran {thread:.0} % of the time, and the machine was {machine:.0} % busy{advice}"
         );
-        return verdict("generator", state(has_cpu), says);
+        return verdict("generator", state(has_cpu), explanation);
     }
-    let late = found.lateness.p99;
-    let says = format!(
+
+    let late = result.lateness.p99;
+    let explanation = format!(
         "records were sent {late:.0} us late (p99); the busiest generator thread ran {:.0} % \
          of the time and waited {:.1} % for a CPU",
-        found.generator_busy, found.generator_waited
+        result.generator_busy, result.generator_waited
     );
-    let is_punctual = late <= LATE_US.max(LATE_SHARE * found.publish.p99);
-    let has_cpu = found.generator_waited <= WAITED_MAX && found.generator_busy <= BUSY_MAX;
+
+    let is_punctual = late <= LATE_US.max(LATE_SHARE * result.publish.p99);
+    let has_cpu = result.generator_waited <= WAITED_MAX && result.generator_busy <= BUSY_MAX;
     let advice = if is_punctual && has_cpu {
         ""
     } else {
         ": the load generator distorts the results; give it a dedicated CPU, more --threads \
          or a lower rate"
     };
-    verdict("generator", state(is_punctual && has_cpu), format!("{says}{advice}"))
+    verdict("generator", state(is_punctual && has_cpu), format!("{explanation}{advice}"))
 }
 
-fn noise(found: &Found) -> Verdict {
-    compare_halves(found, true)
+fn noise(result: &RunResult) -> Verdict {
+    compare_halves(result, true)
 }
 
 /// The noise check of a run under a CPU quota, whose latency is not reported. The caller
 /// checks CPU steal.
-pub(crate) fn throughput_noise(found: &Found) -> Verdict {
-    compare_halves(found, false)
+pub(crate) fn throughput_noise(result: &RunResult) -> Verdict {
+    compare_halves(result, false)
 }
 
-fn compare_halves(found: &Found, with_latency: bool) -> Verdict {
-    let steady = steady_seconds(found);
-    let steal = steady_mean(found, |one| one.steal).unwrap_or(0.0);
+fn compare_halves(result: &RunResult, with_latency: bool) -> Verdict {
+    let steady = steady_seconds(result);
+    let steal = steady_mean(result, |second| second.steal).unwrap_or(0.0);
     if steady.len() < 6 {
-        let says = format!("{} full seconds are too few to measure noise", steady.len());
-        return verdict("noise", State::Unchecked, says);
+        let explanation = format!("{} full seconds are too few to measure noise", steady.len());
+        return verdict("noise", State::Unchecked, explanation);
     }
-    let (first, second) = steady.split_at(steady.len() / 2);
-    let apart = |figure: &dyn Fn(&Second) -> f64| {
-        let of = |half: &[&Second]| median(&half.iter().map(|one| figure(one)).collect::<Vec<_>>());
-        let (first, second) = (of(first), of(second));
-        if first.min(second) <= 0.0 { 1.0 } else { first.max(second) / first.min(second) }
+
+    let (first_half, second_half) = steady.split_at(steady.len() / 2);
+    let factor = |figure: &dyn Fn(&Second) -> f64| {
+        let early = median_by(first_half, |second| figure(second));
+        let late = median_by(second_half, |second| figure(second));
+        if early.min(late) <= 0.0 { 1.0 } else { early.max(late) / early.min(late) }
     };
-    let p50 = |one: &Second| one.publish.or(one.end_to_end).map_or(0.0, |four| four[0]);
-    let records = |one: &Second| one.counts.acknowledged.max(one.counts.received) as f64;
-    let (p50, records) = (apart(&p50), apart(&records));
+    let p50 =
+        |second: &Second| second.publish.or(second.end_to_end).map_or(0.0, |latency| latency.p50);
+    let records = |second: &Second| second.counts.acknowledged.max(second.counts.received) as f64;
+    let p50 = factor(&p50);
+    let records = factor(&records);
+
     let is_quiet =
         records <= HALVES_MAX && (!with_latency || (steal <= STEAL_MAX && p50 <= HALVES_MAX));
     let latency =
         if with_latency { format!("{p50:.2} in median latency and ") } else { String::new() };
-    let says = format!(
+    let explanation = format!(
         "the two halves of the run differ by a factor of {latency}{records:.2} in throughput; \
          CPU steal was {steal:.1} %"
     );
@@ -233,5 +257,5 @@ fn compare_halves(found: &Found, with_latency: bool) -> Verdict {
     } else {
         ": repeat the run on a quieter machine or with a longer --duration"
     };
-    verdict("noise", state(is_quiet), format!("{says}{advice}"))
+    verdict("noise", state(is_quiet), format!("{explanation}{advice}"))
 }

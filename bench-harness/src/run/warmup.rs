@@ -7,25 +7,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 
-use super::found::{Found, State, Verdict};
+use super::result::{RunResult, State, Verdict};
 use super::setup::Plan;
 
-/// Length of each, s.
+/// The length of a trial in seconds.
 const TRIAL_S: f64 = 2.0;
-/// So many in a row have to agree, within this factor.
+/// The number of consecutive trials that must agree.
 const AGREEING: usize = 3;
-const APART_MAX: f64 = 1.15;
+/// The factor within which those trials must agree.
+const SPREAD_MAX: f64 = 1.15;
 
-/// Has `run` play trials of the plan until they agree in the target's CPU time for a record or, where that is not
-/// known, in the median latency. Tells how that went; nothing if the plan asks for none.
+/// Runs trials until they agree in the target's CPU time per record, or in the median latency if
+/// that is unknown. Returns the warm-up check, or `None` if the plan has no such warm-up.
 pub(super) fn until_stable(
     plan: &Plan,
     stop: &AtomicBool,
-    mut run: impl FnMut(&Plan) -> Result<Found>,
+    mut run: impl FnMut(&Plan) -> Result<RunResult>,
 ) -> Result<Option<Verdict>> {
     if plan.until_stable_s <= 0.0 || plan.producers == 0 {
         return Ok(None);
     }
+
     let trial = trial_of(plan, TRIAL_S);
     let mut costs = Vec::new();
     let seconds = |costs: &[f64]| costs.len() as f64 * TRIAL_S;
@@ -33,17 +35,18 @@ pub(super) fn until_stable(
         && seconds(&costs) < plan.until_stable_s
         && !stop.load(Ordering::Relaxed)
     {
-        let found = run(&trial)?;
-        let records = found.totals.acknowledged.max(1) as f64;
-        costs.push(found.process.map_or(found.publish.p50, |process| process.cpu_s / records));
+        let result = run(&trial)?;
+        let records = result.totals.acknowledged.max(1) as f64;
+        costs.push(result.process.map_or(result.publish.p50, |process| process.cpu_s / records));
     }
-    let (state, says) = if is_stable(&costs) {
+
+    let (state, explanation) = if is_stable(&costs) {
         (State::Passed, "the target reached a steady state")
     } else {
         (State::Failed, "the target had not reached a steady state")
     };
-    let says = format!("{says} after {:.0} s", seconds(&costs));
-    Ok(Some(Verdict { about: "warm-up".to_owned(), state, says }))
+    let explanation = format!("{explanation} after {:.0} s", seconds(&costs));
+    Ok(Some(Verdict { check: "warm-up".to_owned(), state, explanation }))
 }
 
 /// Returns a short, undisturbed run of the same load.
@@ -62,7 +65,7 @@ pub(super) fn trial_of(plan: &Plan, duration_s: f64) -> Plan {
 
 fn is_stable(costs: &[f64]) -> bool {
     costs.last_chunk::<AGREEING>().is_some_and(|last| {
-        last.iter().all(|one| last.iter().all(|other| *one <= other * APART_MAX))
+        last.iter().all(|cost| last.iter().all(|other| *cost <= other * SPREAD_MAX))
     })
 }
 

@@ -8,22 +8,22 @@ use std::sync::Arc;
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
-use super::injection::Own;
+use super::injection::ManagedServer;
 use crate::meter::{self, SyscallCounter, processes, tree_of};
 
 /// Monitors a process and its descendants.
 #[derive(Debug)]
 pub struct Watch {
     root: u32,
-    /// The server, where its process may become another.
-    own: Option<Arc<Own>>,
-    /// CPU time of each process when it was last seen, ns; of ended ones, too.
+    /// The server, if a restart may change its process ID.
+    managed: Option<Arc<ManagedServer>>,
+    /// The latest CPU time of each process in ns, including those that have exited.
     cpu: BTreeMap<u32, u64>,
 }
 
 /// The resource use of the processes at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Use {
+pub struct ResourceUse {
     /// The CPU time so far.
     pub cpu_s: f64,
     /// The anonymous resident memory in bytes, which excludes the page cache.
@@ -35,12 +35,12 @@ pub struct Use {
 impl Watch {
     /// Monitors the process `pid`.
     pub const fn process(pid: u32) -> Self {
-        Self { root: pid, own: None, cpu: BTreeMap::new() }
+        Self { root: pid, managed: None, cpu: BTreeMap::new() }
     }
 
     /// Monitors a server that this program has started, across restarts.
-    pub fn own(own: Arc<Own>) -> Self {
-        Self { root: own.pid(), own: Some(own), cpu: BTreeMap::new() }
+    pub fn managed(managed: Arc<ManagedServer>) -> Self {
+        Self { root: managed.pid(), managed: Some(managed), cpu: BTreeMap::new() }
     }
 
     /// Starts counting the system calls of the current processes.
@@ -69,9 +69,9 @@ impl Watch {
     }
 
     /// Reads the current resource use.
-    pub fn read(&mut self) -> Use {
-        let mut used = Use::default();
-        self.root = self.own.as_ref().map_or(self.root, |own| own.pid());
+    pub fn read(&mut self) -> ResourceUse {
+        let mut used = ResourceUse::default();
+        self.root = self.managed.as_ref().map_or(self.root, |managed| managed.pid());
         for pid in tree_of(self.root) {
             if let Ok(cpu) = sys::process_cpu_ns(pid) {
                 self.cpu.insert(pid, cpu);
@@ -95,45 +95,45 @@ pub(super) fn threads_of(pid: u32) -> impl Iterator<Item = (usize, u64)> {
     })
 }
 
-/// The socket that listens at an address, by its inode.
+/// Returns the inode of the socket that listens at an address.
 fn listening_inode(addr: SocketAddr) -> Option<String> {
     const LISTENS: &str = "0A";
     let port = format!("{:04X}", addr.port());
     let mut wildcard = None;
+
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = std::fs::read_to_string(table).unwrap_or_default();
         for line in text.lines().skip(1) {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            let (Some(local), Some(state), Some(inode)) =
-                (fields.get(1), fields.get(3), fields.get(9))
-            else {
+            let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
                 continue;
             };
-            let Some((host, its_port)) = local.rsplit_once(':') else { continue };
-            if *state != LISTENS || its_port != port {
+            let Some((host, local_port)) = local.rsplit_once(':') else { continue };
+            if state != LISTENS || local_port != port {
                 continue;
             }
+
             if host == hex_of(addr.ip()) {
-                return Some((*inode).to_owned());
+                return Some(inode.to_owned());
             }
-            // Any address, or an IPv4 one in the table of IPv6.
+            // This is the wildcard address, or an IPv4-mapped address in the IPv6 table.
             if host.chars().all(|digit| digit == '0') || host.ends_with(&hex_of(addr.ip())) {
-                wildcard = Some((*inode).to_owned());
+                wildcard = Some(inode.to_owned());
             }
         }
     }
     wildcard
 }
 
-/// An address as /proc/net writes it: words in the machine's order.
+/// Formats an address as /proc/net does, in words of native byte order.
 fn hex_of(ip: IpAddr) -> String {
     let word = |word: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(word));
     match ip {
         IpAddr::V4(ip) => word(ip.octets()),
         IpAddr::V6(ip) => {
             let octets = ip.octets();
-            let words = octets.chunks_exact(4);
-            words.map(|four| word([four[0], four[1], four[2], four[3]])).collect()
+            let (words, _) = octets.as_chunks::<4>();
+            words.iter().copied().map(word).collect()
         }
     }
 }
@@ -159,6 +159,7 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             let mut watch = Watch::listener(&format!("127.0.0.1:{port}")).unwrap();
             assert_eq!(watch.pid(), std::process::id(), "{ip}");
+
             let used = watch.read();
             assert!(used.cpu_s > 0.0 && used.anonymous > 0 && used.anonymous <= used.resident);
         }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use indicatif::ProgressBar;
 use millrace_uring::sys;
 
-use super::latency::{LatencyResult, micros, result};
+use super::latency::{LatencyResult, latency_result, micros};
 use crate::cgroup::Cgroup;
 use crate::client::Client;
 use crate::figures::Figures;
@@ -22,8 +22,8 @@ use crate::load::{
     ProducePlan, ProduceShape, RunOptions, build_batch,
 };
 use crate::meter;
-use crate::server::{Place, Server, Spec};
-use crate::stats::{estimate, median};
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{median_by, paired_ratio};
 
 /// The parameters of the backfill benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -59,24 +59,30 @@ const DISK_SHARE_MIN: f64 = 0.66;
 pub fn backfill(
     specs: &[Spec],
     options: BackfillOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<(Figures, Vec<LatencyResult>)> {
     let BackfillOptions { memory_mb, read_mb, rate, rounds } = options;
     ensure!((64..=1300).contains(&memory_mb), "--memory-mb must be between 64 and 1300");
     ensure!(read_mb > 0 && rate > 0 && rounds > 0, "--read-mb, --rate and --pairs must be above 0");
+
     let progress = ProgressBar::new((specs.len() * rounds) as u64);
-    let (mut rows, mut curves) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut curves = Vec::new();
     for spec in specs {
         let cgroup = Cgroup::memory(u64::from(memory_mb) * 1_000_000)?;
-        let server = Server::start(spec, place)?;
+        let server = Server::start(spec, placement)?;
         cgroup.add(server.pid())?;
+
         let fetches = 3 * memory_mb;
         let backlog = fill(&server, "backlog", fetches)?;
         let cached = fill(&server, "cached", CACHED_FETCHES)?;
         Client::connect(server.addr())?.create_topic("tail", 1, &[])?;
-        sys::sync_filesystem(File::open(&place.dir)?.as_fd())?;
+        sys::sync_filesystem(File::open(&placement.dir)?.as_fd())?;
+
         let pause = Duration::from_micros(backlog.fetch_bytes.into()) / read_mb;
-        let mut phases: [Vec<Sample>; 3] = Default::default();
+        let mut alone = Vec::new();
+        let mut from_disk = Vec::new();
+        let mut from_cache = Vec::new();
         for _ in 0..rounds {
             let cold = measure(&server, rate, || consume(&server, &backlog, fetches, pause))?;
             ensure!(
@@ -84,16 +90,17 @@ pub fn backfill(
                 "only {:.0}% of the backlog came from disk; --dir must be on a block device",
                 cold.disk_share() * 100.0
             );
-            let took = Duration::from_nanos(cold.produced.wall_ns);
+            let elapsed = Duration::from_nanos(cold.produced.wall_ns);
 
-            let repeat = || consume(&server, &cached, fetches, took / fetches);
-            phases[0].push(measure_alone(&server, rate, took)?);
-            phases[1].push(cold);
-            phases[2].push(measure(&server, rate, repeat)?);
+            let repeat = || consume(&server, &cached, fetches, elapsed / fetches);
+            alone.push(measure_alone(&server, rate, elapsed)?);
+            from_disk.push(cold);
+            from_cache.push(measure(&server, rate, repeat)?);
             progress.inc(1);
         }
-        summarize(spec, rate, &PHASES, &phases, &mut rows, &mut curves)?;
+        summarize(spec, rate, &PHASES, &[alone, from_disk, from_cache], &mut rows, &mut curves)?;
     }
+
     progress.finish_and_clear();
     let title = format!(
         "{rate} produce requests/s of 1,000 B while a consumer reads three times the memory limit \
@@ -121,6 +128,7 @@ pub(super) fn append(server: &Server, topic: &str, fetches: u32) -> Result<Fetch
     let run =
         RunOptions { connections: 1, depth: 16, requests: batches.into(), pace: Pace::Closed };
     load::run(server.addr(), &mut ProducePlan::new(&shape)?, run)?;
+
     let (bytes, batch_records) = build_batch(BACKLOG, 1);
     let batch_bytes = u32::try_from(bytes.len())?;
     Ok(FetchShape {
@@ -144,14 +152,16 @@ pub(super) fn consume(
 ) -> Result<u64> {
     let mut plan = FetchPlan::new(shape.clone())?;
     let mut connected = Connected::open(&Leader::of_all(server.addr(), 1), &plan, 1)?;
-    let one = RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };
-    let (begun, mut bytes) = (Instant::now(), 0);
+    let single_request = RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };
+
+    let started = Instant::now();
+    let mut bytes = 0;
     // A response ends where its segment does, so bytes are counted instead of requests.
     while bytes < u64::from(fetches) * u64::from(shape.fetch_bytes) {
         let due = pause.mul_f64(bytes as f64 / f64::from(shape.fetch_bytes));
         // An open loop would spin, on the CPU that the producer needs.
-        thread::sleep(due.saturating_sub(begun.elapsed()));
-        bytes += connected.run(&mut plan, one)?.record_bytes;
+        thread::sleep(due.saturating_sub(started.elapsed()));
+        bytes += connected.run(&mut plan, single_request)?.record_bytes;
     }
     Ok(bytes)
 }
@@ -165,20 +175,24 @@ pub(super) fn measure(
     let batch = BatchShape { records_max: 1, ..BACKLOG };
     let shape = ProduceShape { topic: "tail".to_owned(), partitions: 1, batch, acks: 1 };
     let mut plan = ProducePlan::new(&shape)?;
-    let (requests, pace) = (rate.div_ceil(10).into(), Pace::Open(rate.into()));
+    let requests = rate.div_ceil(10).into();
+    let pace = Pace::Open(rate.into());
     let run = RunOptions { connections: 4, depth: 64, requests, pace };
     let mut connected = Connected::open(&Leader::of_all(server.addr(), 1), &plan, run.connections)?;
+
     let disk_bytes = || {
         meter::io_counter(server.pid(), "read_bytes")
             .context("cannot count the server's disk reads")
     };
     let before = disk_bytes()?;
+
     thread::scope(|scope| {
         let consumer = scope.spawn(consumer);
         let mut produced = connected.run(&mut plan, run)?;
         while !consumer.is_finished() {
             produced.extend(&connected.run(&mut plan, run)?)?;
         }
+
         let read_bytes = consumer.join().map_err(|_| anyhow!("the consumer has panicked"))??;
         Ok(Sample { produced, read_bytes, disk_bytes: disk_bytes()? - before })
     })
@@ -203,27 +217,25 @@ pub(super) fn summarize(
 ) -> Result<()> {
     for (phase, samples) in names.iter().zip(phases) {
         let name = format!("{}, {phase}", spec.name());
-        let runs: Vec<Outcome> = samples.iter().map(|it| it.produced.clone()).collect();
-        curves.push(result(name.clone(), f64::from(rate), &runs)?);
+        let runs: Vec<Outcome> = samples.iter().map(|sample| sample.produced.clone()).collect();
+        curves.push(latency_result(name.clone(), f64::from(rate), &runs)?);
         rows.push(row(name, samples, &phases[0]));
     }
     Ok(())
 }
 
 fn row(name: String, samples: &[Sample], alone: &[Sample]) -> Vec<String> {
-    let of = |figure: fn(&Sample) -> f64| {
-        format!("{:.0}", median(&samples.iter().map(figure).collect::<Vec<_>>()))
-    };
-    let p99: fn(&Sample) -> f64 = |it| micros(&it.produced.latency, 0.99);
-    let ratios: Vec<f64> = samples.iter().zip(alone).map(|(a, b)| p99(a) / p99(b)).collect();
-    let ratio = estimate(&ratios);
+    let median_cell = |figure: fn(&Sample) -> f64| format!("{:.0}", median_by(samples, figure));
+    let p99: fn(&Sample) -> f64 = |sample| micros(&sample.produced.latency, 0.99);
+    let ratio = paired_ratio(samples, alone, p99);
+
     vec![
         name,
-        of(|it| it.read_bytes as f64 * 1000.0 / it.produced.wall_ns as f64),
-        of(|it| it.disk_share() * 100.0),
-        of(|it| micros(&it.produced.latency, 0.5)),
-        of(p99),
-        of(|it| micros(&it.produced.lateness, 0.99)),
-        format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+        median_cell(|sample| sample.read_bytes as f64 * 1000.0 / sample.produced.wall_ns as f64),
+        median_cell(|sample| sample.disk_share() * 100.0),
+        median_cell(|sample| micros(&sample.produced.latency, 0.5)),
+        median_cell(p99),
+        median_cell(|sample| micros(&sample.produced.lateness, 0.99)),
+        ratio.to_string(),
     ]
 }

@@ -17,14 +17,14 @@ use clap::ValueEnum;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 
-use self::callgrind::{Profiled, await_idle};
+use self::callgrind::{Profiled, Totals, await_idle};
 use self::traffic::Traffic;
 use super::returning::with_tls;
 use super::trio::wait_for;
 use crate::figures::Figures;
 use crate::run::broker::Broker;
 use crate::security::Security;
-use crate::server::{Place, Spec, value_name};
+use crate::server::{Placement, Spec, value_name};
 
 /// A kind of traffic that has a budget. Records have 200 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -71,20 +71,31 @@ const TOLERANCE: f64 = 1.03;
 const TOPIC: &str = "budgets";
 
 /// Measures the cases. If `profiles` is set, those of a typical step are saved in that directory.
-pub fn costs(spec: &Spec, cases: &[Case], place: &Place, profiles: Option<&Path>) -> Result<Costs> {
+pub fn costs(
+    spec: &Spec,
+    cases: &[Case],
+    placement: &Placement,
+    profiles: Option<&Path>,
+) -> Result<Costs> {
     let progress = ProgressBar::new(cases.len() as u64);
     let mut costs = Costs::new();
     for case in progress.wrap_iter(cases.iter()) {
-        costs.extend(measure(spec, *case, place, profiles).with_context(|| value_name(case))?);
+        costs.extend(measure(spec, *case, placement, profiles).with_context(|| value_name(case))?);
     }
     progress.finish_and_clear();
     Ok(costs)
 }
 
-fn measure(spec: &Spec, case: Case, place: &Place, profiles: Option<&Path>) -> Result<Costs> {
-    let certificates = tempfile::tempdir_in(&place.dir)?;
-    let (mut brokers, mut traffic) = start(spec, case, place, certificates.path())?;
+fn measure(
+    spec: &Spec,
+    case: Case,
+    placement: &Placement,
+    profiles: Option<&Path>,
+) -> Result<Costs> {
+    let certificates = tempfile::tempdir_in(&placement.dir)?;
+    let (mut brokers, mut traffic) = start(spec, case, placement, certificates.path())?;
     let requests = if matches!(case, Case::Produce1 | Case::ProduceTls) { PIPELINED } else { 1 };
+
     let mut steps = vec![Vec::new(); brokers.len()];
     for _ in 0..STEPS {
         match case {
@@ -94,22 +105,29 @@ fn measure(spec: &Spec, case: Case, place: &Place, profiles: Option<&Path>) -> R
             Case::Tail => traffic.tail(&brokers),
             Case::Commit => traffic.commit(),
         }?;
+
         await_idle(&brokers)?;
         for (broker, steps) in brokers.iter_mut().zip(&mut steps) {
             steps.push(broker.take()?);
         }
     }
+
     let roles: &[&str] = if case == Case::Replicate { &["-leader", "-follower"] } else { &[""] };
     let mut costs = Costs::new();
     for (role, mut steps) in roles.iter().zip(steps) {
         let name = value_name(&case) + role;
-        let [system_calls, allocations, instructions] = [2, 1, 0].map(|count| {
-            steps.sort_by_key(|(totals, _)| totals[count]);
-            steps[TYPICAL].0[count] as f64 / f64::from(requests)
-        });
+        let mut typical = |count: fn(&Totals) -> u64| {
+            steps.sort_by_key(|step| count(&step.totals));
+            count(&steps[TYPICAL].totals) as f64 / f64::from(requests)
+        };
+        let system_calls = typical(|totals| totals.system_calls);
+        let allocations = typical(|totals| totals.allocations);
+        // The last sort decides which step's profiles are saved.
+        let instructions = typical(|totals| totals.instructions);
         ensure!(instructions > 0.0, "callgrind wrote no profiles");
+
         if let Some(dir) = profiles {
-            save(dir, &name, &steps[TYPICAL].1)
+            save(dir, &name, &steps[TYPICAL].profiles)
                 .with_context(|| format!("cannot save the profiles in {}", dir.display()))?;
         }
         costs.insert(name, Cost { instructions: instructions.round(), allocations, system_calls });
@@ -128,7 +146,7 @@ fn save(dir: &Path, name: &str, profiles: &[String]) -> std::io::Result<()> {
 fn start(
     spec: &Spec,
     case: Case,
-    place: &Place,
+    placement: &Placement,
     certificates: &Path,
 ) -> Result<(Vec<Profiled>, Traffic)> {
     let (spec, security) = if case == Case::ProduceTls {
@@ -136,16 +154,19 @@ fn start(
     } else {
         (spec.clone(), Security::default())
     };
+
     let one_coordinator = ["--set=offsets.topic.num.partitions=1".to_owned()];
-    let mut brokers = vec![Profiled::launch(&spec, place, &one_coordinator)?];
+    let mut brokers = vec![Profiled::launch(&spec, placement, &one_coordinator)?];
     let first = brokers[0].server.addr().to_string();
     if case == Case::Replicate {
         let join = ["--set=node.id=2".to_owned(), format!("--join={first}")];
-        brokers.push(Profiled::launch(&spec, place, &join)?);
+        brokers.push(Profiled::launch(&spec, placement, &join)?);
     }
+
     for broker in &mut brokers {
         broker.await_start(&security)?;
     }
+
     let mut admin = Broker::connect(&first, &security)?;
     let replicas = brokers.len().try_into()?;
     wait_for("the topic", || admin.create_topic(TOPIC, 1, replicas, &[]).map(|()| true))?;
@@ -153,6 +174,7 @@ fn start(
     if leader != first {
         brokers.reverse();
     }
+
     wait_for("the leader", || {
         Ok(Broker::connect(&leader, &security)?.fetch(TOPIC, 0, 0)?.is_empty())
     })?;

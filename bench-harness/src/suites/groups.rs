@@ -15,7 +15,7 @@ use millrace_net::messages::offset_commit::{
 use crate::client::{Client, ConfigOf};
 use crate::figures::Figures;
 use crate::meter;
-use crate::server::{Place, Server, Spec};
+use crate::server::{Placement, Server, Spec};
 
 /// The commit history to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +33,9 @@ pub struct GroupLoadOptions {
 const TOPIC: &str = "bench-committed";
 const SNAPSHOT: &str = "coordinator.state";
 const OFFSETS: &str = "__consumer_offsets-0";
-/// OffsetCommit with topics' names, and without what only groups with members need.
+/// A version of OffsetCommit that names topics instead of using their IDs.
 const COMMIT_VERSION: i16 = 8;
-/// Requests on their way.
+/// The number of requests in flight.
 const DEPTH: usize = 64;
 /// How long one step may take.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -44,33 +44,41 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 pub const GROUP_LOAD_SETTINGS: [&str; 4] = [
     "offsets.topic.num.partitions=1",
     "log.flush.interval.ms=500",
-    // Compaction begins when it is told to.
+    // This postpones compaction until the benchmark lowers it.
     "log.cleaner.min.compaction.lag.ms=86400000",
     "log.cleaner.backoff.ms=100",
 ];
 
 /// Measures the load times of one broker.
-pub fn group_load(spec: &Spec, options: GroupLoadOptions, place: &Place) -> Result<Figures> {
-    let mut server = Server::start(spec, place)?;
+pub fn group_load(
+    spec: &Spec,
+    options: GroupLoadOptions,
+    placement: &Placement,
+) -> Result<Figures> {
+    let mut server = Server::start(spec, placement)?;
     let mut client = Client::connect(server.addr())?;
     client.create_topic(TOPIC, options.partitions, &[])?;
     find_coordinator(&mut client)?;
-    let begun = Instant::now();
+
+    let started = Instant::now();
     commit(&mut client, options)?;
-    let rate = options.commits as f64 / begun.elapsed().as_secs_f64();
+    let rate = options.commits as f64 / started.elapsed().as_secs_f64();
     std::thread::sleep(Duration::from_secs(2));
+
     let mut rows = Vec::new();
-    forget_snapshot(&server);
+    remove_snapshot(&server);
     rows.push(load(&mut server, "whole log")?);
-    // A log of such a length gets a snapshot as soon as it is loaded.
+    // A log of this length gets a snapshot as soon as it is loaded.
     if await_snapshot(&server)? {
         rows.push(load(&mut server, "snapshot and log tail")?);
     }
+
     let mut client = Client::connect(server.addr())?;
     client.set_configs(ConfigOf::Broker(""), &[("log.cleaner.min.compaction.lag.ms", "0")])?;
     await_cleaned(&server)?;
-    forget_snapshot(&server);
+    remove_snapshot(&server);
     rows.push(load(&mut server, "compacted log")?);
+
     let title = format!(
         "{}: loading {} commits of {} groups, {} partitions each, {} per request ({rate:.0} committed/s)",
         spec.name(),
@@ -84,7 +92,7 @@ pub fn group_load(spec: &Spec, options: GroupLoadOptions, place: &Place) -> Resu
 }
 
 fn find_coordinator(client: &mut Client) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let request =
         FindCoordinatorRequest { key: "g0".to_owned(), ..FindCoordinatorRequest::default() };
     loop {
@@ -92,7 +100,7 @@ fn find_coordinator(client: &mut Client) -> Result<()> {
         if response.error_code == 0 {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "no coordinator: error code {}", response.error_code);
+        ensure!(started.elapsed() < TIMEOUT, "no coordinator: error code {}", response.error_code);
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -100,12 +108,13 @@ fn find_coordinator(client: &mut Client) -> Result<()> {
 fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
     let partitions = u64::try_from(options.partitions)?;
     let per_request = options.per_request as u64;
-    let (mut number, mut sent) = (0, Vec::new());
+    let mut number = 0;
+    let mut sent = Vec::new();
     while number < options.commits {
         while sent.len() < DEPTH && number < options.commits {
             let first = number / per_request / options.groups * per_request;
-            let reported = (first..first + per_request).map(|it| OffsetCommitRequestPartition {
-                partition_index: i32::try_from(it % partitions).unwrap_or(0),
+            let offsets = (first..first + per_request).map(|index| OffsetCommitRequestPartition {
+                partition_index: i32::try_from(index % partitions).unwrap_or(0),
                 committed_offset: i64::try_from(number).unwrap_or(0),
                 ..OffsetCommitRequestPartition::default()
             });
@@ -114,7 +123,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
                 generation_id_or_member_epoch: -1,
                 topics: vec![OffsetCommitRequestTopic {
                     name: TOPIC.to_owned(),
-                    partitions: reported.collect(),
+                    partitions: offsets.collect(),
                     ..OffsetCommitRequestTopic::default()
                 }],
                 ..OffsetCommitRequest::default()
@@ -122,6 +131,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
             number += per_request;
             sent.push(client.send(&request, COMMIT_VERSION)?);
         }
+
         for sent in sent.drain(..) {
             let response = client.receive::<OffsetCommitRequest>(sent)?;
             let mut parts = response.topics.iter().flat_map(|topic| &topic.partitions);
@@ -131,13 +141,9 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
     Ok(())
 }
 
-fn forget_snapshot(server: &Server) {
-    // None is there if the broker takes none.
+fn remove_snapshot(server: &Server) {
+    // The file is missing if the broker takes no snapshots.
     let _gone = std::fs::remove_file(server.log_dir().join(OFFSETS).join(SNAPSHOT));
-}
-
-fn metric(server: &Server, name: &str) -> f64 {
-    server.metrics().get(name).copied().unwrap_or(0.0)
 }
 
 /// Kills the broker, starts it, and waits until its groups are loaded.
@@ -145,20 +151,23 @@ fn load(server: &mut Server, from: &str) -> Result<Vec<String>> {
     server.kill()?;
     let directory = server.log_dir().join(OFFSETS);
     let files = std::fs::read_dir(directory)?.flatten();
-    let logs = files.filter(|it| it.path().extension().is_some_and(|it| it == "log"));
-    let bytes: u64 = logs.filter_map(|it| it.metadata().ok()).map(|it| it.len()).sum();
-    let begun = Instant::now();
+    let logs =
+        files.filter(|file| file.path().extension().is_some_and(|extension| extension == "log"));
+    let bytes: u64 = logs.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+
+    let started = Instant::now();
     server.restart()?;
-    while metric(server, "millrace_serving") < 1.0
-        || metric(server, "millrace_group_partitions_loading") > 0.0
-        || metric(server, "millrace_group_records_loaded_total") < 1.0
+    while server.metric("millrace_serving") < 1.0
+        || server.metric("millrace_group_partitions_loading") > 0.0
+        || server.metric("millrace_group_records_loaded_total") < 1.0
     {
-        ensure!(begun.elapsed() < TIMEOUT, "the coordinator did not finish loading");
+        ensure!(started.elapsed() < TIMEOUT, "the coordinator did not finish loading");
         std::thread::sleep(Duration::from_millis(2));
     }
-    let seconds = begun.elapsed().as_secs_f64();
+
+    let seconds = started.elapsed().as_secs_f64();
     let cpu = meter::read(server.pid())?.cpu_ns as f64 / 1e9;
-    let records = metric(server, "millrace_group_records_loaded_total");
+    let records = server.metric("millrace_group_records_loaded_total");
     Ok(vec![
         from.to_owned(),
         format!("{:.0}", bytes as f64 / 1e6),
@@ -169,29 +178,29 @@ fn load(server: &mut Server, from: &str) -> Result<Vec<String>> {
     ])
 }
 
-/// Waits for a snapshot. False if the broker takes none.
+/// Waits for a snapshot. Returns `false` if the broker takes none.
 fn await_snapshot(server: &Server) -> Result<bool> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match server.metrics().get("millrace_group_snapshots_total") {
             None => return Ok(false),
             Some(count) if *count > 0.0 => return Ok(true),
             Some(_) => {}
         }
-        ensure!(begun.elapsed() < TIMEOUT, "the coordinator took no snapshot");
+        ensure!(started.elapsed() < TIMEOUT, "the coordinator took no snapshot");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 fn await_cleaned(server: &Server) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let path = server.log_dir().join("cleaner-offset-checkpoint");
     loop {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         if text.lines().any(|line| line.starts_with("__consumer_offsets 0 ")) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "the log was not compacted");
+        ensure!(started.elapsed() < TIMEOUT, "the log was not compacted");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

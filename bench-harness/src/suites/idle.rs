@@ -10,8 +10,8 @@ use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 use crate::client::Client;
 use crate::figures::Figures;
-use crate::meter::{self, Machine};
-use crate::server::{Place, Server, Spec};
+use crate::meter;
+use crate::server::{Placement, Server, Spec};
 
 /// The parameters of the idle benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub struct IdleOptions {
     pub window: Duration,
 }
 
-/// Longer than any window: nothing times out while it is measured.
+/// This exceeds any window, so that no fetch times out during the measurement.
 const MAX_WAIT_MS: i32 = 600_000;
 
 fn parked_fetch(topic: &str, partition: i32) -> Vec<u8> {
@@ -53,26 +53,29 @@ fn parked_fetch(topic: &str, partition: i32) -> Vec<u8> {
 }
 
 /// Parks the fetches on one broker and measures its resource use.
-pub fn idle(spec: &Spec, options: IdleOptions, place: &Place) -> Result<Figures> {
-    let server = Server::start(spec, place)?;
+pub fn idle(spec: &Spec, options: IdleOptions, placement: &Placement) -> Result<Figures> {
+    let server = Server::start(spec, placement)?;
     let megabytes = |bytes: u64| format!("{:.1}", bytes as f64 / 1e6);
     let mut rows = Vec::new();
-    let mut row = |what: &str, cpu: Option<f64>, server: &Server| -> Result<()> {
+    let mut row = |state: &str, cpu: Option<f64>, server: &Server| -> Result<()> {
         let memory = meter::memory(server.pid())?;
         let cpu = cpu.map_or("-".to_owned(), |percent| format!("{percent:.3}"));
-        let (rss, anonymous) = (megabytes(memory.resident), megabytes(memory.anonymous));
-        rows.push(vec![what.to_owned(), cpu, rss, anonymous, memory.threads.to_string()]);
+        let rss = megabytes(memory.resident);
+        let anonymous = megabytes(memory.anonymous);
+        rows.push(vec![state.to_owned(), cpu, rss, anonymous, memory.threads.to_string()]);
         Ok(())
     };
     row("empty", Some(cpu_percent(&server, options.window)?), &server)?;
+
     let topic = "idle";
     Client::connect(server.addr())?.create_topic(topic, options.partitions, &[])?;
-    let parts = options.partitions;
-    row(&format!("{parts} partitions"), Some(cpu_percent(&server, options.window)?), &server)?;
+    let partitions = options.partitions;
+    row(&format!("{partitions} partitions"), Some(cpu_percent(&server, options.window)?), &server)?;
+
     let before = meter::read(server.pid())?;
     let mut waiting = Vec::with_capacity(options.connections);
     for index in 0..options.connections {
-        let partition = i32::try_from(index % usize::try_from(parts)?)?;
+        let partition = i32::try_from(index % usize::try_from(partitions)?)?;
         let mut stream = TcpStream::connect(server.addr())
             .with_context(|| format!("connection {index} of {}", options.connections))?;
         stream.write_all(&parked_fetch(topic, partition))?;
@@ -80,9 +83,10 @@ pub fn idle(spec: &Spec, options: IdleOptions, place: &Place) -> Result<Figures>
     }
     settle(&server)?;
     let used = meter::read(server.pid())?.since(before);
-    let each = used.cpu_ns as f64 / 1000.0 / options.connections as f64;
+    let cpu_us_each = used.cpu_ns as f64 / 1000.0 / options.connections as f64;
     let percent = cpu_percent(&server, options.window)?;
     row(&format!("{} fetches waiting", options.connections), Some(percent), &server)?;
+
     for stream in &waiting {
         stream.set_nonblocking(true)?;
         let mut byte = [0];
@@ -92,18 +96,20 @@ pub fn idle(spec: &Spec, options: IdleOptions, place: &Place) -> Result<Figures>
             "a long poll returned early"
         );
     }
+
     drop(waiting);
     settle(&server)?;
     row("after disconnecting", None, &server)?;
+
     let title = format!(
-        "{}: idle long polls; connecting and parking cost {each:.1} CPU-us each",
+        "{}: idle long polls; connecting and parking cost {cpu_us_each:.1} CPU-us each",
         spec.name()
     );
     let columns = ["state", "CPU %", "RSS MB", "anonymous MB", "threads"];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
-/// Waits until the server has come to rest, 20 s at most.
+/// Waits until the server is nearly idle, for at most 20 s.
 fn settle(server: &Server) -> Result<()> {
     for _ in 0..100 {
         let before = meter::read(server.pid())?;
@@ -115,13 +121,11 @@ fn settle(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// CPU of a process over a time in which nobody asks it anything, percent of one processor.
+/// Returns the server's CPU use during a `window` without requests, in percent of one CPU.
 fn cpu_percent(server: &Server, window: Duration) -> Result<f64> {
     settle(server)?;
-    let machine = Machine::read()?;
     let before = meter::read(server.pid())?;
     std::thread::sleep(window);
     let used = meter::read(server.pid())?.since(before);
-    let _unused = Machine::read()?.steal_percent_since(machine);
     Ok(used.cpu_ns as f64 / window.as_secs_f64() / 1e7)
 }

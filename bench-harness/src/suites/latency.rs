@@ -9,10 +9,10 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
-use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::server::{Place, Server, Spec};
+use crate::rounds::Rounds;
+use crate::server::{Placement, Server, Spec};
 use crate::stats::median;
 
 /// The parameters of the latency benchmark.
@@ -42,7 +42,8 @@ pub struct LatencyResult {
     /// The scheduled requests per second.
     pub rate: f64,
     /// The achieved requests per second, which is lower if the server could not keep up.
-    pub answered_per_s: f64,
+    #[serde(rename = "answered_per_s")]
+    pub achieved_per_s: f64,
     /// The median of the runs' p50.
     pub p50_us: f64,
     /// The median of the runs' p99.
@@ -59,41 +60,42 @@ pub struct LatencyResult {
     pub curve: Vec<(f64, f64)>,
 }
 
-/// Requests in flight on a connection: more than any schedule here needs, so that none is held
-/// back by the generator while the server can take it.
+/// The limit on requests in flight per connection. No schedule reaches it while the server keeps up.
 const DEPTH: usize = 64;
-/// Percentiles of a curve, ascending.
+/// The percentiles of a curve.
 const CURVE: [f64; 12] = [10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 98.0, 99.0, 99.5, 99.8, 99.9, 99.95];
 
 /// Measures all `specs` in alternating order.
 pub fn latency(
     specs: &[Spec],
     options: &LatencyOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<Vec<LatencyResult>> {
     ensure!(
         options.repeats > 0 && !options.rates.is_empty(),
         "nothing to measure: check the servers and the number of rounds"
     );
+
     let mut servers = Vec::new();
     for spec in specs {
-        let server = Server::start(spec, place)?;
+        let server = Server::start(spec, placement)?;
         if !spec.is_baseline() {
             Client::connect(server.addr())?.create_topic(TOPIC, options.partitions, &[])?;
         }
         run(&server, options, options.rates[0], options.warmup_seconds)?;
         servers.push(server);
     }
+
     let mut results = Vec::new();
     for rate in &options.rates {
         let mut runs: Vec<Vec<Outcome>> = vec![Vec::new(); servers.len()];
-        for repeat in 0..options.repeats {
-            for index in round_order(repeat, servers.len()) {
-                runs[index].push(run(&servers[index], options, *rate, options.seconds)?);
-            }
+        let rounds = Rounds { warmup: 0, measured: options.repeats };
+        for slot in rounds.slots(servers.len()) {
+            runs[slot.arm].push(run(&servers[slot.arm], options, *rate, options.seconds)?);
         }
+
         for (server, runs) in servers.iter().zip(&runs) {
-            results.push(result(server.spec().name(), *rate, runs)?);
+            results.push(latency_result(server.spec().name(), *rate, runs)?);
         }
     }
     Ok(results)
@@ -104,7 +106,8 @@ const TOPIC: &str = "bench-latency";
 #[allow(clippy::cast_possible_truncation, reason = "a run has far fewer than 2^52 requests")]
 #[allow(clippy::cast_sign_loss, reason = "rates and times are positive")]
 fn run(server: &Server, options: &LatencyOptions, rate: f64, seconds: f64) -> Result<Outcome> {
-    let (partitions, batch) = (options.partitions, options.batch);
+    let partitions = options.partitions;
+    let batch = options.batch;
     let shape = ProduceShape { topic: TOPIC.to_owned(), partitions, batch, acks: 1 };
     let run = RunOptions {
         connections: options.connections,
@@ -115,35 +118,38 @@ fn run(server: &Server, options: &LatencyOptions, rate: f64, seconds: f64) -> Re
     load::run(server.addr(), &mut ProducePlan::new(&shape)?, run)
 }
 
-pub(super) fn result(server: String, rate: f64, runs: &[Outcome]) -> Result<LatencyResult> {
+/// Summarizes the runs of one server at one rate. There must be at least one.
+pub(super) fn latency_result(server: String, rate: f64, runs: &[Outcome]) -> Result<LatencyResult> {
     let quantiles = |quantile: f64| -> Vec<f64> {
         runs.iter().map(|run| micros(&run.latency, quantile)).collect()
     };
     let worst = |values: Vec<f64>| values.into_iter().fold(0.0, f64::max);
-    let mut all = runs[0].latency.clone();
+
+    let mut merged = runs[0].latency.clone();
     for run in &runs[1..] {
-        all.add(&run.latency)?;
+        merged.add(&run.latency)?;
     }
     let responded: Vec<f64> =
         runs.iter().map(|run| run.requests as f64 / (run.wall_ns as f64 / 1e9)).collect();
     let lateness = runs.iter().map(|run| micros(&run.lateness, 0.99)).collect();
+
     Ok(LatencyResult {
         server,
         rate,
-        answered_per_s: median(&responded),
+        achieved_per_s: median(&responded),
         p50_us: median(&quantiles(0.5)),
         p99_us: median(&quantiles(0.99)),
         p99_worst_us: worst(quantiles(0.99)),
         p999_us: median(&quantiles(0.999)),
         max_us: worst(quantiles(1.0)),
         late_us: worst(lateness),
-        curve: curve_of(&all),
+        curve: curve_of(&merged),
     })
 }
 
-/// A histogram in ns as percentiles and µs.
-pub(super) fn curve_of(all: &Histogram<u64>) -> Vec<(f64, f64)> {
-    CURVE.iter().map(|at| (*at, micros(all, at / 100.0))).collect()
+/// Converts a histogram in ns to pairs of percentile and µs.
+fn curve_of(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
+    CURVE.iter().map(|percentile| (*percentile, micros(histogram, percentile / 100.0))).collect()
 }
 
 pub(super) fn micros(histogram: &Histogram<u64>, quantile: f64) -> f64 {
@@ -163,20 +169,21 @@ pub fn latency_figures(title: String, results: &[LatencyResult]) -> Figures {
         "max us",
         "send delay p99 us",
     ];
-    let row = |one: &LatencyResult| {
+    let row = |result: &LatencyResult| {
         let whole = |value: f64| format!("{value:.0}");
         let figures = [
-            one.rate,
-            one.answered_per_s,
-            one.p50_us,
-            one.p99_us,
-            one.p99_worst_us,
-            one.p999_us,
-            one.max_us,
-            one.late_us,
+            result.rate,
+            result.achieved_per_s,
+            result.p50_us,
+            result.p99_us,
+            result.p99_worst_us,
+            result.p999_us,
+            result.max_us,
+            result.late_us,
         ];
-        std::iter::once(one.server.clone()).chain(figures.map(whole)).collect()
+        std::iter::once(result.server.clone()).chain(figures.map(whole)).collect()
     };
+
     let columns = columns.map(str::to_owned).to_vec();
     Figures { title, columns, rows: results.iter().map(row).collect() }
 }

@@ -1,9 +1,8 @@
 //! Measures the CPU time per GB of a mirror and of MirrorMaker 2, which copy the same records from
 //! one Apache Kafka broker at the same time. MirrorMaker writes to a second Kafka broker.
 
-use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, value_parser};
@@ -20,8 +19,9 @@ use crate::figures::Figures;
 use crate::leash::Leash;
 use crate::load::{BatchShape, build_batch};
 use crate::meter;
-use crate::server::{Place, Server, Spec, log_tail, spawn};
-use crate::stats::{estimate, median};
+use crate::process::{ServerDir, ServerProcess};
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{median, paired_ratio};
 
 const TOPIC: &str = "mirrored";
 const PARTITIONS: i32 = 4;
@@ -59,15 +59,20 @@ pub struct MirrorOptions {
 
 /// A MirrorMaker process, which is killed when this is dropped.
 struct MirrorMaker {
-    child: Child,
-    dir: tempfile::TempDir,
+    process: ServerProcess,
+    dir: ServerDir,
     _leash: Leash,
 }
 
 impl MirrorMaker {
-    /// Starts it with its default settings, and the collector of Kafka's start scripts.
-    fn start(options: &MirrorOptions, [from, to]: [&Server; 2], place: &Place) -> Result<Self> {
-        let dir = tempfile::tempdir_in(&place.dir)?;
+    /// Starts MirrorMaker with its default settings, and the garbage collector of Kafka's scripts.
+    fn start(
+        options: &MirrorOptions,
+        from: &Server,
+        to: &Server,
+        placement: &Placement,
+    ) -> Result<Self> {
+        let dir = ServerDir::create(&placement.dir)?;
         let mut lines = vec![format!(
             "clusters=from,to\nfrom.bootstrap.servers={}\nto.bootstrap.servers={}\n\
              from->to.enabled=true\nfrom->to.topics={TOPIC}\nreplication.factor=1\n\
@@ -77,82 +82,88 @@ impl MirrorMaker {
         )];
         let topics = "checkpoints.topic heartbeats.topic offset-syncs.topic offset.storage \
                       status.storage config.storage";
-        lines.extend(topics.split(' ').map(|it| format!("{it}.replication.factor=1")));
+        lines.extend(topics.split(' ').map(|topic| format!("{topic}.replication.factor=1")));
         lines.extend_from_slice(&options.mirror_maker_set);
+
         let properties = dir.path().join("mirror.properties");
         std::fs::write(&properties, lines.join("\n"))?;
-        let log = File::create(dir.path().join("server.log"))?;
+
         let mut command = Command::new("java");
         command.args(["-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-cp"]);
         command.arg(options.mirror_maker_home.join("libs/*"));
         command.arg("org.apache.kafka.connect.mirror.MirrorMaker").arg(properties);
-        let child = spawn(command.stdout(log.try_clone()?).stderr(log), place)?;
-        Ok(Self { _leash: Leash::on(&child)?, child, dir })
-    }
-}
-
-impl Drop for MirrorMaker {
-    fn drop(&mut self) {
-        // An error means that it has already exited.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
+        let process = dir.spawn(&mut command, placement.server_cpu.as_slice())?;
+        Ok(Self { _leash: Leash::on(&process.child)?, process, dir })
     }
 }
 
 /// Runs the benchmark with the first Millrace broker and the Kafka broker of `specs`.
-pub fn mirror(specs: &[Spec], options: &MirrorOptions, place: &Place) -> Result<Figures> {
+pub fn mirror(specs: &[Spec], options: &MirrorOptions, placement: &Placement) -> Result<Figures> {
     let [own @ Spec::Millrace { program, .. }, .., kafka @ Spec::Kafka { .. }] = specs else {
         bail!("this benchmark needs Millrace and --kafka bench-harness/kafka.sh");
     };
     let libs = options.mirror_maker_home.join("libs");
     ensure!(libs.is_dir(), "{} is missing; run tests/interop/install.sh java", libs.display());
-    let servers = [start(kafka, place)?, start(kafka, place)?, start(own, place)?];
-    let [source, target, millrace] = &servers;
-    let mut clients =
-        servers.iter().map(|it| Client::connect(it.addr())).collect::<Result<Vec<_>>>()?;
+
+    let source = start(kafka, placement)?;
+    let target = start(kafka, placement)?;
+    let millrace = start(own, placement)?;
+    let mut source_client = Client::connect(source.addr())?;
+    let mut target_client = Client::connect(target.addr())?;
+    let mut millrace_client = Client::connect(millrace.addr())?;
+
     let settings = [("segment.bytes", "33554432"), ("retention.ms", "-1")];
-    clients[0].create_topic(
-        TOPIC,
-        PARTITIONS,
-        &settings.map(|it| (it.0.to_owned(), it.1.to_owned())),
-    )?;
-    let mut maker = MirrorMaker::start(options, [source, target], place)?;
+    let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    source_client.create_topic(TOPIC, PARTITIONS, &settings)?;
+
+    let mut maker = MirrorMaker::start(options, &source, &target, placement)?;
     let create =
         format!("mirror create --from {} --topics {TOPIC} -b {}", source.addr(), millrace.addr());
     let created = Command::new(program).args(create.split(' ')).output()?;
     ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
-    let pids = [millrace.pid(), maker.child.id(), target.pid()];
-    let read = || pids.iter().map(|pid| meter::read(*pid)).collect::<Result<Vec<_>>>();
+
     let count = u64::from(options.warmup) + u64::from(options.rounds);
-    let (progress, mut costs) = (ProgressBar::new(count), ARMS.map(|_| Vec::new()));
+    let progress = ProgressBar::new(count);
+    let mut costs = ARMS.map(|_| Vec::new());
     for _ in 0..count {
-        let before = read()?;
-        let bytes = produce(&mut clients[0], options)?;
-        let ends = clients[0].end_offsets(TOPIC, PARTITIONS)?;
-        for client in &mut clients[1..] {
+        let millrace_before = meter::read(millrace.pid())?;
+        let maker_before = meter::read(maker.process.pid())?;
+        let target_before = meter::read(target.pid())?;
+
+        let bytes = produce(&mut source_client, options)?;
+        let ends = source_client.end_offsets(TOPIC, PARTITIONS)?;
+        for client in [&mut target_client, &mut millrace_client] {
             wait_for("the copy", || {
-                Ok(client.end_offsets(TOPIC, PARTITIONS)? == ends
-                    || maker.child.try_wait()?.is_some())
+                Ok(client.end_offsets(TOPIC, PARTITIONS)? == ends || maker.process.has_exited()?)
             })?;
         }
-        ensure!(
-            maker.child.try_wait()?.is_none(),
-            "MirrorMaker has exited:\n{}",
-            log_tail(maker.dir.path())
-        );
-        let after = read()?;
+
+        ensure!(!maker.process.has_exited()?, "MirrorMaker has exited:\n{}", maker.dir.log_tail());
+
         // Nanoseconds per byte are seconds per GB.
-        let [own, alone, broker] =
-            [0, 1, 2].map(|at| after[at].since(before[at]).cpu_ns as f64 / bytes as f64);
-        costs.iter_mut().zip([own, alone, alone + broker]).for_each(|(all, cost)| all.push(cost));
-        clients[..2].iter_mut().try_for_each(delete_records)?;
+        let cost = |pid, before| {
+            meter::read(pid).map(|now| now.since(before).cpu_ns as f64 / bytes as f64)
+        };
+        let millrace_cost = cost(millrace.pid(), millrace_before)?;
+        let maker_cost = cost(maker.process.pid(), maker_before)?;
+        let target_cost = cost(target.pid(), target_before)?;
+        for (samples, cost) in
+            costs.iter_mut().zip([millrace_cost, maker_cost, maker_cost + target_cost])
+        {
+            samples.push(cost);
+        }
+
+        delete_records(&mut source_client)?;
+        delete_records(&mut target_client)?;
         progress.inc(1);
     }
+
     progress.finish_and_clear();
     summarize(options, &costs)
 }
 
 /// Starts a broker that soon frees the space of deleted records.
-fn start(spec: &Spec, place: &Place) -> Result<Server> {
+fn start(spec: &Spec, placement: &Placement) -> Result<Server> {
     let mut spec = spec.clone();
     if let Spec::Millrace { set, .. } | Spec::Kafka { set, .. } = &mut spec {
         set.extend(
@@ -160,7 +171,7 @@ fn start(spec: &Spec, place: &Place) -> Result<Server> {
                 .map(str::to_owned),
         );
     }
-    Server::start(&spec, place)
+    Server::start(&spec, placement)
 }
 
 /// Writes one round's records, and returns their size.
@@ -181,10 +192,11 @@ fn produce(client: &mut Client, options: &MirrorOptions) -> Result<usize> {
         topic_data: vec![topic],
         ..Default::default()
     };
+
     let mut bytes = 0;
     while bytes < usize::from(options.round_mb) * 1_000_000 {
         for result in
-            client.call(&request, 9)?.responses.iter().flat_map(|it| &it.partition_responses)
+            client.call(&request, 9)?.responses.iter().flat_map(|topic| &topic.partition_responses)
         {
             ensure!(result.error_code == 0, "the source rejects records: {result:?}");
             bytes += batch.len();
@@ -204,27 +216,26 @@ fn delete_records(client: &mut Client) -> Result<()> {
 
 fn summarize(options: &MirrorOptions, costs: &[Vec<f64>; 3]) -> Result<Figures> {
     let title = format!("Copying records of {} bytes: CPU-seconds per GB", options.record_bytes);
-    let series = ARMS.iter().zip(costs).map(|(name, all)| Series {
+    let series = ARMS.iter().zip(costs).map(|(name, costs)| Series {
         name: (*name).to_owned(),
-        points: (1_u32..).map(f64::from).zip(all.iter().copied()).collect(),
+        points: (1_u32..).map(f64::from).zip(costs.iter().copied()).collect(),
     });
     let chart = Chart {
         title: title.clone(),
         note: format!("Each round copies {} MB. The warm-up is shaded.", options.round_mb),
-        x: Axis { scale: Scale::Linear, label: |it| format!("round {it}") },
-        y: Axis { scale: Scale::Log, label: |it| format!("{it:.1} s") },
+        x: Axis { scale: Scale::Linear, label: |round| format!("round {round}") },
+        y: Axis { scale: Scale::Log, label: |seconds| format!("{seconds:.1} s") },
         series: series.collect(),
         shaded_to: Some(options.warmup.into()),
         marks: Vec::new(),
     };
     let svg = chart.svg((960, 540), Frame::Standalone);
     std::fs::write(&options.plot, svg).with_context(|| options.plot.display().to_string())?;
-    let measured = costs.each_ref().map(|all| &all[options.warmup.into()..]);
-    let rows = ARMS.iter().zip(measured).map(|(name, all)| {
-        let ratio =
-            estimate(&all.iter().zip(measured[0]).map(|(it, own)| it / own).collect::<Vec<_>>());
-        let ratio = format!("{:.1} ({:.1} - {:.1})", ratio.median, ratio.low, ratio.high);
-        vec![(*name).to_owned(), format!("{:.2}", median(all)), ratio]
+
+    let measured = costs.each_ref().map(|costs| &costs[options.warmup.into()..]);
+    let rows = ARMS.iter().zip(measured).map(|(name, costs)| {
+        let ratio = paired_ratio(costs, measured[0], |cost| *cost);
+        vec![(*name).to_owned(), format!("{:.2}", median(costs)), format!("{ratio:.1}")]
     });
     let columns = ["process", "CPU-s per GB", "times Millrace"].map(str::to_owned).to_vec();
     Ok(Figures { title, columns, rows: rows.collect() })

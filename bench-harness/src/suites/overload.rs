@@ -17,7 +17,7 @@ use millrace_uring::sys;
 use crate::client::Client;
 use crate::load::{BatchShape, Connected, Leader, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
-use crate::server::{Place, Server, Spec};
+use crate::server::{Placement, Server, Spec};
 use light_client::LightClient;
 
 /// The offered loads, in percent of the capacity.
@@ -43,9 +43,13 @@ pub struct OverloadOptions {
 }
 
 /// Measures a broker's capacity, and then its throughput at each multiple of it.
-pub fn overload(spec: &Spec, options: OverloadOptions, place: &Place) -> Result<OverloadResult> {
+pub fn overload(
+    spec: &Spec,
+    options: OverloadOptions,
+    placement: &Placement,
+) -> Result<OverloadResult> {
     sys::raise_open_files()?;
-    let server = Server::start_pinned(spec, place)?;
+    let server = Server::start_pinned(spec, placement)?;
     measure(&server, options)
         .with_context(|| format!("{} failed under load:\n{}", spec.name(), server.log_tail()))
 }

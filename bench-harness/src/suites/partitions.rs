@@ -10,10 +10,10 @@ use crate::client::Client;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
-use crate::server::{Place, Server, Spec};
-use crate::stats::{estimate, median};
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{median_by, paired_ratio};
 
-/// The broker is left alone for so long before it is asked what it keeps: its next checkpoints are over by then.
+/// The idle time before memory is measured again, in which the broker completes its checkpoints.
 const REST: Duration = Duration::from_secs(20);
 
 /// The parameters of the partitions benchmark.
@@ -31,68 +31,72 @@ pub struct PartitionsOptions {
     pub pairs: usize,
 }
 
-/// What one run cost.
+/// The cost and throughput of one run.
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     cpu_s_per_gb: f64,
     mb_per_s: f64,
 }
 
-/// A topic, and the frames that go there.
+/// A topic and the requests that write to it.
 struct Target {
     name: String,
     plan: ProducePlan,
 }
 
 /// Measures one broker.
-pub fn partitions(spec: &Spec, options: PartitionsOptions, place: &Place) -> Result<Figures> {
-    let server = Server::start(spec, place)?;
-    let mut one = target(&server, "bench-one-", 1, options)?;
+pub fn partitions(
+    spec: &Spec,
+    options: PartitionsOptions,
+    placement: &Placement,
+) -> Result<Figures> {
+    let server = Server::start(spec, placement)?;
+    let mut single = target(&server, "bench-one-", 1, options)?;
     let run = run_options(options)?;
-    produce(&server, &mut one, run)?;
+    produce(&server, &mut single, run)?;
     let empty = meter::memory(server.pid())?.anonymous;
+
     let mut many = target(&server, "bench-many", options.partitions, options)?;
     let created = meter::memory(server.pid())?.anonymous;
     let first = produce(&server, &mut many, run)?;
     let written = meter::memory(server.pid())?.anonymous;
     std::thread::sleep(REST);
     let rested = meter::memory(server.pid())?.anonymous;
-    let (mut alone, mut spread) = (Vec::new(), Vec::new());
+
+    let mut alone = Vec::new();
+    let mut spread = Vec::new();
+    // The order within a pair alternates.
     for pair in 0..options.pairs {
         if pair % 2 == 0 {
-            alone.push(produce(&server, &mut one, run)?);
+            alone.push(produce(&server, &mut single, run)?);
         }
         spread.push(produce(&server, &mut many, run)?);
         if pair % 2 == 1 {
-            alone.push(produce(&server, &mut one, run)?);
+            alone.push(produce(&server, &mut single, run)?);
         }
     }
+
     let count = options.partitions;
-    let each = |after: u64, before: u64| {
+    let kib_each = |after: u64, before: u64| {
         let bytes = after.saturating_sub(before) as f64 / f64::from(count);
         format!("{:.1}", bytes / 1024.0)
     };
     let none = || "-".to_owned();
-    let ratios: Vec<f64> =
-        alone.iter().zip(&spread).map(|(one, many)| one.cpu_s_per_gb / many.cpu_s_per_gb).collect();
-    let ratio = estimate(&ratios);
-    let row = |what: String, costs: &[Cost], ratio: String, memory: String| {
-        let of = |figure: fn(&Cost) -> f64| median(&costs.iter().map(figure).collect::<Vec<_>>());
-        let (cpu, rate) = (of(|it| it.cpu_s_per_gb), of(|it| it.mb_per_s));
-        vec![what, format!("{cpu:.3}"), format!("{rate:.0}"), ratio, memory]
+    let ratio = paired_ratio(&alone, &spread, |cost| cost.cpu_s_per_gb);
+    let row = |label: String, costs: &[Cost], ratio: String, memory: String| {
+        let cpu = median_by(costs, |cost| cost.cpu_s_per_gb);
+        let rate = median_by(costs, |cost| cost.mb_per_s);
+        vec![label, format!("{cpu:.3}"), format!("{rate:.0}"), ratio, memory]
     };
+
     let rows = vec![
-        vec![format!("{count} created"), none(), none(), none(), each(created, empty)],
+        vec![format!("{count} created"), none(), none(), none(), kib_each(created, empty)],
         row("into one partition".to_owned(), &alone, none(), none()),
-        row(format!("over {count}, first time"), &[first], none(), each(written, created)),
-        vec!["both, after idling".to_owned(), none(), none(), none(), each(rested, empty)],
-        row(
-            format!("over {count}"),
-            &spread,
-            format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
-            none(),
-        ),
+        row(format!("over {count}, first time"), &[first], none(), kib_each(written, created)),
+        vec!["both, after idling".to_owned(), none(), none(), none(), kib_each(rested, empty)],
+        row(format!("over {count}"), &spread, ratio.to_string(), none()),
     ];
+
     let title = format!(
         "{}: batches of {} B, {} connections, 5 in flight, acks=1",
         spec.name(),
@@ -117,7 +121,7 @@ fn target(
     };
     let shape = ProduceShape { topic: name.to_owned(), partitions, batch, acks: 1 };
     let mut plan = ProducePlan::new(&shape)?;
-    // Every run begins where the first one did: side by side, the connections would never come to most partitions.
+    // Every run starts at the same frames, so adjacent connections would never reach most partitions.
     plan.spread(usize::try_from(partitions)?.div_ceil(options.connections.max(1)));
     Ok(Target { name: name.to_owned(), plan })
 }
@@ -128,14 +132,17 @@ fn run_options(options: PartitionsOptions) -> Result<RunOptions> {
 }
 
 fn produce(server: &Server, target: &mut Target, run: RunOptions) -> Result<Cost> {
-    // Pages freed a moment ago are what each run gets.
+    // Each run gets pages that were just freed.
     let bytes = usize::try_from(run.requests)? * target.plan.batch_bytes();
-    canary::warm_up(&server.place().dir, bytes)?;
+    canary::warm_up(&server.placement().dir, bytes)?;
+
     let before = meter::read(server.pid())?;
     let outcome = load::run(server.addr(), &mut target.plan, run)?;
     let used = meter::read(server.pid())?.since(before);
+
     let bytes = outcome.record_bytes as f64;
-    let (cpu, wall) = (used.cpu_ns as f64, outcome.wall_ns as f64);
+    let cpu = used.cpu_ns as f64;
+    let wall = outcome.wall_ns as f64;
     anyhow::ensure!(bytes > 0.0, "nothing was written to {}", target.name);
     Ok(Cost { cpu_s_per_gb: cpu / bytes, mb_per_s: bytes * 1000.0 / wall })
 }

@@ -3,14 +3,19 @@
 use anyhow::Result;
 use indicatif::ProgressBar;
 
-use super::latency::{LatencyResult, micros, result};
+use super::latency::{LatencyResult, latency_result, micros};
 use super::trio::Trio;
-use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Leader, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::server::{Place, Spec};
-use crate::stats::{estimate, median};
+use crate::rounds::Rounds;
+use crate::server::{Placement, Spec};
+use crate::stats::{median, median_by, paired_ratio};
 use crate::{canary, client::Client};
+
+const TOPIC: &str = "bench-replicas";
+const PARTITIONS: i32 = 6;
+const BATCH_BYTES: usize = 256 << 10;
+const RATE: f64 = 1_000.0;
 
 /// The parameters of the replication benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -19,32 +24,33 @@ pub struct ReplicasOptions {
     /// an open loop.
     pub batches: u64,
     /// The number of warm-up rounds and measured rounds.
-    pub rounds: crate::compare::Rounds,
+    pub rounds: Rounds,
 }
 
 /// Measures all `specs` in rounds of alternating order, against the first. Returns a table and latency curves.
 pub fn replicas(
     specs: &[Spec],
     options: ReplicasOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<(Figures, Vec<LatencyResult>)> {
-    let mut arms = specs.iter().map(|spec| Arm::start(spec, place)).collect::<Result<Vec<_>>>()?;
-    let rounds = options.rounds.warmup + options.rounds.measured.max(1);
-    let progress = ProgressBar::new((rounds * arms.len()) as u64);
-    for round in 0..rounds {
-        for index in round_order(round, arms.len()) {
-            let arm = &mut arms[index];
-            canary::warm_up(&place.dir, 3 * BATCH_BYTES * usize::try_from(options.batches)?)?;
-            let (cpu_ns, bulk) = arm.produce(options.batches, Pace::Closed)?;
-            let (_, paced) = arm.produce(options.batches * 10, Pace::Open(RATE))?;
-            if round >= options.rounds.warmup {
-                arm.costs.push(cpu_ns as f64 / bulk.record_bytes as f64);
-                arm.rates.push(bulk.record_bytes as f64 * 1000.0 / bulk.wall_ns as f64);
-                arm.paced.push(paced);
-            }
-            progress.inc(1);
+    let mut arms =
+        specs.iter().map(|spec| Arm::start(spec, placement)).collect::<Result<Vec<_>>>()?;
+    let rounds = Rounds { measured: options.rounds.measured.max(1), ..options.rounds };
+    let progress = ProgressBar::new((rounds.total() * arms.len()) as u64);
+
+    for slot in rounds.slots(arms.len()) {
+        let arm = &mut arms[slot.arm];
+        canary::warm_up(&placement.dir, 3 * BATCH_BYTES * usize::try_from(options.batches)?)?;
+        let (cpu_ns, bulk) = arm.produce(options.batches, Pace::Closed)?;
+        let (_, paced) = arm.produce(options.batches * 10, Pace::Open(RATE))?;
+        if slot.is_measured {
+            arm.costs.push(cpu_ns as f64 / bulk.record_bytes as f64);
+            arm.rates.push(bulk.record_bytes as f64 * 1000.0 / bulk.wall_ns as f64);
+            arm.paced.push(paced);
         }
+        progress.inc(1);
     }
+
     progress.finish_and_clear();
     let title = format!(
         "three replicas, acks=all, {PARTITIONS} partitions: batches of 256 KiB in a closed \
@@ -52,7 +58,7 @@ pub fn replicas(
     );
     let columns = ["servers", "CPU-s/GB", "CPU of the first / this", "MB/s", "p50 ms", "p99 ms"];
     let rows = arms.iter().map(|arm| arm.row(&arms[0])).collect();
-    let curves = arms.iter().map(|arm| result(arm.name.clone(), RATE, &arm.paced));
+    let curves = arms.iter().map(|arm| latency_result(arm.name.clone(), RATE, &arm.paced));
     Ok((
         Figures { title, columns: columns.map(str::to_owned).to_vec(), rows },
         curves.collect::<Result<_>>()?,
@@ -69,15 +75,16 @@ struct Arm {
 }
 
 impl Arm {
-    fn start(spec: &Spec, place: &Place) -> Result<Self> {
-        let trio = Trio::start(spec, place)?;
+    fn start(spec: &Spec, placement: &Placement) -> Result<Self> {
+        let trio = Trio::start(spec, placement)?;
         let mut leaders = Leader::of_all(trio.nodes[0].addr(), PARTITIONS);
         if !spec.is_baseline() {
-            let replicas = |first| (first..first + 3).map(|place| place % 3 + 1).collect();
+            let replicas = |first| (first..first + 3).map(|index| index % 3 + 1).collect();
             trio.create(&[TOPIC.to_owned()], &(0..PARTITIONS).map(replicas).collect::<Vec<_>>())?;
             trio.await_written(&[TOPIC.to_owned()])?;
             leaders = Client::connect(trio.nodes[0].addr())?.leaders(TOPIC)?;
         }
+
         Ok(Self {
             name: spec.name(),
             trio,
@@ -88,15 +95,16 @@ impl Arm {
         })
     }
 
-    /// With the CPU time of all three, ns.
+    /// Runs a load, and also returns the CPU time of all three nodes in ns.
     fn produce(&self, requests: u64, pace: Pace) -> Result<(u64, Outcome)> {
         let (batch_bytes, records_max) =
             if pace == Pace::Closed { (BATCH_BYTES, usize::MAX) } else { (0, 1) };
         let batch = BatchShape { batch_bytes, record_bytes: 1000, records_max };
         let shape =
             ProduceShape { topic: TOPIC.to_owned(), partitions: PARTITIONS, batch, acks: -1 };
-        let led: Vec<&[i32]> = self.leaders.iter().map(|it| &it.partitions[..]).collect();
+        let led: Vec<&[i32]> = self.leaders.iter().map(|leader| &leader.partitions[..]).collect();
         let mut plan = ProducePlan::over(&shape, &led)?;
+
         let before = self.trio.cpu_ns()?;
         let run = RunOptions { connections: 6, depth: 5, requests, pace };
         let outcome = load::run_at(&self.leaders, &mut plan, run)?;
@@ -104,24 +112,18 @@ impl Arm {
     }
 
     fn row(&self, first: &Self) -> Vec<String> {
-        let ratios = first.costs.iter().zip(&self.costs).map(|(first, own)| first / own);
-        let ratio = estimate(&ratios.collect::<Vec<_>>());
+        let ratio = paired_ratio(&first.costs, &self.costs, |cost| *cost);
         let ms = |quantile| {
-            let all = self.paced.iter().map(|it| micros(&it.latency, quantile) / 1000.0);
-            format!("{:.2}", median(&all.collect::<Vec<_>>()))
+            format!("{:.2}", median_by(&self.paced, |run| micros(&run.latency, quantile) / 1000.0))
         };
+
         vec![
             self.name.clone(),
             format!("{:.2}", median(&self.costs)),
-            format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+            ratio.to_string(),
             format!("{:.0}", median(&self.rates)),
             ms(0.5),
             ms(0.99),
         ]
     }
 }
-
-const TOPIC: &str = "bench-replicas";
-const PARTITIONS: i32 = 6;
-const BATCH_BYTES: usize = 256 << 10;
-const RATE: f64 = 1_000.0;

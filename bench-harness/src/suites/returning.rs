@@ -22,11 +22,12 @@ use super::latency::micros;
 use crate::figures::Figures;
 use crate::load::{BatchShape, build_batch};
 use crate::meter;
+use crate::process::free_port;
 use crate::run::broker::Broker;
-use crate::run::tape::histogram;
+use crate::run::recorder::histogram;
 use crate::security::{Security, security_of};
-use crate::server::{Place, Server, Spec, free_port};
-use crate::stats::{estimate, median};
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{estimate, median_by};
 
 /// The parameters of the reconnect benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -39,56 +40,63 @@ pub struct ReturningOptions {
 
 /// One round.
 struct Sample {
-    beside: Histogram<u64>,
+    during: Histogram<u64>,
     alone: Histogram<u64>,
-    /// Until the last one was in, ms.
-    took_ms: f64,
-    /// Of the broker for each client, ms.
+    /// The time until the last client was connected.
+    connect_ms: f64,
+    /// The broker's CPU time per client.
     cpu_ms: f64,
 }
 
 const TOPIC: &str = "returning";
-/// Between two records of the one that is there, ns.
+/// The time between two records of the measured client.
 const GAP_NS: u64 = 1_000_000;
 const RECORDS_MIN: u64 = 100;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures each Millrace broker in `specs`, using SASL_SSL with generated test certificates.
-pub fn returning(specs: &[Spec], options: ReturningOptions, place: &Place) -> Result<Figures> {
+pub fn returning(
+    specs: &[Spec],
+    options: ReturningOptions,
+    placement: &Placement,
+) -> Result<Figures> {
     ensure!(
         options.clients > 0 && options.rounds > 0,
         "nothing to measure: check the servers and the number of rounds"
     );
+
     sys::raise_open_files()?;
     let progress = ProgressBar::new((specs.len() * options.rounds) as u64);
-    let (mut rows, mut is_fair) = (Vec::new(), true);
+    let mut rows = Vec::new();
+    let mut is_fair = true;
     for spec in specs {
-        let certificates = tempfile::tempdir_in(&place.dir)?;
-        let (secured, security) = with_tls(spec, certificates.path(), "SASL_SSL")?;
+        let certificates = tempfile::tempdir_in(&placement.dir)?;
+        let (tls_spec, security) = with_tls(spec, certificates.path(), "SASL_SSL")?;
         let mut samples = Vec::new();
         for _ in 0..options.rounds {
-            let server = Server::launch_at(&secured, place, free_port()?, &[])?;
-            let first = || {
-                let is_first = sys::become_urgent().is_ok();
-                Ok((measure(&server, &security, options.clients)?, is_first))
+            let server = Server::launch_at(&tls_spec, placement, free_port()?, &[])?;
+            let prioritized = || {
+                let has_priority = sys::become_urgent().is_ok();
+                Ok((measure(&server, &security, options.clients)?, has_priority))
             };
-            let measured: Result<_> = std::thread::scope(|scope| scope.spawn(first).join())
+            let measured: Result<_> = std::thread::scope(|scope| scope.spawn(prioritized).join())
                 .map_err(|_| anyhow!("the measurement thread panicked"))?;
-            let (sample, is_first) = measured?;
+            let (sample, has_priority) = measured?;
             samples.push(sample);
-            is_fair &= is_first;
+            is_fair &= has_priority;
             progress.inc(1);
         }
         rows.push(row(spec.name(), &samples));
     }
+
     progress.finish_and_clear();
-    let doubt = if is_fair {
+    let caveat = if is_fair {
         ""
     } else {
         "; without CAP_SYS_NICE, the measured client competes with them for this program's CPU"
     };
     let title = format!(
-        "{} clients reconnect at once; medians of {} rounds{doubt}",
+        "{} clients reconnect at once; medians of {} rounds{caveat}",
         options.clients, options.rounds
     );
     let columns = [
@@ -109,8 +117,10 @@ pub(super) fn with_tls(spec: &Spec, directory: &Path, protocol: &str) -> Result<
     let Spec::Millrace { program, set, .. } = &mut spec else {
         bail!("this benchmark supports only Millrace")
     };
-    let made = Command::new(program).args(["certs", "make"]).arg(directory).output()?;
-    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+
+    let output = Command::new(program).args(["certs", "make"]).arg(directory).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let file = |name: &str| directory.join(name).display().to_string();
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
     set.extend([
@@ -121,6 +131,7 @@ pub(super) fn with_tls(spec: &Spec, directory: &Path, protocol: &str) -> Result<
         format!("ssl.keystore.location={}", file("broker.p12")),
         "ssl.keystore.password=changeit".to_owned(),
     ]);
+
     let properties = [
         ("security.protocol", protocol),
         ("sasl.username", "bench"),
@@ -133,49 +144,59 @@ pub(super) fn with_tls(spec: &Spec, directory: &Path, protocol: &str) -> Result<
 }
 
 fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut broker = loop {
         match Broker::connect(&addr.to_string(), security) {
-            Err(_) if begun.elapsed() < START_TIMEOUT => {
+            Err(_) if started.elapsed() < START_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             connected => break connected?,
         }
     };
+
     broker.create_topic(TOPIC, 1, 1, &[])?;
     write_until(&mut broker, |_| true)?;
     Ok(broker)
 }
 
 fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sample> {
-    let (there, address) =
-        (&mut first_client(server.addr(), security)?, &server.addr().to_string());
-    let come = |count: usize| -> Result<Vec<Broker>> {
-        // Without the permission the figures are worse, and nothing is wrong.
+    let mut measured_client = first_client(server.addr(), security)?;
+    let address = &server.addr().to_string();
+    let reconnect = |count: usize| -> Result<Vec<Broker>> {
+        // If this is not permitted, the figures are only worse.
         let _idle = sys::become_idle();
-        // All have said hello before the first one goes on.
-        let greeted =
-            (0..count).map(|_| Broker::greet(address, security)).collect::<Result<Vec<_>>>()?;
+        // All clients start their handshakes before the first one continues.
+        let greeted = (0..count)
+            .map(|_| Broker::begin_handshake(address, security))
+            .collect::<Result<Vec<_>>>()?;
         greeted.into_iter().map(|stream| Broker::open(stream, security)).collect()
     };
+
     let before = meter::read(server.pid())?;
-    let (beside, come_in) = std::thread::scope(|scope| {
+    let (during, joined) = std::thread::scope(|scope| {
         let threads =
-            [clients / 2, clients.div_ceil(2)].map(|count| scope.spawn(move || come(count)));
-        let beside = write_until(there, |_| threads.iter().all(ScopedJoinHandle::is_finished));
-        (beside, threads.map(ScopedJoinHandle::join))
+            [clients / 2, clients.div_ceil(2)].map(|count| scope.spawn(move || reconnect(count)));
+        let during = write_until(&mut measured_client, |_| {
+            threads.iter().all(ScopedJoinHandle::is_finished)
+        });
+        (during, threads.map(ScopedJoinHandle::join))
     });
-    // They stay until the end.
-    let come_in =
-        come_in.into_iter().map(|it| it.map_err(|_| anyhow!("a client thread panicked"))?);
-    let (_all, beside) =
-        (come_in.collect::<Result<Vec<_>>>().context("a client could not reconnect")?, beside?);
+
+    // The clients stay connected until the end of the round.
+    let connected = joined
+        .into_iter()
+        .map(|outcome| outcome.map_err(|_| anyhow!("a client thread panicked"))?);
+    let _connected =
+        connected.collect::<Result<Vec<_>>>().context("a client could not reconnect")?;
+    let during = during?;
+
     let cpu_ms = meter::read(server.pid())?.since(before).cpu_ns as f64 / 1e6 / clients as f64;
-    let alone = write_until(there, |count| count >= beside.len())?;
-    Ok(Sample { took_ms: (beside.len() * GAP_NS) as f64 / 1e6, beside, alone, cpu_ms })
+    let alone = write_until(&mut measured_client, |count| count >= during.len())?;
+    Ok(Sample { connect_ms: (during.len() * GAP_NS) as f64 / 1e6, during, alone, cpu_ms })
 }
 
-/// Writes small records until `is_over` says so of their count. Tells how long each took from when it was due, ns.
+/// Writes small records until `is_over` accepts their count. Returns their latencies from the
+/// scheduled time, in ns.
 fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<Histogram<u64>> {
     let (batch, _) =
         build_batch(BatchShape { batch_bytes: 0, record_bytes: 100, records_max: 1 }, 1);
@@ -188,36 +209,42 @@ fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<His
         topic_data: vec![topic],
         ..ProduceRequest::default()
     };
-    let (mut clock, mut took, began) = (Poller::new(1)?, histogram(), sys::mono().0);
-    while took.len() < RECORDS_MIN || !is_over(took.len()) {
-        let due = began + took.len() * GAP_NS;
+
+    let mut clock = Poller::new(1)?;
+    let mut latencies = histogram();
+    let began = sys::mono().0;
+    while latencies.len() < RECORDS_MIN || !is_over(latencies.len()) {
+        let due = began + latencies.len() * GAP_NS;
         while let Some(wait) = due.checked_sub(sys::mono().0) {
             clock.wait_exact(wait)?.for_each(drop);
         }
+
         let response = broker.call(&request, 12)?;
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
         ensure!(
             parts.next().is_some_and(|part| part.error_code == 0),
             "the broker rejected a record"
         );
-        took.record(sys::mono().0 - due)?;
+        latencies.record(sys::mono().0 - due)?;
     }
-    Ok(took)
+    Ok(latencies)
 }
 
 fn row(server: String, samples: &[Sample]) -> Vec<String> {
-    let all = |figure: &dyn Fn(&Sample) -> f64| samples.iter().map(figure).collect::<Vec<f64>>();
-    let both = |quantile| {
-        let alone = median(&all(&|it| micros(&it.alone, quantile)));
-        format!("{alone:.0}, {:.0}", median(&all(&|it| micros(&it.beside, quantile))))
+    let latencies = |quantile| {
+        let alone = median_by(samples, |sample| micros(&sample.alone, quantile));
+        let during = median_by(samples, |sample| micros(&sample.during, quantile));
+        format!("{alone:.0}, {during:.0}")
     };
-    let ratio = estimate(&all(&|it| micros(&it.beside, 0.99) / micros(&it.alone, 0.99)));
+    let p99_ratio = |sample: &Sample| micros(&sample.during, 0.99) / micros(&sample.alone, 0.99);
+    let ratios: Vec<f64> = samples.iter().map(p99_ratio).collect();
+
     vec![
         server,
-        format!("{:.0}", median(&all(&|it| it.took_ms))),
-        format!("{:.2}", median(&all(&|it| it.cpu_ms))),
-        both(0.5),
-        both(0.99),
-        format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+        format!("{:.0}", median_by(samples, |sample| sample.connect_ms)),
+        format!("{:.2}", median_by(samples, |sample| sample.cpu_ms)),
+        latencies(0.5),
+        latencies(0.99),
+        estimate(&ratios).to_string(),
     ]
 }

@@ -8,11 +8,11 @@ use std::net::TcpStream;
 use anyhow::{Result, ensure};
 
 use crate::baseline::{Files, Kind, Loop};
-use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::meter::{self, SyscallCounter};
-use crate::server::{Place, Server, Spec};
-use crate::stats::{estimate, median};
+use crate::rounds::{Rounds, Slot};
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{median, paired_ratio};
 
 /// The parameters of the round-trip benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -25,52 +25,63 @@ pub struct RoundTripsOptions {
     pub rounds: usize,
 }
 
-/// Of a message, its length in front included.
+/// The size of a message, including its length prefix.
 const MESSAGE_BYTES: u8 = 100;
 
 /// Measures `echo` on each of `loops`, relative to the first.
-pub fn round_trips(loops: &[Loop], options: RoundTripsOptions, place: &Place) -> Result<Figures> {
+pub fn round_trips(
+    loops: &[Loop],
+    options: RoundTripsOptions,
+    placement: &Placement,
+) -> Result<Figures> {
     let RoundTripsOptions { connections, messages, rounds } = options;
     ensure!(
         connections > 0 && messages > 0 && rounds > 0,
         "nothing to measure: check the servers and the number of rounds"
     );
+
     let trips = (connections * messages) as f64;
     let start = |serve: &Loop| {
-        let (kind, files) = (Kind::Echo, Files::Nowhere);
-        Server::start(&Spec::Baseline { kind, serve: *serve, files, fetch_bytes: 0 }, place)
+        let spec = Spec::Baseline {
+            kind: Kind::Echo,
+            serve: *serve,
+            files: Files::Nowhere,
+            fetch_bytes: 0,
+        };
+        Server::start(&spec, placement)
     };
     let servers = loops.iter().map(start).collect::<Result<Vec<Server>>>()?;
+
     let mut cpu_us = vec![Vec::new(); servers.len()];
-    for round in 0..rounds {
-        for arm in round_order(round, servers.len()) {
-            let before = meter::read(servers[arm].pid())?;
-            play(&servers[arm], options)?;
-            let used = meter::read(servers[arm].pid())?.since(before);
-            cpu_us[arm].push(used.cpu_ns as f64 / 1e3 / trips);
-        }
+    let rounds = Rounds { warmup: 0, measured: rounds };
+    for Slot { arm, .. } in rounds.slots(servers.len()) {
+        let before = meter::read(servers[arm].pid())?;
+        exchange_messages(&servers[arm], options)?;
+        let used = meter::read(servers[arm].pid())?.since(before);
+        cpu_us[arm].push(used.cpu_ns as f64 / 1e3 / trips);
     }
+
     let mut rows = Vec::new();
-    for (server, own) in servers.iter().zip(&cpu_us) {
+    for (server, costs) in servers.iter().zip(&cpu_us) {
         let counter = SyscallCounter::start(&[server.pid()]);
-        play(server, options)?;
+        exchange_messages(server, options)?;
         let calls = counter.finish().map(|calls| format!("{:.2}", calls as f64 / trips));
-        let ratios: Vec<f64> = own.iter().zip(&cpu_us[0]).map(|(own, first)| own / first).collect();
-        let ratio = estimate(&ratios);
+        let ratio = paired_ratio(costs, &cpu_us[0], |cost| *cost);
         rows.push(vec![
             server.spec().name(),
             calls.unwrap_or_else(|| "needs perf".to_owned()),
-            format!("{:.2}", median(own)),
-            format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+            format!("{:.2}", median(costs)),
+            ratio.to_string(),
         ]);
     }
+
     let title = format!("a round trip of {MESSAGE_BYTES} B, {connections} connections");
     let columns = ["loop", "system calls", "CPU-us", "relative to first"];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
-/// Each connection sends its next message when the last one is back, unchanged.
-fn play(server: &Server, options: RoundTripsOptions) -> Result<()> {
+/// Sends each connection's next message once the previous one has been echoed unchanged.
+fn exchange_messages(server: &Server, options: RoundTripsOptions) -> Result<()> {
     let mut message = [b'm'; MESSAGE_BYTES as usize];
     message[..4].copy_from_slice(&u32::from(MESSAGE_BYTES - 4).to_be_bytes());
     let mut streams = Vec::new();
@@ -79,11 +90,12 @@ fn play(server: &Server, options: RoundTripsOptions) -> Result<()> {
         stream.set_nodelay(true)?;
         stream.write_all(&message)?;
     }
-    let mut back = [0; MESSAGE_BYTES as usize];
+
+    let mut echoed = [0; MESSAGE_BYTES as usize];
     for left in (0..options.messages).rev() {
         for stream in &mut streams {
-            stream.read_exact(&mut back)?;
-            ensure!(back == message, "{} echoed different bytes", server.spec().name());
+            stream.read_exact(&mut echoed)?;
+            ensure!(echoed == message, "{} echoed different bytes", server.spec().name());
             if left > 0 {
                 stream.write_all(&message)?;
             }

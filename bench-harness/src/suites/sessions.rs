@@ -12,8 +12,9 @@ use crate::client::Client;
 use crate::figures::Figures;
 use crate::load::{BatchShape, build_batch};
 use crate::meter;
-use crate::server::{Place, Server, Spec};
-use crate::stats::{estimate, median};
+use crate::rounds::round_order;
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{median, paired_ratio};
 
 /// The parameters of the fetch session benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -35,9 +36,9 @@ const WAIT_MS: u8 = 10;
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Measures consumers on one node, and then a leader and its follower.
-pub fn sessions(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Figures> {
-    let mut rows = consumers(spec, options, place)?;
-    rows.extend(followers(spec, options, place)?);
+pub fn sessions(spec: &Spec, options: SessionsOptions, placement: &Placement) -> Result<Figures> {
+    let mut rows = consumers(spec, options, placement)?;
+    rows.extend(followers(spec, options, placement)?);
     let title = format!(
         "{}: CPU-us per idle wait of {WAIT_MS} ms, or per record produced and fetched",
         spec.name()
@@ -47,11 +48,16 @@ pub fn sessions(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<
 }
 
 /// Both sessions use the same broker and topic.
-fn consumers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec<Vec<String>>> {
-    let server = Server::start(spec, place)?;
+fn consumers(
+    spec: &Spec,
+    options: SessionsOptions,
+    placement: &Placement,
+) -> Result<Vec<Vec<String>>> {
+    let server = Server::start(spec, placement)?;
     let mut producer = Client::connect(server.addr())?;
     producer.create_topic(TOPIC, options.partitions.max(FEW).into(), &[])?;
     await_directories(&server, options.partitions)?;
+
     // One connection carries both sessions, so that they are on the same shard.
     let mut consumer = Client::connect(server.addr())?;
     let mut requests = [FEW, options.partitions].map(|count| FetchRequest {
@@ -60,6 +66,7 @@ fn consumers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
         topics: listing(count, 0),
         ..FetchRequest::default()
     });
+
     let mut end = 0;
     compare(options, &["consumer"], [&[server.pid()]; 2], |arm, is_busy| {
         let request = &mut requests[arm];
@@ -67,15 +74,19 @@ fn consumers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
         if request.session_epoch > 0 {
             request.topics = if is_busy { listing(1, end) } else { Vec::new() };
         }
+
         let sent = consumer.send(request, 12)?;
         if is_busy {
             end = produce(&mut producer)?;
         }
         let response = consumer.receive::<FetchRequest>(sent)?;
+
         ensure!(response.session_id != 0, "no fetch session: error code {}", response.error_code);
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        let has_records = partitions.any(|it| it.records.as_ref().is_some_and(|it| !it.is_empty()));
+        let has_records =
+            partitions.any(|data| data.records.as_ref().is_some_and(|records| !records.is_empty()));
         ensure!(has_records == is_busy, "the fetch did not return what was produced");
+
         request.session_id = response.session_id;
         request.session_epoch += 1;
         Ok(())
@@ -83,12 +94,17 @@ fn consumers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
 }
 
 /// Each session has a cluster of its own, so the costs include the periodic work for partitions.
-fn followers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec<Vec<String>>> {
+fn followers(
+    spec: &Spec,
+    options: SessionsOptions,
+    placement: &Placement,
+) -> Result<Vec<Vec<String>>> {
     let mut spec = spec.clone();
     let Spec::Millrace { set, .. } = &mut spec else { return Ok(Vec::new()) };
     set.push(format!("replica.fetch.wait.max.ms={WAIT_MS}"));
+
     let start = |count: u16| -> Result<(Trio, Client)> {
-        let trio = Trio::start(&spec, place)?;
+        let trio = Trio::start(&spec, placement)?;
         trio.create(&[TOPIC.to_owned()], &vec![vec![2, 3]; count.into()])?;
         let mut producer = Client::connect(trio.nodes[1].addr())?;
         wait_for("replication", || Ok(produce(&mut producer)? > 0))?;
@@ -96,11 +112,13 @@ fn followers(spec: &Spec, options: SessionsOptions, place: &Place) -> Result<Vec
         await_directories(&trio.nodes[2], count)?;
         Ok((trio, producer))
     };
+
     let mut arms = [start(FEW)?, start(options.partitions)?];
     let [few, many] = arms.each_ref().map(|(trio, _)| [trio.nodes[1].pid(), trio.nodes[2].pid()]);
     compare(options, &["leader", "follower"], [&few, &many], |arm, is_busy| {
         if is_busy {
-            produce(&mut arms[arm].1)?;
+            let (_, producer) = &mut arms[arm];
+            produce(producer)?;
         } else {
             std::thread::sleep(Duration::from_millis(WAIT_MS.into()));
         }
@@ -129,28 +147,33 @@ fn compare(
     for (case, is_busy) in [("all idle", false), ("one busy", true)] {
         let mut costs = vec![[Vec::new(), Vec::new()]; roles.len()];
         for pair in 0..=options.pairs {
-            for arm in [pair % 2, 1 - pair % 2] {
+            for arm in round_order(pair, 2) {
                 let read =
                     || pids[arm].iter().map(|pid| meter::read(*pid)).collect::<Result<Vec<_>>>();
                 let before = read()?;
                 (0..options.fetches).try_for_each(|_| step(arm, is_busy))?;
                 for ((costs, after), before) in costs.iter_mut().zip(read()?).zip(before) {
                     let us = after.since(before).cpu_ns as f64 / 1e3 / f64::from(options.fetches);
-                    costs[arm].extend((pair > 0).then_some(us));
+                    // The first pair is the warm-up.
+                    if pair > 0 {
+                        costs[arm].push(us);
+                    }
                 }
             }
             progress.inc(1);
         }
+
         for (role, [few, many]) in roles.iter().zip(costs) {
-            let ratio = estimate(&many.iter().zip(&few).map(|(a, b)| a / b).collect::<Vec<_>>());
+            let ratio = paired_ratio(&many, &few, |cost| *cost);
             rows.push(vec![
                 format!("{role}, {case}"),
                 format!("{:.1}", median(&few)),
                 format!("{:.1}", median(&many)),
-                format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high),
+                ratio.to_string(),
             ]);
         }
     }
+
     progress.finish_and_clear();
     Ok(rows)
 }
@@ -182,8 +205,11 @@ fn produce(client: &mut Client) -> Result<i64> {
         topic_data: vec![topic],
         ..Default::default()
     };
+
     let response = client.call(&request, 9)?;
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    let end = partitions.find(|it| it.error_code == 0).map(|it| it.base_offset + 1);
+    let end = partitions
+        .find(|partition| partition.error_code == 0)
+        .map(|partition| partition.base_offset + 1);
     end.ok_or_else(|| anyhow::anyhow!("the record was rejected: {response:?}"))
 }

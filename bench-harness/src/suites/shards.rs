@@ -6,11 +6,12 @@
 use anyhow::{Context as _, Result};
 
 use super::{Suite, recipe};
-use crate::compare::{ArmResult, Rounds, Sample, compare};
+use crate::compare::{ArmResult, Sample, compare};
 use crate::figures::Figures;
 use crate::load::Pace;
-use crate::server::{Place, SHARD_LISTENERS, Spec};
-use crate::stats::estimate;
+use crate::rounds::Rounds;
+use crate::server::{Placement, SHARD_LISTENERS, Spec};
+use crate::stats::paired_ratio;
 
 /// The parameters of the shards benchmark.
 #[derive(Clone, Debug)]
@@ -23,7 +24,7 @@ pub struct ShardsOptions {
     pub scale: f64,
 }
 
-/// Counted by the drivers: how they are called in the table.
+/// The column and the metric of each driver counter in the table.
 const COUNTED: [(&str, &str); 4] = [
     ("mail/req", "millrace_driver_mail_posted_total"),
     ("wakes/req", "millrace_driver_wakes_sent_total"),
@@ -36,11 +37,12 @@ pub fn shards(
     suite: Suite,
     broker: &Spec,
     options: &ShardsOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<Figures> {
     let mut recipe = recipe(suite, options.scale);
-    // Or it would be the connections that happen to be on their partition's shard that are measured.
+    // Otherwise the connections that happen to be on their partition's shard would dominate.
     recipe.workload.run_mut().pace = Pace::Shared;
+
     let mut specs = Vec::new();
     for count in &options.counts {
         specs.push(with_shards(broker, *count, false)?);
@@ -48,13 +50,14 @@ pub fn shards(
             specs.push(with_shards(broker, *count, true)?);
         }
     }
-    let arms = compare(&specs, &recipe.workload, options.rounds, place, recipe.says)?;
+
+    let arms = compare(&specs, &recipe.workload, options.rounds, placement, recipe.description)?;
     let first = arms.first().context("at least one shard count is required")?;
     let mut columns =
         vec!["arm", "CPU-us/req", "relative to first", "95 % interval", "req/s", "p99 us"];
     columns.extend(COUNTED.iter().map(|(column, _)| column));
     Ok(Figures {
-        title: format!("shards, {}", recipe.says),
+        title: format!("shards, {}", recipe.description),
         columns: columns.into_iter().map(str::to_owned).collect(),
         rows: arms.iter().map(|arm| row(arm, first)).collect(),
     })
@@ -73,13 +76,11 @@ fn with_shards(broker: &Spec, count: u16, has_addresses: bool) -> Result<Spec> {
 }
 
 fn row(arm: &ArmResult, first: &ArmResult) -> Vec<String> {
-    let pairs = arm.samples.iter().zip(&first.samples);
-    let ratios: Vec<f64> =
-        pairs.map(|(own, first)| own.cpu_us_per_request / first.cpu_us_per_request).collect();
-    let ratio = estimate(&ratios);
+    let ratio = paired_ratio(&arm.samples, &first.samples, |sample| sample.cpu_us_per_request);
     let counted = |name: &'static str| {
         move |sample: &Sample| sample.counters.get(name).copied().unwrap_or_default()
     };
+
     let mut row = vec![
         arm.name.clone(),
         format!("{:.2}", arm.median_of(|sample| sample.cpu_us_per_request)),

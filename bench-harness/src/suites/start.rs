@@ -6,11 +6,11 @@ use anyhow::{Context as _, Result, ensure};
 use indicatif::ProgressBar;
 
 use crate::client::Client;
-use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Pace, Plan as _, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
-use crate::server::{Place, Server, Spec};
+use crate::rounds::Rounds;
+use crate::server::{Placement, Server, Spec};
 use crate::stats::median;
 
 /// The parameters of the startup benchmark.
@@ -24,14 +24,14 @@ pub struct StartOptions {
     pub load_mb: u32,
 }
 
-/// One start, or the making of the partitions.
+/// One start, or the creation of the partitions.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// To the first answer; none where nothing was started.
+    /// The time to the first response, or `None` if this was not a start.
     response_ms: Option<f64>,
-    /// To an answer for every partition by its leader.
+    /// The time until every partition's leader responds.
     all_ms: f64,
-    /// Of the process until then.
+    /// The CPU time of the process until then.
     cpu_ms: f64,
     resident_mb: f64,
 }
@@ -54,75 +54,90 @@ const CONNECTIONS: usize = 16;
 
 /// Measures brokers in rounds of alternating order, and returns a table for each. A second table
 /// for each has its starts after a kill under load.
-pub fn start(specs: &[Spec], options: StartOptions, place: &Place) -> Result<Vec<Figures>> {
+pub fn start(specs: &[Spec], options: StartOptions, placement: &Placement) -> Result<Vec<Figures>> {
     let StartOptions { partitions, repeats, load_mb } = options;
     ensure!(repeats > 0, "--repeats must be above 0");
+
     let mut arms: Vec<Arm> = specs.iter().map(|_| Arm::default()).collect();
-    let turns = || (0..repeats).flat_map(|round| round_order(round, specs.len()));
-    for at in turns() {
-        drop(arms[at].server.take());
-        let server = Server::start(&specs[at], place)?;
-        let response_ms = ms(server.start_took());
-        arms[at].empty.push(sample(&server, Some(response_ms), response_ms)?);
-        arms[at].server = Some(server);
+    let turns = || Rounds { warmup: 0, measured: repeats }.slots(specs.len()).map(|slot| slot.arm);
+    for index in turns() {
+        drop(arms[index].server.take());
+        let server = Server::start(&specs[index], placement)?;
+        let response_ms = ms(server.startup_time());
+        arms[index].empty.push(sample(&server, Some(response_ms), response_ms)?);
+        arms[index].server = Some(server);
     }
+
     for Arm { server, created, .. } in &mut arms {
-        let (server, begun) = (server.as_ref().context("it was started")?, Instant::now());
+        let server = server.as_ref().context("it was started")?;
+        let started = Instant::now();
         Client::connect(server.addr())?.create_topic(TOPIC, partitions, &[])?;
-        created.push(sample(server, None, ms(begun.elapsed()))?);
+        created.push(sample(server, None, ms(started.elapsed()))?);
         write_to_all(server, partitions)?;
     }
-    for at in turns() {
-        let Arm { server, clean, stops_ms, .. } = &mut arms[at];
+
+    for index in turns() {
+        let Arm { server, clean, stops_ms, .. } = &mut arms[index];
         let server = server.as_mut().context("it was started")?;
         stops_ms.push(ms(server.terminate()?));
         clean.push(restart(server, partitions)?);
     }
-    for at in turns() {
-        let Arm { server, killed, .. } = &mut arms[at];
+
+    for index in turns() {
+        let Arm { server, killed, .. } = &mut arms[index];
         let server = server.as_mut().context("it was started")?;
         write_to_all(server, partitions)?;
         server.kill()?;
         killed.push(restart(server, partitions)?);
     }
+
     let mut tables: Vec<_> =
         specs.iter().zip(arms).map(|(spec, arm)| figures(spec, &arm, partitions)).collect();
-    for spec in specs.iter().filter(|_| load_mb > 0) {
-        tables.push(under_load(spec, options, place)?);
+    if load_mb > 0 {
+        for spec in specs {
+            tables.push(under_load(spec, options, placement)?);
+        }
     }
     Ok(tables)
 }
 
 /// Kills a broker repeatedly under each durability contract, while its logs grow.
-fn under_load(spec: &Spec, options: StartOptions, place: &Place) -> Result<Figures> {
+fn under_load(spec: &Spec, options: StartOptions, placement: &Placement) -> Result<Figures> {
     let StartOptions { partitions, repeats, load_mb } = options;
     let shape = ProduceShape { topic: TOPIC.to_owned(), partitions, batch: LOAD, acks: -1 };
     let synced = [("flush.messages".to_owned(), "1".to_owned())];
-    let (mut rows, progress) = (Vec::new(), ProgressBar::new(2 * repeats as u64));
+
+    let mut rows = Vec::new();
+    let progress = ProgressBar::new(2 * repeats as u64);
     for (contract, configs) in [("page-cache", &[][..]), ("group-commit", &synced)] {
-        let mut server = Server::start(spec, place)?;
+        let mut server = Server::start(spec, placement)?;
         Client::connect(server.addr())?.create_topic(TOPIC, partitions, configs)?;
         let mut bytes = 0;
         for _ in 0..repeats {
             bytes += load_and_kill(&mut server, &shape, load_mb)?;
+
             let mut plan = ProducePlan::over(&shape, &[&[partitions / 2]])?;
-            let one = RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };
-            let begun = Instant::now();
+            let single_request =
+                RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };
+            let started = Instant::now();
             server.restart()?;
             // Kafka responds before it leads its partitions.
-            while let Err(error) = load::run(server.addr(), &mut plan, one) {
-                ensure!(begun.elapsed() < Duration::from_mins(1), error);
+            while let Err(error) = load::run(server.addr(), &mut plan, single_request) {
+                ensure!(started.elapsed() < Duration::from_mins(1), error);
                 std::thread::sleep(Duration::from_millis(10));
             }
-            let first_ms = ms(begun.elapsed());
+            let first_ms = ms(started.elapsed());
+
             Client::connect(server.addr())?.await_leaders(TOPIC, partitions)?;
-            let all = sample(&server, None, ms(begun.elapsed()))?;
-            let cells = [bytes as f64 / 1e6, first_ms, all.all_ms, all.cpu_ms, all.resident_mb];
+            let ready = sample(&server, None, ms(started.elapsed()))?;
+            let cells =
+                [bytes as f64 / 1e6, first_ms, ready.all_ms, ready.cpu_ms, ready.resident_mb];
             let cells = cells.map(|cell| format!("{cell:.0}"));
             rows.push([contract.to_owned()].into_iter().chain(cells).collect());
             progress.inc(1);
         }
     }
+
     progress.finish_and_clear();
     let title = format!(
         "{}: start after kill -9 under 16 kB requests to {partitions} partitions",
@@ -142,11 +157,13 @@ fn under_load(spec: &Spec, options: StartOptions, place: &Place) -> Result<Figur
 /// Writes `load_mb`, and then kills the broker with requests in flight. Returns the bytes that were
 /// acknowledged.
 fn load_and_kill(server: &mut Server, shape: &ProduceShape, load_mb: u32) -> Result<u64> {
-    let (addr, mut plan) = (server.addr(), ProducePlan::new(shape)?);
+    let addr = server.addr();
+    let mut plan = ProducePlan::new(shape)?;
     plan.spread(usize::try_from(shape.partitions)?.div_ceil(CONNECTIONS));
     let requests = (u64::from(load_mb) * 1_000_000).div_ceil(plan.batch_bytes() as u64);
     let run = RunOptions { connections: CONNECTIONS, depth: 5, requests, pace: Pace::Closed };
     load::run(addr, &mut plan, run)?;
+
     std::thread::scope(|scope| {
         // This run ends with an error when its connections break.
         scope.spawn(|| load::run(addr, &mut plan, RunOptions { requests: u32::MAX.into(), ..run }));
@@ -156,7 +173,7 @@ fn load_and_kill(server: &mut Server, shape: &ProduceShape, load_mb: u32) -> Res
     Ok(plan.record_bytes())
 }
 
-/// Something in every partition, so that there is something to recover.
+/// Writes to every partition, so that each has data to recover.
 fn write_to_all(server: &Server, partitions: i32) -> Result<()> {
     let batch = BatchShape { batch_bytes: 0, record_bytes: 1000, records_max: 10 };
     let mut plan =
@@ -167,10 +184,10 @@ fn write_to_all(server: &Server, partitions: i32) -> Result<()> {
 }
 
 fn restart(server: &mut Server, partitions: i32) -> Result<Sample> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let response_ms = ms(server.restart()?);
     Client::connect(server.addr())?.await_leaders(TOPIC, partitions)?;
-    sample(server, Some(response_ms), ms(begun.elapsed()))
+    sample(server, Some(response_ms), ms(started.elapsed()))
 }
 
 fn sample(server: &Server, response_ms: Option<f64>, all_ms: f64) -> Result<Sample> {
@@ -184,22 +201,28 @@ fn ms(time: Duration) -> f64 {
 }
 
 fn figures(spec: &Spec, arm: &Arm, partitions: i32) -> Figures {
-    let row = |(what, samples): (String, &Vec<Sample>)| {
-        let of = |figure: fn(&Sample) -> Option<f64>| {
-            let all: Vec<f64> = samples.iter().filter_map(figure).collect();
-            if all.is_empty() { "-".to_owned() } else { format!("{:.1}", median(&all)) }
+    let row = |label: String, samples: &[Sample]| {
+        let cell = |figure: fn(&Sample) -> Option<f64>| {
+            let values: Vec<f64> = samples.iter().filter_map(figure).collect();
+            if values.is_empty() { "-".to_owned() } else { format!("{:.1}", median(&values)) }
         };
-        let (response, all) = (of(|it| it.response_ms), of(|it| Some(it.all_ms)));
-        vec![what, response, all, of(|it| Some(it.cpu_ms)), of(|it| Some(it.resident_mb))]
+        vec![
+            label,
+            cell(|sample| sample.response_ms),
+            cell(|sample| Some(sample.all_ms)),
+            cell(|sample| Some(sample.cpu_ms)),
+            cell(|sample| Some(sample.resident_mb)),
+        ]
     };
-    let rows = [
-        ("first start, empty directory".to_owned(), &arm.empty),
-        (format!("create {partitions} partitions"), &arm.created),
-        (format!("start after a clean stop, {partitions} partitions"), &arm.clean),
-        (format!("start after kill -9, {partitions} partitions"), &arm.killed),
+
+    let rows = vec![
+        row("first start, empty directory".to_owned(), &arm.empty),
+        row(format!("create {partitions} partitions"), &arm.created),
+        row(format!("start after a clean stop, {partitions} partitions"), &arm.clean),
+        row(format!("start after kill -9, {partitions} partitions"), &arm.killed),
     ];
     let title = format!("{}: a clean stop took {:.1} ms", spec.name(), median(&arm.stops_ms));
     let columns =
         ["state", "first response ms", "all partitions ms", "CPU ms since start", "RSS MB"];
-    Figures { title, columns: columns.map(str::to_owned).to_vec(), rows: rows.map(row).to_vec() }
+    Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }
 }

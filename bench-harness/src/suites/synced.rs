@@ -11,15 +11,15 @@ use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
 use millrace_uring::sys;
 
-use super::latency::{LatencyResult, micros, result};
+use super::latency::{LatencyResult, latency_result, micros};
 use crate::canary;
 use crate::client::Client;
-use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::meter;
-use crate::server::{Place, Server, Spec};
-use crate::stats::{estimate, median};
+use crate::rounds::{Rounds, Slot};
+use crate::server::{Placement, Server, Spec};
+use crate::stats::{median_by, paired_ratio};
 
 /// The parameters of the fsync benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -40,9 +40,9 @@ pub struct SyncedOptions {
 #[derive(Clone, Copy, Debug)]
 struct Case {
     partitions: i32,
-    /// Of 1,000 B, in each request.
+    /// The number of records in each request.
     records: usize,
-    /// In a closed loop: of each piece, which is short enough for the pages that were touched before it.
+    /// The number of requests. A closed loop repeats pieces of this many, each with newly warmed pages.
     requests: u64,
     pace: Pace,
     age: Age,
@@ -63,18 +63,18 @@ enum Age {
 #[derive(Clone, Debug)]
 struct Sample {
     outcome: Outcome,
-    /// None where the server does not tell.
+    /// The number of fsyncs, if the server reports it.
     syncs: Option<f64>,
     created_ms: f64,
 }
 
 const CONNECTIONS: usize = 16;
 const RECORD_BYTES: usize = 1000;
-/// A closed loop ends with so many bytes at the latest: four halves of the largest write-ahead log.
+/// The limit on the bytes of a closed loop, which is four halves of the largest write-ahead log.
 const CLOSED_BYTES_MAX: u64 = 1 << 30;
-/// Logs are young for so many bytes: two halves of it.
+/// Logs count as young for this many bytes, which is two halves of the largest write-ahead log.
 const YOUNG_BYTES: u64 = 512 << 20;
-/// The case that other latencies are held against.
+/// The index of the case that other latencies are compared with.
 const ONE_PARTITION: usize = 1;
 
 /// Measures all `specs`, with throughput relative to the first. Returns a table and the latency
@@ -82,41 +82,45 @@ const ONE_PARTITION: usize = 1;
 pub fn synced(
     specs: &[Spec],
     options: SyncedOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<(Figures, Vec<LatencyResult>)> {
     ensure!(
         options.rounds > 0 && options.rate > 0 && options.seconds > 0,
         "nothing to measure: check the servers and the number of rounds"
     );
     ensure!(options.partitions > 16, "--partitions must be above 16");
+
     let cases = cases(options);
     let mut samples = vec![vec![Vec::new(); cases.len()]; specs.len()];
     let progress = ProgressBar::new((options.rounds * specs.len() * cases.len()) as u64);
-    for round in 0..options.rounds {
-        for arm in round_order(round, specs.len()) {
-            let server = Server::start(&specs[arm], place)?;
-            for (case, samples) in cases.iter().zip(&mut samples[arm]) {
-                samples.push(measure(&server, *case, options.seconds)?);
-                progress.inc(1);
-            }
+    let rounds = Rounds { warmup: 0, measured: options.rounds };
+    for Slot { arm, .. } in rounds.slots(specs.len()) {
+        let server = Server::start(&specs[arm], placement)?;
+        for (case, samples) in cases.iter().zip(&mut samples[arm]) {
+            samples.push(measure(&server, *case, options.seconds)?);
+            progress.inc(1);
         }
     }
     progress.finish_and_clear();
-    let (mut rows, mut curves) = (Vec::new(), Vec::new());
-    for (at, case) in cases.iter().enumerate().skip(ONE_PARTITION) {
-        for (spec, own) in specs.iter().zip(&samples) {
+
+    let mut rows = Vec::new();
+    let mut curves = Vec::new();
+    for (index, case) in cases.iter().enumerate().skip(ONE_PARTITION) {
+        for (spec, by_case) in specs.iter().zip(&samples) {
             let is_closed = case.pace == Pace::Closed;
-            let against = if is_closed { &samples[0][at] } else { &own[ONE_PARTITION] };
-            rows.push(row(*case, spec.name(), &own[at], against, &samples[0][at]));
+            let against = if is_closed { &samples[0][index] } else { &by_case[ONE_PARTITION] };
+            rows.push(row(*case, spec.name(), &by_case[index], against, &samples[0][index]));
             if !is_closed
                 && (case.age != Age::New || options.brief)
                 && case.partitions == options.partitions
             {
-                let runs: Vec<Outcome> = own[at].iter().map(|it| it.outcome.clone()).collect();
-                curves.push(result(spec.name(), f64::from(options.rate), &runs)?);
+                let runs: Vec<Outcome> =
+                    by_case[index].iter().map(|sample| sample.outcome.clone()).collect();
+                curves.push(latency_result(spec.name(), f64::from(options.rate), &runs)?);
             }
         }
     }
+
     let title = format!(
         "flush.messages=1, records of 1,000 B, {CONNECTIONS} connections, medians of {} \
          rounds; ratio: in an open loop, p99 relative to one partition, otherwise MB/s \
@@ -138,33 +142,35 @@ pub fn synced(
 }
 
 fn cases(options: SyncedOptions) -> Vec<Case> {
-    let (many, requests) =
-        (options.partitions, u64::from(options.rate) * u64::from(options.seconds));
+    let many = options.partitions;
+    let requests = u64::from(options.rate) * u64::from(options.seconds);
     let pace = Pace::Open(f64::from(options.rate));
-    let one = Case { partitions: 1, records: 1, requests, pace, age: Age::Established };
+    let paced = Case { partitions: 1, records: 1, requests, pace, age: Age::Established };
     let piece = requests * 2;
-    let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..one };
-    let first = Case { partitions: many, age: Age::New, requests: many as u64, ..one };
+    let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..paced };
+    let first = Case { partitions: many, age: Age::New, requests: many as u64, ..paced };
     let medium = Case { records: 16, requests: piece.div_ceil(8), ..closed };
+
     if options.brief {
-        let one = Case { requests: first.requests, ..one };
+        let paced = Case { requests: first.requests, ..paced };
         return vec![
-            Case { age: Age::New, ..one },
-            one,
+            Case { age: Age::New, ..paced },
+            paced,
             first,
             Case { age: Age::Young, ..medium },
             medium,
         ];
     }
     vec![
-        // Warms up, and is not told.
-        Case { age: Age::New, requests: requests.div_ceil(4), ..one },
-        one,
+        // This case is the warm-up, and is not reported.
+        Case { age: Age::New, requests: requests.div_ceil(4), ..paced },
+        paced,
         first,
         Case { age: Age::Young, ..closed },
         closed,
-        // Behind that one, so that the logs are busy ones, and may owe syncs for a full half of the write-ahead log.
-        Case { partitions: many, ..one },
+        // This follows the closed loop, so that the logs are busy and may owe fsyncs for half of the
+        // write-ahead log.
+        Case { partitions: many, ..paced },
         medium,
         Case {
             partitions: 16,
@@ -185,23 +191,27 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     let mut plan =
         ProducePlan::new(&ProduceShape { topic: topic.clone(), partitions, batch, acks: -1 })?;
     plan.spread(usize::try_from(partitions)?.div_ceil(CONNECTIONS));
-    // What the load before has left unwritten is not this one's to pay for.
-    sys::sync_filesystem(File::open(&server.place().dir)?.as_fd())?;
-    let begun = Instant::now();
+
+    // This case must not pay for the dirty pages of the previous one.
+    sys::sync_filesystem(File::open(&server.placement().dir)?.as_fd())?;
+    let started = Instant::now();
     if case.age == Age::New && !server.spec().is_baseline() {
         let configs = [("flush.messages".to_owned(), "1".to_owned())];
         Client::connect(server.addr())?.create_topic(&topic, partitions, &configs)?;
     }
-    let created_ms = begun.elapsed().as_secs_f64() * 1000.0;
+    let created_ms = started.elapsed().as_secs_f64() * 1000.0;
+
     let depth = if pace == Pace::Closed { 5 } else { 64 };
     let run = RunOptions { connections: CONNECTIONS, depth, requests, pace };
-    let (before, bytes) = (syncs(server), usize::try_from(requests)? * case.records * RECORD_BYTES);
+    let before = syncs(server);
+    let bytes = usize::try_from(requests)? * case.records * RECORD_BYTES;
     let mut piece = || {
-        // Else one server would get pages that another has freed, and the next untouched ones, which cost more.
-        canary::warm_up(&server.place().dir, bytes)?;
+        // Otherwise one server would get recently freed pages, and the next costlier untouched ones.
+        canary::warm_up(&server.placement().dir, bytes)?;
         load::run(server.addr(), &mut plan, run)
     };
     let mut outcome = piece()?;
+
     let whole_ns = u64::from(seconds) * 1_000_000_000;
     let (ns_max, bytes_max) = if case.age == Age::Young {
         (whole_ns, YOUNG_BYTES)
@@ -211,11 +221,12 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     while pace == Pace::Closed && outcome.wall_ns < ns_max && outcome.record_bytes < bytes_max {
         outcome.extend(&piece()?)?;
     }
+
     let syncs = syncs(server).zip(before).map(|(after, before)| after - before);
     Ok(Sample { outcome, syncs, created_ms })
 }
 
-/// Syncs of files with records so far. The baseline makes one for each write.
+/// Returns the number of fsyncs of record files so far. The baseline makes one for each write.
 fn syncs(server: &Server) -> Option<f64> {
     if !server.spec().is_baseline() {
         return server.metrics().get("millrace_driver_syncs_total").copied();
@@ -223,7 +234,8 @@ fn syncs(server: &Server) -> Option<f64> {
     meter::io_counter(server.pid(), "syscw").map(|count| count as f64)
 }
 
-/// - `against`: what latency or throughput is held against. `first`: the same load on the first server.
+/// Formats one case on one server. Its latency or throughput is compared with `against`, and its
+/// fsyncs with `first`, which is the same case on the first server.
 fn row(
     case: Case,
     server: String,
@@ -232,11 +244,13 @@ fn row(
     first: &[Sample],
 ) -> Vec<String> {
     type Figure = fn(&Sample) -> f64;
-    let of = |figure: Figure| median(&samples.iter().map(figure).collect::<Vec<_>>());
-    let p99: Figure = |it| micros(&it.outcome.latency, 0.99) / 1000.0;
-    let mb: Figure = |it| it.outcome.record_bytes as f64 * 1000.0 / it.outcome.wall_ns as f64;
-    let syncs: Figure = |it| it.syncs.unwrap_or(0.0) * 1e9 / it.outcome.wall_ns as f64;
-    let (how, compared) = match case.pace {
+    let median_of = |figure: Figure| median_by(samples, figure);
+    let p99: Figure = |sample| micros(&sample.outcome.latency, 0.99) / 1000.0;
+    let mb: Figure =
+        |sample| sample.outcome.record_bytes as f64 * 1000.0 / sample.outcome.wall_ns as f64;
+    let syncs: Figure = |sample| sample.syncs.unwrap_or(0.0) * 1e9 / sample.outcome.wall_ns as f64;
+
+    let (load, main_figure) = match case.pace {
         Pace::Open(_) if case.age == Age::New => ("first records".to_owned(), p99),
         Pace::Open(rate) => (format!("{rate}/s"), p99),
         Pace::Closed | Pace::Shared if case.age == Age::Young => {
@@ -244,23 +258,22 @@ fn row(
         }
         Pace::Closed | Pace::Shared => (format!("closed loop, {} kB", case.records), mb),
     };
-    let ratio = |figure: Figure, others: &[Sample]| {
-        let ratios = samples.iter().zip(others).map(|(it, other)| figure(it) / figure(other));
-        let ratio = estimate(&ratios.collect::<Vec<_>>());
-        format!("{:.2} ({:.2} - {:.2})", ratio.median, ratio.low, ratio.high)
-    };
+
+    let ratio =
+        |figure: Figure, others: &[Sample]| paired_ratio(samples, others, figure).to_string();
     let are_counted =
-        samples.iter().chain(first).all(|it| it.syncs.is_some_and(|count| count > 0.0));
+        samples.iter().chain(first).all(|sample| sample.syncs.is_some_and(|count| count > 0.0));
     let whole = |value: f64| if value < 1.0 { "-".to_owned() } else { format!("{value:.0}") };
+
     vec![
-        format!("{how}, {} partition(s)", case.partitions),
+        format!("{load}, {} partition(s)", case.partitions),
         server,
-        format!("{:.2}", of(|it| micros(&it.outcome.latency, 0.5) / 1000.0)),
-        format!("{:.2}", of(p99)),
-        format!("{:.1}", of(mb)),
-        whole(of(syncs)),
-        ratio(compared, against),
-        whole(of(|it| it.created_ms)),
+        format!("{:.2}", median_of(|sample| micros(&sample.outcome.latency, 0.5) / 1000.0)),
+        format!("{:.2}", median_of(p99)),
+        format!("{:.1}", median_of(mb)),
+        whole(median_of(syncs)),
+        ratio(main_figure, against),
+        whole(median_of(|sample| sample.created_ms)),
         if are_counted { ratio(syncs, first) } else { "-".to_owned() },
     ]
 }

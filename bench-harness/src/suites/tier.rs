@@ -18,7 +18,6 @@ use millrace_net::messages::alter_partition_reassignments::{
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use millrace_net::messages::metadata::MetadataRequest;
 use millrace_uring::sys;
 use tempfile::TempDir;
 
@@ -29,8 +28,10 @@ use super::latency::LatencyResult;
 use super::trio::wait_for;
 use crate::client::{Client, ConfigOf};
 use crate::figures::Figures;
+use crate::membership::cluster_metadata;
 use crate::meter;
-use crate::server::{DIRECTORY_PREFIX, Place, Server, Spec, free_port};
+use crate::process::{DIRECTORY_PREFIX, free_port};
+use crate::server::{Placement, Server, Spec};
 use crate::stats::estimate;
 
 /// The parameters of the tiered storage benchmark.
@@ -73,7 +74,7 @@ type Figure = (&'static str, Vec<f64>);
 pub fn tier(
     specs: &[Spec],
     options: TierOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<(Vec<Figures>, Vec<LatencyResult>)> {
     let TierOptions { backlog_mb, transfer_mb, rate, partition_mb, rounds } = options;
     ensure!((1..=4000).contains(&backlog_mb), "--backlog-mb must be between 1 and 4000");
@@ -82,6 +83,7 @@ pub fn tier(
         transfer_mb > 0 && rate > 0 && rounds > 0,
         "--transfer-mb, --rate and --pairs must be above 0"
     );
+
     let progress = ProgressBar::new((specs.len() * (2 * rounds + 1)) as u64);
     let mut latency = Figures {
         title: format!(
@@ -95,19 +97,22 @@ pub fn tier(
         columns: ["figure", "median", "low", "high"].map(str::to_owned).to_vec(),
         rows: Vec::new(),
     };
+
     let mut curves = Vec::new();
     for spec in specs {
-        let bench = Bench::start(spec, options, place)?;
+        let bench = Bench::start(spec, options, placement)?;
         summarize(spec, rate, &PHASES, &bench.latency(&progress)?, &mut latency.rows, &mut curves)?;
         for (name, samples) in [bench.throughput(&progress)?, bench.large_partition()?].concat() {
-            let found = estimate(&samples);
-            let cells = [found.median, found.low, found.high].map(|it| format!("{it:.2}"));
+            let interval = estimate(&samples);
+            let cells =
+                [interval.median, interval.low, interval.high].map(|value| format!("{value:.2}"));
             costs
                 .rows
                 .push([format!("{}, {name}", spec.name())].into_iter().chain(cells).collect());
         }
         progress.inc(1);
     }
+
     progress.finish_and_clear();
     Ok((vec![latency, costs], curves))
 }
@@ -120,37 +125,44 @@ struct Bench {
 }
 
 impl Bench {
-    fn start(spec: &Spec, options: TierOptions, place: &Place) -> Result<Self> {
+    fn start(spec: &Spec, options: TierOptions, placement: &Placement) -> Result<Self> {
         let mut spec = spec.clone();
         let Spec::Millrace { set, .. } = &mut spec else { bail!("this benchmark needs Millrace") };
         set.insert(0, "remote.log.manager.task.interval.ms=100".to_owned());
-        let store = Store::open(set, place)?;
-        Ok(Self { server: Server::start(&spec, place)?, store, options })
+        let store = Store::open(set, placement)?;
+        Ok(Self { server: Server::start(&spec, placement)?, store, options })
     }
 
     /// Returns the samples of each of [`PHASES`].
     fn latency(&self, progress: &ProgressBar) -> Result<[Vec<Sample>; 4]> {
-        let (server, TierOptions { backlog_mb, transfer_mb, rate, rounds, .. }) =
-            (&self.server, self.options);
+        let server = &self.server;
+        let TierOptions { backlog_mb, transfer_mb, rate, rounds, .. } = self.options;
+
         self.client()?.create_topic("tail", 1, &[])?;
         self.limit_uploads(i64::from(transfer_mb) * 1_000_000)?;
         let cached = fill(server, "cached", CACHED_FETCHES)?;
         let pause = Duration::from_micros(cached.fetch_bytes.into()) / transfer_mb;
         let bytes = u64::from(backlog_mb) * u64::from(cached.fetch_bytes);
-        let mut phases: [Vec<Sample>; 4] = Default::default();
+
+        let mut alone = Vec::new();
+        let mut uploading = Vec::new();
+        let mut from_store = Vec::new();
+        let mut from_cache = Vec::new();
         for _ in 0..rounds {
             let backlog = fill(server, TOPIC, backlog_mb)?;
             self.sync()?;
-            phases[0].push(measure_alone(server, rate, pause * backlog_mb)?);
-            phases[1].push(measure(server, rate, || self.offload().map(|()| bytes))?);
+            alone.push(measure_alone(server, rate, pause * backlog_mb)?);
+            uploading.push(measure(server, rate, || self.offload().map(|()| bytes))?);
+
             self.sync()?;
-            phases[2].push(measure(server, rate, || consume(server, &backlog, backlog_mb, pause))?);
-            phases[3].push(measure(server, rate, || consume(server, &cached, backlog_mb, pause))?);
+            from_store
+                .push(measure(server, rate, || consume(server, &backlog, backlog_mb, pause))?);
+            from_cache.push(measure(server, rate, || consume(server, &cached, backlog_mb, pause))?);
             self.delete_topic()?;
             progress.inc(1);
         }
         self.limit_uploads(i64::MAX)?;
-        Ok(phases)
+        Ok([alone, uploading, from_store, from_cache])
     }
 
     fn throughput(&self, progress: &ProgressBar) -> Result<Vec<Figure>> {
@@ -164,21 +176,24 @@ impl Bench {
             "remote read / plain download",
         ]
         .map(|name| (name, Vec::new()));
+
         for _ in 0..rounds {
             let backlog = fill(&self.server, TOPIC, backlog_mb)?;
             let bytes = u64::from(backlog_mb) * u64::from(backlog.fetch_bytes);
             self.sync()?;
             let (upload, upload_cpu) = self.transfer(|| self.offload().map(|()| bytes))?;
             self.sync()?;
+
             // Both readers find the store's own caches warm.
             self.store.download()?;
             let (read, read_cpu) =
                 self.transfer(|| consume(&self.server, &backlog, backlog_mb, Duration::ZERO))?;
             let (plain, _) = self.transfer(|| self.store.download())?;
-            for (figure, value) in
+
+            for ((_, samples), value) in
                 figures.iter_mut().zip([upload, upload_cpu, read, read_cpu, plain, read / plain])
             {
-                figure.1.push(value);
+                samples.push(value);
             }
             self.delete_topic()?;
             progress.inc(1);
@@ -188,9 +203,10 @@ impl Bench {
 
     /// Returns the MB/s and the broker's CPU seconds per GB of a transfer, which returns its bytes.
     fn transfer(&self, run: impl FnOnce() -> Result<u64>) -> Result<(f64, f64)> {
-        let (before, begun) = (meter::read(self.server.pid())?.cpu_ns, Instant::now());
+        let before = meter::read(self.server.pid())?.cpu_ns;
+        let started = Instant::now();
         let bytes = run()? as f64;
-        let rate = bytes / 1e6 / begun.elapsed().as_secs_f64();
+        let rate = bytes / 1e6 / started.elapsed().as_secs_f64();
         Ok((rate, meter::read(self.server.pid())?.cpu_ns.saturating_sub(before) as f64 / bytes))
     }
 
@@ -204,6 +220,7 @@ impl Bench {
             let values = to.get(name).zip(from.get(name));
             values.map(|(to, from)| to - from).with_context(|| format!("there is no metric {name}"))
         };
+
         fill(&self.server, TOPIC, backlog_mb)?;
         self.offload()?;
         let small = metrics_after(Duration::from_secs(1));
@@ -211,9 +228,12 @@ impl Bench {
             append(&self.server, TOPIC, backlog_mb)?;
             self.offload()?;
         }
-        let (large, idle) = (metrics_after(Duration::from_secs(1)), metrics_after(IDLE));
+
+        let large = metrics_after(Duration::from_secs(1));
+        let idle = metrics_after(IDLE);
         let memory = growth(&small, &large, "millrace_tier_manifest_bytes")?
             / growth(&small, &large, "millrace_tier_segments")?;
+
         self.limit_uploads(1)?;
         append(&self.server, TOPIC, TAIL_MB.min(backlog_mb))?;
         Ok(vec![
@@ -227,22 +247,25 @@ impl Bench {
     fn add_replica(&self) -> Result<Duration> {
         let join = ["--set=node.id=2".to_owned(), format!("--join={}", self.server.addr())];
         let mut second =
-            Server::launch_at(self.server.spec(), self.server.place(), free_port()?, &join)?;
+            Server::launch_at(self.server.spec(), self.server.placement(), free_port()?, &join)?;
         second.await_response()?;
-        let metadata =
-            || self.client()?.call(&MetadataRequest { topics: None, ..Default::default() }, 9);
+
+        let metadata = || cluster_metadata(self.server.addr());
         wait_for("the second node", || Ok(metadata()?.brokers.len() == 2))?;
+
         let partitions =
             vec![ReassignablePartition { partition_index: 0, replicas: Some(vec![1, 2]) }];
         let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
-        let begun = Instant::now();
+        let started = Instant::now();
         self.client()?
             .call(&AlterPartitionReassignmentsRequest { topics, ..Default::default() }, 0)?;
         wait_for("the new replica", || {
-            let topic = metadata()?.topics.into_iter().find(|it| it.name.as_deref() == Some(TOPIC));
-            Ok(topic.is_some_and(|it| it.partitions.iter().any(|it| it.isr_nodes.len() == 2)))
+            let topic =
+                metadata()?.topics.into_iter().find(|topic| topic.name.as_deref() == Some(TOPIC));
+            let partitions = topic.map(|topic| topic.partitions).unwrap_or_default();
+            Ok(partitions.iter().any(|partition| partition.isr_nodes.len() == 2))
         })?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     }
 
     /// Enables tiering, and waits until the topic's records are only in the store.
@@ -270,7 +293,7 @@ impl Bench {
     }
 
     fn sync(&self) -> Result<()> {
-        Ok(sys::sync_filesystem(File::open(&self.server.place().dir)?.as_fd())?)
+        Ok(sys::sync_filesystem(File::open(&self.server.placement().dir)?.as_fd())?)
     }
 
     fn client(&self) -> Result<Client> {
@@ -283,8 +306,10 @@ fn offset(client: &mut Client, timestamp: i64) -> Result<i64> {
     let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions }];
     let response =
         client.call(&ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }, 8)?;
-    let found = response.topics.iter().flat_map(|it| &it.partitions).find(|it| it.error_code == 0);
-    Ok(found.context("ListOffsets has failed")?.offset)
+
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let listed = partitions.find(|partition| partition.error_code == 0);
+    Ok(listed.context("ListOffsets has failed")?.offset)
 }
 
 /// A prefix that only this run uses.
@@ -295,13 +320,15 @@ struct Store {
 
 impl Store {
     /// Opens the store in a broker's settings, and adds the new prefix to them.
-    fn open(set: &mut Vec<String>, place: &Place) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&place.dir)?;
+    fn open(set: &mut Vec<String>, placement: &Placement) -> Result<Self> {
+        let directory =
+            tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&placement.dir)?;
         let find = |set: &[String], name: &str| {
             set.iter()
                 .rev()
-                .find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+                .find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         };
+
         let path = directory.path().canonicalize()?;
         let url = find(set, millrace_store::URL).map_or_else(
             || format!("file://{}", path.display()),
@@ -314,32 +341,38 @@ impl Store {
             },
         );
         set.push(format!("{}={url}", millrace_store::URL));
+
         let client =
             millrace_store::open(&|name| find(set, name), &millrace_store::process_variable);
         let store = Self { client: client.map_err(anyhow::Error::msg)?, _directory: directory };
-        store.keys("topics/").map(|_| store)
+
+        // A store that is unusable fails here, before the broker starts.
+        store.keys("topics/")?;
+        Ok(store)
     }
 
     fn call(&self, key: &str, action: StoreAction) -> Result<StoreResponse> {
         (self.client)(StoreRequest { key: key.to_owned(), action })
-            .map_err(|it| anyhow!(it.message))
+            .map_err(|error| anyhow!(error.message))
     }
 
     fn keys(&self, prefix: &str) -> Result<Vec<String>> {
-        let (mut all, mut request) = (Vec::new(), Some(StoreAction::List(None)));
+        let mut all_keys = Vec::new();
+        let mut request = Some(StoreAction::List(None));
         while let Some(action) = request
             && let StoreResponse::Keys(keys, next) = self.call(prefix, action)?
         {
-            all.extend(keys);
+            all_keys.extend(keys);
             request = next.map(|token| StoreAction::List(Some(token)));
         }
-        Ok(all)
+        Ok(all_keys)
     }
 
     /// Downloads all segments in parallel ranges, and discards them. Returns their size.
     fn download(&self) -> Result<u64> {
         let mut keys = self.keys("topics/")?;
         keys.retain(|key| key.rsplit('.').next() == Some("log"));
+
         let stripe = &|first: u64| -> Result<u64> {
             let mut total = 0;
             for key in &keys {
@@ -354,12 +387,13 @@ impl Store {
             }
             Ok(total)
         };
+
         thread::scope(|scope| {
             let threads: Vec<_> =
                 (0..DOWNLOADERS).map(|first| scope.spawn(move || stripe(first))).collect();
             threads
                 .into_iter()
-                .map(|it| it.join().map_err(|_| anyhow!("a download has panicked"))?)
+                .map(|thread| thread.join().map_err(|_| anyhow!("a download has panicked"))?)
                 .sum()
         })
     }

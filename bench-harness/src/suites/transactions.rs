@@ -10,18 +10,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::messages::end_txn::EndTxnRequest;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use crate::client::Client;
-use crate::compare::round_order;
 use crate::figures::Figures;
 use crate::load::{BatchShape, build_batch, stamp_batch};
 use crate::meter;
-use crate::server::{Place, Server, Spec};
-use crate::stats::median;
+use crate::rounds::Rounds;
+use crate::server::{Placement, Server, Spec};
+use crate::stats::median_by;
 
 /// The parameters of the transactions benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,14 +43,14 @@ pub struct TransactionsOptions {
 }
 
 const TOPIC: &str = "bench-transactions";
-/// The versions of KIP-890: Produce adds the partitions, EndTxn tells the next epoch.
+/// The versions of KIP-890, in which Produce adds the partitions and EndTxn returns the next epoch.
 const PRODUCE_VERSION: i16 = 12;
 const END_VERSION: i16 = 5;
 const CONCURRENT_TRANSACTIONS: i16 = 51;
-/// How long a coordinator may take to be there.
+/// How long a coordinator may take to become available.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// What one run cost.
+/// The cost and latency of one run.
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     cpu_us: f64,
@@ -58,50 +59,58 @@ struct Cost {
     p99_ms: f64,
 }
 
+/// A broker, its producers and the costs of their runs.
+struct Arm {
+    server: Server,
+    producers: Vec<Producer>,
+    transactional: Vec<Cost>,
+    plain: Vec<Cost>,
+}
+
 /// Measures the brokers in alternating order.
 pub fn transactions(
     specs: &[Spec],
     options: TransactionsOptions,
-    place: &Place,
+    placement: &Placement,
 ) -> Result<Figures> {
     let mut arms = Vec::new();
     for spec in specs {
-        let server = Server::start(spec, place)?;
+        let server = Server::start(spec, placement)?;
         let partitions = i32::try_from(options.partitions)?;
         Client::connect(server.addr())?.create_topic(TOPIC, partitions, &[])?;
         let producers =
-            (0..options.producers).map(|index| Producer::begin(&server, index, options));
+            (0..options.producers).map(|index| Producer::connect(&server, index, options));
         let producers = producers.collect::<Result<Vec<_>>>()?;
-        arms.push((server, producers, [Vec::new(), Vec::new()]));
+        arms.push(Arm { server, producers, transactional: Vec::new(), plain: Vec::new() });
     }
-    for round in 0..=options.rounds {
-        for index in round_order(round, arms.len()) {
-            let (server, producers, costs) = &mut arms[index];
-            for (has_transactions, costs) in [true, false].into_iter().zip(costs) {
-                let cost = run(server, producers, has_transactions, options)?;
-                if round > 0 {
-                    costs.push(cost);
-                }
+
+    for slot in Rounds::after_warmup(options.rounds).slots(arms.len()) {
+        let arm = &mut arms[slot.arm];
+        for (has_transactions, costs) in [(true, &mut arm.transactional), (false, &mut arm.plain)] {
+            let cost = run(&arm.server, &mut arm.producers, has_transactions, options)?;
+            if slot.is_measured {
+                costs.push(cost);
             }
         }
     }
+
     let mut rows = Vec::new();
-    for (server, _, costs) in &arms {
-        for (what, costs) in ["committed", "without a transaction"].into_iter().zip(costs) {
-            let of = |figure: fn(&Cost) -> f64, digits: usize| {
-                let all: Vec<f64> = costs.iter().map(figure).collect();
-                format!("{:.digits$}", median(&all))
+    for Arm { server, transactional, plain, .. } in &arms {
+        for (label, costs) in [("committed", transactional), ("without a transaction", plain)] {
+            let median_cell = |figure: fn(&Cost) -> f64, digits: usize| {
+                format!("{:.digits$}", median_by(costs, figure))
             };
             rows.push(vec![
                 server.spec().name(),
-                what.to_owned(),
-                of(|it| it.cpu_us, 0),
-                of(|it| it.per_second, 0),
-                of(|it| it.p50_ms, 2),
-                of(|it| it.p99_ms, 2),
+                label.to_owned(),
+                median_cell(|cost| cost.cpu_us, 0),
+                median_cell(|cost| cost.per_second, 0),
+                median_cell(|cost| cost.p50_ms, 2),
+                median_cell(|cost| cost.p99_ms, 2),
             ]);
         }
     }
+
     let title = format!(
         "{} records of {} B to {} partitions, {} producers, {} runs of {} each",
         options.records,
@@ -122,27 +131,31 @@ fn run(
     options: TransactionsOptions,
 ) -> Result<Cost> {
     let before = meter::read(server.pid())?;
-    let begun = Instant::now();
-    let taken = thread::scope(|scope| {
+    let started = Instant::now();
+
+    let latencies = thread::scope(|scope| {
         let threads: Vec<_> = producers
             .iter_mut()
-            .map(|producer| scope.spawn(|| producer.work(has_transactions, options.transactions)))
+            .map(|producer| {
+                scope.spawn(|| producer.measure(has_transactions, options.transactions))
+            })
             .collect();
-        let mut all = Histogram::<u64>::new(3)?;
+        let mut merged = Histogram::<u64>::new(3)?;
         for thread in threads {
-            let Ok(taken) = thread.join() else { bail!("a producer panicked") };
-            all.add(taken?)?;
+            let Ok(latencies) = thread.join() else { bail!("a producer panicked") };
+            merged.add(latencies?)?;
         }
-        Ok(all)
+        Ok(merged)
     })?;
-    let wall = begun.elapsed();
+
+    let wall = started.elapsed();
     let used = meter::read(server.pid())?.since(before);
-    let count = taken.len() as f64;
+    let count = latencies.len() as f64;
     Ok(Cost {
         cpu_us: used.cpu_ns as f64 / 1e3 / count,
         per_second: count / wall.as_secs_f64(),
-        p50_ms: taken.value_at_quantile(0.5) as f64 / 1e3,
-        p99_ms: taken.value_at_quantile(0.99) as f64 / 1e3,
+        p50_ms: latencies.value_at_quantile(0.5) as f64 / 1e3,
+        p99_ms: latencies.value_at_quantile(0.99) as f64 / 1e3,
     })
 }
 
@@ -151,16 +164,16 @@ struct Producer {
     transactional_id: String,
     id: i64,
     epoch: i16,
-    /// By partition.
+    /// The batch for each partition.
     batches: Vec<Vec<u8>>,
     /// The next sequence, the same in all partitions.
     sequence: i32,
-    /// Records of a batch.
+    /// The number of records in a batch.
     records: i32,
 }
 
 impl Producer {
-    fn begin(server: &Server, index: usize, options: TransactionsOptions) -> Result<Self> {
+    fn connect(server: &Server, index: usize, options: TransactionsOptions) -> Result<Self> {
         let mut client = Client::connect(server.addr())?;
         let transactional_id = format!("bench-{index}");
         let find = FindCoordinatorRequest {
@@ -168,27 +181,29 @@ impl Producer {
             coordinator_keys: vec![transactional_id.clone()],
             ..FindCoordinatorRequest::default()
         };
-        let begin = InitProducerIdRequest {
+        let init = InitProducerIdRequest {
             transactional_id: Some(transactional_id.clone()),
             transaction_timeout_ms: 60_000,
             producer_id: -1,
             producer_epoch: -1,
         };
-        let begun = Instant::now();
+
+        let started = Instant::now();
         let producer = loop {
-            // Its topic is made by who looks for it first.
+            // The first FindCoordinator request creates the coordinator's topic.
             client.call(&find, 4)?;
-            let response = client.call(&begin, 4)?;
+            let response = client.call(&init, 4)?;
             if response.error_code == 0 {
                 break response;
             }
             ensure!(
-                begun.elapsed() < TIMEOUT,
+                started.elapsed() < TIMEOUT,
                 "cannot get a producer ID: error {}",
                 response.error_code
             );
             thread::sleep(Duration::from_millis(20));
         };
+
         let shape = BatchShape {
             batch_bytes: 0,
             record_bytes: options.record_bytes,
@@ -206,22 +221,27 @@ impl Producer {
         })
     }
 
-    /// Returns how long each took, us.
-    fn work(&mut self, has_transactions: bool, count: usize) -> Result<Histogram<u64>> {
-        let mut taken = Histogram::new(3)?;
+    /// Writes `count` times, and returns the latencies in µs.
+    fn measure(&mut self, has_transactions: bool, count: usize) -> Result<Histogram<u64>> {
+        let mut latencies = Histogram::new(3)?;
         for _ in 0..count {
-            let begun = Instant::now();
+            let started = Instant::now();
             self.write(has_transactions)?;
             if has_transactions {
                 self.commit()?;
             }
-            taken.record(u64::try_from(begun.elapsed().as_micros())?)?;
+            latencies.record(u64::try_from(started.elapsed().as_micros())?)?;
         }
-        Ok(taken)
+        Ok(latencies)
     }
 
     fn write(&mut self, has_transactions: bool) -> Result<()> {
-        let stamp = has_transactions.then_some((self.id, self.epoch, self.sequence));
+        let stamp = ProducerStamp {
+            id: ProducerId(self.id),
+            epoch: self.epoch,
+            base_sequence: self.sequence,
+        };
+        let stamp = has_transactions.then_some(stamp);
         let data = (0..).zip(&mut self.batches).map(|(index, batch)| {
             stamp_batch(batch, stamp);
             PartitionProduceData { index, records: Some(Bytes::copy_from_slice(batch)) }
@@ -237,17 +257,19 @@ impl Producer {
             timeout_ms: 30_000,
             topic_data: vec![topic],
         };
+
         loop {
             let response = self.client.call(&request, PRODUCE_VERSION)?;
-            let all = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-            let mut errors = all.map(|part| part.error_code).filter(|code| *code != 0);
+            let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            let mut errors = partitions.map(|part| part.error_code).filter(|code| *code != 0);
             match errors.next() {
                 None => break,
-                // The last transaction is not everywhere at its end yet. What is in already is known again.
+                // The previous transaction is still completing. The broker deduplicates the retry.
                 Some(CONCURRENT_TRANSACTIONS) => {}
                 Some(code) => bail!("produce failed: error {code}"),
             }
         }
+
         if has_transactions {
             self.sequence += self.records;
         }
@@ -263,8 +285,10 @@ impl Producer {
         };
         let response = self.client.call(&request, END_VERSION)?;
         ensure!(response.error_code == 0, "commit failed: error {}", response.error_code);
+
         if (self.id, self.epoch) != (response.producer_id, response.producer_epoch) {
-            (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.id = response.producer_id;
+            self.epoch = response.producer_epoch;
             self.sequence = 0;
         }
         Ok(())

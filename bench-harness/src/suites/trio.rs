@@ -2,41 +2,45 @@
 //! baseline with two sinks.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
-use millrace_net::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
-use millrace_net::messages::metadata::{
-    MetadataRequest, MetadataResponse, MetadataResponsePartition,
-};
+use millrace_net::messages::metadata::{MetadataResponse, MetadataResponsePartition};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use crate::baseline::Kind;
 use crate::client::Client;
 use crate::load::{BatchShape, build_batch};
+use crate::membership::{
+    active_controller, cluster_metadata, has_nodes, kafka_membership, millrace_membership,
+};
 use crate::meter;
-use crate::server::{Place, Server, Spec, free_port};
-use crate::targets::node::{kafka_membership, millrace_membership};
+use crate::process::{free_port, loopback};
+use crate::server::{Placement, Server, Spec};
 
-/// See the file's head.
+const TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Three local nodes, in the order of their IDs.
 pub(super) struct Trio {
     pub(super) nodes: Vec<Server>,
 }
 
 impl Trio {
-    /// Returns once all serve and vote.
-    pub(super) fn start(spec: &Spec, place: &Place) -> Result<Self> {
+    /// Starts the nodes, and waits until all of them serve and vote.
+    pub(super) fn start(spec: &Spec, placement: &Placement) -> Result<Self> {
         let ports = [free_port()?, free_port()?, free_port()?];
         let addresses = ports.map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
+
+        // The first node starts last, because `tee` connects to its sinks at startup.
         let mut nodes = Vec::new();
         for (port, id) in ports.into_iter().zip(1..4).rev() {
             let mut spec = spec.clone();
-            let more = match &mut spec {
+            let extra_args = match &mut spec {
                 Spec::Baseline { .. } if id == 1 => vec![format!("--to={},{}", ports[1], ports[2])],
                 Spec::Baseline { kind, .. } => {
                     *kind = Kind::Sink;
@@ -45,8 +49,9 @@ impl Trio {
                 Spec::Millrace { .. } => millrace_membership(&addresses, id),
                 Spec::Kafka { .. } => kafka_membership(&addresses, id),
             };
-            nodes.insert(0, Server::launch_at(&spec, place, port, &more)?);
+            nodes.insert(0, Server::launch_at(&spec, placement, port, &extra_args)?);
         }
+
         nodes.iter_mut().try_for_each(Server::await_response)?;
         let trio = Self { nodes };
         if !spec.is_baseline() {
@@ -55,17 +60,17 @@ impl Trio {
         Ok(trio)
     }
 
-    /// Of all nodes so far.
+    /// Returns the CPU time that all nodes have used so far.
     pub(super) fn cpu_ns(&self) -> Result<u64> {
         self.nodes.iter().map(|node| Ok(meter::read(node.pid())?.cpu_ns)).sum()
     }
 
-    /// Its id, once three vote.
+    /// Returns the ID of the active controller.
     pub(super) fn controller(&self) -> Result<i32> {
-        controller(&mut self.client()?, 3)
+        active_controller(self.nodes[0].addr(), 3)
     }
 
-    /// Makes topics by one request, each with a partition for each list of replicas.
+    /// Creates topics in one request. Each has one partition for each list of replicas.
     pub(super) fn create(&self, names: &[String], replicas: &[Vec<i32>]) -> Result<()> {
         let assignments = replicas.iter().cloned().zip(0..);
         let assignments = assignments.map(|(broker_ids, partition_index)| {
@@ -79,28 +84,29 @@ impl Trio {
             configs: Vec::new(),
         });
         let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
-        for it in self.client()?.call(&request, 5)?.topics {
+
+        for topic in self.client()?.call(&request, 5)?.topics {
             ensure!(
-                it.error_code == 0,
+                topic.error_code == 0,
                 "cannot create topic {}: error code {}",
-                it.name,
-                it.error_code
+                topic.name,
+                topic.error_code
             );
         }
         Ok(())
     }
 
-    /// With their topics, which are all that there are.
+    /// Returns every partition with the name of its topic. `names` must list all topics.
     pub(super) fn partitions(
         &self,
         names: &[String],
     ) -> Result<Vec<(String, MetadataResponsePartition)>> {
         let topics = self.metadata()?.topics;
         ensure!(topics.len() == names.len(), "{} of {} topics", topics.len(), names.len());
-        let all = topics.into_iter().flat_map(|topic| {
+        let partitions = topics.into_iter().flat_map(|topic| {
             std::iter::repeat(topic.name.unwrap_or_default()).zip(topic.partitions)
         });
-        Ok(all.collect())
+        Ok(partitions.collect())
     }
 
     /// Waits until each partition has acknowledged a record with acks=all.
@@ -108,17 +114,18 @@ impl Trio {
         let shape = BatchShape { batch_bytes: 0, record_bytes: 100, records_max: 1 };
         let records = Some(Bytes::from(build_batch(shape, 1).0));
         let mut written = BTreeSet::new();
+
         wait_for("acknowledgements", || {
             let partitions = self.partitions(names)?;
             for broker in self.metadata()?.brokers {
-                let due = partitions.iter().filter(|(name, it)| {
-                    it.leader_id == broker.node_id
-                        && !written.contains(&(name.clone(), it.partition_index))
+                let due = partitions.iter().filter(|(name, partition)| {
+                    partition.leader_id == broker.node_id
+                        && !written.contains(&(name.clone(), partition.partition_index))
                 });
-                let topics = due.map(|(name, it)| TopicProduceData {
+                let topics = due.map(|(name, partition)| TopicProduceData {
                     name: name.clone(),
                     partition_data: vec![PartitionProduceData {
-                        index: it.partition_index,
+                        index: partition.partition_index,
                         records: records.clone(),
                     }],
                     ..Default::default()
@@ -129,10 +136,16 @@ impl Trio {
                     topic_data: topics.collect(),
                     ..Default::default()
                 };
-                let addr = ([127, 0, 0, 1], u16::try_from(broker.port)?).into();
+
+                let addr = loopback(u16::try_from(broker.port)?);
                 for topic in Client::connect(addr)?.call(&request, 9)?.responses {
-                    let good = topic.partition_responses.iter().filter(|it| it.error_code == 0);
-                    written.extend(good.map(|it| (topic.name.clone(), it.index)));
+                    let acknowledged = topic
+                        .partition_responses
+                        .iter()
+                        .filter(|partition| partition.error_code == 0);
+                    written.extend(
+                        acknowledged.map(|partition| (topic.name.clone(), partition.index)),
+                    );
                 }
             }
             Ok(written.len() == partitions.len())
@@ -144,39 +157,19 @@ impl Trio {
     }
 
     fn metadata(&self) -> Result<MetadataResponse> {
-        self.client()?.call(&MetadataRequest { topics: None, ..Default::default() }, 9)
+        cluster_metadata(self.nodes[0].addr())
     }
-}
-
-/// Returns whether a cluster has an active controller, and `count` nodes that serve and vote.
-pub(crate) fn has_nodes(addr: SocketAddr, count: usize) -> Result<bool> {
-    let mut client = Client::connect(addr)?;
-    let metadata = client.call(&MetadataRequest { topics: None, ..Default::default() }, 9)?;
-    Ok(metadata.brokers.len() == count && controller(&mut client, count)? > 0)
-}
-
-fn controller(client: &mut Client, voters: usize) -> Result<i32> {
-    let partitions = vec![PartitionData { partition_index: 0 }];
-    let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-    let response = client.call(&DescribeQuorumRequest { topics }, 1)?;
-    let mut all = response.topics.iter().flat_map(|topic| &topic.partitions);
-    Ok(all
-        .find(|it| it.current_voters.len() == voters)
-        .context("not all nodes are voters")?
-        .leader_id)
 }
 
 /// Polls until a condition holds. An error counts as "not yet", and is reported if it persists.
-pub(super) fn wait_for(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
+pub(super) fn wait_for(subject: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
     loop {
-        let response = is_so();
-        if matches!(response, Ok(true)) {
+        let outcome = condition();
+        if matches!(outcome, Ok(true)) {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}: {response:?}");
-        std::thread::sleep(Duration::from_millis(20).max(begun.elapsed() / 50));
+        ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {subject}: {outcome:?}");
+        std::thread::sleep(Duration::from_millis(20).max(started.elapsed() / 50));
     }
 }
-
-const TIMEOUT: Duration = Duration::from_mins(10);

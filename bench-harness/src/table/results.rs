@@ -9,7 +9,7 @@ use crate::headline::attempt::Attempt;
 use crate::html::Page;
 use crate::plot::bars::BarChart;
 use crate::report::figures_table;
-use crate::run::found::State;
+use crate::run::result::State;
 use crate::run::setup::{Pace, Plan};
 use crate::stats::Spread;
 
@@ -55,7 +55,7 @@ pub(super) struct Row {
 struct Column {
     name: &'static str,
     applies: fn(&Plan) -> bool,
-    /// The checks that say nothing about this figure.
+    /// The checks that do not affect this figure.
     irrelevant: &'static [&'static str],
     value: fn(&Attempt) -> f64,
 }
@@ -86,7 +86,8 @@ fn failures(attempt: &Attempt, plan: &Plan) -> Vec<String> {
 
 /// Describes a run in a line of progress.
 pub(super) fn summary(attempt: &Attempt, plan: &Plan) -> String {
-    let figures = columns_of(plan).map(|it| format!("{} {:.2}", it.name, (it.value)(attempt)));
+    let figures =
+        columns_of(plan).map(|column| format!("{} {:.2}", column.name, (column.value)(attempt)));
     let failures = failures(attempt, plan).into_iter().map(|check| format!("failed {check}"));
     figures.chain(failures).collect::<Vec<_>>().join(", ")
 }
@@ -108,7 +109,7 @@ impl Row {
 
         let valid = self.attempts.iter().filter(|run| run.failures(column.irrelevant).is_empty());
         let values: Vec<f64> = valid.map(column.value).collect();
-        Spread::of(&values).filter(|_| values.len() >= runs)
+        if values.len() < runs { None } else { Spread::of(&values) }
     }
 
     pub(super) fn is_complete(&self, runs: usize) -> bool {
@@ -118,7 +119,8 @@ impl Row {
     fn is_generator_limited(&self) -> bool {
         let mut verdicts = self.attempts.iter().flat_map(|run| &run.verdicts);
         self.plan.pace == Pace::Closed
-            && verdicts.any(|it| it.about == "generator" && it.state == State::Failed)
+            && verdicts
+                .any(|verdict| verdict.check == "generator" && verdict.state == State::Failed)
     }
 
     fn cell(&self, column: &Column, runs: usize) -> String {
@@ -141,7 +143,7 @@ impl Row {
                 notes.push(format!("run {number} of {} failed {failures}", self.attempts.len()));
             }
         }
-        notes.extend(self.error.iter().filter_map(|it| Some(it.lines().next()?.to_owned())));
+        notes.extend(self.error.iter().filter_map(|error| Some(error.lines().next()?.to_owned())));
 
         let subject = format!("{} x {}, {}", self.name(), self.nodes, self.workload);
         notes.iter().map(|note| format!("{subject}: {note}")).collect()
@@ -161,8 +163,10 @@ impl Table {
 
     /// Adds a row after those that it is compared with, or replaces its earlier result.
     pub(super) fn insert(&mut self, row: Row) {
-        let earlier =
-            self.rows.iter().position(|it| it.is_comparable(&row) && it.broker == row.broker);
+        let earlier = self
+            .rows
+            .iter()
+            .position(|other| other.is_comparable(&row) && other.broker == row.broker);
         if let Some(index) = earlier {
             self.rows[index] = row;
         } else {
@@ -184,8 +188,8 @@ impl Table {
                 cells.extend(COLUMNS.iter().map(|column| row.cell(column, runs)));
 
                 // Merged rows can have different rates, and the cost per GB depends on the rate.
-                let base =
-                    group[0].figure(&CPU, runs).filter(|_| group[0].plan.pace == row.plan.pace);
+                let is_same_pace = group[0].plan.pace == row.plan.pace;
+                let base = if is_same_pace { group[0].figure(&CPU, runs) } else { None };
                 let ratio =
                     row.figure(&CPU, runs).zip(base).map(|(own, base)| own.median / base.median);
                 cells.push(ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.1}")));
@@ -223,7 +227,7 @@ impl Table {
         [figures_table(&self.figures()), self.conditions_text(), notes].join("\n\n")
     }
 
-    /// Returns the same as an HTML page.
+    /// Returns the table, its conditions and its notes as an HTML page.
     pub fn html(&self) -> String {
         let notes = Figures {
             title: "Warm-ups and invalid runs".to_owned(),
@@ -261,7 +265,7 @@ mod tests {
     use crate::run::verdict::verdict;
 
     fn attempt(value: f64, failed: &[&str]) -> Attempt {
-        let failure = |about: &&str| verdict(about, State::Failed, "a reason".to_owned());
+        let failure = |check: &&str| verdict(check, State::Failed, "a reason".to_owned());
         let verdicts = failed.iter().map(failure).collect();
         Attempt { mb_per_s: value, end_to_end_p99_us: value * 1e3, verdicts, ..Attempt::default() }
     }

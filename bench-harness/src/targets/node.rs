@@ -1,13 +1,15 @@
 //! Builds the command that starts one node of a cluster of any supported broker.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::{PULSAR, RABBITMQ, kafka_script, script};
+use super::{PULSAR, RABBITMQ, kafka_script, write_script};
+use crate::membership::{kafka_membership, millrace_membership};
+use crate::process::{ServerDir, loopback, millrace_command};
 use crate::run::protocol::Protocol;
 
 const TOOLS: &str = include_str!("../../targets/tools.sh");
@@ -79,8 +81,8 @@ pub(crate) struct Node {
 
 impl Node {
     /// Returns a command that installs the broker if necessary, and prints its version.
-    pub(crate) fn install_command(&self, root: &Path) -> Result<Command> {
-        let mut command = self.command(root)?;
+    pub(crate) fn install_command(&self, dir: &ServerDir) -> Result<Command> {
+        let mut command = self.command(dir)?;
         if self.product == Product::Millrace {
             command = Command::new(command.get_program());
             command.arg("--version");
@@ -89,23 +91,28 @@ impl Node {
         Ok(command)
     }
 
-    /// Returns a command that runs the node in the foreground, with its files in `root`.
-    pub(crate) fn command(&self, root: &Path) -> Result<Command> {
-        let (Endpoint { ip, ports }, id) = (self.peers[self.index], self.index + 1);
-        let (first, is_cluster) = (self.peers[0], self.peers.len() > 1);
-        let mut command = Command::new(script(root.join("tools.sh"), TOOLS)?);
+    /// Returns a command that runs the node in the foreground, with its files in `dir`.
+    pub(crate) fn command(&self, dir: &ServerDir) -> Result<Command> {
+        let root = dir.path();
+        let Endpoint { ip, ports } = self.peers[self.index];
+        let id = self.index + 1;
+        let first = self.peers[0];
+        let is_cluster = self.peers.len() > 1;
+
+        let mut command = Command::new(write_script(root.join("tools.sh"), TOOLS)?);
         command.envs(self.environment.iter().cloned());
         command.env("BENCH_ADDRESS", ip.to_string()).env("BENCH_NODE", id.to_string());
-        let (client, second) = (format!("{ip}:{}", ports[0]), ports[0] + 1);
+
+        let client = SocketAddrV4::new(ip, ports[0]);
+        let next_port = ports[0] + 1;
         let addresses: Vec<_> =
             self.peers.iter().map(|peer| SocketAddrV4::new(peer.ip, peer.ports[0])).collect();
 
         match self.product {
             Product::Millrace => {
                 let adjacent = std::env::current_exe()?.with_file_name("millrace");
-                command = Command::new(self.millrace.as_ref().unwrap_or(&adjacent));
-                command.args(["serve", "--listen", &client, "--data-dir"]).arg(root.join("data"));
-                command.arg(format!("--admin=127.0.0.1:{second}"));
+                let program = self.millrace.as_ref().unwrap_or(&adjacent);
+                command = millrace_command(program, client.into(), loopback(next_port), dir);
                 command.args(millrace_membership(&addresses, id));
                 command.args(["--set=log.segment.delete.delay.ms=0", "--set", NO_REBALANCE_DELAY]);
                 command.args(self.set.iter().map(|pair| format!("--set={pair}")));
@@ -117,24 +124,25 @@ impl Node {
                 };
                 command.arg(ports[0].to_string()).arg(root).args(kafka_membership(&addresses, id));
                 command.args([
-                    format!("listeners=PLAINTEXT://{client},CONTROLLER://{ip}:{second}"),
+                    format!("listeners=PLAINTEXT://{client},CONTROLLER://{ip}:{next_port}"),
                     format!("advertised.listeners=PLAINTEXT://{client}"),
                     NO_REBALANCE_DELAY.to_owned(),
                 ]);
             }
             Product::Pulsar => {
                 command.args(["java", "mvn", "curl", "--"]);
-                command.arg(script(root.join("start.sh"), PULSAR)?);
+                command.arg(write_script(root.join("start.sh"), PULSAR)?);
                 command.arg(root).args(ports.map(|port| port.to_string()));
                 if is_cluster {
                     command.env("PULSAR_ZOOKEEPER", format!("{}:{}", first.ip, first.ports[2] + 1));
                 }
             }
             Product::RabbitmqStream => {
-                let peers: Vec<String> = self.peers.iter().map(|it| it.ip.to_string()).collect();
+                let peers: Vec<String> =
+                    self.peers.iter().map(|peer| peer.ip.to_string()).collect();
                 command
                     .args(["rabbitmq-server", "--"])
-                    .arg(script(root.join("start.sh"), RABBITMQ)?);
+                    .arg(write_script(root.join("start.sh"), RABBITMQ)?);
                 command.arg(root).args(ports.map(|port| port.to_string()));
                 command.env("RABBITMQ_PEERS", peers.join(" ")).env("BENCH_SECRET", &self.secret);
                 command.env("ERL_EPMD_PORT", (first.ports[2] + 1).to_string());
@@ -142,19 +150,4 @@ impl Node {
         }
         Ok(command)
     }
-}
-
-/// Returns the flags that make Millrace node number `id` of `nodes`, counted from 1.
-pub(crate) fn millrace_membership(nodes: &[SocketAddrV4], id: usize) -> Vec<String> {
-    let mut flags = vec![format!("--set=node.id={id}")];
-    flags.extend((id > 1).then(|| format!("--join={}", nodes[0])));
-    flags
-}
-
-/// Returns the same for Kafka's script. Each controller uses the port above its broker's.
-pub(crate) fn kafka_membership(nodes: &[SocketAddrV4], id: usize) -> Vec<String> {
-    let voters =
-        nodes.iter().zip(1..).map(|(node, id)| format!("{id}@{}:{}", node.ip(), node.port() + 1));
-    let voters = voters.collect::<Vec<_>>().join(",");
-    vec![format!("node.id={id}"), format!("controller.quorum.voters={voters}")]
 }

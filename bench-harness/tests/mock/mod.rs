@@ -1,7 +1,7 @@
 //! An in-memory broker that implements a minimal part of the Kafka protocol and can corrupt one
 //! record on request.
 
-#![allow(clippy::unwrap_used, reason = "a test's broker ends its test when something is odd")]
+#![allow(clippy::unwrap_used, reason = "unexpected input must fail the test")]
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -34,27 +34,30 @@ use millrace_net::messages::produce::{
 use millrace_net::{ApiKey, Message, Request};
 use millrace_wire::Reader;
 
-/// What is done to one record, which is then behind so many others.
+/// The broker's misbehavior. Except in `Slow`, the number is how many records precede it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// It is acknowledged and not kept.
+    /// A record is acknowledged but not stored.
     Drop(u64),
-    /// It is kept twice.
-    Double(u64),
-    /// It is kept behind the next one.
+    /// A record is stored twice.
+    Duplicate(u64),
+    /// A record is swapped with the next one.
     Reorder(u64),
-    /// One bit of its value is another one, and the batch's checksum is made anew.
-    Change(u64),
-    /// The broker stands still for so many ms when it comes.
-    Stall(u64, u64),
-    /// Each record takes so many µs.
+    /// One bit of a value is flipped, and the batch's checksum is recomputed.
+    Corrupt(u64),
+    /// The broker pauses.
+    Stall {
+        after: u64,
+        ms: u64,
+    },
+    /// Each record takes this many µs.
     Slow(u64),
 }
 
 #[derive(Default)]
 struct Log {
-    /// Each with its first offset.
+    /// Each batch with its base offset.
     batches: Vec<(i64, Bytes)>,
     next: i64,
 }
@@ -72,6 +75,7 @@ pub(crate) fn start(fault: Fault) -> SocketAddr {
     let addr = listener.local_addr().unwrap();
     let port = addr.port().into();
     let state = Arc::new(Mutex::new(State { port, logs: Vec::new(), fault, records: 0 }));
+
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let state = Arc::clone(&state);
@@ -84,7 +88,7 @@ pub(crate) fn start(fault: Fault) -> SocketAddr {
 fn serve(mut stream: TcpStream, state: &Mutex<State>) {
     stream.set_nodelay(true).unwrap();
     let mut length = [0; 4];
-    // The client goes when it is done.
+    // The loop ends when the client disconnects.
     while stream.read_exact(&mut length).is_ok() {
         let mut frame = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut frame).unwrap();
@@ -97,10 +101,12 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) {
 fn response(frame: &[u8], state: &Mutex<State>) -> Vec<u8> {
     let mut reader = Reader::new(frame);
     let header = RequestHeader::decode(&mut reader).unwrap();
-    let (version, id) = (header.version, header.correlation_id);
+    let version = header.version;
+    let id = header.correlation_id;
     if header.key == ApiKey::Fetch {
         return response_frame(&fetch(&read::<FetchRequest>(reader, version), state), version, id);
     }
+
     let mut state = state.lock().unwrap();
     match header.key.code() {
         key if key == ApiKey::ApiVersions.code() => response_frame(&versions(), version, id),
@@ -132,7 +138,7 @@ fn response(frame: &[u8], state: &Mutex<State>) -> Vec<u8> {
         key if key == ApiKey::Produce.code() => {
             let request = read::<ProduceRequest>(reader, version);
             let response = response_frame(&state.produce(&request), version, id);
-            // Who wants no acknowledgement gets none.
+            // A request with acks=0 gets no response.
             if request.acks == 0 { Vec::new() } else { response }
         }
         other => panic!("request {other} was not expected"),
@@ -145,7 +151,8 @@ fn read<R: Request>(mut reader: Reader<'_>, version: i16) -> R {
 
 fn versions() -> ApiVersionsResponse {
     fn row<R: Request>() -> ApiVersion {
-        let (min_version, max_version) = (R::VERSION_MIN, R::VERSION_MAX);
+        let min_version = R::VERSION_MIN;
+        let max_version = R::VERSION_MAX;
         ApiVersion { api_key: <R as Message>::KEY.code(), min_version, max_version }
     }
     ApiVersionsResponse {
@@ -190,6 +197,7 @@ fn fetch(request: &FetchRequest, state: &Mutex<State>) -> FetchResponse {
             }
         });
         let partitions = partitions.collect();
+
         if has_records || Instant::now() >= until {
             let topic = request.topics[0].topic.clone();
             let responses =
@@ -234,47 +242,56 @@ impl State {
         assert!(view.is_crc_right() && view.bytes.len() == batch.len());
         let log = &mut self.logs[usize::try_from(partition).unwrap()];
         let count = u64::try_from(view.header.record_count).unwrap();
-        let at = match self.fault {
-            Fault::None | Fault::Stall(..) | Fault::Slow(_) => u64::MAX,
-            Fault::Drop(at) | Fault::Double(at) | Fault::Reorder(at) | Fault::Change(at) => at,
+
+        let after = match self.fault {
+            Fault::None | Fault::Stall { .. } | Fault::Slow(_) => u64::MAX,
+            Fault::Drop(after)
+            | Fault::Duplicate(after)
+            | Fault::Reorder(after)
+            | Fault::Corrupt(after) => after,
         };
-        // The one that is spoiled is the first of its batch, which has another one behind it.
-        let is_corrupted = self.records >= at && count > 1;
+        // The affected record is the first of a batch with at least two.
+        let is_corrupted = self.records >= after && count > 1;
         self.records += count;
+
         match self.fault {
-            // All clients wait: who serves them holds the only lock.
-            Fault::Stall(at, ms) if self.records > at => {
+            // This blocks all clients, because the caller holds the only lock.
+            Fault::Stall { after, ms } if self.records > after => {
                 std::thread::sleep(Duration::from_millis(ms));
                 self.fault = Fault::None;
             }
             Fault::Slow(us) => std::thread::sleep(Duration::from_micros(us * count)),
             Fault::None
             | Fault::Drop(_)
-            | Fault::Double(_)
+            | Fault::Duplicate(_)
             | Fault::Reorder(_)
-            | Fault::Change(_)
-            | Fault::Stall(..) => {}
+            | Fault::Corrupt(_)
+            | Fault::Stall { .. } => {}
         }
+
         let mut kept = batch.to_vec();
         if is_corrupted {
             let open = OpenBatch::open(&view, 1 << 24).unwrap();
             let records = open.records().map(Result::unwrap);
-            let mut records: Vec<(i64, Vec<u8>)> =
-                records.map(|one| (one.timestamp, one.record.value.unwrap().to_vec())).collect();
+            let mut records: Vec<(i64, Vec<u8>)> = records
+                .map(|record| (record.timestamp, record.record.value.unwrap().to_vec()))
+                .collect();
             match self.fault {
-                Fault::None | Fault::Stall(..) | Fault::Slow(_) => {}
+                Fault::None | Fault::Stall { .. } | Fault::Slow(_) => {}
                 Fault::Drop(_) => drop(records.remove(0)),
-                Fault::Double(_) => records.push(records[0].clone()),
+                Fault::Duplicate(_) => records.push(records[0].clone()),
                 Fault::Reorder(_) => records.swap(0, 1),
-                Fault::Change(_) => *records[0].1.last_mut().unwrap() ^= 1,
+                Fault::Corrupt(_) => *records[0].1.last_mut().unwrap() ^= 1,
             }
             self.fault = Fault::None;
+
             let mut builder = BatchBuilder::new(BatchSpec::default());
             for (timestamp, value) in &records {
                 builder.append(*timestamp, None, Some(value), &[]);
             }
             kept = builder.build().unwrap().to_vec();
         }
+
         kept[..8].copy_from_slice(&Offset(log.next).0.to_be_bytes());
         let header = BatchView::first(&kept).unwrap().header;
         log.batches.push((log.next, kept.into()));

@@ -35,7 +35,8 @@ pub(super) fn respond(
     topic: &mut Topic,
     address: SocketAddr,
 ) -> Result<Vec<u8>> {
-    let (version, id) = (header.version, header.correlation_id);
+    let version = header.version;
+    let id = header.correlation_id;
     Ok(match header.key {
         ApiKey::ApiVersions => {
             let api_keys = Vec::from(VERSIONS.map(|(key, only)| ApiVersion {
@@ -69,11 +70,13 @@ pub(super) fn respond(
 }
 
 fn metadata(topic: &Topic, address: SocketAddr) -> MetadataResponse {
-    let (host, port) = (address.ip().to_string(), address.port().into());
+    let host = address.ip().to_string();
+    let port = address.port().into();
     let partitions = (0..).take(topic.partitions.len()).map(|partition_index| {
         MetadataResponsePartition { partition_index, leader_id: 1, ..Default::default() }
     });
-    let (name, partitions) = (Some(topic.name.clone()), partitions.collect());
+    let name = Some(topic.name.clone());
+    let partitions = partitions.collect();
     MetadataResponse {
         brokers: vec![MetadataResponseBroker { node_id: 1, host, port, rack: None }],
         topics: vec![MetadataResponseTopic { name, partitions, ..Default::default() }],

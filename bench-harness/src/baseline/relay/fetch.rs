@@ -18,7 +18,7 @@ pub(super) struct Session {
     /// The fetch offset and the byte limit of each partition.
     positions: BTreeMap<i32, (i64, usize)>,
     /// The partitions of the next response.
-    changed: BTreeSet<i32>,
+    dirty: BTreeSet<i32>,
     waiting: Option<Waiting>,
     buffer: Vec<u8>,
 }
@@ -39,13 +39,17 @@ impl Session {
     ) -> Result<()> {
         let request = FetchRequestView::decode(&mut reader, header.version)?;
         for requested in request.topics() {
-            for it in requested.partitions() {
-                let end_offset = topic.partition(it.partition)?.end_offset;
-                let bytes_max = usize::try_from(it.partition_max_bytes)?;
-                self.positions.insert(it.partition, (it.fetch_offset, bytes_max));
-                self.changed.extend((it.fetch_offset < end_offset).then_some(it.partition));
+            for partition in requested.partitions() {
+                let index = partition.partition;
+                let end_offset = topic.partition(index)?.end_offset;
+                let bytes_max = usize::try_from(partition.partition_max_bytes)?;
+                self.positions.insert(index, (partition.fetch_offset, bytes_max));
+                if partition.fetch_offset < end_offset {
+                    self.dirty.insert(index);
+                }
             }
         }
+
         self.waiting = Some(Waiting {
             correlation_id: header.correlation_id,
             session_epoch: request.session_epoch,
@@ -56,19 +60,24 @@ impl Session {
 
     /// Registers that a partition has new records.
     pub(super) fn wake(&mut self, partition: i32) {
-        self.changed.extend(self.positions.contains_key(&partition).then_some(partition));
+        if self.positions.contains_key(&partition) {
+            self.dirty.insert(partition);
+        }
     }
 
     pub(super) fn is_due(&self, now: u64) -> bool {
-        self.waiting.as_ref().is_some_and(|it| !self.changed.is_empty() || now >= it.deadline_ns)
+        self.waiting
+            .as_ref()
+            .is_some_and(|waiting| !self.dirty.is_empty() || now >= waiting.deadline_ns)
     }
 
     /// Sends a version 7 response to the waiting fetch.
     pub(super) fn respond(&mut self, topic: &Topic, mut stream: &TcpStream) -> Result<()> {
         let Some(waiting) = self.waiting.take() else { return Ok(()) };
         if waiting.session_epoch <= 0 {
-            self.changed.extend(self.positions.keys());
+            self.dirty.extend(self.positions.keys());
         }
+
         self.buffer.clear();
         let mut out = Writer::over(std::mem::take(&mut self.buffer));
         out.i32(0); // The frame's length is set below.
@@ -78,10 +87,13 @@ impl Session {
         out.i32(i32::from(waiting.session_epoch >= 0)); // session_id
         out.array_count(Some(1));
         out.nullable_string(Some(&topic.name));
-        out.array_count(Some(self.changed.len()));
+        out.array_count(Some(self.dirty.len()));
+
+        // Each entry is a position in the response at which a file range is spliced in.
         let mut from_files = Vec::new();
-        while let Some(index) = self.changed.pop_first() {
-            let (log, (offset, bytes_max)) = (topic.partition(index)?, self.positions[&index]);
+        while let Some(index) = self.dirty.pop_first() {
+            let log = topic.partition(index)?;
+            let (offset, bytes_max) = self.positions[&index];
             out.i32(index);
             out.i16(0); // error_code
             out.i64(log.end_offset); // high_watermark
@@ -96,9 +108,12 @@ impl Session {
                 from_files.push((out.len(), &log.file, range));
             }
         }
+
         self.buffer = out.into_vec();
-        let length = self.buffer.len() - 4 + from_files.iter().map(|it| it.2.len()).sum::<usize>();
+        let file_bytes: usize = from_files.iter().map(|(_, _, range)| range.len()).sum();
+        let length = self.buffer.len() - 4 + file_bytes;
         self.buffer[..4].copy_from_slice(&i32::try_from(length)?.to_be_bytes());
+
         let mut sent = 0;
         for (end, file, mut range) in from_files {
             let head = [IoSlice::new(&self.buffer[sent..end])];

@@ -18,7 +18,7 @@ pub(super) struct Topic {
     pub(super) name: String,
     pub(super) partitions: Vec<Partition>,
     /// The partitions with unwritten batches.
-    changed: Vec<i32>,
+    dirty: Vec<i32>,
 }
 
 pub(super) struct Partition {
@@ -36,7 +36,7 @@ impl Topic {
     pub(super) fn new(dir: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let dir = dir.to_owned();
-        Ok(Self { dir, name: String::new(), partitions: Vec::new(), changed: Vec::new() })
+        Ok(Self { dir, name: String::new(), partitions: Vec::new(), dirty: Vec::new() })
     }
 
     /// Replaces the topic with an empty one.
@@ -63,14 +63,16 @@ impl Topic {
     pub(super) fn append(&mut self, index: i32, batch: &[u8]) -> Result<i64> {
         let log = self.partitions.get_mut(index as usize).context("unknown partition")?;
         let delta = batch.get(LAST_OFFSET_DELTA).context("the batch is truncated")?;
-        let (offset, position) = (log.end_offset, log.tail_start + log.tail.len());
+        let offset = log.end_offset;
+        let position = log.tail_start + log.tail.len();
         if position == log.written {
-            self.changed.push(index);
+            self.dirty.push(index);
             if log.tail.len() >= TAIL_BYTES {
                 log.tail.clear();
                 log.tail_start = position;
             }
         }
+
         log.batches.push((offset, position));
         log.tail.extend_from_slice(&offset.to_be_bytes());
         log.tail.extend_from_slice(&batch[8..]);
@@ -80,7 +82,7 @@ impl Topic {
 
     /// Writes the queued batches, and calls `on_written` for each of their partitions.
     pub(super) fn write(&mut self, mut on_written: impl FnMut(i32)) -> io::Result<()> {
-        for index in self.changed.drain(..) {
+        for index in self.dirty.drain(..) {
             let log = &mut self.partitions[index as usize];
             log.file.write_all_at(&log.tail[log.written - log.tail_start..], log.written as u64)?;
             log.written = log.tail_start + log.tail.len();
@@ -98,7 +100,8 @@ impl Partition {
             Some((last, _)) if *last == offset => self.batches.len() - 1,
             Some(_) | None => self.batches.partition_point(|(base, _)| *base < offset),
         };
-        let position = |index: usize| self.batches.get(index).map_or(self.written, |it| it.1);
+        let position =
+            |index: usize| self.batches.get(index).map_or(self.written, |&(_, start)| start);
         let start = position(first);
         start..start.saturating_add(bytes_max).max(position(first + 1)).min(self.written)
     }

@@ -2,26 +2,26 @@
 
 use anyhow::Result;
 
-use super::books::{Inbox, Receipt};
+use super::tracker::{Inbox, Receipt};
 use crate::run::protocol::Address;
 
-/// What a run needs of a protocol. Partitions go by names.
+/// The operations that a run needs. Partitions are identified by name.
 pub(super) trait Client: Sized + 'static {
-    /// One producer's way to one partition.
+    /// The handle with which one producer writes to one partition.
     type Writer;
 
-    /// Connects, and makes the partitions.
+    /// Connects, and creates the partitions.
     async fn open(address: &Address, partitions: &[String]) -> Result<Self>;
     async fn writer(&self, partition: &str) -> Result<Self::Writer>;
-    /// Sends a batch without waiting for its answers, which go to the receipt.
+    /// Sends a batch without waiting for its results, which go to the receipt.
     async fn write(writer: &mut Self::Writer, values: Vec<Vec<u8>>, receipt: Receipt)
     -> Result<()>;
-    /// Subscribes at the first record; what is returned reads until it is dropped.
+    /// Subscribes at the first record. The returned future reads until it is dropped.
     async fn reader(
         &self,
         partition: &str,
         inbox: Inbox,
     ) -> Result<impl Future<Output = Result<()>> + 'static>;
-    /// Removes what was made.
+    /// Deletes the partitions.
     async fn close(self, partitions: &[String]) -> Result<()>;
 }

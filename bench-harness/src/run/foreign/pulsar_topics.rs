@@ -10,11 +10,11 @@ use futures_util::StreamExt as _;
 use pulsar::consumer::InitialPosition;
 use pulsar::{ConsumerOptions, Producer, ProducerOptions, Pulsar, SubType, TokioExecutor};
 
-use super::books::{Inbox, Receipt};
 use super::client::Client;
+use super::tracker::{Inbox, Receipt};
 use crate::run::protocol::Address;
 
-/// More than any batch has, bytes, and less than a broker takes: batches end where the run says.
+/// This exceeds any batch but not the broker's limit, so the library never splits a batch.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct Topics {
@@ -50,7 +50,7 @@ impl Client for Topics {
         writer.send_batch().await?;
         tokio::task::spawn_local(async move {
             for response in responses {
-                receipt.response(response.await.map(drop).map_err(|error| error.to_string()));
+                receipt.complete(response.await.map(drop).map_err(|error| error.to_string()));
             }
         });
         Ok(())
@@ -68,9 +68,10 @@ impl Client for Topics {
         let builder = builder.with_subscription(format!("group-{}", inbox.group));
         let mut consumer =
             builder.with_subscription_type(SubType::Exclusive).build::<Vec<u8>>().await?;
+
         Ok(async move {
             while let Some(message) = consumer.next().await {
-                inbox.take(&message?.payload.data);
+                inbox.receive(&message?.payload.data);
             }
             bail!("the broker closed a subscription")
         })

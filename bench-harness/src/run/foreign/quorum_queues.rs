@@ -14,14 +14,14 @@ use amqprs::error::Error;
 use amqprs::{Ack, BasicProperties, Cancel, CloseChannel, FieldTable, Nack, Return};
 use anyhow::{Result, bail};
 
-use super::books::{Inbox, Receipt};
 use super::client::Client;
+use super::tracker::{Inbox, Receipt};
 use crate::run::protocol::Address;
 
-/// Messages that a consumer may have without an acknowledgement; it sends one for each quarter of them.
+/// The limit on a consumer's unacknowledged messages. It acknowledges a quarter of them at a time.
 const PREFETCH: u16 = 1_000;
 
-/// Consumers have a connection of their own: the broker holds back that of producers who are too fast.
+/// Consumers have their own connection, because the broker blocks that of fast producers.
 pub(super) struct Queues {
     writing: Connection,
     reading: Connection,
@@ -34,7 +34,7 @@ pub(super) struct Writer {
     unconfirmed: Unconfirmed,
 }
 
-/// By delivery tag.
+/// The receipts of unconfirmed messages, by delivery tag.
 #[derive(Clone, Default)]
 struct Unconfirmed(Arc<Mutex<BTreeMap<u64, Arc<Receipt>>>>);
 
@@ -43,8 +43,10 @@ impl Client for Queues {
 
     async fn open(address: &Address, partitions: &[String]) -> Result<Self> {
         let (user, password) = address.login();
-        let place = OpenConnectionArguments::new(&address.host, address.port, user, password);
-        let (writing, reading) = (Connection::open(&place).await?, Connection::open(&place).await?);
+        let arguments = OpenConnectionArguments::new(&address.host, address.port, user, password);
+        let writing = Connection::open(&arguments).await?;
+        let reading = Connection::open(&arguments).await?;
+
         let channel = reading.open_channel(None).await?;
         let mut kind = FieldTable::new();
         kind.insert("x-queue-type".try_into()?, "quorum".into());
@@ -57,8 +59,8 @@ impl Client for Queues {
     }
 
     async fn writer(&self, partition: &str) -> Result<Writer> {
-        let (channel, unconfirmed) =
-            (self.writing.open_channel(None).await?, Unconfirmed::default());
+        let channel = self.writing.open_channel(None).await?;
+        let unconfirmed = Unconfirmed::default();
         channel.register_callback(unconfirmed.clone()).await?;
         channel.confirm_select(ConfirmSelectArguments::default()).await?;
         Ok(Writer { channel, queue: partition.to_owned(), published: 0, unconfirmed })
@@ -69,9 +71,9 @@ impl Client for Queues {
         for value in values {
             writer.published += 1;
             writer.unconfirmed.lock().insert(writer.published, Arc::clone(&receipt));
-            let to = BasicPublishArguments::new("", &writer.queue);
+            let route = BasicPublishArguments::new("", &writer.queue);
             let properties = BasicProperties::default().with_persistence(true).finish();
-            writer.channel.basic_publish(properties, value, to).await?;
+            writer.channel.basic_publish(properties, value, route).await?;
         }
         Ok(())
     }
@@ -85,9 +87,10 @@ impl Client for Queues {
         channel.basic_qos(BasicQosArguments::new(0, PREFETCH, false)).await?;
         let (_, mut messages) =
             channel.basic_consume_rx(BasicConsumeArguments::new(partition, "")).await?;
+
         Ok(async move {
             while let Some(message) = messages.recv().await {
-                inbox.take(&message.content.unwrap_or_default());
+                inbox.receive(&message.content.unwrap_or_default());
                 let tag = message.deliver.map(|deliver| deliver.delivery_tag());
                 if let Some(tag) = tag.filter(|tag| tag.is_multiple_of(u64::from(PREFETCH / 4))) {
                     channel.basic_ack(BasicAckArguments::new(tag, true)).await?;
@@ -111,10 +114,11 @@ impl Unconfirmed {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn response(&self, (tag, is_multiple): (u64, bool), result: &Result<(), String>) {
+    /// Completes the message with this tag, and all earlier ones if `is_multiple` is set.
+    fn complete(&self, tag: u64, is_multiple: bool, result: &Result<(), String>) {
         let first = if is_multiple { 0 } else { tag };
         for (_, receipt) in self.lock().extract_if(first..=tag, |_, _| true) {
-            receipt.response(result.clone());
+            receipt.complete(result.clone());
         }
     }
 }
@@ -122,7 +126,7 @@ impl Unconfirmed {
 #[async_trait::async_trait]
 impl ChannelCallback for Unconfirmed {
     async fn close(&mut self, _: &Channel, close: CloseChannel) -> Result<(), Error> {
-        self.response((u64::MAX, true), &Err(close.to_string()));
+        self.complete(u64::MAX, true, &Err(close.to_string()));
         Ok(())
     }
 
@@ -135,11 +139,11 @@ impl ChannelCallback for Unconfirmed {
     }
 
     async fn publish_ack(&mut self, _: &Channel, ack: Ack) {
-        self.response((ack.delivery_tag(), ack.mutiple()), &Ok(()));
+        self.complete(ack.delivery_tag(), ack.mutiple(), &Ok(()));
     }
 
     async fn publish_nack(&mut self, _: &Channel, nack: Nack) {
-        self.response((nack.delivery_tag(), nack.multiple()), &Err("basic.nack".to_owned()));
+        self.complete(nack.delivery_tag(), nack.multiple(), &Err("basic.nack".to_owned()));
     }
 
     async fn publish_return(&mut self, _: &Channel, _: Return, _: BasicProperties, _: Vec<u8>) {}

@@ -9,20 +9,20 @@ use futures_util::StreamExt as _;
 use rabbitmq_stream_client::types::{Message, OffsetSpecification};
 use rabbitmq_stream_client::{Environment, NoDedup, Producer};
 
-use super::books::{Inbox, Receipt};
 use super::client::Client;
+use super::tracker::{Inbox, Receipt};
 use crate::run::protocol::Address;
 
 /// The size limit of a frame. The broker closes a connection that sends more than 1 MiB.
 const FRAME_BYTES_MAX: usize = 768 << 10;
-/// What a frame has for each message beside its value, at most.
+/// The maximum overhead of a message in a frame.
 const MESSAGE_HEAD_BYTES: usize = 32;
 
 pub(super) struct Streams(Environment);
 
 impl Client for Streams {
-    /// Dropped, a producer blocks its thread for an answer that only this thread can read. The broker ends it
-    /// with its stream.
+    /// Dropping a producer would block this thread on a response that only this thread can read.
+    /// The broker closes the producer when its stream is deleted.
     type Writer = ManuallyDrop<Producer<NoDedup>>;
 
     async fn open(address: &Address, partitions: &[String]) -> Result<Self> {
@@ -47,13 +47,14 @@ impl Client for Streams {
             longest <= FRAME_BYTES_MAX,
             "a record of {longest} bytes does not fit into a frame"
         );
+
         let receipt = Arc::new(receipt);
         let mut messages = values.into_iter().map(|value| Message::builder().body(value).build());
         while messages.len() > 0 {
             let receipt = Arc::clone(&receipt);
             let frame = messages.by_ref().take(FRAME_BYTES_MAX / longest).collect();
             let sent = writer.batch_send(frame, move |response| {
-                receipt.response(match response {
+                receipt.complete(match response {
                     Ok(response) if response.confirmed() => Ok(()),
                     Ok(response) => Err(format!("{:?}", response.status())),
                     Err(error) => Err(error.to_string()),
@@ -74,20 +75,20 @@ impl Client for Streams {
             self.0.consumer().offset(OffsetSpecification::First).build(partition).await?;
         Ok(async move {
             while let Some(delivery) = consumer.next().await {
-                inbox.take(delivery?.message().data().unwrap_or_default());
+                inbox.receive(delivery?.message().data().unwrap_or_default());
             }
             bail!("the broker closed a subscription")
         })
     }
 
-    /// That is left to [`remove`].
+    /// Does nothing, because [`remove`] deletes the streams.
     async fn close(self, _: &[String]) -> Result<()> {
         Ok(())
     }
 }
 
-/// Removes the streams, once no connection that used them is read any more. Each would receive the stream's name, and
-/// the library panics if a name comes in two pieces.
+/// Deletes the streams. No connection that used them may still be read: each would receive the
+/// stream's name, and the library panics if a name arrives in two pieces.
 pub(super) async fn remove(address: &Address, partitions: &[String]) -> Result<()> {
     let environment = connect(address).await?;
     for name in partitions {

@@ -33,9 +33,10 @@ pub(in crate::run) fn connect(shared: &Shared, group: &str) -> Result<Broker> {
     // A broker that still leads a partition is more likely to respond than a former leader.
     let leader = map.leaders.first().map(|index| &map.brokers[*index]);
     let brokers: Vec<&str> = leader.into_iter().chain(&map.brokers).map(String::as_str).collect();
-    let found = Broker::connect(&brokers.join(","), &shared.security)?.call(&request, 3)?;
-    check(found.error_code)?;
-    Broker::connect(&millrace_text::host_and_port(&found.host, found.port), &shared.security)
+
+    let response = Broker::connect(&brokers.join(","), &shared.security)?.call(&request, 3)?;
+    check(response.error_code)?;
+    Broker::connect(&millrace_text::host_and_port(&response.host, response.port), &shared.security)
 }
 
 /// Returns whether the group is stable and has all consumers of the plan.
@@ -43,7 +44,7 @@ pub(in crate::run) fn is_complete(shared: &Shared, group: &str) -> Result<bool> 
     let request = DescribeGroupsRequest { groups: vec![group.to_owned()], ..Default::default() };
     let groups = connect(shared, group)?.call(&request, 5)?.groups;
     let consumers = shared.plan.consumers;
-    Ok(groups.iter().any(|it| it.group_state == "Stable" && it.members.len() == consumers))
+    Ok(groups.iter().any(|group| group.group_state == "Stable" && group.members.len() == consumers))
 }
 
 pub(in crate::run) fn delete(shared: &Shared, group: &str) -> Result<()> {
@@ -52,5 +53,5 @@ pub(in crate::run) fn delete(shared: &Shared, group: &str) -> Result<()> {
         .call(&request, 2)?
         .results
         .iter()
-        .try_for_each(|it| check(it.error_code))
+        .try_for_each(|result| check(result.error_code))
 }

@@ -50,6 +50,7 @@ impl<'a> Member<'a> {
             if self.group.assignment(self.consumer).is_some() {
                 assigned_at = Instant::now();
             }
+
             let Err(error) = result else {
                 std::thread::park_timeout(HEARTBEAT_INTERVAL);
                 continue;
@@ -59,6 +60,7 @@ impl<'a> Member<'a> {
                 break;
             }
         }
+
         for _ in 0..LEAVE_ATTEMPTS {
             if !self.leave().is_err_and(|error| self.recover(&error)) {
                 break;
@@ -71,11 +73,12 @@ impl<'a> Member<'a> {
             // Fetching continues during the commit, so the next owner may repeat a few records.
             return self.leave();
         }
-        let Some(assignment) =
-            self.group.assignment(self.consumer).filter(|_| self.protocol.is_known())
-        else {
-            return self.join();
+
+        let assignment = match self.group.assignment(self.consumer) {
+            Some(assignment) if self.protocol.is_known() => assignment,
+            _ => return self.join(),
         };
+
         if self.committed_at.elapsed() >= COMMIT_INTERVAL {
             self.commit(&assignment)?;
         }
@@ -85,19 +88,24 @@ impl<'a> Member<'a> {
     /// Prepares the next attempt after an error. Returns `false` if a retry cannot help.
     fn recover(&mut self, error: &anyhow::Error) -> bool {
         use ErrorCode as E;
-        let code = error.downcast_ref::<Rejected>().map(|it| it.0);
-        let is = |any: &[E]| any.iter().any(|it| Some(it.code()) == code);
-        if is(&[E::RebalanceInProgress, E::IllegalGeneration, E::MemberIdRequired]) {
+        let code = error.downcast_ref::<Rejected>().map(|Rejected(code)| *code);
+        let is_any = |errors: &[E]| errors.iter().any(|error| Some(error.code()) == code);
+
+        if is_any(&[E::RebalanceInProgress, E::IllegalGeneration, E::MemberIdRequired]) {
             if let Some(revoked) = self.group.assign(self.consumer, None) {
                 // If this fails, the next owner repeats the records since the previous commit.
                 let _committed = self.commit(&revoked);
             }
-        } else if is(&[E::UnknownMemberId]) {
+        } else if is_any(&[E::UnknownMemberId]) {
             self.group.assign(self.consumer, None);
         } else if code.is_none()
-            || is(&[E::NotCoordinator, E::CoordinatorNotAvailable, E::CoordinatorLoadInProgress])
-            || is(&[E::RequestTimedOut, E::UnknownTopicOrPartition, E::UnknownServerError])
-            || is(&[E::UnstableOffsetCommit])
+            || is_any(&[
+                E::NotCoordinator,
+                E::CoordinatorNotAvailable,
+                E::CoordinatorLoadInProgress,
+            ])
+            || is_any(&[E::RequestTimedOut, E::UnknownTopicOrPartition, E::UnknownServerError])
+            || is_any(&[E::UnstableOffsetCommit])
         {
             self.coordinator = None;
             std::thread::sleep(RETRY_BACKOFF);
@@ -129,10 +137,14 @@ impl<'a> Member<'a> {
         self.group.assign(self.consumer, None);
         let subscribed = [(self.shared.topic.clone(), self.shared.from.len())].into();
         let topics = self.call(|member, client| member.join(client, &subscribed))?;
-        let own = topics.into_iter().filter(|it| it.0 == self.shared.topic).flat_map(|it| it.1);
+        let assigned = topics
+            .into_iter()
+            .filter(|(topic, _)| *topic == self.shared.topic)
+            .flat_map(|(_, partitions)| partitions);
         // Partitions that were added during the run are not part of it.
-        let own = own.filter(|index| (*index as usize) < self.shared.from.len());
-        let partitions = self.start_offsets(own.collect())?;
+        let assigned = assigned.filter(|index| (*index as usize) < self.shared.from.len());
+
+        let partitions = self.start_offsets(assigned.collect())?;
         let generation = self.protocol.generation();
         self.group.assign(self.consumer, Some(Assignment { generation, partitions }));
         Ok(())
@@ -140,24 +152,31 @@ impl<'a> Member<'a> {
 
     /// Returns each partition with its committed offset, or with the run's first one.
     fn start_offsets(&mut self, mut partitions: Vec<i32>) -> Result<Vec<(i32, i64)>> {
-        let (shared, group) = (self.shared, self.group);
+        let shared = self.shared;
+        let group = self.group;
         partitions.sort_unstable();
         let acknowledged: Vec<i64> =
             partitions.iter().map(|index| group.partition(*index).committed).collect();
+
         let wanted = vec![(shared.topic.clone(), partitions.clone())];
         let mut committed = self
             .call(|member, client| member.committed(client, &wanted))?
             .remove(&shared.topic)
             .unwrap_or_default();
         committed.retain(|index, _| (*index as usize) < shared.from.len());
+
         if shared.plan.group_id.is_some() && !committed.is_empty() {
             // The offsets of an existing group may be outside the log by now.
-            let offsets = |at| shared.leaders.map().offsets(&shared.topic, at, &shared.security);
-            let (starts, ends) = (offsets(EARLIEST)?, offsets(LATEST)?);
+            let offsets = |timestamp| {
+                shared.leaders.map().offsets(&shared.topic, timestamp, &shared.security)
+            };
+            let starts = offsets(EARLIEST)?;
+            let ends = offsets(LATEST)?;
             committed.retain(|index, offset| {
                 (starts[*index as usize]..=ends[*index as usize]).contains(offset)
             });
         }
+
         let start = |(index, acknowledged): (i32, i64)| {
             let offset = *committed.get(&index).unwrap_or(&shared.from[index as usize]);
             group.partition(index).resume(offset, acknowledged);
@@ -171,12 +190,14 @@ impl<'a> Member<'a> {
         if assignment.partitions.is_empty() {
             return Ok(());
         }
+
         let offset =
             |&(index, start): &(i32, i64)| (index, self.group.partition(index).verified.max(start));
         let offsets =
             [(self.shared.topic.clone(), assignment.partitions.iter().map(offset).collect())]
                 .into();
         self.call(|member, client| member.commit(client, &offsets))?;
+
         for (index, offset) in offsets.into_values().flatten() {
             self.group.partition(index).committed = offset;
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Result, bail};
 
-use crate::run::ledger::Readings;
+use crate::run::ledger::ConsumerLedger;
 use crate::run::setup::Plan;
 
 #[derive(Debug)]
@@ -35,8 +35,8 @@ pub(in crate::run) struct Assignment {
 /// What a group has consumed from one partition.
 #[derive(Debug, Default)]
 pub(in crate::run) struct Consumed {
-    pub(in crate::run) readings: Readings,
-    /// The offset below which all records are in `readings`.
+    pub(in crate::run) consumer_ledger: ConsumerLedger,
+    /// The offset below which all records are in `consumer_ledger`.
     pub(in crate::run) verified: i64,
     /// Whether the group has reached the high watermark after the last producer ended.
     pub(in crate::run) is_at_end: bool,
@@ -51,7 +51,8 @@ impl Consumed {
     /// the repeated records go to the ledger, which reports them as duplicates.
     pub(super) const fn resume(&mut self, offset: i64, committed: i64) {
         if offset < committed {
-            (self.verified, self.committed) = (offset, offset);
+            self.verified = offset;
+            self.committed = offset;
         }
     }
 }
@@ -62,10 +63,13 @@ impl Group {
         let assignment = |consumer| {
             let own = (0..).zip(from.iter().copied()).skip(consumer).step_by(plan.consumers);
             let manual = Assignment { generation: 0, partitions: own.collect() };
-            Mutex::new((!plan.joins_groups()).then(|| Arc::new(manual)))
+            Mutex::new(if plan.joins_groups() { None } else { Some(Arc::new(manual)) })
         };
-        let consumed =
-            || Consumed { readings: Readings::new(plan.is_queue()), ..Consumed::default() };
+        let consumed = || Consumed {
+            consumer_ledger: ConsumerLedger::new(plan.is_queue()),
+            ..Consumed::default()
+        };
+
         Self {
             id: plan.group_id.clone().unwrap_or(format!("millrace-bench-{run:08x}-{index}")),
             is_first_absent: AtomicBool::new(false),
@@ -95,12 +99,14 @@ impl Group {
     }
 
     pub(super) fn is_stable(&self) -> bool {
-        let generation = |consumer| self.assignment(consumer).map(|it| it.generation);
-        (0..self.assignments.len()).map(generation).all(|it| it.is_some() && it == generation(0))
+        let generation_of = |consumer| Some(self.assignment(consumer)?.generation);
+        (0..self.assignments.len())
+            .map(generation_of)
+            .all(|generation| generation.is_some() && generation == generation_of(0))
     }
 
     pub(in crate::run) fn is_at_end(&self) -> bool {
-        self.partitions.iter().all(|it| lock(it).is_at_end)
+        self.partitions.iter().all(|partition| lock(partition).is_at_end)
     }
 
     pub(in crate::run) fn has_received(&self, records: u64) -> bool {
@@ -114,12 +120,12 @@ impl Group {
     }
 
     /// Removes and merges the findings of all partitions.
-    pub(in crate::run) fn take_readings(&self) -> Readings {
-        let mut all = Readings::default();
+    pub(in crate::run) fn take_ledger(&self) -> ConsumerLedger {
+        let mut merged = ConsumerLedger::default();
         for partition in &self.partitions {
-            all.add(std::mem::take(&mut lock(partition).readings));
+            merged.add(std::mem::take(&mut lock(partition).consumer_ledger));
         }
-        all
+        merged
     }
 }
 

@@ -12,19 +12,21 @@ impl Worker {
         self.map.leaders[lane % partitions] * self.producers.len() + lane / partitions
     }
 
-    /// Takes connections that were made, and has what waits go to those who lead now.
+    /// Adopts new connections, and moves each ready lane to the connection to its current leader.
     pub(super) fn follow_leaders(&mut self) -> Result<()> {
-        while let Some((index, link)) = self.dials.take(&self.poller)? {
+        while let Some((index, link)) = self.dialer.take(&self.poller)? {
             self.connections[index].link = Some(link);
         }
+
         let Some(map) = self.shared.leaders.newer_than(&self.map) else { return Ok(()) };
         for index in self.connections.len()..map.brokers.len() * self.producers.len() {
             self.connections.push(Connection::default());
             self.dial(index);
         }
         self.map = map;
+
         let ready: Vec<usize> =
-            self.connections.iter_mut().flat_map(|it| it.ready.drain(..)).collect();
+            self.connections.iter_mut().flat_map(|connection| connection.ready.drain(..)).collect();
         for lane in ready {
             let connection = self.connection_of(lane);
             self.connections[connection].ready.push_back(lane);
@@ -32,21 +34,22 @@ impl Worker {
         Ok(())
     }
 
-    /// Drops a broken connection and has it opened again.
-    pub(super) fn lose(&mut self, index: usize, why: &str) -> Result<()> {
+    /// Fails the batches in flight on a broken connection, and reconnects.
+    pub(super) fn on_disconnect(&mut self, index: usize, reason: &str) -> Result<()> {
         let connection = &mut self.connections[index];
         let Some(link) = connection.link.take() else { return Ok(()) };
         link.unwatch(&self.poller)?;
+
         let lost = std::mem::take(&mut connection.in_flight);
         for batch in lost.into_iter().flat_map(|request| request.batches) {
-            self.came_back(batch.lane);
-            self.refuse(&batch, &format!("connection lost: {why}"));
+            self.end_flight(batch.lane);
+            self.fail_batch(&batch, &format!("connection lost: {reason}"));
         }
         self.dial(index);
         Ok(())
     }
 
     fn dial(&self, index: usize) {
-        self.dials.dial(&self.shared, (index, index / self.producers.len()));
+        self.dialer.dial(&self.shared, index, index / self.producers.len());
     }
 }

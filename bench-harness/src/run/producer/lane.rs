@@ -11,17 +11,17 @@ pub(super) struct Lane {
     pub(super) partition: i32,
     pub(super) next_number: u64,
     pub(super) open: Option<OpenBatch>,
-    /// Full ones, oldest first.
+    /// The full batches, oldest first.
     pub(super) full: VecDeque<OpenBatch>,
-    /// Batches of a transaction that were refused and go again, oldest first.
-    pub(super) again: VecDeque<Sent>,
-    /// Batches whose answers are due.
+    /// The rejected batches of a transaction that will be retried, oldest first.
+    pub(super) retries: VecDeque<SentBatch>,
+    /// The number of batches that await a response.
     pub(super) in_flight: usize,
-    /// Whether its connection knows that it has something to send.
+    /// Whether the lane is in its connection's `ready` queue.
     pub(super) is_ready: bool,
     /// Whether the open batch has waited long enough.
     pub(super) is_due: bool,
-    /// Counts batches, so that a linger that ends is known to be the present batch's.
+    /// The number of batches opened so far, which identifies the open one.
     pub(super) opened: u64,
 }
 
@@ -33,7 +33,7 @@ impl Lane {
             next_number: 0,
             open: None,
             full: VecDeque::new(),
-            again: VecDeque::new(),
+            retries: VecDeque::new(),
             in_flight: 0,
             is_ready: false,
             is_due: false,
@@ -42,34 +42,34 @@ impl Lane {
     }
 }
 
-/// A batch whose answer is due.
-pub(super) struct Sent {
+/// A sealed batch that awaits its response.
+pub(super) struct SentBatch {
     pub(super) lane: usize,
     pub(super) first_number: u64,
-    pub(super) dues: Vec<u64>,
+    pub(super) due_times: Vec<u64>,
     pub(super) payload_bytes: u64,
     pub(super) batch_bytes: u64,
-    /// The batch itself, if it may have to go again.
-    pub(super) packed: Vec<u8>,
+    /// The encoded batch, if it may have to be retried.
+    pub(super) encoded: Vec<u8>,
 }
 
 pub(super) struct Request {
     pub(super) correlation_id: i32,
     pub(super) sent_ns: u64,
-    pub(super) batches: Vec<Sent>,
+    pub(super) batches: Vec<SentBatch>,
 }
 
-/// Of one producer to one broker.
+/// The connection of one producer to one broker.
 #[derive(Default)]
 pub(super) struct Connection {
-    /// `None` while it is made.
+    /// The link, or `None` while it is being opened.
     pub(super) link: Option<Link>,
     /// Lanes that have something to send.
     pub(super) ready: VecDeque<usize>,
     pub(super) in_flight: VecDeque<Request>,
 }
 
-/// Has a lane's connection look at it.
+/// Adds a lane to its connection's `ready` queue, unless it is already there.
 pub(super) fn mark_ready(
     lanes: &mut [Option<Box<Lane>>],
     connection: &mut Connection,

@@ -1,6 +1,6 @@
 //! The transactions of one producer, which run one after another:
 //!
-//! - `Taking` accepts records until the record limit or the time limit is reached.
+//! - `Open` accepts records until the record limit or the time limit is reached.
 //! - `Flushing` waits until all batches are acknowledged.
 //! - `Ending` waits for the coordinator's response to the commit.
 //!
@@ -20,7 +20,7 @@ use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_uring::sys::Poller;
 
-use super::lane::Sent;
+use super::lane::SentBatch;
 use crate::run::broker::{Broker, CLIENT_ID, name_of};
 use crate::run::link::Link;
 use crate::run::shared::Shared;
@@ -28,50 +28,50 @@ use crate::run::shared::Shared;
 /// The versions of KIP-890.
 pub(super) const PRODUCE_VERSION: i16 = 12;
 const END_VERSION: i16 = 5;
-/// How long a coordinator may take to be there.
+/// How long a coordinator may take to become available.
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// Kafka: `transaction.timeout.ms`.
+/// Kafka's default `transaction.timeout.ms`.
 const TIMEOUT_MS: i32 = 60_000;
 
-/// See the file's head.
+/// The phase of the current transaction, as described in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    Taking,
+    Open,
     Flushing,
     Ending,
 }
 
-/// See the file's head.
+/// A transactional producer's identity and its current transaction.
 pub(super) struct Transaction {
-    /// Its name at the coordinator.
+    /// The transactional ID.
     pub(super) id: String,
     producer_id: i64,
     epoch: i16,
-    /// By partition: the first sequence of the next batch.
+    /// The first sequence of the next batch, by partition.
     sequences: Vec<i32>,
-    /// To the coordinator.
+    /// The connection to the coordinator.
     link: Link,
     state: State,
-    /// Records in it, how many it may have, and when the first came, ns.
     records: u64,
     records_max: u64,
-    begun_ns: u64,
-    /// Batches that were begun and are not answered.
+    /// The scheduled time of the first record.
+    started_ns: u64,
+    /// The number of batches that were opened and have no response yet.
     pending: usize,
     /// Batches that are in the log, and count once they are committed.
-    written: Vec<Sent>,
-    /// Whether a batch was refused, so that it has to be aborted.
-    is_corrupted: bool,
+    written: Vec<SentBatch>,
+    /// Whether a batch was rejected.
+    must_abort: bool,
 }
 
 /// How a transaction ended.
 pub(super) struct Ended {
-    pub(super) batches: Vec<Sent>,
+    pub(super) batches: Vec<SentBatch>,
     pub(super) is_committed: bool,
 }
 
 impl Transaction {
-    /// Finds the coordinator of producer number `producer` and logs in there.
+    /// Finds the coordinator of producer number `producer`, and gets a producer ID from it.
     pub(super) fn begin(shared: &Shared, producer: usize) -> Result<Self> {
         let id = format!("millrace-bench-{:08x}-{producer}", shared.run);
         let bootstrap = shared.leaders.map().brokers.join(",");
@@ -86,168 +86,176 @@ impl Transaction {
             producer_id: -1,
             producer_epoch: -1,
         };
-        let begun = Instant::now();
+
+        let started = Instant::now();
         let mut broker = Broker::connect(&bootstrap, &shared.security)?;
         loop {
-            // Its topic is made by who looks for it first, so it may take a while.
-            let found = broker.call(&find, 4)?;
-            let found = found.coordinators.first().filter(|one| one.error_code == 0);
-            if let Some(found) = found {
-                let address = format!("{}:{}", found.host, found.port);
+            // The first request creates the coordinator's topic, which can take a while.
+            let coordinators = broker.call(&find, 4)?.coordinators;
+            if let Some(coordinator) = coordinators.first()
+                && coordinator.error_code == 0
+            {
+                let address = format!("{}:{}", coordinator.host, coordinator.port);
                 let response = Broker::connect(&address, &shared.security)?.call(&init, 4)?;
                 if response.error_code == 0 {
                     let link = Link::open(&address, &shared.security)?;
-                    let has_both = link.versions.of::<ProduceRequest>(PRODUCE_VERSION)?
+                    let supports_kip_890 = link.versions.of::<ProduceRequest>(PRODUCE_VERSION)?
                         == PRODUCE_VERSION
                         && link.versions.of::<EndTxnRequest>(END_VERSION)? == END_VERSION;
                     ensure!(
-                        has_both,
+                        supports_kip_890,
                         "transactions require a broker that supports KIP-890 (Kafka 4.0 or later)"
                     );
+
                     return Ok(Self {
                         id,
                         producer_id: response.producer_id,
                         epoch: response.producer_epoch,
                         sequences: vec![0; shared.from.len()],
                         link,
-                        state: State::Taking,
+                        state: State::Open,
                         records: 0,
                         records_max: shared.plan.transaction_records_max(),
-                        begun_ns: 0,
+                        started_ns: 0,
                         pending: 0,
                         written: Vec::new(),
-                        is_corrupted: false,
+                        must_abort: false,
                     });
                 }
                 ensure!(
-                    begun.elapsed() < TIMEOUT,
+                    started.elapsed() < TIMEOUT,
                     "cannot get a producer ID: {}",
                     name_of(response.error_code)
                 );
             }
-            ensure!(begun.elapsed() < TIMEOUT, "cannot find the transaction coordinator");
+
+            ensure!(started.elapsed() < TIMEOUT, "cannot find the transaction coordinator");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Has the poller watch the coordinator's connection, which `data` names.
-    pub(super) fn watch(&self, poller: &Poller, data: u64) -> Result<()> {
-        Ok(self.link.watch(poller, data)?)
+    /// Registers the coordinator's connection with the poller.
+    pub(super) fn watch(&self, poller: &Poller, token: u64) -> Result<()> {
+        Ok(self.link.watch(poller, token)?)
     }
 
-    /// Whether records may be added.
-    pub(super) fn is_taking(&self) -> bool {
-        self.state == State::Taking && self.records < self.records_max
+    /// Returns whether records may be added.
+    pub(super) fn accepts_records(&self) -> bool {
+        self.state == State::Open && self.records < self.records_max
     }
 
-    /// Whether it is time to end it: it has records, and either as many as it may or is as old as that, ns.
+    /// Returns whether the transaction has records, and has reached its record limit or `age_max` ns.
     pub(super) fn is_full(&self, now: u64, age_max: u64) -> bool {
-        let is_old = now.saturating_sub(self.begun_ns) >= age_max;
-        self.state == State::Taking
+        let is_old = now.saturating_sub(self.started_ns) >= age_max;
+        self.state == State::Open
             && self.records > 0
             && (self.records >= self.records_max || is_old)
     }
 
-    /// Whether there is none right now.
+    /// Returns whether no transaction is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.state == State::Taking && self.records == 0
+        self.state == State::Open && self.records == 0
     }
 
-    /// Gives back what is in the log and was not committed in time.
-    pub(super) fn give_up(&mut self) -> Vec<Sent> {
+    /// Removes and returns the batches that were written but not committed.
+    pub(super) fn abandon(&mut self) -> Vec<SentBatch> {
         std::mem::take(&mut self.written)
     }
 
-    /// Takes no more records until the next one.
+    /// Stops accepting records until the next transaction.
     pub(super) fn flush(&mut self) {
-        assert!(self.state == State::Taking, "{:?} is flushed", self.state);
+        assert!(self.state == State::Open, "{:?} is flushed", self.state);
         self.state = State::Flushing;
     }
 
-    /// A record was added; with it perhaps a batch was begun.
+    /// Counts a record, and the number of batches that were opened for it.
     pub(super) fn add(&mut self, now: u64, batches: usize) {
         if self.records == 0 {
-            self.begun_ns = now;
+            self.started_ns = now;
         }
         self.records += 1;
         self.pending += batches;
     }
 
-    /// Who writes the next batch of a partition, which has so many records.
+    /// Assigns sequences to the next batch of a partition.
     pub(super) fn stamp(&mut self, partition: usize, records: usize) -> ProducerStamp {
         let base_sequence = self.sequences[partition];
         let next = i64::from(base_sequence) + records as i64;
-        // They begin anew behind the largest number.
+        // Sequences wrap around to 0 after `i32::MAX`.
         self.sequences[partition] = i32::try_from(next & i64::from(i32::MAX)).unwrap_or(0);
         ProducerStamp { id: ProducerId(self.producer_id), epoch: self.epoch, base_sequence }
     }
 
-    /// A batch is in the log.
-    pub(super) fn wrote(&mut self, batch: Sent) {
+    /// Records that a batch was appended.
+    pub(super) fn on_written(&mut self, batch: SentBatch) {
         self.pending -= 1;
         self.written.push(batch);
     }
 
-    /// A batch was refused.
-    pub(super) fn corrupt(&mut self) {
+    /// Records that a batch was rejected, so that the transaction will abort.
+    pub(super) fn on_rejected(&mut self) {
         self.pending -= 1;
-        self.is_corrupted = true;
+        self.must_abort = true;
     }
 
-    /// Asks the coordinator to end it, once all batches are answered.
-    pub(super) fn maybe_end(&mut self, poller: &Poller, data: u64) -> Result<()> {
+    /// Sends EndTxn if the transaction is flushing and all its batches have a response.
+    pub(super) fn maybe_end(&mut self, poller: &Poller, token: u64) -> Result<()> {
         if self.state == State::Flushing && self.pending == 0 {
             self.state = State::Ending;
-            self.request(poller, data)?;
+            self.request(poller, token)?;
         }
         Ok(())
     }
 
-    fn request(&mut self, poller: &Poller, data: u64) -> Result<()> {
+    fn request(&mut self, poller: &Poller, token: u64) -> Result<()> {
         let request = EndTxnRequest {
             transactional_id: self.id.clone(),
             producer_id: self.producer_id,
             producer_epoch: self.epoch,
-            committed: !self.is_corrupted,
+            committed: !self.must_abort,
         };
         self.link.queue(request_frame(&request, END_VERSION, 0, Some(CLIENT_ID)));
-        Ok(self.link.flush(poller, data)?)
+        Ok(self.link.flush(poller, token)?)
     }
 
-    /// Serves the coordinator's connection. `Some` when it has ended the transaction.
-    pub(super) fn serve(&mut self, poller: &Poller, data: u64) -> Result<Option<Ended>> {
-        self.link.flush(poller, data)?;
+    /// Handles an event on the coordinator's connection, and returns the transaction if it has ended.
+    pub(super) fn serve(&mut self, poller: &Poller, token: u64) -> Result<Option<Ended>> {
+        self.link.flush(poller, token)?;
         loop {
             if let Some(frame) = self.link.frame()? {
                 let (_, response) = read_response::<EndTxnRequest>(frame, END_VERSION)
                     .map_err(|error| anyhow::anyhow!("cannot decode a response: {error}"))?;
-                return self.take_response(&response, poller, data);
+                return self.on_response(&response, poller, token);
             } else if !self.link.receive()? {
                 return Ok(None);
             }
         }
     }
 
-    fn take_response(
+    fn on_response(
         &mut self,
         response: &EndTxnResponse,
         poller: &Poller,
-        data: u64,
+        token: u64,
     ) -> Result<Option<Ended>> {
         match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None) => {}
             Some(ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress) => {
-                self.request(poller, data)?;
+                self.request(poller, token)?;
                 return Ok(None);
             }
             Some(_) | None => bail!("cannot end a transaction: {}", name_of(response.error_code)),
         }
+
         if (self.producer_id, self.epoch) != (response.producer_id, response.producer_epoch) {
-            (self.producer_id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.producer_id = response.producer_id;
+            self.epoch = response.producer_epoch;
             self.sequences.fill(0);
         }
-        let is_committed = !std::mem::take(&mut self.is_corrupted);
-        (self.state, self.records) = (State::Taking, 0);
+
+        let is_committed = !std::mem::take(&mut self.must_abort);
+        self.state = State::Open;
+        self.records = 0;
         Ok(Some(Ended { batches: std::mem::take(&mut self.written), is_committed }))
     }
 }

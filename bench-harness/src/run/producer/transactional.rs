@@ -6,17 +6,19 @@ use anyhow::{Context as _, Result};
 use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
-use super::lane::{Sent, mark_ready};
+use super::lane::{SentBatch, mark_ready};
 use super::transaction::Transaction;
-use super::{COORDINATORS, Producer, Worker};
+use super::{COORDINATOR_TOKENS, Producer, Worker};
 use crate::run::schedule::nanos;
 
 impl Worker {
-    /// Whether a producer takes records; the next one that does has its turn then.
-    pub(super) fn finds_taker(&mut self) -> bool {
-        let takes = |one: &Producer| one.transaction.as_ref().is_none_or(Transaction::is_taking);
+    /// Advances `next_producer` to one that accepts records, and returns whether there is one.
+    pub(super) fn select_producer(&mut self) -> bool {
+        let accepts = |producer: &Producer| {
+            producer.transaction.as_ref().is_none_or(Transaction::accepts_records)
+        };
         for _ in 0..self.producers.len() {
-            if takes(&self.producers[self.next_producer]) {
+            if accepts(&self.producers[self.next_producer]) {
                 return true;
             }
             self.next_producer = (self.next_producer + 1) % self.producers.len();
@@ -24,73 +26,82 @@ impl Worker {
         false
     }
 
-    /// Whether a batch of a transaction was only too early: the last one is not at its end there, or a batch before
-    /// this one was refused for that.
-    pub(super) fn goes_again(&self, batch: &Sent, code: i16) -> bool {
+    /// Returns whether a batch was rejected only because the previous transaction is still
+    /// completing, or because an earlier batch was rejected for that reason.
+    pub(super) fn is_retriable(&self, batch: &SentBatch, code: i16) -> bool {
         let Some(lane) = &self.lanes[batch.lane] else { return false };
         self.producers[lane.producer].transaction.is_some()
             && (code == ErrorCode::ConcurrentTransactions.code()
-                || (code == ErrorCode::OutOfOrderSequenceNumber.code() && !lane.again.is_empty()))
+                || (code == ErrorCode::OutOfOrderSequenceNumber.code() && !lane.retries.is_empty()))
     }
 
-    pub(super) fn send_again(&mut self, batch: Sent) {
-        let (index, connection) = (batch.lane, self.connection_of(batch.lane));
+    pub(super) fn queue_retry(&mut self, batch: SentBatch) {
+        let index = batch.lane;
+        let connection = self.connection_of(batch.lane);
         if let Some(lane) = &mut self.lanes[index] {
-            let at = lane.again.partition_point(|one| one.first_number < batch.first_number);
-            lane.again.insert(at, batch);
+            let position =
+                lane.retries.partition_point(|retry| retry.first_number < batch.first_number);
+            lane.retries.insert(position, batch);
             mark_ready(&mut self.lanes, &mut self.connections[connection], index);
         }
     }
 
-    pub(super) fn transaction_of(&mut self, batch: &Sent) -> Option<&mut Transaction> {
+    pub(super) fn transaction_of(&mut self, batch: &SentBatch) -> Option<&mut Transaction> {
         let producer = batch.lane / self.shared.from.len();
         self.producers[producer].transaction.as_mut()
     }
 
-    /// Ends transactions that have all that they may have, or all there are once the load is over.
+    /// Ends the transactions that have reached a limit, or all of them once the load is over.
     pub(super) fn end_transactions(&mut self, now: u64, is_over: bool) -> Result<()> {
         let plan = &self.shared.plan;
         if !plan.has_transactions() {
             return Ok(());
         }
-        let age =
+
+        let age_max =
             if plan.transaction_ms > 0.0 { nanos(plan.transaction_ms / 1e3) } else { u64::MAX };
-        let age = if is_over { 0 } else { age };
+        let age_max = if is_over { 0 } else { age_max };
         let partitions = self.shared.from.len();
+
         for producer in 0..self.producers.len() {
             let Some(transaction) = &mut self.producers[producer].transaction else { continue };
-            let is_full = transaction.is_full(now, age);
+            let is_full = transaction.is_full(now, age_max);
             if is_full {
                 transaction.flush();
             }
+
             for index in producer * partitions..(producer + 1) * partitions {
                 let connection = self.connection_of(index);
-                let lane = self.lanes[index].as_mut().filter(|lane| is_full && lane.open.is_some());
-                if let Some(lane) = lane {
+                if is_full
+                    && let Some(lane) = &mut self.lanes[index]
+                    && lane.open.is_some()
+                {
                     lane.is_due = true;
                     mark_ready(&mut self.lanes, &mut self.connections[connection], index);
                 }
             }
-            let data = COORDINATORS + producer as u64;
+
+            let token = COORDINATOR_TOKENS + producer as u64;
             if let Some(transaction) = &mut self.producers[producer].transaction {
-                transaction.maybe_end(&self.poller, data)?;
+                transaction.maybe_end(&self.poller, token)?;
             }
         }
         Ok(())
     }
 
     pub(super) fn serve_coordinator(&mut self, producer: usize) -> Result<()> {
-        let data = COORDINATORS + producer as u64;
+        let token = COORDINATOR_TOKENS + producer as u64;
         let Some(transaction) = &mut self.producers[producer].transaction else { return Ok(()) };
-        let ended = transaction.serve(&self.poller, data);
+        let ended = transaction.serve(&self.poller, token);
         let Some(ended) = ended.context("transaction coordinator")? else { return Ok(()) };
+
         let now = sys::mono().0;
-        self.tape.sheet.counts.transactions += 1;
+        self.recorder.bucket.counts.transactions += 1;
         for batch in &ended.batches {
             if ended.is_committed {
                 self.count_acknowledged(now, batch)?;
             } else {
-                self.count_refused(batch, "transaction aborted");
+                self.count_failed(batch, "transaction aborted");
             }
         }
         Ok(())

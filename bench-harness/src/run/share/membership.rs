@@ -44,26 +44,33 @@ impl Membership {
         // Joining gives the leaders time to apply this setting before the first fetch.
         let brokers = shared.leaders.map().brokers.join(",");
         set_offset_reset(&mut Broker::connect(&brokers, &shared.security)?, id, Some("earliest"))?;
+
         let mut broker = await_assignment(shared, id, &mut members[0], stop)
             .with_context(|| format!("cannot join share group {id}"))?;
         let topic_id = members[0].assignment[0].0;
-        let joined = members.iter_mut().try_for_each(|it| heartbeat(&mut broker, it));
-        let member_ids = members.iter().map(|it| it.id.clone()).collect();
-        let (shared, (sender, closed)) = (Arc::clone(shared), channel());
+        let joined = members.iter_mut().try_for_each(|member| heartbeat(&mut broker, member));
+        let member_ids = members.iter().map(|member| member.id.clone()).collect();
+
+        let shared = Arc::clone(shared);
+        let (sender, closed) = channel();
         let thread = spawn("members", move || {
             let group = &shared.groups[index];
             while closed.recv_timeout(members[0].interval) == Err(RecvTimeoutError::Timeout) {
-                if let Err(error) = members.iter_mut().try_for_each(|it| heartbeat(&mut broker, it))
+                if let Err(error) =
+                    members.iter_mut().try_for_each(|member| heartbeat(&mut broker, member))
                 {
                     group.failure.get_or_init(|| format!("{error:#}"));
                 }
             }
+
             // A failed cleanup does not invalidate the measurement.
-            let _left =
-                members.iter_mut().try_for_each(|it| broker.call(&it.leave_request(), 1).map(drop));
+            let _left = members
+                .iter_mut()
+                .try_for_each(|member| broker.call(&member.leave_request(), 1).map(drop));
             let _reset = set_offset_reset(&mut broker, &group.id, None);
             let _deleted = coordinator::delete(&shared, &group.id);
         })?;
+
         let membership = Self { topic_id, member_ids, heartbeats: Some((sender, thread)) };
         joined.context("not all consumers could join; see the broker's group.share.max.size")?;
         Ok(membership)
@@ -92,8 +99,10 @@ fn await_assignment(
         ErrorCode::CoordinatorLoadInProgress,
         ErrorCode::NotCoordinator,
     ];
-    let is_retriable = |it: &Rejected| retriable.iter().any(|error| error.code() == it.0);
-    let begun = Instant::now();
+    let is_retriable =
+        |rejected: &Rejected| retriable.iter().any(|error| error.code() == rejected.0);
+
+    let started = Instant::now();
     loop {
         let connected = coordinator::connect(shared, group);
         match connected.and_then(|mut broker| heartbeat(&mut broker, member).map(|()| broker)) {
@@ -103,7 +112,7 @@ fn await_assignment(
         }
         ensure!(!stop.load(Ordering::Relaxed), "interrupted");
         ensure!(
-            begun.elapsed() < JOIN_TIMEOUT,
+            started.elapsed() < JOIN_TIMEOUT,
             "no partitions were assigned; the cluster may have fewer brokers than \
              share.coordinator.state.topic.replication.factor"
         );
@@ -129,6 +138,10 @@ fn set_offset_reset(broker: &mut Broker, group: &str, value: Option<&str>) -> Re
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+
     let responses = broker.call(&request, 1)?.responses;
-    responses.iter().try_for_each(|it| check(it.error_code)).context("cannot configure the group")
+    responses
+        .iter()
+        .try_for_each(|response| check(response.error_code))
+        .context("cannot configure the group")
 }

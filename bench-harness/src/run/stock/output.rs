@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::run::found::Latency;
+use crate::run::result::Latency;
 
 /// The number of unrecognized lines that are kept, and of distinct errors that are counted.
 const LINES_MAX: usize = 12;
@@ -24,6 +24,7 @@ impl Output {
     pub(super) fn add(&mut self, line: &str) {
         let fields: Vec<&str> = line.trim_end_matches('.').split(", ").collect();
         let count = |suffix| fields[0].strip_suffix(suffix)?.parse::<u64>().ok();
+
         if let Some(count) = count(" steady state records sent") {
             self.latency = latency(count, &fields).or(self.latency.take());
         } else if let Some(count) = count(" records sent") {
@@ -36,10 +37,11 @@ impl Output {
             self.records = total;
         } else if !line.starts_with('\t') {
             let is_error =
-                line.split([' ', ':']).next().is_some_and(|it| it.ends_with("Exception"));
+                line.split([' ', ':']).next().is_some_and(|word| word.ends_with("Exception"));
             if is_error && (self.errors.len() < LINES_MAX || self.errors.contains_key(line)) {
                 *self.errors.entry(line.to_owned()).or_default() += 1;
             }
+
             if self.other.len() == LINES_MAX {
                 self.other.pop_front();
             }
@@ -52,11 +54,16 @@ impl Output {
 
 fn latency(count: u64, fields: &[&str]) -> Option<Latency> {
     let us = |name: &str| {
-        let ms = fields.iter().find_map(|it| it.strip_suffix(name)?.strip_suffix(" ms "))?;
+        let ms = fields.iter().find_map(|field| field.strip_suffix(name)?.strip_suffix(" ms "))?;
         Some(ms.parse::<f64>().ok()? * 1e3)
     };
-    let (p50, p95, p99, p999) = (us("50th")?, us("95th")?, us("99th")?, us("99.9th")?);
-    let (mean, max) = (us("avg latency")?, us("max latency")?);
+    let p50 = us("50th")?;
+    let p95 = us("95th")?;
+    let p99 = us("99th")?;
+    let p999 = us("99.9th")?;
+    let mean = us("avg latency")?;
+    let max = us("max latency")?;
+
     let mut curve = vec![(50.0, p50), (95.0, p95), (99.0, p99), (99.9, p999)];
     // The Java tool rounds down to milliseconds, and a logarithmic axis has no 0.
     curve.retain(|(_, us)| *us > 0.0);
@@ -75,9 +82,10 @@ mod tests {
         output.add(progress);
         output.add(progress);
         assert_eq!((output.records, &output.latency), (80, &None));
-        let all = Latency { count: 90, p99: 9e3, p999: 12e3, ..Latency::default() };
-        output.add(&sent_total(&all, 1, 1.0, ""));
-        output.add(&sent_total(&Latency { count: 50, p99: 4e3, ..all }, 1, 1.0, " steady state"));
+
+        let total = Latency { count: 90, p99: 9e3, p999: 12e3, ..Latency::default() };
+        output.add(&sent_total(&total, 1, 1.0, ""));
+        output.add(&sent_total(&Latency { count: 50, p99: 4e3, ..total }, 1, 1.0, " steady state"));
         let latency = output.latency.unwrap();
         assert_eq!((output.records, latency.count, latency.p99, latency.p999), (90, 50, 4e3, 12e3));
     }

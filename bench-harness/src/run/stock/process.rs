@@ -64,11 +64,13 @@ impl Launcher {
     }
 
     pub(super) fn producer(&self, shared: &Shared) -> Result<Process> {
-        let (plan, mut command) = (&shared.plan, self.command("Producer"));
+        let plan = &shared.plan;
+        let mut command = self.command("Producer");
         match plan.sizes.bounds() {
             Some((size, _)) => command.arg(format!("--record-size={size}")),
             None => command.arg("--payload-file").arg(self.scripts.path().join(PAYLOADS)),
         };
+
         match plan.constant_rate().map(|rate| rate / plan.producers as f64) {
             Some(rate) => command.args([
                 format!("--throughput={rate}"),
@@ -77,6 +79,7 @@ impl Launcher {
             ]),
             None => command.arg("--throughput=-1").arg(format!("--num-records={UNLIMITED}")),
         };
+
         let properties = changed_properties(plan);
         if !properties.is_empty() {
             command.arg("--command-property").args(properties);
@@ -142,7 +145,7 @@ pub(in crate::run) fn changed_properties(plan: &Plan) -> Vec<String> {
         ]
     };
     let defaults = properties(&Plan::default());
-    properties(plan).into_iter().filter(|it| !defaults.contains(it)).collect()
+    properties(plan).into_iter().filter(|property| !defaults.contains(property)).collect()
 }
 
 impl Process {
@@ -150,14 +153,16 @@ impl Process {
         let bootstrap = shared.leaders.map().brokers.join(",");
         command.args(["--bootstrap-server", &bootstrap, "--topic", &shared.topic]);
         command.arg(format!("--reporting-interval={REPORT_INTERVAL_MS}"));
+
         let (pipe, writer) = std::io::pipe()?;
         // In a process group of its own, the client does not receive the terminal's Ctrl-C.
         let child = command.stdout(writer.try_clone()?).stderr(writer).process_group(0).spawn()?;
+
         let output = Arc::new(Mutex::new(Output::default()));
-        let written = Arc::clone(&output);
+        let shared_output = Arc::clone(&output);
         let reader = spawn("client-output", move || {
             for line in BufReader::new(pipe).split(b'\n').map_while(Result::ok) {
-                let mut output = written.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut output = shared_output.lock().unwrap_or_else(PoisonError::into_inner);
                 output.add(&String::from_utf8_lossy(&line));
             }
         })?;
@@ -174,7 +179,7 @@ impl Process {
     }
 
     /// Returns whether the process has exited and all of its output has been read.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(super) fn has_exited(&self) -> bool {
         self.reader.is_finished()
     }
 

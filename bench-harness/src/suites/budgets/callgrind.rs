@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use tempfile::TempDir;
 
+use crate::process::free_port;
 use crate::run::broker::Broker;
 use crate::security::Security;
-use crate::server::{Place, Server, Spec, free_port};
+use crate::server::{Placement, Server, Spec};
 use crate::suites::trio::wait_for;
 
 /// With `SCHED_BATCH`, a broker that wakes does not preempt the client on their shared CPU, so it
@@ -21,8 +22,20 @@ exec chrt --batch 0 valgrind --quiet --tool=callgrind --collect-systime=yes --co
 "#;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The totals of one profile: instructions, allocations and system calls.
-pub(super) type Totals = [u64; 3];
+/// The counts of one or more profiles.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) instructions: u64,
+    pub(super) allocations: u64,
+    pub(super) system_calls: u64,
+}
+
+/// The profiles of one step, and their counts.
+#[derive(Clone)]
+pub(super) struct StepProfile {
+    pub(super) totals: Totals,
+    pub(super) profiles: Vec<String>,
+}
 
 /// A broker that runs under callgrind.
 pub(super) struct Profiled {
@@ -33,19 +46,22 @@ pub(super) struct Profiled {
 
 impl Profiled {
     /// Starts the broker with additional `arguments`. It does not wait for the first response.
-    pub(super) fn launch(spec: &Spec, place: &Place, arguments: &[String]) -> Result<Self> {
+    pub(super) fn launch(spec: &Spec, placement: &Placement, arguments: &[String]) -> Result<Self> {
         let valgrind = Command::new("valgrind").arg("--version").output();
         valgrind.context("cannot run valgrind; install it and put it on the PATH")?;
-        let dir = tempfile::tempdir_in(&place.dir)?;
+
+        let dir = tempfile::tempdir_in(&placement.dir)?;
         let mut spec = spec.clone();
         let Spec::Millrace { program, .. } = &mut spec else { bail!("budgets need Millrace") };
+
         let target = program.canonicalize();
         let target = target.with_context(|| format!("cannot find {}", program.display()))?;
         symlink(target, dir.path().join("millrace"))?;
         *program = dir.path().join("launch");
         std::fs::write(&*program, LAUNCHER)?;
         std::fs::set_permissions(&*program, std::fs::Permissions::from_mode(0o700))?;
-        let server = Server::launch_at(&spec, place, free_port()?, arguments)?;
+
+        let server = Server::launch_at(&spec, placement, free_port()?, arguments)?;
         Ok(Self { server, dir, dumps: 0 })
     }
 
@@ -53,17 +69,19 @@ impl Profiled {
     pub(super) fn await_start(&mut self, security: &Security) -> Result<()> {
         let address = self.server.addr().to_string();
         wait_for("the broker", || {
-            Ok(self.server.has_ended()? || Broker::connect(&address, security).is_ok())
+            Ok(self.server.has_exited()? || Broker::connect(&address, security).is_ok())
         })?;
-        ensure!(!self.server.has_ended()?, "the broker exited:\n{}", self.server.log_tail());
+        ensure!(!self.server.has_exited()?, "the broker exited:\n{}", self.server.log_tail());
         Ok(())
     }
 
     /// Returns what all threads did since the previous call. The broker must be idle.
-    pub(super) fn take(&mut self) -> Result<(Totals, Vec<String>)> {
+    pub(super) fn take(&mut self) -> Result<StepProfile> {
         let is_first = self.dumps == 0;
-        let (mut totals, mut profiles) = ([0; 3], Vec::new());
+        let mut totals = Totals::default();
+        let mut profiles = Vec::new();
         let path = |number| self.dir.path().join(format!("profile.{number}"));
+
         while let Ok(profile) = std::fs::read_to_string(path(self.dumps + 1)) {
             // A timer may have woken the broker, which is then still writing this profile.
             if !profile.contains("\ntotals: ") {
@@ -73,13 +91,13 @@ impl Profiled {
             totals = add(totals, &profile)?;
             profiles.push(profile);
         }
+
         // The first profiles include the startup, which always allocates.
-        let [_, allocations, _] = totals;
         ensure!(
-            !is_first || allocations > 0,
+            !is_first || totals.allocations > 0,
             "callgrind saw no allocation; the broker needs symbols"
         );
-        Ok((totals, profiles))
+        Ok(StepProfile { totals, profiles })
     }
 
     fn is_asleep(&self) -> Result<bool> {
@@ -93,20 +111,30 @@ impl Profiled {
 
 /// Waits until no thread of the brokers is running, so that the next request gets its own turns.
 pub(super) fn await_idle(brokers: &[Profiled]) -> Result<()> {
-    let begun = Instant::now();
-    while !brokers.iter().try_fold(true, |all, it| it.is_asleep().map(|one| all && one))? {
-        ensure!(begun.elapsed() < IDLE_TIMEOUT, "the broker does not become idle");
+    let started = Instant::now();
+    loop {
+        let mut are_all_asleep = true;
+        for broker in brokers {
+            are_all_asleep &= broker.is_asleep()?;
+        }
+        if are_all_asleep {
+            return Ok(());
+        }
+
+        ensure!(started.elapsed() < IDLE_TIMEOUT, "the broker does not become idle");
         std::thread::sleep(Duration::from_micros(200));
     }
-    Ok(())
 }
 
 /// Adds a profile to the totals. Source: Valgrind's "Callgrind Format Specification".
 fn add(totals: Totals, profile: &str) -> Result<Totals> {
     ensure!(profile.contains("\nevents: Ir sysCount"), "the profile has unexpected events");
-    let [mut instructions, mut allocations, mut system_calls] = totals;
-    let (mut function, mut callee) = ("", "");
+
+    let Totals { mut instructions, mut allocations, mut system_calls } = totals;
+    let mut function = "";
+    let mut callee = "";
     let mut lines = profile.lines();
+
     while let Some(line) = lines.next() {
         if let Some(name) = line.strip_prefix("fn=") {
             function = name;
@@ -126,13 +154,15 @@ fn add(totals: Totals, profile: &str) -> Result<Totals> {
             system_calls += costs.next().unwrap_or(Ok(0))?;
         }
     }
-    Ok([instructions, allocations, system_calls])
+    Ok(Totals { instructions, allocations, system_calls })
 }
 
 /// Returns whether a function reads or calibrates a clock. Valgrind disables the vDSO and slows the
 /// broker, so these functions would make system calls and run far more often than they really do.
 fn is_clock(function: &str) -> bool {
-    ["clock_gettime", "millrace_uring::clock::", "quanta::"].iter().any(|it| function.contains(it))
+    ["clock_gettime", "millrace_uring::clock::", "quanta::"]
+        .iter()
+        .any(|name| function.contains(name))
 }
 
 /// Returns whether a function is an entry point of mimalloc or of the C library's allocator.
@@ -151,7 +181,10 @@ mod tests {
             fn=turn\n0 100\ncfn=mi_malloc_aligned\ncalls=3 0 \n0 60\ncfn=send\ncalls=2 0\n* 9 2\n\
             fn=mi_malloc_aligned\n+1 60\ncfn=mi_malloc\ncalls=1 0\n0 0\n\
             fn=send\n-1 9 2 1\nfn=clock_gettime@@GLIBC_2.17\n7 6 5\n";
-        assert_eq!(add([1000, 0, 0], profile).unwrap(), [1169, 3, 2]);
-        assert!(add([0; 3], "version: 1\nevents: Dr\n").is_err());
+
+        let totals = add(Totals { instructions: 1000, ..Totals::default() }, profile).unwrap();
+
+        assert_eq!(totals, Totals { instructions: 1169, allocations: 3, system_calls: 2 });
+        assert!(add(Totals::default(), "version: 1\nevents: Dr\n").is_err());
     }
 }

@@ -26,15 +26,23 @@ pub(super) struct Traffic {
     consumer: Connection,
     /// The number of records that have been sent.
     records: i32,
-    /// The id and the next epoch of the consumer's fetch session.
-    session: (i32, i32),
+    session_id: i32,
+    /// The next epoch of the consumer's fetch session.
+    session_epoch: i32,
 }
 
 impl Traffic {
     pub(super) fn open(address: &str, security: &Security, topic: &str) -> Result<Self> {
         let open = || Connection::open(address, security, CLIENT_ID);
         let topic = topic.to_owned();
-        Ok(Self { topic, producer: open()?, consumer: open()?, records: 0, session: (0, 0) })
+        Ok(Self {
+            topic,
+            producer: open()?,
+            consumer: open()?,
+            records: 0,
+            session_id: 0,
+            session_epoch: 0,
+        })
     }
 
     /// Sends `requests` requests in one write, each with `records` records of 200 bytes. They are
@@ -43,6 +51,7 @@ impl Traffic {
         let mut frames = Vec::new();
         let mut offsets = Vec::new();
         let now_ms = time::OffsetDateTime::now_utc().unix_timestamp() * 1000;
+
         for _ in 0..requests {
             let producer =
                 ProducerStamp { id: ProducerId(1), epoch: 0, base_sequence: self.records };
@@ -50,6 +59,7 @@ impl Traffic {
             for _ in 0..records {
                 batch.append(now_ms, None, Some(&[b'x'; 200]), &[]);
             }
+
             let partition = PartitionProduceData { index: 0, records: Some(batch.build()?) };
             let topic_data = vec![TopicProduceData {
                 name: self.topic.clone(),
@@ -62,12 +72,17 @@ impl Traffic {
             offsets.push(i64::from(self.records));
             self.records += records;
         }
+
         self.producer.send_frames(&frames)?;
         for offset in offsets {
             let (_, response) =
                 read_response::<ProduceRequest>(&self.producer.read_frame()?, VERSION)?;
-            let mut results = response.responses.iter().flat_map(|it| &it.partition_responses);
-            ensure!(results.any(|it| it.base_offset == offset), "Produce failed: {response:?}");
+            let mut results =
+                response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            ensure!(
+                results.any(|partition| partition.base_offset == offset),
+                "Produce failed: {response:?}"
+            );
         }
         Ok(())
     }
@@ -99,8 +114,8 @@ impl Traffic {
         FetchRequest {
             max_wait_ms: 30_000,
             min_bytes: 1,
-            session_id: self.session.0,
-            session_epoch: self.session.1,
+            session_id: self.session_id,
+            session_epoch: self.session_epoch,
             topics: vec![FetchTopic {
                 topic: self.topic.clone(),
                 partitions,
@@ -111,18 +126,20 @@ impl Traffic {
     }
 
     fn on_fetched(&mut self, response: &FetchResponse) -> Result<()> {
-        let mut partitions = response.responses.iter().flat_map(|it| &it.partitions);
-        let records = partitions.find_map(|it| it.records.as_ref()?.first_chunk());
+        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let records = partitions.find_map(|partition| partition.records.as_ref()?.first_chunk());
         let offset = records.with_context(|| format!("Fetch returned no record: {response:?}"))?;
         ensure!(
             i64::from_be_bytes(*offset) == i64::from(self.records - 1),
             "Fetch returned the wrong record"
         );
-        self.session = (response.session_id, self.session.1 + 1);
+
+        self.session_id = response.session_id;
+        self.session_epoch += 1;
         Ok(())
     }
 
-    /// Has the broker create the offsets topic.
+    /// Makes the broker create the offsets topic.
     pub(super) fn find_coordinator(&mut self) -> Result<()> {
         let request = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
         self.consumer.call(&request, 3)?;
@@ -138,9 +155,13 @@ impl Traffic {
         }];
         let request =
             OffsetCommitRequest { group_id: GROUP.to_owned(), topics, ..Default::default() };
+
         let response = self.consumer.call(&request, 9)?;
-        let mut results = response.topics.iter().flat_map(|it| &it.partitions);
-        ensure!(results.any(|it| it.error_code == 0), "OffsetCommit failed: {response:?}");
+        let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+        ensure!(
+            results.any(|partition| partition.error_code == 0),
+            "OffsetCommit failed: {response:?}"
+        );
         Ok(())
     }
 }

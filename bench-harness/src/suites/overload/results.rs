@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::figures::Figures;
-use crate::stats::median;
+use crate::stats::median_by;
 
 /// A generator that is busy for this share of the time hardly ever waits for the broker.
 const GENERATOR_BUSY_MAX: f64 = 0.9;
@@ -41,7 +41,7 @@ impl OverloadStep {
     }
 
     fn median_of(&self, figure: fn(&OverloadRun) -> f64) -> f64 {
-        median(&self.runs.iter().map(figure).collect::<Vec<_>>())
+        median_by(&self.runs, figure)
     }
 
     fn is_generator_limited(&self) -> bool {

@@ -6,15 +6,15 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use super::fault::{Event, Happened};
+use super::fault::{Event, EventKind};
 use super::host::Host;
+use super::recorder::{Bucket, Counts};
 use super::setup::Plan;
-use super::tape::{Counts, Sheet};
-use super::watch::Use;
+use super::watch::ResourceUse;
 
 /// The results of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Found {
+pub struct RunResult {
     /// The name of the target in reports.
     pub target: String,
     /// The server's address.
@@ -92,11 +92,13 @@ impl State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// The name of the check.
-    pub about: String,
+    #[serde(rename = "about")]
+    pub check: String,
     /// The outcome of a check.
     pub state: State,
     /// A one-line explanation.
-    pub says: String,
+    #[serde(rename = "says")]
+    pub explanation: String,
 }
 
 /// The progress of a running benchmark.
@@ -105,7 +107,7 @@ pub struct Progress<'a> {
     /// The last complete second.
     pub second: &'a Second,
     /// The histograms of that second.
-    pub sheet: &'a Sheet,
+    pub bucket: &'a Bucket,
     /// The start of the load, since the Unix epoch.
     pub began: Duration,
     /// The planned duration of the load in seconds.
@@ -121,23 +123,37 @@ pub struct Second {
     pub second: u64,
     /// The counters of this second.
     pub counts: Counts,
-    /// The p50, p99, p99.9 and maximum publish latency in µs, or `None` without samples.
-    pub publish: Option<[f64; 4]>,
+    /// The publish latency, or `None` without samples.
+    pub publish: Option<Percentiles>,
     /// The mean publish latency in µs.
     #[serde(default)]
     pub publish_mean: f64,
-    /// The same percentiles of the end-to-end latency.
-    pub end_to_end: Option<[f64; 4]>,
+    /// The end-to-end latency, or `None` without samples.
+    pub end_to_end: Option<Percentiles>,
     /// The p99 of the generator's delay.
     pub late_us: f64,
     /// The number of CPUs that the target used.
     pub target_cpus: Option<f64>,
     /// The target's memory use.
-    pub target_memory: Option<Use>,
+    pub target_memory: Option<ResourceUse>,
     /// The machine's CPU steal, in percent.
     pub steal: f64,
     /// The machine's CPU utilization, in percent.
     pub busy: f64,
+}
+
+/// The latencies of one second, in µs. In JSON, they are an array in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "[f64; 4]", into = "[f64; 4]")]
+pub struct Percentiles {
+    /// The median.
+    pub p50: f64,
+    /// The 99th percentile.
+    pub p99: f64,
+    /// The 99.9th percentile.
+    pub p999: f64,
+    /// The maximum.
+    pub max: f64,
 }
 
 /// A latency distribution, in µs.
@@ -189,11 +205,13 @@ pub struct Integrity {
     /// The number of acknowledged records that are missing.
     pub lost: u64,
     /// The number of duplicated records.
-    pub doubled: u64,
+    #[serde(rename = "doubled")]
+    pub duplicated: u64,
     /// The number of records that arrived after a later one.
     pub reordered: u64,
     /// The number of corrupted records.
-    pub changed: u64,
+    #[serde(rename = "changed")]
+    pub corrupted: u64,
     /// The number of records from other runs or clients.
     pub foreign: u64,
     /// The number of acknowledged records that were not read in time.
@@ -202,21 +220,27 @@ pub struct Integrity {
     pub examples: Vec<String>,
 }
 
-impl Found {
+impl RunResult {
     /// Returns how many seconds the late group took to catch up, to the nearest second. Returns
     /// `None` if no group started late or it never caught up.
     pub fn caught_up_s(&self) -> Option<f64> {
         let plan = &self.plan;
+        if plan.late <= 0.0 {
+            return None;
+        }
+
         let began_s = plan.late * plan.load_s();
-        let (mut written, mut read) = (0, 0);
-        for one in self.seconds.iter().filter(|_| plan.late > 0.0) {
+        let mut written = 0;
+        let mut read = 0;
+        for second in &self.seconds {
             let groups = plan.groups as u64;
-            written += one.counts.acknowledged * groups;
-            read += one.counts.received;
-            // Who follows the tail is behind by what is on its way.
-            let is_up = read + one.counts.acknowledged * groups / 10 >= written;
-            if one.second as f64 >= began_s && is_up && read > 0 {
-                return Some((one.second + 1) as f64 - began_s);
+            written += second.counts.acknowledged * groups;
+            read += second.counts.received;
+
+            // Even a consumer at the end of the log lags by the records in flight.
+            let has_caught_up = read + second.counts.acknowledged * groups / 10 >= written;
+            if second.second as f64 >= began_s && has_caught_up && read > 0 {
+                return Some((second.second + 1) as f64 - began_s);
             }
         }
         None
@@ -225,10 +249,12 @@ impl Found {
     /// Returns the seconds from a kill, or from freeing a full disk, until records were
     /// acknowledged again.
     pub fn recovered_s(&self) -> Option<f64> {
-        let at = |what: &[Happened]| {
-            self.events.iter().find(|it| what.contains(&it.what)).map(|it| it.at_s)
+        let time_of = |kinds: &[EventKind]| {
+            self.events.iter().find(|event| kinds.contains(&event.kind)).map(|event| event.at_s)
         };
-        Some(at(&[Happened::Acknowledges])? - at(&[Happened::Killed, Happened::Freed])?)
+        Some(
+            time_of(&[EventKind::Acknowledges])? - time_of(&[EventKind::Killed, EventKind::Freed])?,
+        )
     }
 
     /// Returns the mean time that a consumer waited for an assignment, if a group rebalanced.
@@ -243,15 +269,15 @@ impl Found {
     }
 
     /// Returns the outcome of the check with this name.
-    pub fn state_of(&self, about: &str) -> Option<State> {
-        self.verdicts.iter().find(|verdict| verdict.about == about).map(|verdict| verdict.state)
+    pub fn state_of(&self, check: &str) -> Option<State> {
+        self.verdicts.iter().find(|verdict| verdict.check == check).map(|verdict| verdict.state)
     }
 }
 
 impl Integrity {
     /// Returns whether every record arrived once, in order and unchanged.
-    pub const fn is_whole(&self) -> bool {
-        self.lost == 0 && self.doubled == 0 && self.reordered == 0 && self.changed == 0
+    pub const fn is_intact(&self) -> bool {
+        self.lost == 0 && self.duplicated == 0 && self.reordered == 0 && self.corrupted == 0
     }
 }
 
@@ -261,50 +287,75 @@ fn us(ns: u64) -> f64 {
 
 impl Latency {
     /// Summarizes a histogram of nanoseconds.
-    pub fn of(all: &Histogram<u64>) -> Self {
-        if all.is_empty() {
+    pub fn of(histogram: &Histogram<u64>) -> Self {
+        if histogram.is_empty() {
             return Self::default();
         }
-        let at = |quantile: f64| us(all.value_at_quantile(quantile));
+
+        let quantile_us = |quantile: f64| us(histogram.value_at_quantile(quantile));
         let mut curve = Vec::new();
-        let mut left = 1.0_f64;
-        // As many points as there are samples to tell them apart.
-        while left * all.len() as f64 >= 1.0 && curve.len() < 80 {
-            curve.push(((1.0 - left) * 100.0, at(1.0 - left)));
-            left /= 10.0_f64.powf(0.1);
+        let mut tail = 1.0_f64;
+        // The curve ends where the tail has less than one sample.
+        while tail * histogram.len() as f64 >= 1.0 && curve.len() < 80 {
+            curve.push(((1.0 - tail) * 100.0, quantile_us(1.0 - tail)));
+            tail /= 10.0_f64.powf(0.1);
         }
-        curve.push((100.0 - 100.0 * left, us(all.max())));
+        curve.push((100.0 - 100.0 * tail, us(histogram.max())));
+
         Self {
-            count: all.len(),
-            mean: all.mean() / 1000.0,
-            min: us(all.min()),
-            p50: at(0.5),
-            p95: at(0.95),
-            p99: at(0.99),
-            p999: at(0.999),
-            p9999: at(0.9999),
-            max: us(all.max()),
+            count: histogram.len(),
+            mean: histogram.mean() / 1000.0,
+            min: us(histogram.min()),
+            p50: quantile_us(0.5),
+            p95: quantile_us(0.95),
+            p99: quantile_us(0.99),
+            p999: quantile_us(0.999),
+            p9999: quantile_us(0.9999),
+            max: us(histogram.max()),
             curve,
         }
     }
 }
 
-/// p50, p99, p99.9 and the longest of a second.
-fn brief(all: &Histogram<u64>) -> Option<[f64; 4]> {
-    let at = |quantile: f64| us(all.value_at_quantile(quantile));
-    (!all.is_empty()).then(|| [at(0.5), at(0.99), at(0.999), us(all.max())])
+impl Percentiles {
+    /// Summarizes a histogram of nanoseconds, unless it is empty.
+    fn of(histogram: &Histogram<u64>) -> Option<Self> {
+        if histogram.is_empty() {
+            return None;
+        }
+
+        let quantile_us = |quantile| us(histogram.value_at_quantile(quantile));
+        Some(Self {
+            p50: quantile_us(0.5),
+            p99: quantile_us(0.99),
+            p999: quantile_us(0.999),
+            max: us(histogram.max()),
+        })
+    }
+}
+
+impl From<[f64; 4]> for Percentiles {
+    fn from([p50, p99, p999, max]: [f64; 4]) -> Self {
+        Self { p50, p99, p999, max }
+    }
+}
+
+impl From<Percentiles> for [f64; 4] {
+    fn from(latency: Percentiles) -> Self {
+        [latency.p50, latency.p99, latency.p999, latency.max]
+    }
 }
 
 impl Second {
-    /// Summarizes the merged sheets of all threads.
-    pub fn of(sheet: &Sheet) -> Self {
+    /// Summarizes the merged buckets of all threads.
+    pub fn of(bucket: &Bucket) -> Self {
         Self {
-            second: sheet.second,
-            counts: sheet.counts,
-            publish: brief(&sheet.publish),
-            publish_mean: sheet.publish.mean() / 1000.0,
-            end_to_end: brief(&sheet.end_to_end),
-            late_us: brief(&sheet.lateness).map_or(0.0, |four| four[1]),
+            second: bucket.second,
+            counts: bucket.counts,
+            publish: Percentiles::of(&bucket.publish),
+            publish_mean: bucket.publish.mean() / 1000.0,
+            end_to_end: Percentiles::of(&bucket.end_to_end),
+            late_us: Percentiles::of(&bucket.lateness).map_or(0.0, |lateness| lateness.p99),
             ..Self::default()
         }
     }

@@ -1,4 +1,4 @@
-//! One thread's measurements and CPU use, collected in one sheet per second.
+//! One thread's measurements and CPU use, collected in one bucket per second.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
@@ -10,7 +10,7 @@ pub const SECOND_NS: u64 = 1_000_000_000;
 
 /// One thread's measurements for one second.
 #[derive(Clone, Debug)]
-pub struct Sheet {
+pub struct Bucket {
     /// The number of the thread.
     pub thread: usize,
     /// The number of the second, from the start of the load.
@@ -39,9 +39,11 @@ pub struct Sheet {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Counts {
     /// The number of records created.
-    pub made: u64,
+    #[serde(rename = "made")]
+    pub created: u64,
     /// The number of scheduled records that were never created because the send buffer was full.
-    pub unmade: u64,
+    #[serde(rename = "unmade")]
+    pub uncreated: u64,
     /// The number of acknowledged records.
     pub acknowledged: u64,
     /// The key and value bytes of the acknowledged records.
@@ -79,8 +81,8 @@ pub struct Counts {
 impl Counts {
     /// Adds the counts of `other`.
     pub const fn add(&mut self, other: &Self) {
-        self.made += other.made;
-        self.unmade += other.unmade;
+        self.created += other.created;
+        self.uncreated += other.uncreated;
         self.acknowledged += other.acknowledged;
         self.acknowledged_bytes += other.acknowledged_bytes;
         self.batches += other.batches;
@@ -103,8 +105,8 @@ pub fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are possible")
 }
 
-impl Sheet {
-    /// Creates an empty sheet.
+impl Bucket {
+    /// Creates an empty bucket.
     pub fn new(thread: usize, second: u64) -> Self {
         Self {
             thread,
@@ -121,18 +123,19 @@ impl Sheet {
         }
     }
 
-    /// Merges another sheet into this one.
+    /// Merges another bucket into this one.
     pub fn add(&mut self, other: &Self) {
-        let both = [
+        let histograms = [
             (&mut self.publish, &other.publish),
             (&mut self.settled, &other.settled),
             (&mut self.service, &other.service),
             (&mut self.end_to_end, &other.end_to_end),
             (&mut self.lateness, &other.lateness),
         ];
-        for (mine, theirs) in both {
-            mine.add(theirs).expect("a histogram that grows takes all");
+        for (total, part) in histograms {
+            total.add(part).expect("a histogram that grows takes all");
         }
+
         self.last_ns = self.last_ns.max(other.last_ns);
         self.settled_ns = self.settled_ns.max(other.settled_ns);
         self.counts.add(&other.counts);
@@ -142,66 +145,75 @@ impl Sheet {
     }
 }
 
-/// A thread's current sheet and the channel for completed ones.
+/// A thread's current bucket and the channel for completed ones.
 #[derive(Debug)]
-pub struct Tape {
-    /// The current sheet.
-    pub sheet: Sheet,
-    sheets: Sender<Sheet>,
+pub struct Recorder {
+    /// The current bucket.
+    pub bucket: Bucket,
+    buckets: Sender<Bucket>,
     start_ns: u64,
-    /// CPU time and waiting up to the last sheet's end.
-    used: (u64, u64),
+    /// The thread's times at the start of the current bucket.
+    used: ThreadTimes,
 }
 
-impl Tape {
-    /// Creates the tape of thread number `thread`.
-    pub fn new(thread: usize, sheets: Sender<Sheet>) -> Self {
-        Self { sheet: Sheet::new(thread, 0), sheets, start_ns: 0, used: (0, 0) }
+impl Recorder {
+    /// Creates the recorder of thread number `thread`.
+    pub fn new(thread: usize, buckets: Sender<Bucket>) -> Self {
+        Self { bucket: Bucket::new(thread, 0), buckets, start_ns: 0, used: ThreadTimes::default() }
     }
 
     /// Sets the start time of the load. The measured thread itself must call this.
     pub fn begin(&mut self, start_ns: u64) {
-        (self.start_ns, self.used) = (start_ns, thread_times());
+        self.start_ns = start_ns;
+        self.used = thread_times();
     }
 
-    /// Starts a new sheet if the current second has ended.
-    pub fn turn(&mut self, now: u64) {
+    /// Starts a new bucket if the current second has ended.
+    pub fn advance(&mut self, now: u64) {
         let second = now.saturating_sub(self.start_ns) / SECOND_NS;
-        if second > self.sheet.second {
+        if second > self.bucket.second {
             self.send(second);
         }
     }
 
     /// Records that a record was acknowledged or received at `now`, in ns.
-    pub fn moved(&mut self, now: u64) {
-        self.sheet.last_ns = self.sheet.last_ns.max(now.saturating_sub(self.start_ns));
+    pub fn record_activity(&mut self, now: u64) {
+        self.bucket.last_ns = self.bucket.last_ns.max(now.saturating_sub(self.start_ns));
     }
 
-    /// Returns when the current sheet ends, in ns.
-    pub const fn sheet_ends(&self) -> u64 {
-        self.start_ns + (self.sheet.second + 1) * SECOND_NS
+    /// Returns when the current bucket ends, in ns.
+    pub const fn bucket_end(&self) -> u64 {
+        self.start_ns + (self.bucket.second + 1) * SECOND_NS
     }
 
     fn send(&mut self, second: u64) {
         let used = thread_times();
-        self.sheet.counts.cpu_ns += used.0.saturating_sub(self.used.0);
-        self.sheet.counts.waited_ns += used.1.saturating_sub(self.used.1);
+        self.bucket.counts.cpu_ns += used.cpu_ns.saturating_sub(self.used.cpu_ns);
+        self.bucket.counts.waited_ns += used.waited_ns.saturating_sub(self.used.waited_ns);
         self.used = used;
-        let next = Sheet::new(self.sheet.thread, second);
-        let full = std::mem::replace(&mut self.sheet, next);
-        // Nobody listens any more when the run was given up.
-        let _sent = self.sheets.send(full);
+
+        let next = Bucket::new(self.bucket.thread, second);
+        let full = std::mem::replace(&mut self.bucket, next);
+        // The receiver is gone if the run has failed.
+        let _sent = self.buckets.send(full);
     }
 
-    /// Sends the last sheet.
+    /// Sends the last bucket.
     pub fn finish(mut self) {
         self.send(0);
     }
 }
 
-/// CPU time of the calling thread, and the time it waited for a CPU, ns. Zeros where the kernel does not tell.
-fn thread_times() -> (u64, u64) {
+/// How long a thread has run, and how long it has waited for a CPU.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ThreadTimes {
+    pub(super) cpu_ns: u64,
+    pub(super) waited_ns: u64,
+}
+
+/// Returns the times of the calling thread, or zeros if the kernel does not report them.
+fn thread_times() -> ThreadTimes {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let mut fields = text.split_whitespace().map(|field| field.parse().unwrap_or(0));
-    (fields.next().unwrap_or(0), fields.next().unwrap_or(0))
+    ThreadTimes { cpu_ns: fields.next().unwrap_or(0), waited_ns: fields.next().unwrap_or(0) }
 }

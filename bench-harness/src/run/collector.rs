@@ -9,25 +9,25 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hdrhistogram::Histogram;
 use millrace_uring::sys;
 
-use super::found::{Found, Integrity, Latency, Process, Progress, Second};
 use super::host::Host;
 use super::protocol::without_login;
+use super::recorder::{Bucket, Counts, SECOND_NS, ThreadTimes, histogram};
+use super::result::{Integrity, Latency, Process, Progress, RunResult, Second};
 use super::setup::Plan;
-use super::tape::{Counts, SECOND_NS, Sheet, histogram};
-use super::watch::{Use, Watch};
+use super::watch::{ResourceUse, Watch};
 use crate::meter::Machine;
 
-/// The seconds as they come in.
-pub(super) struct Log {
+/// Collects the measurements of a run as they arrive.
+pub(super) struct Collector {
     start_ns: u64,
-    /// The same since 1970.
+    /// The start of the load, since the Unix epoch.
     began: Duration,
     warmup_s: f64,
     load_s: f64,
-    /// Sheets of seconds that are not over for all threads.
-    open: BTreeMap<u64, Sheet>,
+    /// The merged buckets of the seconds that some threads may not have reported yet.
+    open: BTreeMap<u64, Bucket>,
     seconds: Vec<Second>,
-    /// What the target and the machine did, by second.
+    /// The resource use of the target and the machine, by second.
     samples: BTreeMap<u64, Sample>,
     publish: Histogram<u64>,
     settled: Histogram<u64>,
@@ -39,24 +39,24 @@ pub(super) struct Log {
     last_ns: u64,
     /// When the load was ended early, ns from the start.
     stopped_ns: Option<u64>,
-    /// When the records began of which some before are left out, ns from the start.
+    /// When the warm-up records ended, in ns from the start.
     settled_ns: u64,
     pub(super) errors: BTreeMap<String, u64>,
-    /// By thread: CPU time and waiting over the seconds that count, ns.
-    threads: BTreeMap<usize, (u64, u64)>,
+    /// The times of each thread after the warm-up.
+    threads: BTreeMap<usize, ThreadTimes>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Sample {
-    used: Option<Use>,
+    used: Option<ResourceUse>,
     steal: f64,
     busy: f64,
 }
 
-/// How long a second's report waits for silent threads before it is printed without them, s.
+/// The seconds for which a report waits for silent threads before it is printed without them.
 const SECONDS_OPEN: u64 = 2;
 
-impl Log {
+impl Collector {
     pub(super) fn new(plan: &Plan, start_ns: u64) -> Self {
         Self {
             start_ns,
@@ -81,10 +81,10 @@ impl Log {
         }
     }
 
-    /// Takes sheets until all threads have ended, and looks at the machine once a second.
+    /// Receives buckets until all threads have ended, and samples the machine once per second.
     pub(super) fn follow(
         &mut self,
-        sheets: &Receiver<Sheet>,
+        buckets: &Receiver<Bucket>,
         ends_load: &AtomicBool,
         stop: &AtomicBool,
         mut watch: Option<&mut Watch>,
@@ -93,6 +93,7 @@ impl Log {
         let mut machine = Machine::read().unwrap_or_default();
         let first = watch.as_deref_mut().map(Watch::read);
         self.samples.insert(0, Sample { used: first, ..Sample::default() });
+
         let mut second = 1;
         loop {
             let now = sys::mono().0;
@@ -100,6 +101,7 @@ impl Log {
                 ends_load.store(true, Ordering::Relaxed);
                 self.stopped_ns.get_or_insert(now.saturating_sub(self.start_ns));
             }
+
             if now >= self.start_ns + second * SECOND_NS {
                 let next = Machine::read().unwrap_or_default();
                 let sample = Sample {
@@ -112,68 +114,76 @@ impl Log {
                 second = (now - self.start_ns) / SECOND_NS + 1;
                 self.close(second.saturating_sub(SECONDS_OPEN), on_second);
             }
+
             let next_sample = (self.start_ns + second * SECOND_NS).saturating_sub(now);
-            match sheets.recv_timeout(Duration::from_nanos(next_sample.min(SECOND_NS / 10))) {
-                Ok(sheet) => self.take(sheet),
+            match buckets.recv_timeout(Duration::from_nanos(next_sample.min(SECOND_NS / 10))) {
+                Ok(bucket) => self.merge(bucket),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+
         let busy = Machine::read().map_or(0.0, |last| last.busy_percent_since(machine));
         let sample = Sample { used: watch.map(Watch::read), busy, ..Sample::default() };
         self.samples.entry(second).or_insert(sample);
         self.close(u64::MAX, on_second);
     }
 
-    fn take(&mut self, sheet: Sheet) {
-        if sheet.second as f64 >= self.warmup_s {
-            let (cpu, waited) = self.threads.entry(sheet.thread).or_default();
-            *cpu += sheet.counts.cpu_ns;
-            *waited += sheet.counts.waited_ns;
+    fn merge(&mut self, bucket: Bucket) {
+        if bucket.second as f64 >= self.warmup_s {
+            let times = self.threads.entry(bucket.thread).or_default();
+            times.cpu_ns += bucket.counts.cpu_ns;
+            times.waited_ns += bucket.counts.waited_ns;
         }
-        match self.open.get_mut(&sheet.second) {
-            Some(all) => all.add(&sheet),
+
+        match self.open.get_mut(&bucket.second) {
+            Some(merged) => merged.add(&bucket),
             None => {
-                self.open.insert(sheet.second, sheet);
+                self.open.insert(bucket.second, bucket);
             }
         }
     }
 
-    /// Ends the seconds below `end`.
+    /// Completes and reports the seconds before `end`.
     fn close(&mut self, end: u64, on_second: &mut impl FnMut(Progress<'_>)) {
         while let Some(entry) = self.open.first_entry()
             && *entry.key() < end
         {
-            let sheet = entry.remove();
-            let is_warmup = (sheet.second as f64) < self.warmup_s;
-            let mut second = Second::of(&sheet);
-            let at = |second: u64| self.samples.get(&second).copied().unwrap_or_default();
-            let (before, after) = (at(sheet.second), at(sheet.second + 1));
-            (second.steal, second.busy) = (after.steal, after.busy);
+            let bucket = entry.remove();
+            let is_warmup = (bucket.second as f64) < self.warmup_s;
+
+            let mut second = Second::of(&bucket);
+            let sample_at = |second: u64| self.samples.get(&second).copied().unwrap_or_default();
+            let before = sample_at(bucket.second);
+            let after = sample_at(bucket.second + 1);
+            second.steal = after.steal;
+            second.busy = after.busy;
             second.target_memory = after.used;
             second.target_cpus =
                 before.used.zip(after.used).map(|(before, after)| after.cpu_s - before.cpu_s);
-            for (reason, count) in &sheet.errors {
+
+            for (reason, count) in &bucket.errors {
                 *self.errors.entry(reason.clone()).or_default() += count;
             }
-            self.last_ns = self.last_ns.max(sheet.last_ns);
-            self.settled_ns = self.settled_ns.max(sheet.settled_ns);
+            self.last_ns = self.last_ns.max(bucket.last_ns);
+            self.settled_ns = self.settled_ns.max(bucket.settled_ns);
             if !is_warmup {
-                self.totals.add(&sheet.counts);
-                let both = [
-                    (&mut self.publish, &sheet.publish),
-                    (&mut self.settled, &sheet.settled),
-                    (&mut self.service, &sheet.service),
-                    (&mut self.end_to_end, &sheet.end_to_end),
-                    (&mut self.lateness, &sheet.lateness),
+                self.totals.add(&bucket.counts);
+                let histograms = [
+                    (&mut self.publish, &bucket.publish),
+                    (&mut self.settled, &bucket.settled),
+                    (&mut self.service, &bucket.service),
+                    (&mut self.end_to_end, &bucket.end_to_end),
+                    (&mut self.lateness, &bucket.lateness),
                 ];
-                for (all, one) in both {
-                    all.add(one).expect("a histogram that grows takes all");
+                for (total, part) in histograms {
+                    total.add(part).expect("a histogram that grows takes all");
                 }
             }
+
             on_second(Progress {
                 second: &second,
-                sheet: &sheet,
+                bucket: &bucket,
                 began: self.began,
                 seconds: self.load_s,
                 is_warmup,
@@ -182,28 +192,38 @@ impl Log {
         }
     }
 
-    pub(super) fn finish(self, plan: &Plan, watch: Option<&Watch>, calls: Option<u64>) -> Found {
-        let ended =
-            self.seconds.iter().filter(|one| one.counts.made > 0 || one.counts.received > 0);
-        let mut ended = ended.map(|one| (one.second + 1) as f64).fold(0.0, f64::max);
+    pub(super) fn finish(
+        self,
+        plan: &Plan,
+        watch: Option<&Watch>,
+        calls: Option<u64>,
+    ) -> RunResult {
+        let end_s = self
+            .seconds
+            .iter()
+            .filter(|second| second.counts.created > 0 || second.counts.received > 0);
+        let mut end_s = end_s.map(|second| (second.second + 1) as f64).fold(0.0, f64::max);
         if plan.records_max.is_some() || plan.producers == 0 {
             // Such a run ends within a second, which may be its only one.
-            ended = ended.min(self.last_ns as f64 / SECOND_NS as f64);
+            end_s = end_s.min(self.last_ns as f64 / SECOND_NS as f64);
         }
         if plan.has_stock_clients() {
             // Their scheduled records are unknown, so a stall at the end must not shorten the run.
-            ended = self.seconds.len() as f64;
+            end_s = self.seconds.len() as f64;
         }
+
         let load_s =
             self.stopped_ns.map_or(self.load_s, |ns| self.load_s.min(ns as f64 / SECOND_NS as f64));
-        let steady_s = (ended.min(load_s) - self.warmup_s).max(0.0);
-        // What a thread does while the last answers come is no load.
-        let wall_ns = (ended - self.warmup_s).max(1e-9) * SECOND_NS as f64;
+        let steady_s = (end_s.min(load_s) - self.warmup_s).max(0.0);
+
+        // The wait for the last responses is not part of the load.
+        let wall_ns = (end_s - self.warmup_s).max(1e-9) * SECOND_NS as f64;
         let share = |ns: u64| ns as f64 / wall_ns * 100.0;
-        let most = |figure: &dyn Fn(&(u64, u64)) -> u64| {
+        let max_percent = |figure: fn(&ThreadTimes) -> u64| {
             share(self.threads.values().map(figure).max().unwrap_or(0))
         };
-        Found {
+
+        RunResult {
             target: String::new(),
             bootstrap: String::new(),
             command: std::env::args().map(|argument| without_login(&argument)).collect(),
@@ -221,8 +241,8 @@ impl Log {
             lateness: Latency::of(&self.lateness),
             process: watch.map(|watch| process(watch, &self.seconds, self.warmup_s, calls)),
             integrity: Integrity::default(),
-            generator_busy: most(&|(cpu, _)| *cpu),
-            generator_waited: most(&|(_, waited)| *waited),
+            generator_busy: max_percent(|times| times.cpu_ns),
+            generator_waited: max_percent(|times| times.waited_ns),
             verdicts: Vec::new(),
             events: Vec::new(),
             errors: self.errors,
@@ -232,14 +252,18 @@ impl Log {
 }
 
 fn process(watch: &Watch, seconds: &[Second], warmup_s: f64, calls: Option<u64>) -> Process {
-    let records: u64 = seconds.iter().map(|one| one.counts.acknowledged).sum();
-    let steady = || seconds.iter().filter(|one| one.second as f64 >= warmup_s);
-    let memory = steady().filter_map(|one| one.target_memory.map(|used| used.anonymous));
+    let records: u64 = seconds.iter().map(|second| second.counts.acknowledged).sum();
+    let steady = || seconds.iter().filter(|second| second.second as f64 >= warmup_s);
+    let memory = steady().filter_map(|second| second.target_memory.map(|used| used.anonymous));
     Process {
         pid: watch.pid(),
         name: watch.name(),
-        cpu_s: steady().filter_map(|one| one.target_cpus).sum(),
+        cpu_s: steady().filter_map(|second| second.target_cpus).sum(),
         anonymous_max: memory.max().unwrap_or(0),
-        calls_per_record: calls.filter(|_| records > 0).map(|calls| calls as f64 / records as f64),
+        calls_per_record: if records > 0 {
+            calls.map(|calls| calls as f64 / records as f64)
+        } else {
+            None
+        },
     }
 }

@@ -12,13 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::support::{
-    BROKER, Broker, Connection, PRODUCE_VERSION, TOPIC, now_ms, produce_request, wait_until, wanted,
-};
 use bytes::Bytes;
 use millrace_engine::compression::compress;
 use millrace_engine::{
@@ -26,6 +23,11 @@ use millrace_engine::{
 };
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::random::Random;
+
+use crate::support::{
+    Broker, Connection, PRODUCE_VERSION, Resource, batch, batch_with_body, env_or, file_names,
+    now_ms, produce_request, single_record, wait_until,
+};
 
 /// Tombstones of this topic outlive the test.
 const KEPT: &str = "kept";
@@ -43,48 +45,49 @@ const SEGMENT_RECORDS: &str = "500";
 /// Kafka's INVALID_RECORD.
 const INVALID_RECORD: i16 = 87;
 
-/// The content of a record, derived from its number.
-fn mixed(number: i64) -> u64 {
+/// Returns the pseudorandom bits that determine the content of a record.
+fn content_bits(number: i64) -> u64 {
     Random::new(number.cast_unsigned()).u64()
 }
 
-/// Records from [`tail_from`] on have unique keys, so they supersede no earlier record.
+/// Records from [`tail_start`] on use other keys, so they supersede no record of the rounds.
 fn key(number: i64) -> [u8; 8] {
-    let keys = if number < tail_from() { 0 } else { KEYS };
-    (keys + mixed(number) % KEYS).to_be_bytes()
+    let first_key = if number < tail_start() { 0 } else { KEYS };
+    (first_key + content_bits(number) % KEYS).to_be_bytes()
 }
 
 /// The number of kills, which is also the number of rounds.
 fn kills() -> u64 {
-    wanted("MILLRACE_COMPACTION_KILLS", 5)
+    env_or("MILLRACE_COMPACTION_KILLS", 5)
 }
 
 /// The first number that no round sends.
-fn tail_from() -> i64 {
+fn tail_start() -> i64 {
     static FROM: OnceLock<i64> = OnceLock::new();
     *FROM.get_or_init(|| {
-        let batches = i64::try_from(BATCHES_PER_ROUND).expect("few");
-        i64::try_from(kills()).expect("few") * batches * RECORDS_PER_BATCH
+        let batches = i64::try_from(BATCHES_PER_ROUND).unwrap();
+        i64::try_from(kills()).unwrap() * batches * RECORDS_PER_BATCH
     })
 }
 
 fn is_tombstone(number: i64) -> bool {
-    (mixed(number) >> 32).is_multiple_of(5)
+    (content_bits(number) >> 32).is_multiple_of(5)
 }
 
 fn value(number: i64) -> Option<Vec<u8>> {
-    (!is_tombstone(number)).then(|| number.to_be_bytes().repeat(25))
+    if is_tombstone(number) { None } else { Some(number.to_be_bytes().repeat(25)) }
 }
 
-fn numbered(producer_id: i64, first: i64) -> Bytes {
-    let base_sequence = i32::try_from(first).expect("few records");
+/// Builds the batch whose first record has the number `first`.
+fn numbered_batch(producer_id: i64, first: i64) -> Bytes {
+    let base_sequence = i32::try_from(first).unwrap();
     let producer = ProducerStamp { id: ProducerId(producer_id), epoch: 0, base_sequence };
     let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
     for number in first..first + RECORDS_PER_BATCH {
         let timestamp = 1_700_000_000_000 + number;
         builder.append(timestamp, Some(&key(number)), value(number).as_deref(), &[]);
     }
-    builder.build().expect("no codec")
+    builder.build().unwrap()
 }
 
 /// The producer of one topic, which outlives the broker processes.
@@ -96,7 +99,7 @@ struct Producer {
     /// When each batch was first sent.
     sent_at: Vec<Instant>,
     /// The first record number of each unacknowledged batch.
-    unanswered: VecDeque<i64>,
+    unacknowledged: VecDeque<i64>,
     /// All records below this number are acknowledged.
     acknowledged: i64,
 }
@@ -110,28 +113,29 @@ impl Producer {
             ("min.cleanable.dirty.ratio", Some("0")),
             ("delete.retention.ms", Some(retention_ms.as_str())),
         ];
-        connection.set_configs((TOPIC, topic), &configs);
+        connection.set_configs(Resource::Topic(topic), &configs);
+
         Self {
             topic,
             retention,
             producer_id: connection.producer_id(),
             sent_at: Vec::new(),
-            unanswered: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
             acknowledged: 0,
         }
     }
 
     /// Number of the first record that was never sent.
     fn next(&self) -> i64 {
-        i64::try_from(self.sent_at.len()).expect("few batches") * RECORDS_PER_BATCH
+        i64::try_from(self.sent_at.len()).unwrap() * RECORDS_PER_BATCH
     }
 
     fn request(&self, first: i64) -> ProduceRequest {
-        produce_request(self.topic, 0, numbered(self.producer_id, first))
+        produce_request(self.topic, 0, numbered_batch(self.producer_id, first))
     }
 
     /// Resends the unacknowledged batches, then sends at most `batches` new ones. Returns when all are
-    /// acknowledged, when `stop` says so, or when the broker is gone.
+    /// acknowledged, when `stop` is set, or when the broker is gone.
     fn run(
         &mut self,
         address: SocketAddr,
@@ -139,24 +143,27 @@ impl Producer {
         stop: &AtomicBool,
     ) -> std::io::Result<()> {
         let mut connection = Connection::open(address)?;
-        for first in self.unanswered.clone() {
+        for first in self.unacknowledged.clone() {
             connection.send(&self.request(first), PRODUCE_VERSION)?;
         }
+
         let end = self.sent_at.len().saturating_add(batches);
         loop {
-            let may_send = |it: &Self| it.sent_at.len() < end && !stop.load(Ordering::Relaxed);
-            while self.unanswered.len() < IN_FLIGHT && may_send(self) {
+            let may_send =
+                |producer: &Self| producer.sent_at.len() < end && !stop.load(Ordering::Relaxed);
+            while self.unacknowledged.len() < IN_FLIGHT && may_send(self) {
                 let first = self.next();
-                self.unanswered.push_back(first);
+                self.unacknowledged.push_back(first);
                 self.sent_at.push(Instant::now());
                 connection.send(&self.request(first), PRODUCE_VERSION)?;
             }
-            let Some(first) = self.unanswered.front().copied() else { return Ok(()) };
+
+            let Some(first) = self.unacknowledged.front().copied() else { return Ok(()) };
             let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION)?;
             let reply = &response.responses[0].partition_responses[0];
             assert_eq!(reply.error_code, 0, "{:?}", reply.error_message);
             assert_eq!(reply.base_offset, first, "numbers and offsets agree");
-            self.unanswered.pop_front();
+            self.unacknowledged.pop_front();
             self.acknowledged = first + RECORDS_PER_BATCH;
         }
     }
@@ -165,55 +172,62 @@ impl Producer {
     /// numbers.
     fn check(&self, address: SocketAddr) -> BTreeSet<i64> {
         let topic = self.topic;
-        let (there, end) = read(address, topic);
+        let (present, end) = read(address, topic);
         assert!(end >= self.acknowledged, "{topic}: {} acknowledged, {end}", self.acknowledged);
         assert!(end <= self.next(), "{topic}: {} sent, {end} there", self.next());
+
         let last: BTreeMap<_, _> = (0..end).map(|number| (key(number), number)).collect();
         for number in last.into_values() {
-            let sent_at = self.sent_at[usize::try_from(number / RECORDS_PER_BATCH).expect("few")];
+            let sent_at = self.sent_at[usize::try_from(number / RECORDS_PER_BATCH).unwrap()];
             let may_be_gone = is_tombstone(number) && sent_at.elapsed() >= self.retention;
             assert!(
-                there.contains(&number) || may_be_gone,
+                present.contains(&number) || may_be_gone,
                 "{topic}: record {number}, the last of its key, is gone {:?} after it was sent",
                 sent_at.elapsed()
             );
         }
-        there
+        present
     }
 
-    /// The tombstones among these records that were sent before `then`.
-    fn tombstones_before(&self, then: Instant, there: &BTreeSet<i64>) -> usize {
-        let first_batch = self.sent_at.partition_point(|at| *at < then);
-        let end = i64::try_from(first_batch).expect("few batches") * RECORDS_PER_BATCH;
-        there.range(..end).filter(|number| is_tombstone(**number)).count()
+    /// Counts the tombstones among these records that were sent before `deadline`.
+    fn tombstones_before(&self, deadline: Instant, present: &BTreeSet<i64>) -> usize {
+        let first_batch = self.sent_at.partition_point(|sent_at| *sent_at < deadline);
+        let end = i64::try_from(first_batch).unwrap() * RECORDS_PER_BATCH;
+        present.range(..end).filter(|number| is_tombstone(**number)).count()
     }
 }
 
 /// Reads a whole topic and compares each record with what was sent. Returns the record numbers and the end offset.
 fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
-    let mut connection = Connection::open(address).expect("the broker is up");
-    let mut there = BTreeSet::new();
+    let mut connection = Connection::open(address).unwrap();
+    let mut present = BTreeSet::new();
     let mut offset = 0;
     loop {
-        let response = connection.fetch(topic, 0, offset).expect("a response");
+        let response = connection.fetch(topic, 0, offset).unwrap();
         assert_eq!(response.error_code, 0, "{topic} at offset {offset}");
         assert_eq!(response.log_start_offset, 0, "{topic}: nothing is deleted but by its key");
         if offset >= response.high_watermark {
-            return (there, offset);
+            return (present, offset);
         }
+
         let before = offset;
         for view in BatchIter::new(&response.records.unwrap_or_default()) {
             assert!(view.is_crc_right(), "{topic}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
-                let record = record.expect("a record");
-                let at = view.header.base_offset.0 + i64::from(record.offset_delta);
-                assert_eq!(record.key, Some(&key(at)[..]), "{topic}: not the key of {at}");
-                assert_eq!(record.value, value(at).as_deref(), "{topic}: not the value of {at}");
+                let record = record.unwrap();
+                let number = view.header.base_offset.0 + i64::from(record.offset_delta);
+                assert_eq!(record.key, Some(&key(number)[..]), "{topic}: not the key of {number}");
+                assert_eq!(
+                    record.value,
+                    value(number).as_deref(),
+                    "{topic}: not the value of {number}"
+                );
+
                 // The first batch may begin before the requested offset.
-                let is_new = at >= before && there.last().is_none_or(|last| *last < at);
-                assert!(is_new || at < before, "{topic}: {at} is out of order");
+                let is_new = number >= before && present.last().is_none_or(|last| *last < number);
+                assert!(is_new || number < before, "{topic}: {number} is out of order");
                 if is_new {
-                    there.insert(at);
+                    present.insert(number);
                 }
             }
             offset = offset.max(view.header.next_offset().0);
@@ -222,46 +236,39 @@ fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
     }
 }
 
-/// The files of unfinished compactions in the directories of both topics.
-fn unfinished(dir: &Path) -> usize {
-    let names = |topic| {
-        let directory = std::fs::read_dir(dir.join(format!("{topic}-0"))).into_iter().flatten();
-        directory.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-    };
-    let is_one = |name: &String| name.ends_with(".cleaned") || name.ends_with(".swap");
-    names(KEPT).chain(names(SHORT)).filter(is_one).count()
+/// Counts the files of unfinished compactions in the directories of both topics.
+fn unfinished_files(dir: &Path) -> usize {
+    let names = [KEPT, SHORT].map(|topic| file_names(&dir.join(format!("{topic}-0")))).concat();
+    names.iter().filter(|name| name.ends_with(".cleaned") || name.ends_with(".swap")).count()
 }
 
 /// Produces to both topics until the broker is killed, in the middle of a pass.
 fn produce_and_kill(producers: &mut [Producer], broker: Broker, dir: &Path, random: &mut Random) {
-    let (address, stop) = (broker.address, AtomicBool::new(false));
+    let address = broker.address;
+    let stop = AtomicBool::new(false);
     // The kill hits the first pass after startup, or a later one.
     let delay = Duration::from_micros(random.u64() % 800_000);
-    let broker = Mutex::new(Some(broker));
+
     std::thread::scope(|scope| {
         for producer in producers {
             // The producer stops at the latest when the broker dies.
             scope.spawn(|| producer.run(address, BATCHES_PER_ROUND, &stop));
         }
-        let began = Instant::now();
-        while unfinished(dir) == 0 && began.elapsed() < Duration::from_mins(1) {
+
+        let started = Instant::now();
+        while unfinished_files(dir) == 0 && started.elapsed() < Duration::from_mins(1) {
             std::thread::yield_now();
         }
         std::thread::sleep(delay);
-        if let Some(broker) = broker.lock().expect("not poisoned").take() {
-            broker.kill();
-        }
+        broker.kill();
     });
 }
 
 /// A compressed batch whose only record declares a length of 2 GiB.
-fn lying() -> Bytes {
+fn batch_with_false_length() -> Bytes {
     // The largest length in zigzag encoding, followed by an invalid record.
     let body = [&[0xfe, 0xff, 0xff, 0xff, 0x0f][..], b"none"].concat();
-    crate::support::packed_batch(
-        Codec::Gzip,
-        &compress(Codec::Gzip, &body, None).expect("gzip is in"),
-    )
+    batch_with_body(Codec::Gzip, &compress(Codec::Gzip, &body, None).unwrap())
 }
 
 /// CVE-2026-114349: the cleaner allocated the length that a record declared, and its crash stopped compaction for
@@ -269,44 +276,48 @@ fn lying() -> Bytes {
 /// compacted.
 #[test]
 fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let mut broker = Broker::start(dir.path(), &["--shards", "1"]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    connection.set_configs((BROKER, ""), &[("log.cleaner.backoff.ms", Some("10"))]);
-    connection.create_topic("spoiled", 1, &[("millrace.validation", "header")]);
+    let mut connection = broker.connect();
+    connection.set_configs(Resource::AllBrokers, &[("log.cleaner.backoff.ms", Some("10"))]);
+    connection.create_topic("corrupt", 1, &[("millrace.validation", "header")]);
     connection.create_topic("good", 1, &[("cleanup.policy", "compact")]);
-    assert_eq!(connection.produce("good", 0, lying()).expect("told").error_code, INVALID_RECORD);
-    assert_eq!(connection.produce("spoiled", 0, lying()).expect("told").error_code, 0);
+
+    assert_eq!(
+        connection.produce("good", 0, batch_with_false_length()).unwrap().error_code,
+        INVALID_RECORD
+    );
+    connection.append("corrupt", 0, batch_with_false_length());
+
     let before = broker.memory_bytes();
     let eager = [
         ("cleanup.policy", Some("compact")),
         ("segment.ms", Some("1")),
         ("min.cleanable.dirty.ratio", Some("0")),
     ];
-    for topic in ["spoiled", "good"] {
-        connection.set_configs((TOPIC, topic), &eager);
+    for topic in ["corrupt", "good"] {
+        connection.set_configs(Resource::Topic(topic), &eager);
     }
+
     // Each record is a segment.
     let mut timestamp = now_ms();
-    let mut put = |topic: &str| {
+    let mut append_and_get_first_offset = |topic: &str| {
         timestamp += 10;
-        let mut builder = BatchBuilder::new(BatchSpec::default());
-        builder.append(timestamp, Some(b"key"), Some(b"value"), &[]);
-        let batch = builder.build().expect("no codec");
-        assert_eq!(connection.produce(topic, 0, batch).expect("told").error_code, 0);
+        connection.append(topic, 0, single_record(timestamp, Some(b"key"), Some(b"value")));
         // Fetches no longer return the records that compaction removed from the front.
-        let records = connection.fetch(topic, 0, 0).expect("told").records.unwrap_or_default();
+        let records = connection.fetch(topic, 0, 0).unwrap().records.unwrap_or_default();
         BatchIter::new(&records).next().map_or(0, |view| view.header.base_offset.0)
     };
-    wait_until("the log says that the spoiled one is left alone", || {
-        put("spoiled");
-        broker
-            .said()
-            .iter()
-            .any(|line| line.contains("spoiled-0: compaction failed and is disabled"))
+
+    wait_until("compaction of the corrupt topic is disabled", || {
+        append_and_get_first_offset("corrupt");
+        broker.has_logged("corrupt-0: compaction failed and is disabled")
     });
-    let first = put("good");
-    wait_until("the other one is compacted all the same", || put("good") > first + 1);
+    let first = append_and_get_first_offset("good");
+    wait_until("the other topic is still compacted", || {
+        append_and_get_first_offset("good") > first + 1
+    });
+
     let grown = broker.memory_bytes().saturating_sub(before);
     assert!(broker.is_up() && grown < 256 << 20, "{grown} bytes");
     let peak = broker.peak_bytes();
@@ -316,65 +327,71 @@ fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
 #[test]
 fn the_last_record_of_each_key_survives_kills_in_the_middle_of_compactions() {
     let kills = kills();
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let mut random = Random::new(0x636c_6561_6e65_6421);
     let mut broker = Broker::start(dir.path(), &[]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    let mut connection = broker.connect();
     let eager = [
         ("log.cleaner.backoff.ms", Some("10")),
         // The throttle makes a pass last long enough to be interrupted.
         ("log.cleaner.io.max.bytes.per.second", Some("8000000")),
     ];
-    connection.set_configs((BROKER, ""), &eager);
+    connection.set_configs(Resource::AllBrokers, &eager);
     let mut producers = [
         Producer::new(&mut connection, KEPT, DAY),
         Producer::new(&mut connection, SHORT, SHORT_RETENTION),
     ];
     drop(connection);
-    let mut in_a_pass = 0;
+
+    let mut kills_during_a_pass = 0;
     for round in 0..kills {
         produce_and_kill(&mut producers, broker, dir.path(), &mut random);
-        in_a_pass += u64::from(unfinished(dir.path()) > 0);
+        kills_during_a_pass += u64::from(unfinished_files(dir.path()) > 0);
         broker = Broker::start(dir.path(), &[]);
         for producer in &producers {
-            let there = producer.check(broker.address).len();
-            let (topic, acknowledged) = (producer.topic, producer.acknowledged);
-            println!("round {round}: {topic}: {there} records are left of {acknowledged}");
+            let present = producer.check(broker.address).len();
+            let topic = producer.topic;
+            let acknowledged = producer.acknowledged;
+            println!("round {round}: {topic}: {present} records are left of {acknowledged}");
         }
     }
-    assert!(in_a_pass > 0, "no kill came in the middle of a compaction");
+    assert!(kills_during_a_pass > 0, "no kill came in the middle of a compaction");
 
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    let keyless = crate::support::batch(ProducerStamp::default(), ["no key"]);
-    let refused = connection.produce(KEPT, 0, keyless).expect("a response");
+    let mut connection = broker.connect();
+    let keyless = batch(ProducerStamp::default(), ["no key"]);
+    let refused = connection.produce(KEPT, 0, keyless).unwrap();
     assert_eq!(refused.error_code, INVALID_RECORD, "{:?}", refused.error_message);
 
     // Each batch now rolls the previous segment. The tombstones then expire in one topic and stay in the other.
-    connection.set_configs((BROKER, ""), &[("log.cleaner.io.max.bytes.per.second", None)]);
+    connection.set_configs(Resource::AllBrokers, &[("log.cleaner.io.max.bytes.per.second", None)]);
     for producer in &producers {
-        connection.set_configs((TOPIC, producer.topic), &[("segment.ms", Some("1"))]);
+        connection.set_configs(Resource::Topic(producer.topic), &[("segment.ms", Some("1"))]);
     }
     let never = AtomicBool::new(false);
     for producer in &mut producers {
-        while producer.acknowledged < tail_from() {
-            producer.run(broker.address, 1, &never).expect("it serves");
+        while producer.acknowledged < tail_start() {
+            producer.run(broker.address, 1, &never).unwrap();
         }
     }
-    let then = Instant::now();
-    let mut left = [0, 0];
+
+    let tail_started = Instant::now();
+    let mut tombstones = BTreeMap::new();
     wait_until("both are compacted, and the short-lived tombstones are gone", || {
-        let mut is_done = true;
-        for (producer, left) in producers.iter_mut().zip(&mut left) {
-            producer.run(broker.address, 2, &never).expect("it serves");
-            let there = producer.check(broker.address);
-            *left = producer.tombstones_before(then, &there);
+        let mut is_compacted = true;
+        for producer in &mut producers {
+            producer.run(broker.address, 2, &never).unwrap();
+            let present = producer.check(broker.address);
+            tombstones.insert(producer.topic, producer.tombstones_before(tail_started, &present));
             // Records that are newer than the last pass may not be compacted yet.
-            is_done &= there.len() < usize::try_from(8 * KEYS).expect("few");
+            is_compacted &= present.len() < usize::try_from(8 * KEYS).unwrap();
         }
-        is_done && left[1] == 0
+        is_compacted && tombstones[SHORT] == 0
     });
-    assert!(left[0] > 0, "tombstones are the last of some keys, and stay for a day");
+    assert!(tombstones[KEPT] > 0, "tombstones are the last of some keys, and stay for a day");
+
     let total: i64 = producers.iter().map(|producer| producer.acknowledged).sum();
-    println!("{kills} kills, {in_a_pass} of them in a pass, {total} records acknowledged");
+    println!(
+        "{kills} kills, {kills_during_a_pass} of them in a pass, {total} records acknowledged"
+    );
     assert!(broker.stop(), "it stops cleanly");
 }

@@ -6,9 +6,11 @@ use std::path::Path;
 use millrace_oracle::broker::Broker;
 use millrace_oracle::check::{Outcome, allow_list, check};
 
+use crate::support::MILLRACE;
+
 #[test]
 fn responses_match_the_recordings_of_apache_kafka_except_for_allowed_differences() {
-    let broker = Broker::start(Path::new(env!("CARGO_BIN_EXE_millrace")), &[]).expect("it starts");
+    let broker = Broker::start(Path::new(MILLRACE), &[]).unwrap();
     let mut differences = String::new();
     let report = check(&broker.bootstrap, "", &mut |case, outcome| {
         if !matches!(outcome, Outcome::Equal { .. }) {
@@ -16,19 +18,21 @@ fn responses_match_the_recordings_of_apache_kafka_except_for_allowed_differences
         }
     })
     .expect("the cases can be played");
+
     assert!(report.passed() > 0, "no case was played");
     assert_eq!(report.failed(), 0, "{differences}\n{}", broker.log());
-    assert_eq!(report.unused, Vec::<String>::new(), "meant differences that are none any more");
+    assert_eq!(report.unused, Vec::<String>::new(), "allowed differences that no longer occur");
 }
 
 #[test]
 fn the_protocol_document_gives_the_reason_for_every_allowed_difference() {
-    let text = |words: &str| words.split_whitespace().collect::<Vec<_>>().join(" ");
-    let document = text(include_str!("../../docs/PROTOCOL.md"));
+    let normalize = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let document = normalize(include_str!("../../docs/PROTOCOL.md"));
     let allowed = allow_list().expect("the list can be read");
     assert!(!allowed.is_empty());
+
     for entry in allowed {
-        let reason = text(&entry.reason);
+        let reason = normalize(&entry.reason);
         assert!(document.contains(&reason), "docs/PROTOCOL.md does not say: {entry}");
     }
 }

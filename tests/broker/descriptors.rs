@@ -3,9 +3,10 @@
 
 use std::net::TcpStream;
 
-use crate::support::{Broker, Connection, backends, batch, produce_request, wait_until};
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::PartitionProduceData;
+
+use crate::support::{Broker, Connection, backends, batch, produce_request, wait_for, wait_until};
 
 /// The descriptor limit, which is lower than the partitions alone would need.
 const FILES_MAX: u32 = 80;
@@ -18,7 +19,7 @@ fn produce_to_all(connection: &mut Connection) {
     for partition in 0..PARTITIONS {
         wait_until("the record is taken", || {
             let records = batch(ProducerStamp::default(), ["value"]);
-            match connection.produce("t", partition, records).expect("served").error_code {
+            match connection.produce("t", partition, records).unwrap().error_code {
                 0 => true,
                 STORAGE_ERROR => false,
                 other => panic!("error {other}"),
@@ -30,42 +31,42 @@ fn produce_to_all(connection: &mut Connection) {
 #[test]
 fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().unwrap();
         let arguments = ["--io-backend", backend, "--shards", "2"];
         let start = || Broker::start_with_files(FILES_MAX, dir.path(), &arguments);
         let broker = start();
-        let mut connection = Connection::open(broker.address).expect("the broker is up");
+        let mut connection = broker.connect();
         connection.create_topic("t", PARTITIONS, &[]);
         for _ in 0..ROUNDS {
             produce_to_all(&mut connection);
         }
+
         // The connections that exceed the descriptors wait or are closed.
         let held: Vec<TcpStream> =
             (0..2 * FILES_MAX).filter_map(|_| TcpStream::connect(broker.address).ok()).collect();
-        wait_until("the broker says what to do", || {
-            broker.said().iter().any(|line| line.contains("LimitNOFILE"))
-        });
-        connection.metadata().expect("who is connected is served");
+        broker.wait_for_log("LimitNOFILE");
+        connection.metadata().expect("existing connections are served");
+
         drop(held);
         produce_to_all(&mut Connection::open(broker.address).expect("there is room again"));
-        let said = broker.said().join("\n");
-        assert!(!said.contains("the log failed"), "{said}");
+        let log = broker.log();
+        assert!(!log.contains("the log failed"), "{log}");
+
         broker.kill();
         let broker = start();
-        let mut connection = Connection::open(broker.address).expect("it starts");
+        let mut connection = broker.connect();
         for partition in 0..PARTITIONS {
-            let mut end = 0;
-            wait_until("the partition is read", || {
-                let response = connection.fetch("t", partition, 0).expect("a response");
-                end = response.high_watermark;
-                response.error_code == 0
+            let end = wait_for("the partition is read", || {
+                let response = connection.fetch("t", partition, 0).unwrap();
+                (response.error_code == 0).then_some(response.high_watermark)
             });
             assert!(end > ROUNDS, "{backend}: partition {partition} ends at {end}");
         }
-        let said = broker.said().join("\n");
-        assert!(!said.contains("the log failed"), "{said}");
+
+        let log = broker.log();
+        assert!(!log.contains("the log failed"), "{log}");
         drop(connection);
-        assert!(broker.stop(), "{said}");
+        assert!(broker.stop(), "{log}");
     }
 }
 
@@ -73,9 +74,9 @@ fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
 fn no_write_is_refused_with_more_partitions_and_clients_than_descriptors() {
     const FILES_MAX: u32 = 160;
     const PARTITIONS: i32 = 170;
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start_with_files(FILES_MAX, dir.path(), &["--shards", "2"]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    let mut connection = broker.connect();
     connection.metadata().expect("it is admitted");
     let _idle: Vec<TcpStream> =
         (0..FILES_MAX).filter_map(|_| TcpStream::connect(broker.address).ok()).collect();
@@ -90,11 +91,12 @@ fn no_write_is_refused_with_more_partitions_and_clients_than_descriptors() {
             .map(|index| PartitionProduceData { index, records: Some(records.clone()) })
             .collect();
 
-        let response = connection.request(&request, 9).expect("a response");
+        let response = connection.request(&request, 9).unwrap();
         for partition in &response.responses[0].partition_responses {
             assert_eq!((partition.error_code, partition.base_offset), (0, round), "{partition:?}");
         }
     }
+
     assert!(dir.path().join("t-0/00000000000000000001.log").exists());
     broker.wait_for_log("near its limit on open files");
 }

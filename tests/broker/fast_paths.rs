@@ -7,21 +7,21 @@ use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::random::Random;
 
 use crate::support::{
-    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, backends, batch, fetch_request, now_ms,
-    produce_request, wait_until,
+    Broker, FETCH_VERSION, PRODUCE_VERSION, backends, batch, fetch_request, now_ms,
+    produce_request, single_record, wait_until,
 };
 
 const TOPIC: &str = "logs";
-const TWO_SHARDS: [&str; 4] = ["--shards", "2", "--admin", "127.0.0.1:0"];
+const TWO_SHARDS: [&str; 2] = ["--shards", "2"];
 
 #[test]
-fn a_waiting_fetch_gets_a_small_append_from_memory_on_any_shard() {
+fn a_waiting_fetch_on_any_shard_gets_a_small_append_from_memory_on_each_driver() {
     for backend in backends() {
         let directory = tempfile::tempdir().unwrap();
         let arguments = [&TWO_SHARDS[..], &["--io-backend", backend]].concat();
         let broker = Broker::start(directory.path(), &arguments);
-        let [mut producer, mut consumer] =
-            [broker.address; 2].map(|to| Connection::open(to).unwrap());
+        let mut producer = broker.connect();
+        let mut consumer = broker.connect();
         producer.create_topic(TOPIC, 2, &[]);
 
         for partition in 0..2 {
@@ -49,7 +49,7 @@ fn another_shard_validates_compressed_batches_and_keeps_their_order() {
     let directory = tempfile::tempdir().unwrap();
     let broker = Broker::start(directory.path(), &TWO_SHARDS);
     // However three connections are placed, one shard has at least twice the work of the other.
-    let mut producers = [broker.address; 3].map(|to| Connection::open(to).unwrap());
+    let mut producers = [(); 3].map(|()| broker.connect());
     producers[0].create_topic(TOPIC, 2, &[("cleanup.policy", "compact")]);
 
     let mut random = Random::new(1);
@@ -63,9 +63,7 @@ fn another_shard_validates_compressed_batches_and_keeps_their_order() {
     // Only decompression shows that the second batch lacks a key.
     let mut large = compressed(0, Some(&b"key"[..]));
     large.topic_data.extend(compressed(1, None).topic_data);
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(now_ms(), Some(b"key"), None, &[]);
-    let small = produce_request(TOPIC, 0, builder.build().unwrap());
+    let small = produce_request(TOPIC, 0, single_record(now_ms(), Some(b"key"), None));
 
     let mut offsets = 0..;
     wait_until("batches are delegated", || {

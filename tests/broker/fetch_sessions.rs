@@ -27,22 +27,24 @@ struct Session {
 impl Session {
     fn open(broker: &Broker, partitions: i32) -> Self {
         let request = fetch_request(TOPIC, &(0..partitions).collect::<Vec<_>>(), 0, 0);
-        let connection = Connection::open(broker.address).unwrap();
-        let mut it = Self { connection, request: FetchRequest { session_epoch: 0, ..request } };
-        wait_until("the session is idle", || it.fetch(0).is_empty());
-        it
+        let connection = broker.connect();
+        let mut session =
+            Self { connection, request: FetchRequest { session_epoch: 0, ..request } };
+        wait_until("the session is idle", || session.fetch(0).is_empty());
+        session
     }
 
+    /// Makes the next request set the fetch offset of a partition.
     fn seek(&mut self, partition: i32, offset: i64) -> &mut Self {
         self.request.topics.extend(fetch_request(TOPIC, &[partition], offset, 0).topics);
         self
     }
 
+    /// Makes the next request remove partitions from the session.
     fn forget(&mut self, partitions: &[i32]) -> &mut Self {
-        let (topic, partitions) = (TOPIC.to_owned(), partitions.to_vec());
         self.request.forgotten_topics_data.push(ForgottenTopic {
-            topic,
-            partitions,
+            topic: TOPIC.to_owned(),
+            partitions: partitions.to_vec(),
             ..Default::default()
         });
         self
@@ -51,6 +53,7 @@ impl Session {
     fn send(&mut self, wait_ms: i32) {
         self.request.max_wait_ms = wait_ms;
         self.connection.send(&self.request, VERSION).unwrap();
+
         self.request.session_epoch += 1;
         self.request.topics.clear();
         self.request.forgotten_topics_data.clear();
@@ -60,6 +63,7 @@ impl Session {
         self.connection.receive::<FetchRequest>(VERSION).unwrap()
     }
 
+    /// Receives a response that must keep the session, and returns its partitions.
     fn receive(&mut self) -> Vec<PartitionData> {
         let response = self.response();
         assert!(response.error_code == 0 && response.session_id != 0, "{response:?}");
@@ -82,30 +86,32 @@ impl Session {
 
 fn start(arguments: &[&str]) -> (TempDir, Broker) {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[&["--admin", "127.0.0.1:0"], arguments].concat());
+    let broker = Broker::start(dir.path(), arguments);
     (dir, broker)
 }
 
 fn create(broker: &Broker, partitions: i32) -> Connection {
-    let mut admin = Connection::open(broker.address).unwrap();
+    let mut admin = broker.connect();
     admin.create_topic(TOPIC, partitions, &[]);
     admin
 }
 
 fn produce(connection: &mut Connection, partition: i32) {
     let records = batch(ProducerStamp::default(), [[7; 200]]);
-    assert_eq!(connection.produce(TOPIC, partition, records).unwrap().error_code, 0);
+    connection.append(TOPIC, partition, records);
 }
 
 /// Returns the indexes of the partitions that have records.
 fn served(partitions: &[PartitionData]) -> Vec<i32> {
-    let served =
-        partitions.iter().filter(|it| it.records.as_ref().is_some_and(|it| !it.is_empty()));
-    served.map(|it| it.partition_index).collect()
+    partitions
+        .iter()
+        .filter(|partition| partition.records.as_ref().is_some_and(|records| !records.is_empty()))
+        .map(|partition| partition.partition_index)
+        .collect()
 }
 
 fn errors(partitions: &[PartitionData]) -> Vec<ErrorCode> {
-    partitions.iter().filter_map(|it| ErrorCode::from_code(it.error_code)).collect()
+    partitions.iter().filter_map(|partition| ErrorCode::from_code(partition.error_code)).collect()
 }
 
 fn await_waiters(broker: &Broker, count: u64) {
@@ -118,9 +124,11 @@ fn a_fetch_reads_only_the_partitions_that_changed() {
         let (_dir, broker) = start(&["--shards", shards]);
         let mut admin = create(&broker, 200);
         let mut session = Session::open(&broker, 200);
+
         let before = broker.metric(READS);
         assert!(session.fetch(0).is_empty() && session.fetch(1).is_empty());
         assert_eq!(broker.metric(READS), before);
+
         for partition in 0..12 {
             if partition % 2 == 0 {
                 session.send(FOREVER_MS);
@@ -132,6 +140,7 @@ fn a_fetch_reads_only_the_partitions_that_changed() {
             assert_eq!(served(&session.receive()), [partition]);
             assert_eq!(session.seek(partition, 1).fetch(0), []);
         }
+
         assert_eq!(broker.metric(READS), before + 2 * 12);
         await_waiters(&broker, 200);
     }
@@ -143,16 +152,19 @@ fn records_are_sent_again_until_the_client_advances_or_forgets_the_partition() {
     let (_dir, broker) = start(&["--shards", "2"]);
     let mut admin = create(&broker, 3);
     let mut session = Session::open(&broker, 3);
+
     produce(&mut admin, 1);
     for min_bytes in [1, 2, 2, 1] {
         session.request.min_bytes = min_bytes;
         assert_eq!(served(&session.fetch(FOREVER_MS)), [1]);
     }
+
     assert_eq!(session.forget(&[1, 2]).fetch(0), []);
     await_waiters(&broker, 1);
     produce(&mut admin, 2);
     assert_eq!(session.fetch(0), []);
     assert_eq!(served(&session.seek(2, 0).seek(1, 1).fetch(0)), [2]);
+
     // An idle partition can be rewound.
     assert_eq!(served(&session.seek(2, 1).seek(1, 0).fetch(0)), [1]);
 }
@@ -165,6 +177,7 @@ fn partitions_take_turns_when_a_response_holds_only_one() {
     for partition in [4, 1, 2] {
         produce(&mut admin, partition);
     }
+
     session.request.max_bytes = 300;
     assert_eq!([(); 5].map(|()| served(&session.fetch(0))), [[1], [2], [4], [1], [2]]);
 }
@@ -177,19 +190,18 @@ fn an_idle_session_sees_deleted_records_and_a_recreated_topic() {
     produce(&mut admin, 0);
     assert_eq!(session.seek(0, 1).fetch(0)[0].high_watermark, 1);
     assert_eq!(session.fetch(0), []);
+
     admin.delete_records(TOPIC, 0, 1);
     assert_eq!(session.fetch(0)[0].log_start_offset, 1);
+
     admin.delete_topic(TOPIC);
     for _ in 0..2 {
         assert_eq!(errors(&session.fetch(0)), [ErrorCode::UnknownTopicOrPartition; 2]);
     }
+
     admin.create_topic(TOPIC, 2, &[]);
     assert_eq!(errors(&session.fetch(0)), [ErrorCode::OffsetOutOfRange, ErrorCode::None]);
-    // The error is retriable until the deleted topic's directory has been renamed.
-    let records = batch(ProducerStamp::default(), ["new"]);
-    wait_until("the new topic takes records", || {
-        admin.produce(TOPIC, 1, records.clone()).unwrap().error_code == 0
-    });
+    admin.append_with_retries(TOPIC, 1, &batch(ProducerStamp::default(), ["new"]));
     assert_eq!(served(&session.seek(0, 0).fetch(FOREVER_MS)), [1]);
 }
 
@@ -201,6 +213,7 @@ fn an_idle_session_loses_access_when_an_acl_denies_it() {
     ]);
     let mut admin = create(&broker, 2);
     let mut session = Session::open(&broker, 2);
+
     let creations = vec![AclCreation {
         resource_type: ResourceKind::Topic.id(),
         resource_name: TOPIC.to_owned(),
@@ -211,6 +224,7 @@ fn an_idle_session_loses_access_when_an_acl_denies_it() {
         ..AclCreation::default()
     }];
     admin.request(&CreateAclsRequest { creations }, 3).unwrap();
+
     assert_eq!(errors(&session.fetch(FOREVER_MS)), [ErrorCode::TopicAuthorizationFailed; 2]);
 }
 
@@ -227,11 +241,13 @@ fn a_throttled_fetch_keeps_its_session_and_its_records() {
         let entries = vec![EntryData { entity, ops }];
         admin.request(&AlterClientQuotasRequest { entries, validate_only: false }, 1).unwrap();
     };
+
     alter_quota(false);
     session.send(0);
     let throttled = session.response();
     assert!(throttled.throttle_time_ms > 0 && throttled.responses.is_empty(), "{throttled:?}");
     assert_eq!(throttled.session_id, session.request.session_id);
+
     alter_quota(true);
     assert_eq!(served(&session.fetch(0)), [1]);
 }
@@ -243,19 +259,22 @@ fn a_session_continues_on_another_connection_and_leaves_no_waiter_when_it_is_clo
     let mut session = Session::open(&broker, 4);
     let reconnect = |session: &mut Session| {
         session.park(&broker);
-        std::mem::replace(&mut session.connection, Connection::open(broker.address).unwrap())
+        std::mem::replace(&mut session.connection, broker.connect())
     };
+
     drop(reconnect(&mut session));
     let mut superseded = reconnect(&mut session);
     assert_eq!(session.fetch(0), []);
     let response = superseded.receive::<FetchRequest>(VERSION).unwrap();
     assert_eq!(response.error_code, ErrorCode::InvalidFetchSessionEpoch.code());
+
     // A fetch whose session is closed still completes.
     session.park(&broker);
     admin.request(&FetchRequest { session_epoch: -1, ..session.request.clone() }, VERSION).unwrap();
     produce(&mut admin, 3);
     assert_eq!(served(&session.receive()), [3]);
     await_waiters(&broker, 0);
+
     // A session without partitions ends.
     let mut session = Session::open(&broker, 2);
     session.forget(&[0, 1]).send(FOREVER_MS);
@@ -266,8 +285,8 @@ fn a_session_continues_on_another_connection_and_leaves_no_waiter_when_it_is_clo
 /// Starts a second broker, and replicates [`TOPIC`] on both.
 fn join(first: &Broker, arguments: &[&str], brokers: [i32; 2]) -> (TempDir, Broker) {
     let second = start(&[&["--join", &first.address.to_string()], arguments].concat());
-    let mut admin = Connection::open(first.address).unwrap();
-    wait_until("both serve", || admin.metadata().unwrap().brokers.len() == 2);
+    let mut admin = first.connect();
+    wait_until("both nodes serve", || admin.metadata().unwrap().brokers.len() == 2);
     replicas::create(first.address, &brokers);
     second
 }
@@ -277,12 +296,14 @@ fn join(first: &Broker, arguments: &[&str], brokers: [i32; 2]) -> (TempDir, Brok
 fn a_follower_gets_a_session_in_a_full_cache_and_the_evicted_one_leaves_no_waiter() {
     let arguments = ["--shards", "1", "--set=max.incremental.fetch.session.cache.slots=1"];
     let (_dir, leader) = start(&arguments);
-    let mut consumer = Connection::open(leader.address).unwrap();
+    let mut consumer = leader.connect();
     consumer.create_topic("other", 5, &[]);
+
     let full = FetchRequest { session_epoch: 0, ..fetch_request("other", &[0, 1, 2, 3, 4], 0, 0) };
     let session_id = consumer.request(&full, VERSION).unwrap().session_id;
     assert_eq!(consumer.request(&full, VERSION).unwrap().session_id, 0);
     await_waiters(&leader, 5);
+
     let _follower = join(&leader, &arguments, [1, 2]);
     await_waiters(&leader, 1);
     let next = consumer.request(&FetchRequest { session_id, session_epoch: 1, ..full }, VERSION);
@@ -297,6 +318,7 @@ fn an_idle_session_is_fenced_by_a_new_leader_epoch() {
     let mut session = Session::open(&first, 1);
     session.seek(0, 0).request.topics[0].partitions[0].current_leader_epoch = 0;
     assert_eq!(session.fetch(0), []);
+
     session.send(FOREVER_MS);
     assert!(second.stop());
     assert_eq!(errors(&session.receive()), [ErrorCode::FencedLeaderEpoch]);
@@ -311,6 +333,7 @@ fn every_fetch_of_a_session_names_the_preferred_read_replica() {
     let mut session = Session::open(&leader, 1);
     replicas::produce(leader.address, &batch(ProducerStamp::default(), ["first"]));
     wait_until("the session is idle", || session.seek(0, 1).fetch(0).is_empty());
+
     session.request.rack_id = "b".to_owned();
     for _ in 0..2 {
         assert_eq!(session.fetch(FOREVER_MS)[0].preferred_read_replica, 2);
@@ -328,18 +351,22 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
     ];
     let (_dir, leader) = start(&arguments);
     let (_other, follower) = join(&leader, &arguments, [1, 2]);
-    let mut producer = Connection::open(leader.address).unwrap();
+    let mut producer = leader.connect();
     produce(&mut producer, 0);
+
     let before = leader.metric(READS);
     std::thread::sleep(std::time::Duration::from_millis(2_500));
     assert!(leader.metric(READS) <= before + 3, "the follower's idle partition is read");
+
     produce(&mut producer, 0);
     // If that record had caused a shrink, it must complete now, or it would pass for the next one.
     std::thread::sleep(std::time::Duration::from_millis(500));
     await_state(leader.address, 1, 2);
+
     follower.signal("STOP");
     produce(&mut producer, 0);
     await_state(leader.address, 1, 1);
+
     follower.signal("CONT");
     await_state(leader.address, 1, 2);
     assert_eq!(leader.metric("millrace_isr_shrinks_total"), 1);

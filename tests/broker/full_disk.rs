@@ -8,9 +8,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Broker, Connection, backends, batch, replicas};
 use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerStamp, RecordIter};
+use millrace_net::ErrorCode;
+
+use crate::support::{Broker, Connection, MILLRACE, backends, batch, replicas, wait_until};
 
 /// Size of the filesystem, MiB.
 const DISK_MIB: u32 = 64;
@@ -23,7 +25,7 @@ const STORAGE_ERROR: i16 = 56;
 
 /// How space is freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Remedy {
     /// `retention.bytes` deletes segments.
     Retention,
     /// DeleteRecords on the partition that filled the disk.
@@ -34,7 +36,7 @@ enum Way {
 
 /// The type of the small filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum Filesystem {
     Tmpfs,
     /// In a file, through a loop device.
     Ext4,
@@ -49,23 +51,30 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// `None` where mounting is not possible.
-    pub(crate) fn mount(kind: Kind) -> Option<Self> {
-        let (dir, image) = (tempfile::tempdir().ok()?, tempfile::tempdir().ok()?);
+    pub(crate) fn mount(filesystem: Filesystem) -> Option<Self> {
+        let dir = tempfile::tempdir().ok()?;
+        let image = tempfile::tempdir().ok()?;
         let size = format!("size={DISK_MIB}m");
-        let run = |program: &str, arguments: &[&str]| {
-            let output = Command::new(program).args(arguments).output().ok()?;
-            output.status.success().then_some(())
+        let succeeds = |program: &str, arguments: &[&str]| {
+            Command::new(program)
+                .args(arguments)
+                .output()
+                .is_ok_and(|output| output.status.success())
         };
+
         let path = dir.path().to_str()?;
-        match kind {
-            Kind::Tmpfs => run("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", path])?,
-            Kind::Ext4 => {
+        let is_mounted = match filesystem {
+            Filesystem::Tmpfs => succeeds("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", path]),
+            Filesystem::Ext4 => {
                 let file = image.path().join("image");
                 let file = file.to_str()?;
-                run("truncate", &["-s", &format!("{DISK_MIB}M"), file])?;
-                run("mkfs.ext4", &["-q", "-F", "-m", "0", file])?;
-                run("mount", &["-o", "loop", file, path])?;
+                succeeds("truncate", &["-s", &format!("{DISK_MIB}M"), file])
+                    && succeeds("mkfs.ext4", &["-q", "-F", "-m", "0", file])
+                    && succeeds("mount", &["-o", "loop", file, path])
             }
+        };
+        if !is_mounted {
+            return None;
         }
         Some(Self { dir, _image: image })
     }
@@ -83,7 +92,7 @@ impl Drop for Disk {
 }
 
 /// A batch of numbered records that does not compress by accident.
-fn numbered(first: i64) -> Bytes {
+fn numbered_batch(first: i64) -> Bytes {
     let value = |number: i64| {
         let mut value = number.to_be_bytes().to_vec();
         value.resize(VALUE_BYTES, 7);
@@ -93,20 +102,19 @@ fn numbered(first: i64) -> Bytes {
 }
 
 /// A partition that is filled with numbered records.
-struct Filled {
+struct Partition {
     topic: &'static str,
     /// Records below this number are acknowledged.
     acknowledged: i64,
 }
 
-impl Filled {
-    /// Produces until the disk is full or `records` are acknowledged.
+impl Partition {
+    /// Produces until the disk is full or `records` are acknowledged, and returns the last error code.
     fn fill(&mut self, connection: &mut Connection, records: i64) -> i16 {
         let end = self.acknowledged + records;
         while self.acknowledged < end {
-            let produced = connection
-                .produce(self.topic, 0, numbered(self.acknowledged))
-                .expect("the broker answers");
+            let produced =
+                connection.produce(self.topic, 0, numbered_batch(self.acknowledged)).unwrap();
             if produced.error_code != 0 {
                 return produced.error_code;
             }
@@ -118,29 +126,35 @@ impl Filled {
 
     /// Reads the whole log and checks that it holds exactly the acknowledged records, at their offsets.
     fn read_back(&self, connection: &mut Connection) {
-        let start = connection.fetch(self.topic, 0, self.acknowledged).expect("a response");
+        let start = connection.fetch(self.topic, 0, self.acknowledged).unwrap();
         assert_eq!(start.error_code, 0);
         assert_eq!(start.high_watermark, self.acknowledged, "nothing beyond what was acknowledged");
+
         let mut offset = start.log_start_offset;
         while offset < self.acknowledged {
-            let response = connection.fetch(self.topic, 0, offset).expect("a response");
-            if response.error_code == millrace_net::ErrorCode::OffsetOutOfRange.code() {
-                let end = connection.fetch(self.topic, 0, self.acknowledged).expect("a response");
+            let response = connection.fetch(self.topic, 0, offset).unwrap();
+            if response.error_code == ErrorCode::OffsetOutOfRange.code() {
+                let end = connection.fetch(self.topic, 0, self.acknowledged).unwrap();
                 assert!(end.log_start_offset > offset, "only retention may remove offset {offset}");
                 offset = end.log_start_offset;
                 continue;
             }
             assert_eq!(response.error_code, 0, "{} at offset {offset}", self.topic);
+
             let records = response.records.unwrap_or_default();
             let before = offset;
             for view in BatchIter::new(&records) {
                 assert!(view.is_crc_right(), "wrong CRC at {offset}");
                 for record in RecordIter::new(view.records(), view.header.record_count) {
-                    let record = record.expect("a record");
-                    let at = view.header.base_offset.0 + i64::from(record.offset_delta);
-                    let number = record.value.expect("a value")[..8].try_into().expect("8 bytes");
-                    assert_eq!(i64::from_be_bytes(number), at, "a gap or a repeat at {at}");
-                    offset = offset.max(at + 1);
+                    let record = record.unwrap();
+                    let record_offset = view.header.base_offset.0 + i64::from(record.offset_delta);
+                    let number = record.value.unwrap()[..8].try_into().unwrap();
+                    assert_eq!(
+                        i64::from_be_bytes(number),
+                        record_offset,
+                        "a gap or a repeat at {record_offset}"
+                    );
+                    offset = offset.max(record_offset + 1);
                 }
             }
             assert!(offset > before, "nothing at offset {offset}, acknowledged");
@@ -148,43 +162,41 @@ impl Filled {
     }
 }
 
-fn make_room(connection: &mut Connection, way: Way, filled: &Filled) {
-    match way {
-        Way::Retention => {}
-        Way::DeleteRecords => {
-            connection.delete_records(filled.topic, 0, filled.acknowledged / 2);
+fn make_room(connection: &mut Connection, remedy: Remedy, partition: &Partition) {
+    match remedy {
+        Remedy::Retention => {}
+        Remedy::DeleteRecords => {
+            connection.delete_records(partition.topic, 0, partition.acknowledged / 2);
         }
-        Way::DeleteTopics => {
-            connection.delete_topic(filled.topic);
+        Remedy::DeleteTopics => {
+            connection.delete_topic(partition.topic);
         }
     }
 }
 
 /// Produces until a batch is accepted again, and returns how long that took.
-fn wait_for_room(connection: &mut Connection, filled: &mut Filled, broker: &Broker) -> Duration {
-    let began = Instant::now();
-    loop {
-        match filled.fill(connection, RECORDS) {
-            0 => return began.elapsed(),
-            STORAGE_ERROR => std::thread::sleep(Duration::from_millis(20)),
-            other => panic!("error {other} while the disk is full"),
-        }
-        assert!(began.elapsed() < Duration::from_mins(1), "still full: {:?}", broker.said());
-    }
+fn wait_for_room(connection: &mut Connection, partition: &mut Partition) -> Duration {
+    let started = Instant::now();
+    wait_until("the disk has room", || match partition.fill(connection, RECORDS) {
+        0 => true,
+        STORAGE_ERROR => false,
+        other => panic!("error {other} while the disk is full"),
+    });
+    started.elapsed()
 }
 
-fn mount_or_skip(kind: Kind) -> Option<Disk> {
-    let disk = Disk::mount(kind);
+fn mount_or_skip(filesystem: Filesystem) -> Option<Disk> {
+    let disk = Disk::mount(filesystem);
     if disk.is_none() {
-        let reason = format!("cannot mount a {kind:?} of {DISK_MIB} MiB (this needs root)");
+        let reason = format!("cannot mount a {filesystem:?} of {DISK_MIB} MiB (this needs root)");
         assert!(std::env::var_os("CI").is_none(), "{reason}");
         println!("skipped: {reason}");
     }
     disk
 }
 
-fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
-    let Some(disk) = mount_or_skip(kind) else { return };
+fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, contract: &str) {
+    let Some(disk) = mount_or_skip(filesystem) else { return };
     let arguments = [
         "--io-backend",
         backend,
@@ -196,8 +208,9 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
         "millrace.wal.bytes=1048576",
     ];
     let mut broker = Broker::start(disk.path(), &arguments);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    let retention = if way == Way::Retention { "33554432" } else { "-1" };
+    let mut connection = broker.connect();
+
+    let retention = if remedy == Remedy::Retention { "33554432" } else { "-1" };
     let configs = [
         ("segment.bytes", "4194304"),
         ("millrace.durability", contract),
@@ -207,9 +220,10 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
     ];
     connection.create_topic("big", 1, &configs);
     connection.create_topic("small", 1, &configs);
-    let mut small = Filled { topic: "small", acknowledged: 0 };
+
+    let mut small = Partition { topic: "small", acknowledged: 0 };
     assert_eq!(small.fill(&mut connection, 10 * RECORDS), 0);
-    let mut big = Filled { topic: "big", acknowledged: 0 };
+    let mut big = Partition { topic: "big", acknowledged: 0 };
     let error = big.fill(&mut connection, 10_000 * RECORDS);
     assert_eq!(error, STORAGE_ERROR, "the disk ends before the records do");
     let full_at = big.acknowledged;
@@ -218,9 +232,10 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
     for _ in 0..2 {
         big.read_back(&mut connection);
         small.read_back(&mut connection);
-        connection = Connection::open(broker.address).expect("connections are taken");
-        connection.metadata().expect("a response");
+        connection = broker.connect();
+        connection.metadata().unwrap();
     }
+
     // A broker that starts on the full disk also serves all records and rejects produce.
     drop(connection);
     broker.kill();
@@ -228,117 +243,120 @@ fn run(kind: Kind, way: Way, (backend, contract): (&str, &str)) {
     connection = Connection::open(broker.address).expect("the broker starts on a full disk");
     big.read_back(&mut connection);
     small.read_back(&mut connection);
-    if way != Way::Retention {
+    if remedy != Remedy::Retention {
         assert_eq!(big.fill(&mut connection, 10_000 * RECORDS), STORAGE_ERROR, "still full");
         big.read_back(&mut connection);
     }
-    make_room(&mut connection, way, &big);
-    let refilled = if way == Way::DeleteTopics { &mut small } else { &mut big };
-    let waited = wait_for_room(&mut connection, refilled, &broker);
+
+    make_room(&mut connection, remedy, &big);
+    let refilled = if remedy == Remedy::DeleteTopics { &mut small } else { &mut big };
+    let waited = wait_for_room(&mut connection, refilled);
     // More than one batch must succeed. The first may have fitted into allocated space, and the test cannot see
     // when the files are deleted.
     let end = refilled.acknowledged + 100 * RECORDS;
     while refilled.acknowledged < end {
-        wait_for_room(&mut connection, refilled, &broker);
+        wait_for_room(&mut connection, refilled);
     }
-    let mut left = vec![&small];
-    if way != Way::DeleteTopics {
-        left.push(&big);
+
+    let mut remaining = vec![&small];
+    if remedy != Remedy::DeleteTopics {
+        remaining.push(&big);
     }
-    for filled in &left {
-        filled.read_back(&mut connection);
+    for partition in &remaining {
+        partition.read_back(&mut connection);
     }
     assert!(broker.is_up());
     println!(
-        "{kind:?}, {way:?}, {backend}, {contract}: full after {full_at} records of {VALUE_BYTES} bytes, \
+        "{filesystem:?}, {remedy:?}, {backend}, {contract}: full after {full_at} records of {VALUE_BYTES} bytes, \
          produce goes on {waited:?} after room was asked for"
     );
+
     // Acknowledged records also survive a kill.
     drop(connection);
     broker.kill();
     let broker = Broker::start(disk.path(), &arguments);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    for filled in &left {
-        filled.read_back(&mut connection);
+    let mut connection = broker.connect();
+    for partition in &remaining {
+        partition.read_back(&mut connection);
     }
     assert!(broker.stop(), "it stops cleanly");
 }
 
-fn run_all(way: Way) {
+fn check_remedy(remedy: Remedy) {
     for backend in backends() {
-        for kind in [Kind::Tmpfs, Kind::Ext4] {
-            run(kind, way, (backend, "page-cache"));
+        for filesystem in [Filesystem::Tmpfs, Filesystem::Ext4] {
+            fill_disk_and_recover(filesystem, remedy, backend, "page-cache");
         }
     }
 }
 
 #[test]
 fn a_full_disk_rejects_produce_until_retention_frees_space_on_each_driver() {
-    run_all(Way::Retention);
+    check_remedy(Remedy::Retention);
 }
 
 #[test]
 fn a_full_disk_rejects_produce_until_records_are_deleted_on_each_driver() {
-    run_all(Way::DeleteRecords);
+    check_remedy(Remedy::DeleteRecords);
 }
 
 #[test]
 fn a_full_disk_rejects_produce_until_a_topic_is_deleted_on_each_driver() {
-    run_all(Way::DeleteTopics);
+    check_remedy(Remedy::DeleteTopics);
 }
 
 #[test]
 fn a_full_disk_rejects_produce_to_synced_topics_on_each_driver() {
     for backend in backends() {
-        run(Kind::Ext4, Way::DeleteRecords, (backend, "group-commit"));
+        fill_disk_and_recover(Filesystem::Ext4, Remedy::DeleteRecords, backend, "group-commit");
     }
 }
 
 #[test]
 fn the_controller_of_two_nodes_stops_leading_on_a_full_disk_and_rejoins_with_room() {
-    let Some(disk) = mount_or_skip(Kind::Tmpfs) else { return };
-    let other = tempfile::tempdir().expect("a directory");
+    let Some(disk) = mount_or_skip(Filesystem::Tmpfs) else { return };
+    let other = tempfile::tempdir().unwrap();
     let first = Broker::start(disk.path(), &[]);
     let second = Broker::start(other.path(), &["--join", &first.address.to_string()]);
     replicas::create(first.address, &[1, 2]);
-    replicas::produce(first.address, &numbered(0));
+    replicas::produce(first.address, &numbered_batch(0));
+
     let filler = disk.path().join("filler");
     std::fs::write(&filler, vec![0; (DISK_MIB as usize) << 20]).expect_err("it fills the disk");
     replicas::await_state(second.address, 2, 1);
     for round in 1..20 {
-        replicas::produce(second.address, &numbered(round * RECORDS));
+        replicas::produce(second.address, &numbered_batch(round * RECORDS));
         assert_eq!(replicas::state(second.address), Some((2, 1)));
     }
-    std::fs::remove_file(filler).expect("it exists");
+
+    std::fs::remove_file(filler).unwrap();
     replicas::await_state(second.address, 2, 2);
 }
 
 #[test]
 fn doctor_names_the_topic_that_filled_the_disk_and_trim_frees_it() {
-    let Some(disk) = mount_or_skip(Kind::Tmpfs) else { return };
+    let Some(disk) = mount_or_skip(Filesystem::Tmpfs) else { return };
     let broker = Broker::start(disk.path(), &["--set", "millrace.wal.bytes=1048576"]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    let mut connection = broker.connect();
     connection.create_topic(
         "big",
         1,
         &[("segment.bytes", "4194304"), ("file.delete.delay.ms", "0")],
     );
     assert_eq!(
-        Filled { topic: "big", acknowledged: 0 }.fill(&mut connection, 10_000 * RECORDS),
+        Partition { topic: "big", acknowledged: 0 }.fill(&mut connection, 10_000 * RECORDS),
         STORAGE_ERROR
     );
+
     let run = |line: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
-        command
-            .args(line.split(' '))
-            .arg(format!("-b{}", broker.address))
-            .output()
-            .expect("it runs")
+        let mut command = Command::new(MILLRACE);
+        command.args(line.split(' ')).arg(format!("-b{}", broker.address)).output().unwrap()
     };
-    crate::support::wait_until("the disk is reported", || {
-        let report = String::from_utf8(run("doctor").stdout).expect("text");
+    wait_until("the disk is reported", || {
+        let report = String::from_utf8(run("doctor").stdout).unwrap();
         report.contains("[disk-full]") && report.contains("largest topic is big")
     });
+
     for line in ["topic trim big --before -100 --execute", "doctor --wait 60"] {
         let output = run(line);
         assert!(output.status.success(), "{output:?}");

@@ -8,12 +8,15 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{Broker, Connection, backends, batch, packed_batch, wait_until};
 use millrace_engine::compression::compress;
 use millrace_engine::{Codec, ProducerStamp};
 use millrace_net::messages::CATALOGUE;
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use millrace_replication::random::Random;
+
+use crate::support::{
+    Broker, Connection, HEADER_BYTES, SetOnDrop, backends, batch, batch_with_body, wait_until,
+};
 
 /// The allowed memory growth in bytes. It is far above normal growth and far below 500 frames of 100 MiB.
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
@@ -28,7 +31,7 @@ const HALF_OPEN: usize = 500;
 
 /// A frame of these bytes.
 fn frame(body: &[u8]) -> Vec<u8> {
-    let length = i32::try_from(body.len()).expect("small");
+    let length = i32::try_from(body.len()).unwrap();
     [&length.to_be_bytes()[..], body].concat()
 }
 
@@ -49,10 +52,11 @@ fn random_bytes(random: &mut Random, bytes: usize) -> Vec<u8> {
 }
 
 /// Sends as much as possible, and reads responses until the broker closes the connection or goes silent.
-fn throw(address: SocketAddr, bytes: &[u8]) {
+fn send_and_drain(address: SocketAddr, bytes: &[u8]) {
     let Ok(mut stream) = TcpStream::connect(address) else { return };
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a socket");
-    stream.set_write_timeout(Some(Duration::from_secs(10))).expect("a socket");
+    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    stream.set_write_timeout(Some(Duration::from_secs(10))).unwrap();
+
     // The broker may close the connection early.
     let _ = stream.write_all(bytes);
     let _ = stream.shutdown(Shutdown::Write);
@@ -60,7 +64,7 @@ fn throw(address: SocketAddr, bytes: &[u8]) {
 }
 
 fn assert_serves(broker: &mut Broker, after: &str) {
-    assert!(broker.is_up(), "the broker ended after {after}: {:?}", broker.said());
+    assert!(broker.is_up(), "the broker ended after {after}: {:?}", broker.log_lines());
     let mut connection = Connection::open(broker.address).expect(after);
     let metadata = connection.metadata().expect(after);
     assert_eq!(metadata.brokers.len(), 1, "{after}");
@@ -69,10 +73,10 @@ fn assert_serves(broker: &mut Broker, after: &str) {
 /// Random bytes in frames of the right length, and without frames at all.
 fn random_frames(address: SocketAddr, random: &mut Random) {
     for _ in 0..200 {
-        let bytes = usize::try_from(random.u64() % 600).expect("small");
+        let bytes = usize::try_from(random.u64() % 600).unwrap();
         let body = random_bytes(random, bytes);
-        throw(address, &frame(&body));
-        throw(address, &body);
+        send_and_drain(address, &frame(&body));
+        send_and_drain(address, &body);
     }
 }
 
@@ -80,7 +84,7 @@ fn random_frames(address: SocketAddr, random: &mut Random) {
 fn wrong_lengths(address: SocketAddr) {
     for length in [i32::MIN, -1, 0, 1, 3, 7, 9, 100 << 20, (100 << 20) + 1, i32::MAX] {
         let bytes = [&length.to_be_bytes()[..], &request(3, 1, false, &[])].concat();
-        throw(address, &bytes);
+        send_and_drain(address, &bytes);
     }
 }
 
@@ -88,16 +92,12 @@ fn wrong_lengths(address: SocketAddr) {
 fn every_api(address: SocketAddr, random: &mut Random) {
     for key in -1_i16..=100 {
         for version in -1_i16..=20 {
-            let mut bytes = Vec::new();
             for is_flexible in [false, true] {
                 let noise = random_bytes(random, 64);
                 for body in [&[0xff; 64][..], &[0x7f; 64], &[0; 64], &noise, &[]] {
-                    bytes.push(frame(&request(key, version, is_flexible, body)));
+                    // A shared connection would be closed at the first rejected request.
+                    send_and_drain(address, &frame(&request(key, version, is_flexible, body)));
                 }
-            }
-            // A shared connection would be closed at the first rejected request.
-            for bytes in bytes {
-                throw(address, &bytes);
             }
         }
     }
@@ -112,20 +112,24 @@ fn truncated(address: SocketAddr) {
             let is_flexible = entry.key.is_flexible(version);
             for end in [0, 1, body.len() / 2, body.len().saturating_sub(1)] {
                 let body = &body[..end.min(body.len())];
-                throw(address, &frame(&request(entry.key.code(), version, is_flexible, body)));
+                send_and_drain(
+                    address,
+                    &frame(&request(entry.key.code(), version, is_flexible, body)),
+                );
             }
         }
     }
 }
 
 /// A frame of millions of empty names would take tens of times its size once it is decoded.
-fn bombs(address: SocketAddr) {
+fn decoding_bombs(address: SocketAddr) {
     let count = 30 << 20;
     let mut body = i32::to_be_bytes(count).to_vec();
-    body.resize(4 + 2 * usize::try_from(count).expect("positive"), 0);
+    body.resize(4 + 2 * usize::try_from(count).unwrap(), 0);
     for _ in 0..3 {
-        throw(address, &frame(&request(3, 1, false, &body)));
+        send_and_drain(address, &frame(&request(3, 1, false, &body)));
     }
+
     // A smaller frame may get a response, but its memory must be released.
     let names = |count| MetadataRequest {
         topics: Some(vec![
@@ -134,19 +138,19 @@ fn bombs(address: SocketAddr) {
         ]),
         ..MetadataRequest::default()
     };
-    let mut connection = Connection::open(address).expect("the broker is up");
+    let mut connection = Connection::open(address).unwrap();
     let _ = connection.request(&names(200_000), 4);
 }
 
 /// Requests whose responses are never read.
-fn deaf(address: SocketAddr) -> Vec<TcpStream> {
-    let all = frame(&request(3, 1, false, &(-1_i32).to_be_bytes()));
-    let many = all.repeat(10_000);
+fn unread_requests(address: SocketAddr) -> Vec<TcpStream> {
+    let all_topics = frame(&request(3, 1, false, &(-1_i32).to_be_bytes()));
+    let requests = all_topics.repeat(10_000);
     let connect = |_| {
-        let mut stream = TcpStream::connect(address).expect("the broker is up");
-        stream.set_nonblocking(true).expect("a socket");
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.set_nonblocking(true).unwrap();
         // Writes until the broker stops reading.
-        let _ = stream.write(&many);
+        let _ = stream.write(&requests);
         stream
     };
     (0..50).map(connect).collect()
@@ -155,10 +159,10 @@ fn deaf(address: SocketAddr) -> Vec<TcpStream> {
 /// Connections that stop within a frame that claims to be large.
 fn half_open(address: SocketAddr) -> Vec<TcpStream> {
     let connect = |number: usize| {
-        let mut stream = TcpStream::connect(address).expect("the broker is up");
-        let claim: i32 = if number.is_multiple_of(2) { 100 << 20 } else { 1 << 20 };
+        let mut stream = TcpStream::connect(address).unwrap();
+        let declared_length: i32 = if number.is_multiple_of(2) { 100 << 20 } else { 1 << 20 };
         let sent = [2, 4, 5, 64, 20_000][number % 5];
-        let mut bytes = claim.to_be_bytes().to_vec();
+        let mut bytes = declared_length.to_be_bytes().to_vec();
         bytes.extend([0, 0, 0, 9]);
         bytes.resize(sent, 0);
         stream.write_all(&bytes).expect("the broker reads");
@@ -168,6 +172,7 @@ fn half_open(address: SocketAddr) -> Vec<TcpStream> {
 }
 
 /// A well-behaved client.
+#[derive(Default)]
 struct Bystander {
     served: AtomicU64,
     slowest_ms: AtomicU64,
@@ -176,70 +181,72 @@ struct Bystander {
 
 impl Bystander {
     fn run(&self, address: SocketAddr) {
-        let mut connection = Connection::open(address).expect("the broker is up");
+        let mut connection = Connection::open(address).unwrap();
         let mut expected = 0;
         while !self.stop.load(Ordering::Relaxed) {
-            let began = Instant::now();
+            let started = Instant::now();
             let records = batch(ProducerStamp::default(), [[7; 100]]);
-            let produced = connection.produce("quiet", 0, records).expect("served");
+            let produced = connection.produce("quiet", 0, records).unwrap();
             assert_eq!((produced.error_code, produced.base_offset), (0, expected));
-            let fetched = connection.fetch("quiet", 0, expected).expect("served");
+            let fetched = connection.fetch("quiet", 0, expected).unwrap();
             assert_eq!((fetched.error_code, fetched.high_watermark), (0, expected + 1));
             expected += 1;
-            let ms = u64::try_from(began.elapsed().as_millis()).expect("short");
+
+            let ms = u64::try_from(started.elapsed().as_millis()).unwrap();
             self.slowest_ms.fetch_max(ms, Ordering::Relaxed);
             self.served.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-fn run(backend: &str) {
-    let dir = tempfile::tempdir().expect("a directory");
+fn send_malformed_requests(backend: &str) {
+    let dir = tempfile::tempdir().unwrap();
     let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
     let address = broker.address;
-    let mut connection = Connection::open(address).expect("the broker is up");
+    let mut connection = Connection::open(address).unwrap();
     connection.create_topic("quiet", 1, &[]);
+
     let before = broker.memory_bytes();
-    let bystander = Bystander {
-        served: AtomicU64::new(0),
-        slowest_ms: AtomicU64::new(0),
-        stop: AtomicBool::new(false),
-    };
+    let bystander = Bystander::default();
     let mut random = Random::new(0x6576_696c);
     let mut peak = before;
+
     std::thread::scope(|scope| {
+        let _stop_bystander = SetOnDrop(&bystander.stop);
         scope.spawn(|| bystander.run(address));
+
         let attacks: [(&str, &mut dyn FnMut()); 5] = [
             ("random frames", &mut || random_frames(address, &mut random)),
             ("wrong lengths", &mut || wrong_lengths(address)),
             ("truncated requests", &mut || truncated(address)),
             ("every API", &mut || every_api(address, &mut Random::new(1))),
-            ("bombs", &mut || bombs(address)),
+            ("bombs", &mut || decoding_bombs(address)),
         ];
         for (name, attack) in attacks {
-            let began = Instant::now();
+            let started = Instant::now();
             attack();
             assert_serves(&mut broker, name);
             peak = peak.max(broker.memory_bytes());
             println!(
                 "{backend}: {name}: {:?}, {} MiB",
-                began.elapsed(),
+                started.elapsed(),
                 broker.memory_bytes() >> 20
             );
         }
+
         let mut held = half_open(address);
-        held.extend(deaf(address));
+        held.extend(unread_requests(address));
         let served = bystander.served.load(Ordering::Relaxed);
-        wait_until("the bystander is served beside half-open connections", || {
+        wait_until("the bystander is still served", || {
             bystander.served.load(Ordering::Relaxed) > served + 20
         });
-        assert_serves(&mut broker, "half-open and deaf connections");
+        assert_serves(&mut broker, "half-open and unread connections");
         peak = peak.max(broker.memory_bytes());
         println!("{backend}: {} connections held: {} MiB", held.len(), broker.memory_bytes() >> 20);
-        drop(held);
-        bystander.stop.store(true, Ordering::Relaxed);
     });
-    let (served, slowest) = (bystander.served.into_inner(), bystander.slowest_ms.into_inner());
+
+    let served = bystander.served.into_inner();
+    let slowest = bystander.slowest_ms.into_inner();
     let after = broker.memory_bytes();
     println!(
         "{backend}: bystander served {served} times, slowest {slowest} ms; \
@@ -255,7 +262,7 @@ fn run(backend: &str) {
 #[test]
 fn malformed_requests_do_not_affect_other_clients_on_each_driver() {
     for backend in backends() {
-        run(backend);
+        send_malformed_requests(backend);
     }
 }
 
@@ -269,51 +276,62 @@ fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
         let head = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
         [&head[..], &length.to_be_bytes(), &block].concat()
     };
-    let lies = [
+    let false_lengths = [
         (block.clone(), MESSAGE_TOO_LARGE),
         (stream(8), MESSAGE_TOO_LARGE),
         (stream(9), INVALID_RECORD),
         (stream(i32::MAX), INVALID_RECORD),
         (stream(-1), INVALID_RECORD),
     ];
+
     for backend in backends() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().unwrap();
         let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
-        let mut connection = Connection::open(broker.address).expect("the broker is up");
+        let mut connection = broker.connect();
         // Recompression must decompress first.
-        connection.create_topic("anew", 1, &[("compression.type", "gzip")]);
-        for (body, refusal) in &lies {
-            let records = packed_batch(Codec::Snappy, body);
-            let produced = connection.produce("anew", 0, records).expect("served");
+        connection.create_topic("gzip", 1, &[("compression.type", "gzip")]);
+
+        for (body, refusal) in &false_lengths {
+            let records = batch_with_body(Codec::Snappy, body);
+            let produced = connection.produce("gzip", 0, records).unwrap();
             assert_eq!(produced.error_code, *refusal, "{backend}: {body:?}");
         }
-        let honest = compress(Codec::Snappy, &batch(ProducerStamp::default(), ["x"])[61..], None);
-        let records = packed_batch(Codec::Snappy, &honest.expect("snappy is in"));
-        assert_eq!(connection.produce("anew", 0, records).expect("served").error_code, 0);
-        assert_serves(&mut broker, "Snappy data that lies");
+
+        let valid =
+            compress(Codec::Snappy, &batch(ProducerStamp::default(), ["x"])[HEADER_BYTES..], None);
+        let records = batch_with_body(Codec::Snappy, &valid.unwrap());
+        connection.append("gzip", 0, records);
+        assert_serves(&mut broker, "false Snappy lengths");
     }
 }
 
 #[test]
 fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let mut stream = TcpStream::connect(broker.address).expect("the broker is up");
-    stream.set_read_timeout(Some(Duration::from_mins(1))).expect("a socket");
+    let mut stream = TcpStream::connect(broker.address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+
     let mut body = vec![0; 20 << 20];
     body[..4].copy_from_slice(&(8_i32 << 20).to_be_bytes());
     let bytes = frame(&request(3, 1, false, &body));
     // The broker may close before it has read all of it.
     let _ = stream.write_all(&bytes);
+
     let mut response = Vec::new();
-    let ended = stream.read_to_end(&mut response);
-    let is_reset = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
-    assert!(ended.map_or_else(is_reset, |_| true), "the connection is not closed");
+    if let Err(error) = stream.read_to_end(&mut response) {
+        assert_eq!(
+            error.kind(),
+            std::io::ErrorKind::ConnectionReset,
+            "the connection is not closed"
+        );
+    }
     assert!(response.is_empty(), "answered with {} bytes", response.len());
+
     // Produce has its own limit, max.message.bytes, and returns an error for it.
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    let mut connection = broker.connect();
     connection.create_topic("large", 1, &[("max.message.bytes", "33554432")]);
     let records = batch(ProducerStamp::default(), [vec![7; 20 << 20]]);
-    let produced = connection.produce("large", 0, records).expect("served");
+    let produced = connection.produce("large", 0, records).unwrap();
     assert_eq!((produced.error_code, produced.base_offset), (0, 0));
 }

@@ -9,17 +9,18 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::log_dirs::Dirs;
-use crate::moves::move_request;
-use crate::support::{Connection, batch, produce_request, wait_until, wanted};
 use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerId, ProducerStamp, RecordIter};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::ProduceRequest;
+
+use crate::log_dirs::Dirs;
+use crate::moves::move_request;
+use crate::support::{
+    Broker, Connection, PRODUCE_VERSION, batch, env_or, has_io_uring, produce_request, wait_until,
+};
 
 /// The topics, named after their durability settings.
 const TOPICS: [&str; 2] = ["page-cache", "group-commit"];
@@ -28,6 +29,7 @@ const PARTITIONS: i32 = 4;
 const WAL_BYTES: &str = "millrace.wal.bytes=262144";
 const IN_FLIGHT: usize = 5;
 const RECORDS_PER_BATCH: i64 = 20;
+const MOVES: &str = "millrace_log_dir_moves_total";
 
 /// The producer of one partition, which outlives the broker processes.
 struct Producer {
@@ -38,69 +40,90 @@ struct Producer {
     /// Number of the first record that was never sent.
     next: i64,
     /// The first record number of each unacknowledged batch.
-    unanswered: VecDeque<i64>,
+    unacknowledged: VecDeque<i64>,
     /// All records below this number are acknowledged.
     acknowledged: i64,
+    /// The offset from which the next round reads the partition back.
+    check_from: i64,
 }
 
-fn numbered(producer_id: i64, first: i64) -> Bytes {
+fn numbered_batch(producer_id: i64, first: i64) -> Bytes {
     let producer = ProducerStamp {
         id: ProducerId(producer_id),
         epoch: 0,
-        base_sequence: i32::try_from(first).expect("few records"),
+        base_sequence: i32::try_from(first).unwrap(),
     };
     batch(producer, (first..first + RECORDS_PER_BATCH).map(i64::to_be_bytes))
 }
 
 impl Producer {
     fn request(&self, first: i64) -> ProduceRequest {
-        produce_request(self.topic, self.partition, numbered(self.producer_id, first))
+        produce_request(self.topic, self.partition, numbered_batch(self.producer_id, first))
     }
 
     /// Produces until the broker is gone.
-    fn run(&mut self, address: SocketAddr, stop: &AtomicBool) -> std::io::Result<()> {
+    fn run(&mut self, address: SocketAddr) -> std::io::Result<()> {
         let mut connection = Connection::open(address)?;
-        for first in self.unanswered.clone() {
-            connection.send(&self.request(first), 9)?;
+        for first in self.unacknowledged.clone() {
+            connection.send(&self.request(first), PRODUCE_VERSION)?;
         }
+
         loop {
-            while self.unanswered.len() < IN_FLIGHT && !stop.load(Ordering::Relaxed) {
+            while self.unacknowledged.len() < IN_FLIGHT {
                 let request = self.request(self.next);
-                self.unanswered.push_back(self.next);
+                self.unacknowledged.push_back(self.next);
                 self.next += RECORDS_PER_BATCH;
-                connection.send(&request, 9)?;
+                connection.send(&request, PRODUCE_VERSION)?;
             }
-            let Some(first) = self.unanswered.front().copied() else { return Ok(()) };
-            let response = connection.receive::<ProduceRequest>(9)?;
+
+            let first = self.unacknowledged[0];
+            let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION)?;
             let reply = &response.responses[0].partition_responses[0];
             assert_eq!(reply.error_code, 0, "{:?}", reply.error_message);
             assert_eq!(reply.base_offset, first, "numbers and offsets agree");
-            self.unanswered.pop_front();
+            self.unacknowledged.pop_front();
             self.acknowledged = first + RECORDS_PER_BATCH;
         }
+    }
+
+    /// Asserts that the partition holds all acknowledged records.
+    fn check(&mut self, address: SocketAddr) {
+        let end = read_back(address, self, self.check_from);
+        let Self { topic, partition, acknowledged, .. } = *self;
+        assert!(
+            end >= acknowledged,
+            "{topic}-{partition}: {acknowledged} acknowledged, {end} found"
+        );
+
+        // The next round reads some of these records again, to check that they stay.
+        self.check_from = (end - 1000).max(0);
     }
 }
 
 /// Reads a partition from an offset to its end, and checks that each record's number is its offset.
 fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
     let Producer { topic, partition, .. } = *producer;
-    let mut connection = Connection::open(address).expect("the broker is up");
+    let mut connection = Connection::open(address).unwrap();
     loop {
-        let response = connection.fetch(topic, partition, offset).expect("a response");
+        let response = connection.fetch(topic, partition, offset).unwrap();
         assert_eq!(response.error_code, 0, "partition {partition} at offset {offset}");
+
         let records = response.records.clone().unwrap_or_default();
         let start = offset;
         for view in BatchIter::new(&records) {
             assert!(view.is_crc_right(), "partition {partition}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
-                let record = record.expect("a record");
-                let at = view.header.base_offset.0 + i64::from(record.offset_delta);
-                let number =
-                    i64::from_be_bytes(record.value.expect("a value").try_into().expect("8 bytes"));
-                assert_eq!(number, at, "partition {partition}: a gap or a repeat at {at}");
-                offset = offset.max(at + 1);
+                let record = record.unwrap();
+                let record_offset = view.header.base_offset.0 + i64::from(record.offset_delta);
+                let number = i64::from_be_bytes(record.value.unwrap().try_into().unwrap());
+                assert_eq!(
+                    number, record_offset,
+                    "partition {partition}: a gap or a repeat at {record_offset}"
+                );
+                offset = offset.max(record_offset + 1);
             }
         }
+
         if offset == start {
             return offset;
         }
@@ -108,7 +131,7 @@ fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
 }
 
 fn kills() -> u64 {
-    wanted("MILLRACE_KILLS", 6)
+    env_or("MILLRACE_KILLS", 6)
 }
 
 /// Moves all partitions back and forth between two log directories until the broker is gone.
@@ -118,8 +141,8 @@ fn keep_moving(address: SocketAddr, dirs: &Dirs) -> std::io::Result<()> {
         let described = connection.request(&DescribeLogDirsRequest { topics: None }, 5)?;
         for (dir, other) in described.results.iter().zip(["b", "a"]) {
             for topic in &dir.topics {
-                let current = topic.partitions.iter().filter(|it| !it.is_future_key);
-                let indexes = current.map(|it| it.partition_index).collect();
+                let current = topic.partitions.iter().filter(|partition| !partition.is_future_key);
+                let indexes = current.map(|partition| partition.partition_index).collect();
                 connection.request(&move_request(&dirs.path(other), &topic.name, indexes), 2)?;
             }
         }
@@ -127,78 +150,82 @@ fn keep_moving(address: SocketAddr, dirs: &Dirs) -> std::io::Result<()> {
     }
 }
 
-fn run(backend: &str, has_moves: bool) {
+/// Kills the broker `delay` after it has reached the states that a round is meant to interrupt.
+fn kill_when_busy(broker: Broker, has_moves: bool, awaits_buffering: bool, delay: Duration) {
+    if has_moves {
+        // The producers are not throttled, so a copy does not always catch up with them.
+        let deadline = Instant::now() + Duration::from_secs(1);
+        wait_until("a move ends", || broker.metric(MOVES) > 0 || Instant::now() > deadline);
+    }
+    if awaits_buffering {
+        wait_until("segments follow the write-ahead log", || {
+            broker.metric("millrace_wal_writes_held_total") > 0
+        });
+    }
+
+    std::thread::sleep(delay);
+    broker.kill();
+}
+
+/// Checks that partitions can still be moved, and kills the broker.
+fn check_moves_complete(broker: Broker, dirs: &Dirs) {
+    let address = broker.address;
+    std::thread::scope(|scope| {
+        scope.spawn(|| keep_moving(address, dirs));
+        wait_until("moves end", || broker.metric(MOVES) >= 4);
+        broker.kill();
+    });
+}
+
+fn kill_repeatedly_under_load(backend: &str, has_moves: bool) {
     let dirs = Dirs::new();
-    let mut producers: Vec<Producer> = Vec::new();
-    let mut checked = vec![0; TOPICS.len() * usize::try_from(PARTITIONS).expect("a few")];
+    let names: &[&str] = if has_moves { &["a", "b"] } else { &["a"] };
+    let start = || dirs.start_with(names, &["--io-backend", backend, "--set", WAL_BYTES]);
     let mut random = millrace_replication::random::Random::new(0x6b69_6c6c);
-    for round in 0..=kills() {
-        let arguments = ["--io-backend", backend, "--set", WAL_BYTES];
-        let broker = dirs.start_with(if has_moves { &["a", "b"] } else { &["a"] }, &arguments);
-        if round == 0 {
-            producers = set_up(broker.address);
+    let mut broker = start();
+    let mut producers = create_producers(broker.address);
+
+    for round in 0..kills() {
+        println!("{backend}: round {round}");
+        let address = broker.address;
+        for producer in &mut producers {
+            producer.check(address);
         }
-        for (producer, checked) in producers.iter().zip(&mut checked) {
-            let end =
-                read_back(broker.address, producer, if round == kills() { 0 } else { *checked });
-            assert!(
-                end >= producer.acknowledged,
-                "{backend}, round {round}, {}-{}: {} acknowledged, {end} found",
-                producer.topic,
-                producer.partition,
-                producer.acknowledged
-            );
-            // The next round reads some of these records again, to check that they stay.
-            *checked = end.saturating_sub(1000).max(0);
-        }
-        let (address, moves) = (broker.address, "millrace_log_dir_moves_total");
-        if round == kills() {
-            std::thread::scope(|scope| {
-                if has_moves {
-                    scope.spawn(|| keep_moving(address, &dirs));
-                }
-                scope.spawn(move || {
-                    wait_until("moves end", || !has_moves || broker.metric(moves) >= 4);
-                    broker.kill();
-                });
-            });
-            break;
-        }
-        let stop = Arc::new(AtomicBool::new(false));
-        let waits_for_held = round % 2 == 1 && millrace_uring::keeps_reservations(&dirs.path("a"));
+
+        let awaits_buffering =
+            round % 2 == 1 && millrace_uring::keeps_reservations(&dirs.path("a"));
+        let delay = Duration::from_millis(20 + random.u64() % 180);
         std::thread::scope(|scope| {
             for producer in &mut producers {
-                let stop = Arc::clone(&stop);
-                scope.spawn(move || producer.run(address, &stop));
+                scope.spawn(move || producer.run(address));
             }
             if has_moves {
                 scope.spawn(|| keep_moving(address, &dirs));
             }
-            let ms = 20 + random.u64() % 180;
-            scope.spawn(move || {
-                // The producers are not throttled, so a copy does not always catch up with them.
-                let until = Instant::now() + Duration::from_secs(1);
-                wait_until("a move ends", || {
-                    !has_moves || broker.metric(moves) > 0 || Instant::now() > until
-                });
-                wait_until("segments follow the write-ahead log", || {
-                    !waits_for_held || broker.metric("millrace_wal_writes_held_total") > 0
-                });
-                std::thread::sleep(Duration::from_millis(ms));
-                broker.kill();
-            });
+            kill_when_busy(broker, has_moves, awaits_buffering, delay);
         });
+        broker = start();
     }
+
+    for producer in &mut producers {
+        producer.check_from = 0;
+        producer.check(broker.address);
+    }
+    if has_moves {
+        check_moves_complete(broker, &dirs);
+    }
+
     let total: i64 = producers.iter().map(|producer| producer.acknowledged).sum();
     println!("{backend}: {} kills, {total} records acknowledged, all there", kills());
     assert!(total > 0, "nothing was acknowledged, so nothing was tested");
 }
 
-fn set_up(address: SocketAddr) -> Vec<Producer> {
-    let mut connection = Connection::open(address).expect("the broker is up");
+fn create_producers(address: SocketAddr) -> Vec<Producer> {
+    let mut connection = Connection::open(address).unwrap();
     for topic in TOPICS {
         connection.create_topic(topic, PARTITIONS, &[("millrace.durability", topic)]);
     }
+
     TOPICS
         .into_iter()
         .flat_map(|topic| (0..PARTITIONS).map(move |partition| (topic, partition)))
@@ -207,27 +234,26 @@ fn set_up(address: SocketAddr) -> Vec<Producer> {
             partition,
             producer_id: connection.producer_id(),
             next: 0,
-            unanswered: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
             acknowledged: 0,
+            check_from: 0,
         })
         .collect()
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_when_killed_on_io_uring() {
-    if millrace_uring::probe(millrace_uring::Backend::Uring).is_available {
-        run("uring", false);
-    } else {
-        println!("io_uring is not to be had here; the other test runs");
+    if has_io_uring() {
+        kill_repeatedly_under_load("uring", false);
     }
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_when_killed_on_epoll() {
-    run("epoll", false);
+    kill_repeatedly_under_load("epoll", false);
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_when_killed_during_moves() {
-    run("auto", true);
+    kill_repeatedly_under_load("auto", true);
 }

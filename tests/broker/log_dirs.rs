@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Broker, Connection, batch, metrics, wait_until};
 use millrace_engine::ProducerStamp;
 use millrace_engine::partition_metadata::read_meta_properties;
+use millrace_net::ErrorCode;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
+
+use crate::support::{Broker, Connection, MILLRACE, batch, metrics, wait_until};
 
 /// KAFKA_STORAGE_ERROR.
 const STORAGE_ERROR: i16 = 56;
@@ -18,7 +20,7 @@ pub(crate) struct Dirs(tempfile::TempDir);
 
 impl Dirs {
     pub(crate) fn new() -> Self {
-        Self(tempfile::tempdir().expect("a directory"))
+        Self(tempfile::tempdir().unwrap())
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -31,10 +33,9 @@ impl Dirs {
         format!("log.dirs={}", paths.collect::<Vec<_>>().join(","))
     }
 
-    pub(crate) fn start_with(&self, names: &[&str], more: &[&str]) -> Broker {
+    pub(crate) fn start_with(&self, names: &[&str], extra_arguments: &[&str]) -> Broker {
         let dirs = self.setting(names);
-        let own = ["--shards", "2", "--admin", "127.0.0.1:0", "--set", &dirs];
-        let arguments = [&own[..], more].concat();
+        let arguments = [&["--shards", "2", "--set", &dirs], extra_arguments].concat();
         Broker::start(self.0.path(), &arguments)
     }
 
@@ -43,49 +44,47 @@ impl Dirs {
     }
 
     /// The output of a start that fails.
-    fn refused(&self, names: &[&str], more: &[&str]) -> String {
-        let ended = Command::new(env!("CARGO_BIN_EXE_millrace"))
+    fn failed_start(&self, names: &[&str], extra_arguments: &[&str]) -> String {
+        let output = Command::new(MILLRACE)
             .args(["serve", "--listen", "127.0.0.1:0", "--set", "millrace.admin.listener="])
             .args(["--set", &self.setting(names)])
-            .args(more)
+            .args(extra_arguments)
             .output()
-            .expect("the program runs");
-        let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-        assert_eq!(ended.status.code(), Some(1), "{said}");
-        said
+            .unwrap();
+
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        stderr
     }
 
     /// Every file in a directory except the lock.
     pub(crate) fn tree(&self) -> BTreeSet<PathBuf> {
-        fn walk(directory: &Path, found: &mut BTreeSet<PathBuf>) {
-            for entry in std::fs::read_dir(directory).expect("a directory").flatten() {
+        fn walk(directory: &Path, paths: &mut BTreeSet<PathBuf>) {
+            for entry in std::fs::read_dir(directory).unwrap().flatten() {
                 if entry.file_name() != ".lock" {
-                    found.insert(entry.path());
+                    paths.insert(entry.path());
                 }
                 if entry.path().is_dir() {
-                    walk(&entry.path(), found);
+                    walk(&entry.path(), paths);
                 }
             }
         }
-        let mut found = BTreeSet::new();
-        walk(self.0.path(), &mut found);
-        found
+
+        let mut paths = BTreeSet::new();
+        walk(self.0.path(), &mut paths);
+        paths
     }
 
     pub(crate) fn copy(&self, from: &str, to: &str) {
         let copied = Command::new("cp").arg("-a").args([self.path(from), self.path(to)]).status();
-        assert!(copied.expect("cp(1)").success());
+        assert!(copied.unwrap().success());
     }
 
     /// The topic's partitions that are stored in a log dir.
     fn partitions_in(&self, name: &str, topic: &str) -> Vec<i32> {
-        let is_there = |index: &i32| self.path(name).join(format!("{topic}-{index}")).exists();
-        (0..PARTITIONS).filter(is_there).collect()
+        let exists = |index: &i32| self.path(name).join(format!("{topic}-{index}")).exists();
+        (0..PARTITIONS).filter(exists).collect()
     }
-}
-
-fn connect(broker: &Broker) -> Connection {
-    Connection::open(broker.address).expect("the broker is up")
 }
 
 /// Creates a topic in which partition `n` has `n + 1` records.
@@ -98,24 +97,24 @@ fn fill(connection: &mut Connection, topic: &str) {
 
 fn produce(connection: &mut Connection, topic: &str, partition: i32, count: i32) {
     let records = batch(ProducerStamp::default(), (0..count).map(|_| "value"));
-    let produced = connection.produce(topic, partition, records).expect("answered");
-    assert_eq!(produced.error_code, 0, "{topic}-{partition}");
+    connection.append(topic, partition, records);
 }
 
 /// The end offset or the error of each partition of a topic.
 fn ends(connection: &mut Connection, topic: &str) -> Vec<Result<i64, i16>> {
     let end = |partition| {
-        let fetched = connection.fetch(topic, partition, 0).expect("answered");
+        let fetched = connection.fetch(topic, partition, 0).unwrap();
         if fetched.error_code == 0 { Ok(fetched.high_watermark) } else { Err(fetched.error_code) }
     };
     (0..PARTITIONS).map(end).collect()
 }
 
-fn all_there() -> Vec<Result<i64, i16>> {
+/// Returns the [`ends`] of a topic that has all records of [`fill`].
+fn filled_ends() -> Vec<Result<i64, i16>> {
     (0..PARTITIONS).map(|partition| Ok(i64::from(partition) + 1)).collect()
 }
 
-fn end(broker: Broker, cleanly: bool) {
+fn shut_down(broker: Broker, cleanly: bool) {
     if cleanly {
         assert!(broker.stop());
     } else {
@@ -124,21 +123,23 @@ fn end(broker: Broker, cleanly: bool) {
 }
 
 #[test]
-fn log_dirs_are_found_in_any_order_and_beside_a_new_one() {
+fn log_dirs_are_found_in_any_order_and_with_a_new_one() {
     for cleanly in [true, false] {
         let dirs = Dirs::new();
         let broker = dirs.start(&["a", "b"]);
-        fill(&mut connect(&broker), "t");
-        end(broker, cleanly);
+        fill(&mut broker.connect(), "t");
+        shut_down(broker, cleanly);
         assert_eq!(dirs.partitions_in("a", "t").len(), 3, "they are spread evenly");
+
         for order in [&["b", "a"][..], &["new", "a", "b"], &["a", "b", "new"]] {
             let broker = dirs.start(order);
-            assert_eq!(ends(&mut connect(&broker), "t"), all_there(), "{order:?}");
-            end(broker, cleanly);
+            assert_eq!(ends(&mut broker.connect(), "t"), filled_ends(), "{order:?}");
+            shut_down(broker, cleanly);
         }
+
         let broker = dirs.start(&["a", "new", "b"]);
-        fill(&mut connect(&broker), "u");
-        assert_eq!(dirs.partitions_in("new", "u").len(), 4, "what comes goes where the fewest are");
+        fill(&mut broker.connect(), "u");
+        assert_eq!(dirs.partitions_in("new", "u").len(), 4, "the emptiest log dir gets the most");
         assert!(broker.stop());
         assert!(dirs.tree().iter().all(|path| !path.to_string_lossy().ends_with("-stray")));
     }
@@ -149,63 +150,76 @@ fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
     for (cleanly, is_unmounted) in [(true, false), (true, true), (false, false), (false, true)] {
         let dirs = Dirs::new();
         let broker = dirs.start(&["a", "b"]);
-        let mut connection = connect(&broker);
+        let mut connection = broker.connect();
         fill(&mut connection, "t");
-        let away = dirs.partitions_in("b", "t");
+        let missing = dirs.partitions_in("b", "t");
         if cleanly {
             // A kill would undo the deletion, because log start offsets are checkpointed every few seconds.
-            connection.delete_records("t", away[2], 2);
+            connection.delete_records("t", missing[2], 2);
         }
-        end(broker, cleanly);
+        shut_down(broker, cleanly);
 
-        std::fs::rename(dirs.path("b"), dirs.path("away")).expect("renamed");
+        std::fs::rename(dirs.path("b"), dirs.path("away")).unwrap();
         let names: &[&str] = if is_unmounted { &["a", "b"] } else { &["a"] };
         // The second start knows only what the first one has stored.
         for topic in ["u", "v"] {
             let broker = dirs.start(names);
-            let mut connection = connect(&broker);
-            let is_away = |partition: &i32| away.contains(partition);
-            let expected: Vec<_> = (0..PARTITIONS)
-                .map(|it| if is_away(&it) { Err(STORAGE_ERROR) } else { Ok(i64::from(it) + 1) })
-                .collect();
+            let mut connection = broker.connect();
+            let is_missing = |partition: &i32| missing.contains(partition);
+            let expected: Vec<_> =
+                (0..PARTITIONS)
+                    .map(|index| {
+                        if is_missing(&index) {
+                            Err(STORAGE_ERROR)
+                        } else {
+                            Ok(i64::from(index) + 1)
+                        }
+                    })
+                    .collect();
             assert_eq!(ends(&mut connection, "t"), expected);
-            let topics = connection.metadata().expect("answered").topics;
-            let reported = topics.iter().find(|topic| topic.name.as_deref() == Some("t"));
-            for partition in &reported.expect("there").partitions {
-                let offline: &[i32] = if is_away(&partition.partition_index) { &[1] } else { &[] };
+
+            let topics = connection.metadata().unwrap().topics;
+            let described = topics.iter().find(|topic| topic.name.as_deref() == Some("t"));
+            for partition in &described.unwrap().partitions {
+                let offline: &[i32] =
+                    if is_missing(&partition.partition_index) { &[1] } else { &[] };
                 assert_eq!(partition.offline_replicas, offline);
                 assert_eq!(partition.leader_id, if offline.is_empty() { 1 } else { -1 });
             }
+
             let records = batch(ProducerStamp::default(), ["lost?"]);
-            let refused = connection.produce("t", away[0], records).expect("answered");
+            let refused = connection.produce("t", missing[0], records).unwrap();
             assert_eq!(refused.error_code, STORAGE_ERROR);
             fill(&mut connection, topic);
-            assert_eq!(dirs.partitions_in("a", topic).len(), 6, "all go to the one that is there");
-            let requested = DescribeLogDirsRequest { topics: None };
-            let reported = connection.request(&requested, 3).expect("answered").results;
-            let errors: Vec<i16> = reported.iter().map(|dir| dir.error_code).collect();
+            assert_eq!(dirs.partitions_in("a", topic).len(), 6, "only the online log dir is used");
+
+            let request = DescribeLogDirsRequest { topics: None };
+            let log_dirs = connection.request(&request, 3).unwrap().results;
+            let errors: Vec<i16> = log_dirs.iter().map(|dir| dir.error_code).collect();
             assert_eq!(errors, [0, STORAGE_ERROR][..names.len()]);
+
             let text = metrics(&broker.admin());
             assert!(text.contains("\nmillrace_partitions_offline 3\n"), "{text}");
             assert!(text.contains("\nmillrace_log_dirs_offline 1\n"), "{text}");
             broker.wait_for_log("3 partitions are offline");
-            end(broker, cleanly);
+            shut_down(broker, cleanly);
         }
 
         let _ = std::fs::remove_dir_all(dirs.path("b"));
-        std::fs::rename(dirs.path("away"), dirs.path("b")).expect("renamed");
+        std::fs::rename(dirs.path("away"), dirs.path("b")).unwrap();
         let broker = dirs.start(&["a", "b"]);
-        let mut connection = connect(&broker);
-        let mut expected = all_there();
+        let mut connection = broker.connect();
+        let mut expected = filled_ends();
         if cleanly {
-            // OFFSET_OUT_OF_RANGE.
-            expected[usize::try_from(away[2]).expect("small")] = Err(1);
+            expected[usize::try_from(missing[2]).unwrap()] =
+                Err(ErrorCode::OffsetOutOfRange.code());
         }
-        assert_eq!(ends(&mut connection, "t"), expected, "what was deleted stays so");
+        assert_eq!(ends(&mut connection, "t"), expected, "deleted records stay deleted");
         for topic in ["u", "v"] {
-            assert_eq!(ends(&mut connection, topic), all_there());
+            assert_eq!(ends(&mut connection, topic), filled_ends());
         }
-        produce(&mut connection, "t", away[0], 1);
+
+        produce(&mut connection, "t", missing[0], 1);
         assert!(broker.stop());
     }
 }
@@ -214,14 +228,16 @@ fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
 fn an_inaccessible_log_dir_does_not_block_the_others() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
-    fill(&mut connect(&broker), "t");
+    fill(&mut broker.connect(), "t");
     assert!(broker.stop());
-    std::fs::rename(dirs.path("b"), dirs.path("away")).expect("renamed");
-    std::fs::write(dirs.path("b"), "no folder").expect("written");
+
+    std::fs::rename(dirs.path("b"), dirs.path("away")).unwrap();
+    std::fs::write(dirs.path("b"), "not a directory").unwrap();
+
     let broker = dirs.start(&["b", "a"]);
-    let served = ends(&mut connect(&broker), "t").into_iter().flatten().count();
+    let served = ends(&mut broker.connect(), "t").into_iter().flatten().count();
     assert_eq!(served, 3);
-    wait_until("it is told", || broker.said().iter().any(|line| line.contains("it is offline")));
+    broker.wait_for_log("it is offline");
     assert!(broker.stop());
 }
 
@@ -229,24 +245,26 @@ fn an_inaccessible_log_dir_does_not_block_the_others() {
 fn partitions_and_the_metadata_log_may_be_moved_from_one_log_dir_to_another() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
-    let mut connection = connect(&broker);
+    let mut connection = broker.connect();
     fill(&mut connection, "t");
     let moved = dirs.partitions_in("a", "t");
     connection.delete_records("t", moved[2], 2);
     assert!(broker.stop());
+
     let directories = moved.iter().map(|index| format!("t-{index}"));
     for directory in directories.chain(["__cluster_metadata-0".to_owned()]) {
-        let (from, to) = (dirs.path("a").join(&directory), dirs.path("b").join(&directory));
-        std::fs::rename(from, to).expect("renamed");
+        let from = dirs.path("a").join(&directory);
+        let to = dirs.path("b").join(&directory);
+        std::fs::rename(from, to).unwrap();
     }
-    let mut expected = all_there();
-    // OFFSET_OUT_OF_RANGE.
-    expected[usize::try_from(moved[2]).expect("small")] = Err(1);
+
+    let mut expected = filled_ends();
+    expected[usize::try_from(moved[2]).unwrap()] = Err(ErrorCode::OffsetOutOfRange.code());
     // First with the emptied log dir, then without it.
     for names in [&["a", "b"][..], &["b"]] {
         let broker = dirs.start(names);
-        assert_eq!(ends(&mut connect(&broker), "t"), expected, "{names:?}");
-        assert!(!broker.said().iter().any(|line| line.contains("offline")));
+        assert_eq!(ends(&mut broker.connect(), "t"), expected, "{names:?}");
+        assert!(!broker.has_logged("offline"));
         assert!(broker.stop());
     }
 }
@@ -256,29 +274,30 @@ fn partitions_and_the_metadata_log_may_be_moved_from_one_log_dir_to_another() {
 fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
-    let mut connection = connect(&broker);
+    let mut connection = broker.connect();
     fill(&mut connection, "t");
-    let away = dirs.partitions_in("b", "t");
-    std::fs::rename(dirs.path("b"), dirs.path("away")).expect("renamed");
-    std::fs::create_dir(dirs.path("b")).expect("a mount point");
-    let is_refused = |seen: &Vec<Result<i64, i16>>| {
-        seen.iter().filter(|end| **end == Err(STORAGE_ERROR)).count() == away.len()
+    let missing = dirs.partitions_in("b", "t");
+
+    std::fs::rename(dirs.path("b"), dirs.path("away")).unwrap();
+    std::fs::create_dir(dirs.path("b")).unwrap();
+    let is_refused = |ends: &Vec<Result<i64, i16>>| {
+        ends.iter().filter(|end| **end == Err(STORAGE_ERROR)).count() == missing.len()
     };
-    wait_until("it is found out", || is_refused(&ends(&mut connection, "t")));
+    wait_until("the partitions are offline", || is_refused(&ends(&mut connection, "t")));
+
     // The placement of new partitions is the last to learn of the failure.
-    wait_until("it is told", || {
-        broker.said().iter().any(|line| line.contains("the log directory has disappeared"))
-    });
+    broker.wait_for_log("the log directory has disappeared");
     fill(&mut connection, "u");
     assert_eq!(dirs.partitions_in("a", "u").len(), 6, "new partitions go elsewhere");
     drop(connection);
     assert!(broker.stop());
-    assert_eq!(std::fs::read_dir(dirs.path("b")).expect("a directory").count(), 0);
-    std::fs::remove_dir(dirs.path("b")).expect("empty");
-    std::fs::rename(dirs.path("away"), dirs.path("b")).expect("renamed");
+    assert_eq!(std::fs::read_dir(dirs.path("b")).unwrap().count(), 0);
+
+    std::fs::remove_dir(dirs.path("b")).unwrap();
+    std::fs::rename(dirs.path("away"), dirs.path("b")).unwrap();
     let broker = dirs.start(&["a", "b"]);
     for topic in ["t", "u"] {
-        assert_eq!(ends(&mut connect(&broker), topic), all_there());
+        assert_eq!(ends(&mut broker.connect(), topic), filled_ends());
     }
     assert!(broker.stop());
 }
@@ -287,27 +306,30 @@ fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
 fn mismatched_log_dirs_stop_startup_and_are_left_unchanged() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a", "b"]);
-    fill(&mut connect(&broker), "t");
+    fill(&mut broker.connect(), "t");
     assert!(broker.stop());
     let broker = dirs.start(&["other"]);
-    fill(&mut connect(&broker), "t");
+    fill(&mut broker.connect(), "t");
     assert!(broker.stop());
+
+    // Each of these directories conflicts with `a` and `b`, or is incomplete.
     dirs.copy("b", "copy");
     dirs.copy("a", "second");
-    let second = std::fs::read_to_string(dirs.path("second/meta.properties")).expect("text");
+    let second = std::fs::read_to_string(dirs.path("second/meta.properties")).unwrap();
     let lines = second.lines().filter(|line| !line.starts_with("directory.id"));
     let second = lines.collect::<Vec<_>>().join("\n") + "\n";
-    std::fs::write(dirs.path("second/meta.properties"), &second).expect("written");
+    std::fs::write(dirs.path("second/meta.properties"), &second).unwrap();
     dirs.copy("second", "twice");
-    std::fs::remove_dir_all(dirs.path("twice/__cluster_metadata-0")).expect("there");
-    std::os::unix::fs::symlink(dirs.path("a"), dirs.path("link")).expect("a link");
+    std::fs::remove_dir_all(dirs.path("twice/__cluster_metadata-0")).unwrap();
+    std::os::unix::fs::symlink(dirs.path("a"), dirs.path("link")).unwrap();
     dirs.copy("other", "nameless");
-    std::fs::remove_file(dirs.path("nameless/meta.properties")).expect("there");
+    std::fs::remove_file(dirs.path("nameless/meta.properties")).unwrap();
     dirs.copy("other", "emptied");
-    std::fs::write(dirs.path("emptied/meta.properties"), "").expect("written");
+    std::fs::write(dirs.path("emptied/meta.properties"), "").unwrap();
+
     let before = dirs.tree();
     let node = ["--set", "node.id=7"];
-    for (names, more, cause) in [
+    for (names, arguments, cause) in [
         (&["b"][..], &[][..], "the metadata log, __cluster_metadata-0, is not in"),
         (&["new", "b"], &[], "Check that all disks are mounted"),
         (&["a", "b", "other"], &[], "belongs to cluster"),
@@ -319,13 +341,14 @@ fn mismatched_log_dirs_stop_startup_and_are_left_unchanged() {
         (&["emptied"], &[], "restore it, or remove it"),
         (&["nameless"], &[], "no log directory has a meta.properties"),
     ] {
-        let said = dirs.refused(names, more);
-        assert!(said.contains(cause), "{names:?}: {said}");
+        let stderr = dirs.failed_start(names, arguments);
+        assert!(stderr.contains(cause), "{names:?}: {stderr}");
         let _ = std::fs::remove_dir_all(dirs.path("new"));
         assert_eq!(dirs.tree(), before, "{names:?}");
     }
+
     let broker = dirs.start(&["a", "b"]);
-    assert_eq!(ends(&mut connect(&broker), "t"), all_there());
+    assert_eq!(ends(&mut broker.connect(), "t"), filled_ends());
     assert!(broker.stop());
 }
 
@@ -333,18 +356,21 @@ fn mismatched_log_dirs_stop_startup_and_are_left_unchanged() {
 fn an_outdated_metadata_log_does_not_turn_directories_into_strays() {
     let dirs = Dirs::new();
     let broker = dirs.start(&["a"]);
-    fill(&mut connect(&broker), "t");
+    fill(&mut broker.connect(), "t");
     assert!(broker.stop());
+
     dirs.copy("a/__cluster_metadata-0", "older");
     let broker = dirs.start(&["a"]);
-    fill(&mut connect(&broker), "u");
+    fill(&mut broker.connect(), "u");
     assert!(broker.stop());
-    std::fs::rename(dirs.path("a/__cluster_metadata-0"), dirs.path("newest")).expect("renamed");
-    std::fs::rename(dirs.path("older"), dirs.path("a/__cluster_metadata-0")).expect("renamed");
-    let said = dirs.refused(&["a"], &[]);
+
+    std::fs::rename(dirs.path("a/__cluster_metadata-0"), dirs.path("newest")).unwrap();
+    std::fs::rename(dirs.path("older"), dirs.path("a/__cluster_metadata-0")).unwrap();
+
+    let stderr = dirs.failed_start(&["a"], &[]);
     assert!(
-        said.contains("restore the metadata log that belongs to these log directories"),
-        "{said}"
+        stderr.contains("restore the metadata log that belongs to these log directories"),
+        "{stderr}"
     );
     assert_eq!(dirs.partitions_in("a", "u").len(), 6);
 }
@@ -355,25 +381,28 @@ fn the_metadata_log_has_a_dir_of_its_own_where_one_is_set() {
     let metadata = format!("metadata.log.dir={}", dirs.path("m").display());
     let set = ["--set", &metadata];
     let broker = dirs.start_with(&["a", "b"], &set);
-    fill(&mut connect(&broker), "t");
-    let locked = dirs.refused(&["c"], &set);
+    fill(&mut broker.connect(), "t");
+    let locked = dirs.failed_start(&["c"], &set);
     assert!(locked.contains("metadata.log.dir") && locked.contains("has it locked"), "{locked}");
     assert!(broker.stop());
-    let is_there = |name: &str| dirs.path(name).join("__cluster_metadata-0").exists();
-    assert_eq!(["m", "a", "b"].map(is_there), [true, false, false]);
+
+    let has_metadata_log = |name: &str| dirs.path(name).join("__cluster_metadata-0").exists();
+    assert_eq!(["m", "a", "b"].map(has_metadata_log), [true, false, false]);
     assert!(dirs.path("m/meta.properties").exists());
     assert!(dirs.partitions_in("m", "t").is_empty());
-    let said = dirs.refused(&["a", "b"], &[]);
-    assert!(said.contains("log.dirs and metadata.log.dir list every directory"), "{said}");
+    let stderr = dirs.failed_start(&["a", "b"], &[]);
+    assert!(stderr.contains("log.dirs and metadata.log.dir list every directory"), "{stderr}");
+
     // The metadata log is also found among the log dirs, and stays there when another directory is set.
     let broker = dirs.start(&["a", "m", "b"]);
-    assert_eq!(ends(&mut connect(&broker), "t"), all_there());
+    assert_eq!(ends(&mut broker.connect(), "t"), filled_ends());
     assert!(broker.stop());
+
     let other = format!("metadata.log.dir={}", dirs.path("a").display());
     let broker = dirs.start_with(&["a", "m", "b"], &["--set", &other]);
-    assert_eq!(ends(&mut connect(&broker), "t"), all_there());
+    assert_eq!(ends(&mut broker.connect(), "t"), filled_ends());
     assert!(broker.stop());
-    assert_eq!(["m", "a", "b"].map(is_there), [true, false, false]);
+    assert_eq!(["m", "a", "b"].map(has_metadata_log), [true, false, false]);
 }
 
 /// A copy must keep its checkpoints. Otherwise one corrupt byte would truncate the log, and deleted records would
@@ -382,34 +411,38 @@ fn the_metadata_log_has_a_dir_of_its_own_where_one_is_set() {
 fn a_copy_of_a_killed_brokers_directory_keeps_the_durable_records() {
     let dirs = Dirs::new();
     let broker = dirs.start_with(&["a"], &["--set", "millrace.shards=1"]);
-    let mut connection = connect(&broker);
+    let mut connection = broker.connect();
     connection.create_topic("t", 1, &[("flush.messages", "1")]);
     for _ in 0..10 {
         produce(&mut connection, "t", 0, 10);
     }
     connection.delete_records("t", 0, 30);
-    let began = std::time::SystemTime::now();
+
+    let started = std::time::SystemTime::now();
     let checkpoint = dirs.path("a/millrace-shard-0.checkpoint");
     wait_until("a checkpoint is written", || {
-        let written = std::fs::metadata(&checkpoint).and_then(|it| it.modified());
-        written.is_ok_and(|at| at > began)
+        let written = std::fs::metadata(&checkpoint).and_then(|metadata| metadata.modified());
+        written.is_ok_and(|time| time > started)
     });
     broker.kill();
+
     dirs.copy("a", "copied");
     let path = dirs.path("copied/t-0/00000000000000000000.log");
-    let mut log = std::fs::read(&path).expect("the log");
-    // Among the records of a batch in the middle.
+    let mut log = std::fs::read(&path).unwrap();
+    // This position is among the records of a batch in the middle.
     let middle = log.len() / 2 + 100;
     log[middle] ^= 1;
-    std::fs::write(&path, log).expect("written");
-    std::os::unix::fs::symlink(dirs.path("copied"), dirs.path("link")).expect("a link");
+    std::fs::write(&path, log).unwrap();
+    std::os::unix::fs::symlink(dirs.path("copied"), dirs.path("link")).unwrap();
+
     for name in ["copied", "link"] {
         let broker = dirs.start(&[name]);
-        let fetched = connect(&broker).fetch("t", 0, 30).expect("answered");
-        let seen = (fetched.error_code, fetched.log_start_offset, fetched.high_watermark);
-        assert_eq!(seen, (0, 30, 100), "{name}: {:#?}", broker.said());
+        let fetched = broker.connect().fetch("t", 0, 30).unwrap();
+        let state = (fetched.error_code, fetched.log_start_offset, fetched.high_watermark);
+        assert_eq!(state, (0, 30, 100), "{name}: {:#?}", broker.log_lines());
         broker.kill();
     }
-    let bytes = std::fs::read(dirs.path("copied/meta.properties")).expect("there");
-    assert!(read_meta_properties(&bytes).expect("whole").directory_id.is_some());
+
+    let bytes = std::fs::read(dirs.path("copied/meta.properties")).unwrap();
+    assert!(read_meta_properties(&bytes).unwrap().directory_id.is_some());
 }

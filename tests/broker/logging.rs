@@ -5,33 +5,27 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use millrace_net::ErrorCode;
-use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use serde_json::Value;
 
-use crate::support::{Broker, Connection, metrics, wait_until};
+use crate::support::{
+    ANY_PORT, Broker, Connection, MILLRACE, Process, Resource, metrics, read_addresses, wait_until,
+};
 
-const LOGGERS: (i8, &str) = (8, "1");
+const LOGGERS: Resource<'_> = Resource::Loggers("1");
 const REQUESTS: &str = "millrace.requests";
 
 fn level_of(connection: &mut Connection, logger: &str) -> String {
-    let resource = DescribeConfigsResource {
-        resource_type: LOGGERS.0,
-        resource_name: LOGGERS.1.to_owned(),
-        configuration_keys: Some(vec![logger.to_owned()]),
-    };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-    let mut configs = connection.request(&request, 4).unwrap().results.remove(0).configs;
-    assert_eq!(configs.len(), 1);
-    configs.remove(0).value.unwrap()
+    connection.config_value(LOGGERS, logger).unwrap()
 }
 
 #[test]
 fn broker_logger_changes_a_level_at_run_time() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
-    let mut connection = Connection::open(broker.address).unwrap();
+    let mut connection = broker.connect();
     connection.metadata().unwrap();
     assert_eq!(level_of(&mut connection, REQUESTS), "INFO");
+
     for (change, error) in [
         ((REQUESTS, Some("LOUD")), ErrorCode::InvalidConfig),
         (("kafka.server", Some("INFO")), ErrorCode::InvalidConfig),
@@ -43,8 +37,9 @@ fn broker_logger_changes_a_level_at_run_time() {
     }
 
     connection.set_configs(LOGGERS, &[(REQUESTS, Some("DEBUG"))]);
-    assert_eq!(level_of(&mut Connection::open(broker.address).unwrap(), REQUESTS), "DEBUG");
+    assert_eq!(level_of(&mut broker.connect(), REQUESTS), "DEBUG");
     broker.wait_for_log("DEBUG millrace.requests: request completed api=DescribeConfigs");
+
     connection.set_configs(LOGGERS, &[(REQUESTS, None)]);
     connection.metadata().unwrap();
     connection.set_configs(LOGGERS, &[("millrace.coordinator", Some("WARN"))]);
@@ -60,7 +55,7 @@ fn rust_log_applies_unless_the_setting_is_given() {
     {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::start_with_environment(&environment, dir.path(), arguments);
-        assert_eq!(level_of(&mut Connection::open(broker.address).unwrap(), REQUESTS), expected);
+        assert_eq!(level_of(&mut broker.connect(), REQUESTS), expected);
     }
 }
 
@@ -78,8 +73,9 @@ fn a_level_from_the_environment_is_applied_or_reported() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::start_with_environment(&[(variable, value)], dir.path(), &[]);
-        let level = level_of(&mut Connection::open(broker.address).unwrap(), REQUESTS);
-        let has_warning = broker.said().iter().any(|line| line.contains("skipping"));
+
+        let level = level_of(&mut broker.connect(), REQUESTS);
+        let has_warning = broker.has_logged("skipping");
         assert_eq!((level.as_str(), has_warning), (expected, is_reported), "{value}");
     }
 }
@@ -90,9 +86,11 @@ fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
     let manual = include_str!("../../docs/MONITORING.md");
     let list = manual.split_once("`millrace.` followed by").unwrap().1.split('.').next().unwrap();
     let names: Vec<_> = list.split('`').skip(1).step_by(2).collect();
+
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let mut connection = Connection::open(broker.address).unwrap();
+    let mut connection = broker.connect();
+
     for logger in names.iter().map(|name| format!("millrace.{name}")) {
         for (change, expected) in [
             ((logger.as_str(), Some("OFF")), "OFF"),
@@ -115,6 +113,7 @@ fn a_client_id_can_neither_split_nor_reorder_a_line() {
     for client_id in ["a\u{202e}b", "a\u{2028}\u{85}\0b", "last"] {
         Connection::open_as(broker.address, client_id).unwrap().metadata().unwrap();
     }
+
     let log = broker.wait_for_log("client_id=last");
     assert!(log.contains(r"=a\u202eb ") && log.contains(r#"="a\u2028\u0085\x00b" "#), "{log}");
 }
@@ -123,12 +122,13 @@ fn a_client_id_can_neither_split_nor_reorder_a_line() {
 #[test]
 fn an_invalid_setting_is_reported_in_the_configured_format() {
     let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_millrace"))
+    let output = Command::new(MILLRACE)
         .args(["--listen", "127.0.0.1:0", "--set", "num.partitions=many"])
         .env("MILLRACE_LOGGING_FORMAT", "json")
         .current_dir(dir.path())
         .output()
         .unwrap();
+
     let line: Value = serde_json::from_slice(&output.stderr).unwrap();
     assert!(line["message"].as_str().unwrap().contains("num.partitions"), "{line}");
 }
@@ -139,12 +139,14 @@ fn json_lines_have_fields_and_repeats_are_suppressed() {
     let arguments =
         ["--set", "millrace.logging.format=json", "--set", "millrace.logging.repeats.max=1"];
     let broker = Broker::start(dir.path(), &arguments);
+
     wait_until("a repeated line is suppressed", || {
         let mut stream = TcpStream::connect(broker.address).unwrap();
         stream.write_all(&[0xff; 8]).unwrap();
         let _closed = stream.read(&mut [0]);
         broker.metric("millrace_log_lines_suppressed_total") > 0
     });
+
     let log = broker.wait_for_log("millrace.network");
     let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let refusal = lines.iter().find(|line| line["target"] == "millrace.network").unwrap();
@@ -156,11 +158,12 @@ fn json_lines_have_fields_and_repeats_are_suppressed() {
 fn the_reason_for_an_exit_is_logged_at_any_level() {
     let dir = tempfile::tempdir().unwrap();
     let _holds_the_lock = Broker::start(dir.path(), &[]);
-    let output = Command::new(env!("CARGO_BIN_EXE_millrace"))
+    let output = Command::new(MILLRACE)
         .args(["--listen", "127.0.0.1:0", "--set", "millrace.logging.level=off", "--data-dir"])
         .arg(dir.path())
         .output()
         .unwrap();
+
     let log = String::from_utf8(output.stderr).unwrap();
     assert!(log.lines().count() == 1 && log.contains("ERROR millrace: stopped: "), "{log}");
 }
@@ -168,25 +171,21 @@ fn the_reason_for_an_exit_is_logged_at_any_level() {
 #[test]
 fn requests_are_served_while_standard_error_is_blocked() {
     let dir = tempfile::tempdir().unwrap();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_millrace"))
-        .args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-dir"])
-        .arg(dir.path())
-        .env("RUST_LOG", "debug")
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let mut address_after = |text: &str| {
-        lines.find_map(|line| Some(line.split_once(text)?.1.split(',').next()?.to_owned())).unwrap()
-    };
-    let (address, admin) = (address_after("listening on "), address_after("health on http://"));
+    let mut command = Command::new(MILLRACE);
+    command.args(["--listen", ANY_PORT, "--admin", ANY_PORT, "--data-dir"]).arg(dir.path());
+    let mut process = Process::spawn(command.env("RUST_LOG", "debug").stderr(Stdio::piped()));
+    let mut lines =
+        BufReader::new(process.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let (address, admin) = read_addresses(&mut lines);
+
     // Nothing reads the pipe from here on. A blocked shard would make a request time out.
-    let mut connection = Connection::open(address.parse().unwrap()).unwrap();
+    let mut connection = Connection::open(address).unwrap();
     let served = (0..30_000).take_while(|_| connection.metadata().is_ok()).count();
     let has_dropped = !metrics(&admin).contains("\nmillrace_log_lines_dropped_total 0\n");
-    Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
+
+    process.signal("TERM");
     let rest: Vec<String> = lines.collect();
-    assert!(child.wait().unwrap().success());
+    assert!(process.wait().success());
     assert_eq!((served, has_dropped), (30_000, true));
     assert!(rest.iter().any(|line| line.contains("too slowly dropped=")), "{:?}", rest.last());
 }

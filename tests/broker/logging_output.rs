@@ -3,75 +3,68 @@
 use std::io::{BufRead as _, BufReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use millrace::logging::{self, Format, LoggingConfig};
 
-use crate::support::{Connection, metrics, wait_until};
+use crate::support::{
+    ANY_PORT, Connection, MILLRACE, Process, metrics, read_addresses, wait_until,
+};
 
 /// A broker that logs every request to a non-blocking socket. It is killed when dropped.
-struct Verbose {
-    child: Child,
+struct VerboseBroker {
+    process: Process,
     connection: Connection,
     admin: String,
     _dir: tempfile::TempDir,
 }
 
-impl Verbose {
+impl VerboseBroker {
     /// Returns the broker and the rest of its log.
     fn start() -> (Self, impl Iterator<Item = String>) {
         let dir = tempfile::tempdir().unwrap();
         let (reader, writer) = UnixStream::pair().unwrap();
         writer.set_nonblocking(true).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_millrace"))
-            .args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-dir"])
-            .arg(dir.path())
-            .env("RUST_LOG", "debug")
-            .stderr(OwnedFd::from(writer))
-            .spawn()
-            .unwrap();
+
+        let process = Process::spawn(
+            Command::new(MILLRACE)
+                .args(["--listen", ANY_PORT, "--admin", ANY_PORT, "--data-dir"])
+                .arg(dir.path())
+                .env("RUST_LOG", "debug")
+                .stderr(OwnedFd::from(writer)),
+        );
+
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
-        let mut after = |text: &str| {
-            lines.find_map(|it| Some(it.split_once(text)?.1.split(',').next()?.to_owned())).unwrap()
-        };
-        let connection = Connection::open(after("listening on ").parse().unwrap()).unwrap();
-        (Self { child, connection, admin: after("health on http://"), _dir: dir }, lines)
-    }
-
-    fn terminate(&self) {
-        Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status().unwrap();
-    }
-}
-
-impl Drop for Verbose {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let (address, admin) = read_addresses(&mut lines);
+        let connection = Connection::open(address).unwrap();
+        (Self { process, connection, admin, _dir: dir }, lines)
     }
 }
 
 /// dxos/dxos#6227: a parent process had made standard error non-blocking.
 #[test]
 fn no_line_is_lost_when_a_non_blocking_output_is_full() {
-    let (mut broker, lines) = Verbose::start();
+    let (mut broker, lines) = VerboseBroker::start();
     for _ in 0..3_000 {
         broker.connection.metadata().unwrap();
     }
-    broker.terminate();
+
+    broker.process.signal("TERM");
     assert_eq!(lines.filter(|line| line.contains("api=Metadata")).count(), 3_000);
 }
 
 /// typedb/typedb#7985: the first line after the reader had exited ended the server.
 #[test]
 fn a_broker_whose_output_is_closed_serves_and_counts_the_lost_lines() {
-    let (mut broker, lines) = Verbose::start();
+    let (mut broker, lines) = VerboseBroker::start();
     drop(lines);
     wait_until("a lost line is counted", || {
         broker.connection.metadata().unwrap();
         !metrics(&broker.admin).contains("\nmillrace_log_lines_dropped_total 0\n")
     });
-    broker.terminate();
-    assert!(broker.child.wait().unwrap().success());
+
+    broker.process.signal("TERM");
+    assert!(broker.process.wait().success());
 }
 
 /// shotover/shotover-proxy#954: a panic put text into a JSON log. No request makes the broker
@@ -85,6 +78,7 @@ fn a_panic_is_one_line_in_the_configured_format() {
         logging::start_writer().unwrap();
         panic!("two\nlines");
     }
+
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--nocapture", "a_panic_is_one_line_in_the_configured_format"])
         .env(CHILD, "1")

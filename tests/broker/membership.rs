@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use self::Outcome::{Leads, Refuses, Waits};
 use crate::metadata_log::Release::{V4_3, V4_4};
 use crate::metadata_log::{CLUSTER_ID, Release, directory_id, format_node, level};
-use crate::support::{Connection, batch, wait_until};
+use crate::support::{Connection, MILLRACE, Process, batch, wait_for, wait_until};
 
 const BOTH: &str = "broker,controller";
 
@@ -50,7 +50,7 @@ enum Outcome {
 }
 
 /// The directories and addresses of one cluster.
-struct Site {
+struct Cluster {
     root: TempDir,
     /// A loopback address of its own, so that the ports stay free between restarts.
     host: Ipv4Addr,
@@ -58,12 +58,12 @@ struct Site {
 
 /// A process that may refuse to start. It is killed when dropped.
 struct Node<'a> {
-    site: &'a Site,
+    cluster: &'a Cluster,
     id: u16,
-    child: Child,
+    process: Process,
 }
 
-impl Site {
+impl Cluster {
     fn new() -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let [.., high, low] = std::process::id().to_be_bytes();
@@ -104,7 +104,8 @@ impl Site {
             "broker" => format!("PLAINTEXT://{}", self.broker_address(id)),
             _ => format!("CONTROLLER://{}", self.controller_address(id)),
         });
-        let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+
+        let mut command = Command::new(MILLRACE);
         command
             .args(["--admin", "", "--shards", "2"])
             .env("CLUSTER_ID", CLUSTER_ID)
@@ -130,7 +131,7 @@ impl Site {
                 command.args(["--join", &self.broker_address(1).to_string()]);
             }
         }
-        Node { site: self, id, child: command.spawn().unwrap() }
+        Node { cluster: self, id, process: Process::spawn(&mut command) }
     }
 
     /// Brings the directory of node 1 into a state.
@@ -169,16 +170,16 @@ fn joined(parts: impl Iterator<Item = String>) -> String {
 
 impl Node<'_> {
     fn log(&self) -> String {
-        fs::read_to_string(self.site.root.path().join(format!("{}.log", self.id))).unwrap()
+        fs::read_to_string(self.cluster.root.path().join(format!("{}.log", self.id))).unwrap()
     }
 
     fn connect(&self) -> Connection {
-        Connection::open(self.site.broker_address(self.id)).unwrap()
+        Connection::open(self.cluster.broker_address(self.id)).unwrap()
     }
 
     /// Returns the number of live brokers, if the node serves clients.
     fn brokers(&self) -> Option<usize> {
-        let mut connection = Connection::open(self.site.broker_address(self.id)).ok()?;
+        let mut connection = Connection::open(self.cluster.broker_address(self.id)).ok()?;
         connection.socket().set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         Some(connection.metadata().ok()?.brokers.len())
     }
@@ -196,7 +197,7 @@ impl Node<'_> {
 
     /// Returns the outcome so far. A waiting node is one that has tried to reach another node.
     fn outcome(&mut self, naming: Naming) -> Option<Outcome> {
-        if let Some(status) = self.child.try_wait().unwrap() {
+        if let Some(status) = self.process.exit_status() {
             assert!(status.code().is_some_and(|code| code > 0), "{status}");
             return Some(Outcome::Refuses);
         }
@@ -209,27 +210,24 @@ impl Node<'_> {
             || knows_no_other && log.contains("looking for the quorum")
         {
             Some(Outcome::Waits)
+        } else if self.brokers().is_some() {
+            Some(Outcome::Leads)
         } else {
-            self.brokers().map(|_| Outcome::Leads)
+            None
         }
     }
 
     fn await_outcome(&mut self, naming: Naming, expected: Outcome) {
-        let mut outcome = None;
-        wait_until("the node leads, waits or exits", || {
+        let outcome = wait_for("the node leads, waits or exits", || {
             // A sole voter also waits for a moment.
-            outcome = self.outcome(naming);
-            outcome.is_some_and(|outcome| outcome == expected || outcome != Waits)
+            self.outcome(naming).filter(|outcome| *outcome == expected || *outcome != Waits)
         });
-        assert_eq!(outcome, Some(expected), "{naming:?}");
+        assert_eq!(outcome, expected, "{naming:?}");
     }
 }
 
 impl Drop for Node<'_> {
     fn drop(&mut self) {
-        // The process may have exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("the log of node {}:\n{}", self.id, self.log());
         }
@@ -246,22 +244,24 @@ const NAMINGS: [Naming; 6] = [
     Naming::Servers(&[1, 2, 3]),
 ];
 
+/// Starts node 1 with each stored state and each of the [`NAMINGS`]. The rows run concurrently.
 fn check_table(roles: &str, table: &[(Stored, [Outcome; 6])]) {
     let check_row = |stored: Stored, outcomes: [Outcome; 6]| {
-        let site = Site::new();
-        site.prepare(stored);
-        site.copy("1", "prepared");
+        let cluster = Cluster::new();
+        cluster.prepare(stored);
+        cluster.copy("1", "prepared");
 
         for (naming, expected) in NAMINGS.into_iter().zip(outcomes) {
             println!("{roles}, {stored:?}, {naming:?}: {expected:?}");
-            site.copy("prepared", "1");
-            let mut node = site.start(1, roles, naming);
+            cluster.copy("prepared", "1");
+            let mut node = cluster.start(1, roles, naming);
             node.await_outcome(naming, expected);
 
-            let is_bound = TcpStream::connect(site.controller_address(1)).is_ok();
+            let is_bound = TcpStream::connect(cluster.controller_address(1)).is_ok();
             assert!(is_bound || expected == Outcome::Refuses || roles == "broker");
         }
     };
+
     std::thread::scope(|scope| {
         for (stored, outcomes) in table {
             let thread = std::thread::Builder::new().name(format!("{stored:?}"));
@@ -317,10 +317,10 @@ fn a_broker_runs_alone_only_if_it_has_never_had_a_controller() {
 
 #[test]
 fn formatted_voters_form_one_cluster_with_one_bootstrap_server_and_return_without_any() {
-    let site = Site::new();
+    let cluster = Cluster::new();
     let [first, second, third] = [1, 2, 3].map(|id| {
-        site.format(id, V4_3, &[1, 2, 3]);
-        site.start(id, BOTH, Naming::Servers(&[1]))
+        cluster.format(id, V4_3, &[1, 2, 3]);
+        cluster.start(id, BOTH, Naming::Servers(&[1]))
     });
     for node in [&first, &second, &third] {
         node.await_brokers(3);
@@ -328,25 +328,25 @@ fn formatted_voters_form_one_cluster_with_one_bootstrap_server_and_return_withou
 
     drop(third);
     first.await_brokers(2);
-    let _third = site.start(3, BOTH, Naming::Nothing);
+    let _third = cluster.start(3, BOTH, Naming::Nothing);
     first.await_brokers(3);
 }
 
 #[test]
 fn a_single_node_grows_through_its_controller_listener() {
-    let site = Site::new();
-    let first = site.start(1, BOTH, Naming::Servers(&[1]));
+    let cluster = Cluster::new();
+    let first = cluster.start(1, BOTH, Naming::Servers(&[1]));
     first.await_brokers(1);
     first.connect().create_topic("t", 1, &[]);
     first.produce("t");
 
     let request = DescribeClusterRequest { endpoint_type: 2, ..Default::default() };
-    let mut admin = Connection::open(site.controller_address(1)).unwrap();
+    let mut admin = Connection::open(cluster.controller_address(1)).unwrap();
     let described = admin.request(&request, 1).unwrap();
     assert_eq!(described.controller_id, 1);
-    assert_eq!(described.brokers[0].port, i32::from(site.controller_address(1).port()));
+    assert_eq!(described.brokers[0].port, i32::from(cluster.controller_address(1).port()));
 
-    let others = [2, 3].map(|id| site.start(id, BOTH, Naming::Servers(&[1])));
+    let others = [2, 3].map(|id| cluster.start(id, BOTH, Naming::Servers(&[1])));
     for node in &others {
         node.await_brokers(3);
         wait_until("all nodes vote", || {
@@ -357,7 +357,7 @@ fn a_single_node_grows_through_its_controller_listener() {
 
     drop(first);
     others[0].await_brokers(2);
-    let first = site.start(1, BOTH, Naming::Servers(&[1]));
+    let first = cluster.start(1, BOTH, Naming::Servers(&[1]));
     others[0].await_brokers(3);
     first.produce("t");
     assert!(first.connect().fetch("t", 0, 0).unwrap().high_watermark >= 3);
@@ -365,15 +365,16 @@ fn a_single_node_grows_through_its_controller_listener() {
 
 #[test]
 fn a_joined_node_stays_in_its_cluster_without_join() {
-    let site = Site::new();
-    let first = site.start(1, BOTH, Naming::Servers(&[1]));
+    let cluster = Cluster::new();
+    let first = cluster.start(1, BOTH, Naming::Servers(&[1]));
     first.await_brokers(1);
 
     for naming in [Naming::Join, Naming::Nothing, Naming::Voters(&[2])] {
-        let second = site.start(2, BOTH, naming);
+        let second = cluster.start(2, BOTH, naming);
         first.await_brokers(2);
         second.await_brokers(2);
-        TcpStream::connect(site.controller_address(2)).expect("the controller listener is bound");
+        TcpStream::connect(cluster.controller_address(2))
+            .expect("the controller listener is bound");
 
         drop(second);
         first.await_brokers(1);

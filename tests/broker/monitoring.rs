@@ -6,27 +6,29 @@ use millrace_net::messages::metadata::MetadataRequest;
 use serde_json::Value;
 
 use crate::support::{
-    Broker, Connection, FETCH_VERSION, admin_get, batch, fetch_request, metrics, wait_until,
+    Broker, Connection, FETCH_VERSION, Resource, admin_get, batch, fetch_request, metrics,
+    wait_until,
 };
 
 fn start(dir: &tempfile::TempDir) -> (Broker, Connection) {
     // Topics are tallied at this interval.
     let quick = "log.flush.start.offset.checkpoint.interval.ms=100";
     let broker = Broker::start(dir.path(), &["--shards", "2", "--set", quick]);
-    let connection = Connection::open(broker.address).unwrap();
+    let connection = broker.connect();
     (broker, connection)
 }
 
 /// Appends a batch and returns its size.
 fn produce(connection: &mut Connection, topic: &str, partition: i32, bytes: usize) -> usize {
     let records = batch(ProducerStamp::default(), [vec![7_u8; bytes]]);
-    assert_eq!(connection.produce(topic, partition, records.clone()).unwrap().error_code, 0);
+    connection.append(topic, partition, records.clone());
     records.len()
 }
 
 /// Returns the bytes in, the bytes out and the size of a topic, or nothing if it has no series.
-fn figures(broker: &Broker, topic: &str) -> Vec<usize> {
-    let (text, label) = (metrics(&broker.admin()), format!("{{topic=\"{topic}\"}} "));
+fn topic_series(broker: &Broker, topic: &str) -> Vec<usize> {
+    let text = metrics(&broker.admin());
+    let label = format!("{{topic=\"{topic}\"}} ");
     text.lines().filter_map(|line| line.split_once(&label)?.1.parse().ok()).collect()
 }
 
@@ -40,23 +42,27 @@ fn a_topic_counts_exactly_the_bytes_that_were_appended_and_sent() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut connection) = start(&dir);
     connection.create_topic("t", 4, &[]);
+
     let sizes = [0, 1, 2, 3].map(|partition| produce(&mut connection, "t", partition, 1000));
-    let (one, all) = (sizes[0], sizes.iter().sum());
-    wait_until("the appends are counted", || figures(&broker, "t") == [all, 0, all]);
+    let one = sizes[0];
+    let all = sizes.iter().sum();
+    wait_until("the appends are counted", || topic_series(&broker, "t") == [all, 0, all]);
+
     // The second fetch reads four batches too, but its response has room for only one.
     for max_bytes in [1 << 20, 1500] {
         let request = FetchRequest { max_bytes, ..fetch_request("t", &[0, 1, 2, 3], 0, 0) };
         connection.request(&request, FETCH_VERSION).unwrap();
     }
-    wait_until("the fetches are counted", || figures(&broker, "t") == [all, all + one, all]);
+    wait_until("the fetches are counted", || topic_series(&broker, "t") == [all, all + one, all]);
 
     // KAFKA-3258: the series of a deleted topic remained.
     connection.request(&fetch_request("t", &[0, 1], 0, 0), FETCH_VERSION).unwrap();
     connection.delete_topic("t");
-    wait_until("the series are gone", || figures(&broker, "t").is_empty());
+    wait_until("the series are gone", || topic_series(&broker, "t").is_empty());
+
     connection.create_topic("t", 4, &[]);
-    produce(&mut connection, "t", 0, 1000);
-    wait_until("a new topic starts at zero", || figures(&broker, "t") == [one, 0, one]);
+    connection.append_with_retries("t", 0, &batch(ProducerStamp::default(), [[7; 1000]]));
+    wait_until("a new topic starts at zero", || topic_series(&broker, "t") == [one, 0, one]);
 }
 
 #[test]
@@ -68,12 +74,13 @@ fn the_series_limit_keeps_the_largest_topics_and_does_not_apply_to_the_page() {
         connection.create_topic(topic, 1, &[]);
         size += produce(&mut connection, topic, 0, bytes);
     }
-    connection.set_configs((4, ""), &[("millrace.topic.metrics.max", Some("1"))]);
+
+    connection.set_configs(Resource::AllBrokers, &[("millrace.topic.metrics.max", Some("1"))]);
     wait_until("all topics are tallied", || json(&broker, "/cluster")["size_bytes"] == size);
     wait_until("two are omitted", || {
         metrics(&broker.admin()).contains("\nmillrace_topics_left_out 2\n")
     });
-    assert_eq!(["a", "b", "c"].map(|topic| figures(&broker, topic).len()), [0, 3, 0]);
+    assert_eq!(["a", "b", "c"].map(|topic| topic_series(&broker, topic).len()), [0, 3, 0]);
 
     let page = json(&broker, "/cluster/topics?sort=size_bytes&skip=1&limit=1");
     assert!(
@@ -86,6 +93,7 @@ fn the_series_limit_keeps_the_largest_topics_and_does_not_apply_to_the_page() {
         1
     );
     assert_eq!(json(&broker, "/cluster/partitions?unhealthy=true")["total"], 0);
+
     for (query, cause) in [
         ("limit=1001", "at most 1000"),
         ("skip=-1", "not a valid value for skip"),
@@ -101,10 +109,15 @@ fn a_request_behind_a_long_poll_has_no_queue_time() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut connection) = start(&dir);
     connection.create_topic("t", 1, &[]);
+
     connection.send(&fetch_request("t", &[0], 0, 500), FETCH_VERSION).unwrap();
     connection.send(&MetadataRequest::default(), 9).unwrap();
     connection.receive::<FetchRequest>(FETCH_VERSION).unwrap();
     connection.receive::<MetadataRequest>(9).unwrap();
+
     let slowest = json(&broker, "/slowest");
-    assert!(slowest.as_array().unwrap().iter().all(|it| it["api"] != "Metadata"), "{slowest}");
+    assert!(
+        slowest.as_array().unwrap().iter().all(|request| request["api"] != "Metadata"),
+        "{slowest}"
+    );
 }

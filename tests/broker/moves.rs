@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use millrace_engine::{BatchBuilder, BatchSpec, ProducerStamp};
+use millrace_engine::ProducerStamp;
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
@@ -14,7 +14,9 @@ use millrace_net::messages::create_topics::{
 use millrace_net::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
 
 use crate::log_dirs::Dirs;
-use crate::support::{BROKER, Broker, Connection, TOPIC, batch, now_ms, replicas, wait_until};
+use crate::support::{
+    Broker, Connection, MILLRACE, Resource, batch, now_ms, replicas, single_record, wait_until,
+};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
@@ -41,45 +43,45 @@ struct Node {
 impl Node {
     fn start(dirs: Dirs, arguments: &[&str]) -> Self {
         let broker = dirs.start_with(&NAMES, arguments);
-        Self { client: Connection::open(broker.address).expect("connected"), broker, dirs }
+        Self { client: broker.connect(), broker, dirs }
     }
 
     /// Starts a broker that has ten records of `topic` in directory `a`.
     fn with_topic(topic: &str) -> Self {
         let mut node = Self::start(Dirs::new(), &[]);
+        // The broker remembers the requested directory for a partition that does not exist yet.
         assert_eq!(node.move_to("a", topic), ErrorCode::UnknownTopicOrPartition);
+
         node.client.create_topic(topic, 1, &[]);
         let records = batch(ProducerStamp::default(), [[7; 1_000]; 10]);
-        assert_eq!(node.client.produce(topic, 0, records).expect("a response").error_code, 0);
+        node.client.append(topic, 0, records);
         node.await_only(&format!("a/{topic}-0"));
         node
     }
 
+    /// Requests the move of partition 0 to a log directory.
     fn move_to(&mut self, dir: &str, topic: &str) -> ErrorCode {
         let response = self.client.request(&move_request(&self.dirs.path(dir), topic, vec![0]), 2);
-        ErrorCode::from_code(response.expect("a response").results[0].partitions[0].error_code)
-            .expect("known")
+        ErrorCode::from_code(response.unwrap().results[0].partitions[0].error_code).unwrap()
     }
 
     fn describe(&mut self) -> Vec<DescribeLogDirsResult> {
-        self.client
-            .request(&DescribeLogDirsRequest { topics: None }, 5)
-            .expect("a response")
-            .results
+        self.client.request(&DescribeLogDirsRequest { topics: None }, 5).unwrap().results
     }
 
     fn throttle(&mut self, rate: Option<&str>) {
-        self.client.set_configs((BROKER, ""), &[(RATE, rate)]);
+        self.client.set_configs(Resource::AllBrokers, &[(RATE, rate)]);
     }
 
     /// Returns the directories of user topics, including those with a suffix.
     fn directories(&self) -> Vec<String> {
-        let of = |dir| {
-            let all = std::fs::read_dir(self.dirs.path(dir)).expect("a directory").flatten();
-            all.filter(|it| it.path().is_dir())
-                .map(move |it| format!("{dir}/{}", it.file_name().display()))
+        let subdirectories = |dir| {
+            let entries = std::fs::read_dir(self.dirs.path(dir)).unwrap().flatten();
+            entries
+                .filter(|entry| entry.path().is_dir())
+                .map(move |entry| format!("{dir}/{}", entry.file_name().display()))
         };
-        NAMES.into_iter().flat_map(of).filter(|it| !it.contains("/__")).collect()
+        NAMES.into_iter().flat_map(subdirectories).filter(|name| !name.contains("/__")).collect()
     }
 
     fn await_only(&self, directory: &str) {
@@ -87,14 +89,14 @@ impl Node {
     }
 
     fn await_copy_in(&self, dir: &str) {
-        wait_until(
-            "one copy exists",
-            || matches!(&self.directories()[..], [_, copy] if copy.starts_with(dir) && copy.ends_with("-future")),
-        );
+        wait_until("one copy exists", || match &self.directories()[..] {
+            [_, copy] => copy.starts_with(dir) && copy.ends_with("-future"),
+            _ => false,
+        });
     }
 
-    fn end(&mut self, topic: &str) -> i64 {
-        self.client.fetch(topic, 0, 5).expect("a response").high_watermark
+    fn high_watermark(&mut self, topic: &str) -> i64 {
+        self.client.fetch(topic, 0, 5).unwrap().high_watermark
     }
 
     /// Validates the creation of a topic with this replication factor, or on this broker.
@@ -110,11 +112,11 @@ impl Node {
         };
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: true };
-        self.client.request(&request, 5).expect("a response").topics[0].error_code
+        self.client.request(&request, 5).unwrap().topics[0].error_code
     }
 
-    fn drain(&self, dir: &str, more: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+    fn drain(&self, dir: &str, options: &[&str]) -> Output {
+        let mut command = Command::new(MILLRACE);
         command.args([
             "cluster",
             "drain",
@@ -123,7 +125,7 @@ impl Node {
             &self.broker.address.to_string(),
             "--log-dir",
         ]);
-        command.arg(self.dirs.path(dir)).args(more).output().expect("the command runs")
+        command.arg(self.dirs.path(dir)).args(options).output().unwrap()
     }
 }
 
@@ -134,17 +136,20 @@ fn a_throttled_move_is_described_redirected_cancelled_and_finished() {
     std::fs::write(node.dirs.path("a/t-0/unknown"), "kept").unwrap();
     let records = node.client.fetch("t", 0, 5).unwrap().records;
     assert_eq!(node.move_to("d", "t"), ErrorCode::LogDirNotFound);
+
     node.throttle(Some("1"));
     for (index, dir) in [(1, "b"), (2, "c")] {
         assert_eq!(node.move_to(dir, "t"), ErrorCode::None);
         let described = node.describe();
-        let [current, future] = [0, index].map(|it| &described[it].topics[0].partitions[0]);
+        let [current, future] =
+            [0, index].map(|dir_index| &described[dir_index].topics[0].partitions[0]);
         assert_eq!(
             (current.is_future_key, future.is_future_key, future.offset_lag),
             (false, true, 10)
         );
         node.await_copy_in(dir);
     }
+
     assert_eq!(node.move_to("a", "t"), ErrorCode::None);
     node.await_only("a/t-0");
 
@@ -153,6 +158,7 @@ fn a_throttled_move_is_described_redirected_cancelled_and_finished() {
     node.throttle(None);
     node.await_only("b/t-0");
     assert_eq!(std::fs::read(node.dirs.path("b/t-0/unknown")).unwrap(), b"kept");
+
     assert!(node.broker.stop());
     let fetched = Node::start(node.dirs, &[]).client.fetch("t", 0, 5).unwrap();
     assert_eq!((fetched.log_start_offset, fetched.records), (5, records));
@@ -165,11 +171,12 @@ fn the_move_of_a_topic_with_the_longest_name_continues_after_a_crash() {
     node.throttle(Some("0"));
     node.move_to("b", &topic);
     node.await_copy_in("b");
+
     node.broker.kill();
     let mut node = Node::start(node.dirs, &[]);
     node.throttle(None);
     node.await_only(&format!("b/{topic}-0"));
-    assert_eq!(node.end(&topic), 10);
+    assert_eq!(node.high_watermark(&topic), 10);
 }
 
 #[test]
@@ -178,6 +185,7 @@ fn deleting_a_topic_removes_its_copy() {
     node.throttle(Some("1"));
     node.move_to("b", "t");
     node.await_copy_in("b");
+
     node.client.delete_topic("t");
     wait_until("both directories are gone", || node.directories().is_empty());
 }
@@ -190,33 +198,33 @@ fn a_failed_move_resumes_compaction_and_can_be_repeated() {
     let configs =
         [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
     node.client.create_topic("t", 1, &configs);
+
     let mut timestamp = now_ms();
     let mut await_compaction = |node: &mut Node| {
         let removed = || node.broker.metric("millrace_compaction_records_removed_total");
         let before = removed();
         wait_until("records are compacted", || {
             timestamp += 10;
-            let mut builder = BatchBuilder::new(BatchSpec::default());
-            builder.append(timestamp, Some(b"key"), Some(b"value"), &[]);
-            assert_eq!(
-                node.client.produce("t", 0, builder.build().unwrap()).unwrap().error_code,
-                0
-            );
+            node.client.append("t", 0, single_record(timestamp, Some(b"key"), Some(b"value")));
             removed() > before
         });
     };
+
     await_compaction(&mut node);
     node.await_only("a/t-0");
+
     let obstacle = node.dirs.path("a/t-0/subdirectory");
     std::fs::create_dir(&obstacle).unwrap();
     node.move_to("b", "t");
     node.broker.wait_for_log("the partition stays where it is");
     node.await_only("a/t-0");
     await_compaction(&mut node);
+
     std::fs::remove_dir(obstacle).unwrap();
     node.move_to("b", "t");
     node.await_only("b/t-0");
     await_compaction(&mut node);
+
     // KAFKA-19458: it also stayed paused after a move was redirected or cancelled.
     node.throttle(Some("100"));
     for dir in ["a", "c"] {
@@ -238,56 +246,57 @@ fn retention_continues_during_a_move() {
     let mut node = Node::with_topic("t");
     assert!(node.broker.stop());
     node = Node::start(node.dirs, &settings);
+
     node.throttle(Some("100"));
     node.move_to("b", "t");
     wait_until("the copy begins", || node.broker.metric("millrace_log_dir_move_bytes_total") > 0);
-    node.client.set_configs((TOPIC, "t"), &[("retention.ms", Some("1"))]);
+
+    node.client.set_configs(Resource::Topic("t"), &[("retention.ms", Some("1"))]);
     wait_until("the segment is deleted", || {
         !node.dirs.path("a/t-0/00000000000000000000.log").exists()
     });
+
     node.throttle(None);
     node.await_only("b/t-0");
-    assert!(
-        !node
-            .dirs
-            .tree()
-            .iter()
-            .any(|it| it.to_string_lossy().contains("t-0/00000000000000000000"))
-    );
-    assert_eq!(
-        node.client.produce("t", 0, batch(ProducerStamp::default(), ["x"])).unwrap().base_offset,
-        10
-    );
+    let is_deleted_segment =
+        |path: &Path| path.to_string_lossy().contains("t-0/00000000000000000000");
+    assert!(!node.dirs.tree().iter().any(|path| is_deleted_segment(path)));
+    let produced = node.client.produce("t", 0, batch(ProducerStamp::default(), ["x"])).unwrap();
+    assert_eq!(produced.base_offset, 10);
 }
 
 #[test]
-fn what_an_interrupted_move_of_kafka_leaves_is_resolved_by_the_metadata() {
+fn the_metadata_resolves_a_move_that_kafka_left_unfinished() {
     const FUTURE: &str = "t-0.0123456789abcdef0123456789abcdef-future";
     let restart = |node: Node, change: &dyn Fn(&Dirs)| {
         assert!(node.broker.stop());
         change(&node.dirs);
         let mut node = Node::start(node.dirs, &[]);
-        assert_eq!(node.end("t"), 10);
+        assert_eq!(node.high_watermark("t"), 10);
         node
     };
+
     let node = restart(Node::with_topic("t"), &|dirs| {
         std::fs::create_dir(dirs.path("b").join(FUTURE)).unwrap();
     });
     node.await_only("b/t-0");
+
     // KAFKA-16082: the copy is in the partition's own log directory.
     let node = restart(node, &|dirs| std::fs::create_dir(dirs.path("b").join(FUTURE)).unwrap());
     node.await_only("b/t-0");
+
     // The controller has accepted the new directory, and the old one is gone.
     let node = restart(node, &|dirs| {
         std::fs::rename(dirs.path("b/t-0"), dirs.path("b").join(FUTURE)).unwrap();
     });
     node.await_only("b/t-0");
+
     // Kafka has crashed between its two renames.
     let node = restart(node, &|dirs| {
         dirs.copy("b/t-0", "a/t-0");
-        let is_own =
+        let is_shutdown_state =
             |path: &str| path.contains("millrace-shard") || path.ends_with("cleanshutdown");
-        for path in dirs.tree().iter().filter(|it| is_own(&it.to_string_lossy())) {
+        for path in dirs.tree().iter().filter(|path| is_shutdown_state(&path.to_string_lossy())) {
             std::fs::remove_file(path).unwrap();
         }
     });
@@ -300,21 +309,24 @@ fn what_an_interrupted_move_of_kafka_leaves_is_resolved_by_the_metadata() {
 fn cordoned_directories_take_no_replicas() {
     let file = |cordoned| format!("log.dirs=a,b\ncordoned.log.dirs={cordoned}");
     assert_eq!(
-        ["b", "typo"].map(|it| millrace::decoders::server_properties(&file(it))),
+        ["b", "typo"].map(|cordoned| millrace::decoders::server_properties(&file(cordoned))),
         [true, false]
     );
+
     let mut node = Node::start(Dirs::new(), &["--set", "cordoned.log.dirs=*"]);
     assert_eq!(node.try_create(1, None), ErrorCode::InvalidReplicationFactor.code());
     assert_eq!(node.try_create(-1, Some(1)), ErrorCode::InvalidReplicaAssignment.code());
-    let two = format!("{},{}/", node.dirs.path("a").display(), node.dirs.path("b").display());
-    for wrong in ["/typo", &format!("*,{two}")] {
-        let response = node.client.alter_configs((BROKER, "1"), &[(CORDONED, Some(wrong))]);
+
+    let a_and_b = format!("{},{}/", node.dirs.path("a").display(), node.dirs.path("b").display());
+    for wrong in ["/typo", &format!("*,{a_and_b}")] {
+        let response = node.client.alter_configs(Resource::Broker("1"), &[(CORDONED, Some(wrong))]);
         assert_eq!(response.error_code, ErrorCode::InvalidRequest.code());
     }
-    node.client.set_configs((BROKER, "1"), &[(CORDONED, Some(&two))]);
+
+    node.client.set_configs(Resource::Broker("1"), &[(CORDONED, Some(&a_and_b))]);
     node.client.create_topic("t", 6, &[]);
     let described: Vec<_> =
-        node.describe().iter().map(|it| (it.is_cordoned, it.topics.len())).collect();
+        node.describe().iter().map(|dir| (dir.is_cordoned, dir.topics.len())).collect();
     assert_eq!(described, [(true, 0), (true, 0), (false, 1)]);
     assert_eq!(node.move_to("a", "t"), ErrorCode::InvalidReplicaAssignment);
 }
@@ -325,23 +337,23 @@ fn drain_empties_a_log_directory_that_can_then_be_removed() {
     node.move_to("c", "t");
     node.await_only("c/t-0");
     node.client.create_topic("many", 11, &[]);
+
     assert!(
         String::from_utf8_lossy(&node.drain("d", &[]).stderr).contains("its log directories are")
     );
     assert!(node.drain("c", &[]).status.success());
     assert!(!node.describe()[2].is_cordoned);
+
     let output = node.drain("c", &["--execute"]);
     assert!(
         String::from_utf8_lossy(&output.stdout).contains("4 of 4 partitions moved"),
         "{output:?}"
     );
     assert!(matches!(&node.describe()[2], dir if dir.is_cordoned && dir.topics.is_empty()));
+
     assert!(node.broker.stop());
     let broker = node.dirs.start(&NAMES[..2]);
-    assert_eq!(
-        Connection::open(broker.address).unwrap().fetch("t", 0, 0).unwrap().high_watermark,
-        10
-    );
+    assert_eq!(broker.connect().fetch("t", 0, 0).unwrap().high_watermark, 10);
     assert_eq!(broker.metric("millrace_partitions_offline"), 0);
 }
 
@@ -352,10 +364,12 @@ fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
     let [mut second, mut third] =
         [(); 2].map(|()| Node::start(Dirs::new(), &["--join", &address.to_string()]));
     first.broker.wait_for_log("quorum voters: 1, 2, 3");
-    wait_until("all serve", || first.client.metadata().unwrap().brokers.len() == 3);
+    wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
+
     replicas::create(address, &[2, 1]);
     replicas::await_state(third.broker.address, 2, 2);
     assert_eq!(third.move_to("b", replicas::TOPIC), ErrorCode::ReplicaNotAvailable);
+
     for dir in ["b", "c"] {
         replicas::produce(second.broker.address, &batch(ProducerStamp::default(), ["x"; 5]));
         for node in [&mut first, &mut second] {
@@ -363,17 +377,20 @@ fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
             node.await_only(&format!("{dir}/placed-0"));
         }
     }
-    third.client.set_configs((BROKER, "3"), &[(CORDONED, Some("*"))]);
+
+    third.client.set_configs(Resource::Broker("3"), &[(CORDONED, Some("*"))]);
     wait_until("broker 3 takes no replicas", || {
         first.try_create(-1, Some(3)) == ErrorCode::InvalidReplicaAssignment.code()
     });
     assert_eq!(first.try_create(3, None), ErrorCode::InvalidReplicationFactor.code());
+
     first.throttle(Some("0"));
     assert_eq!(first.move_to("a", replicas::TOPIC), ErrorCode::None);
     // The leader changes only if the controller knows that the replica is in the lost directory.
     std::fs::rename(second.dirs.path("c"), second.dirs.path("unmounted")).unwrap();
     replicas::await_state(address, 1, 1);
-    wait_until("the new leader has all records", || first.end(replicas::TOPIC) == 10);
+    wait_until("the new leader has all records", || first.high_watermark(replicas::TOPIC) == 10);
+
     // KAFKA-8001 and KAFKA-20961: an election stalled a move, and an epoch without records was lost.
     first.throttle(None);
     first.await_only("a/placed-0");
@@ -390,11 +407,13 @@ fn a_copy_drops_what_the_replica_truncates_during_the_move() {
         "--set=unclean.leader.election.enable=true",
     ];
     let mut first = Node::start(Dirs::new(), &settings);
-    let (address, seed) = (first.broker.address, first.broker.address.to_string());
+    let address = first.broker.address;
+    let seed = address.to_string();
     let [mut mover, other] =
         [(); 2].map(|()| Node::start(Dirs::new(), &[&["--join", &seed], &settings[..]].concat()));
     first.broker.wait_for_log("quorum voters: 1, 2, 3");
-    wait_until("all serve", || first.client.metadata().unwrap().brokers.len() == 3);
+    wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
+
     mover.move_to("a", replicas::TOPIC);
     replicas::create(address, &[2, 3]);
     first.throttle(Some("10000"));
@@ -408,6 +427,7 @@ fn a_copy_drops_what_the_replica_truncates_during_the_move() {
     mover.await_copy_in("b");
     let copy = mover.dirs.path(&mover.directories()[1]);
     wait_until("the segment is copied", || copy.join("zeros").exists());
+
     mover.broker.signal("STOP");
     other.broker.signal("CONT");
     replicas::await_state(address, 3, 1);

@@ -11,7 +11,7 @@ use millrace_net::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
 use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use millrace_net::messages::describe_configs::DescribeConfigsRequest;
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
@@ -26,8 +26,8 @@ use tempfile::TempDir;
 
 use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    self, Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, batch, fetch_request, metrics,
-    now_ms, produce_request, wait_until,
+    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, batch, fetch_request, now_ms,
+    produce_request, wait_until,
 };
 
 const MIB: u64 = 1 << 20;
@@ -41,8 +41,8 @@ struct Node {
 impl Node {
     fn start(arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let own = ["--set", "millrace.memory.bytes=134217728", "--admin", "127.0.0.1:0"];
-        let broker = Broker::start(directory.path(), &[&own, arguments].concat());
+        let memory = ["--set", "millrace.memory.bytes=134217728"];
+        let broker = Broker::start(directory.path(), &[&memory, arguments].concat());
         Self { broker, _directory: directory }
     }
 
@@ -53,7 +53,7 @@ impl Node {
     }
 
     fn connect(&self) -> Connection {
-        Connection::open(self.broker.address).unwrap()
+        self.broker.connect()
     }
 
     /// Opens a connection that sends `bytes` and reads nothing.
@@ -63,17 +63,12 @@ impl Node {
         stream
     }
 
-    fn sample(&self, series: &str) -> u64 {
-        let text = metrics(&self.broker.admin());
-        text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).expect(series)
-    }
-
     fn backpressure(&self, resource: &str) -> u64 {
-        self.sample(&format!("millrace_backpressure_total{{resource=\"{resource}\"}}"))
+        self.broker.sample(&format!("millrace_backpressure_total{{resource=\"{resource}\"}}"))
     }
 
     fn reserved(&self, budget: &str) -> u64 {
-        self.sample(&format!("millrace_memory_reserved_bytes{{budget=\"{budget}\"}}"))
+        self.broker.sample(&format!("millrace_memory_reserved_bytes{{budget=\"{budget}\"}}"))
     }
 
     fn await_coordinators(&self) {
@@ -204,7 +199,7 @@ fn stalled_senders_do_not_block_other_producers() {
     wait_until("the stalled senders wait", || node.backpressure("request_memory") >= 280);
 
     let mut connection = node.connect();
-    assert_eq!(connection.produce(TOPIC, 0, plain(1_000_000)).unwrap().error_code, 0);
+    connection.append(TOPIC, 0, plain(1_000_000));
     let closed = node.broker.metric("millrace_connections_stalled_closed_total");
     assert!(closed < 100, "the producer waited for {closed} stalled senders");
     node.broker.wait_for_log("sends a request too slowly");
@@ -215,8 +210,9 @@ fn queued_socket_bytes(address: SocketAddr) -> u64 {
     let local = format!(":{:04X}", address.port());
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let own = rows.filter(|row| row[1].ends_with(&local));
-    own.map(|row| u64::from_str_radix(&row[4][..8], 16).unwrap()).sum()
+    // Column 1 is the local address, and column 4 starts with the size of the send queue.
+    let broker_rows = rows.filter(|row| row[1].ends_with(&local));
+    broker_rows.map(|row| u64::from_str_radix(&row[4][..8], 16).unwrap()).sum()
 }
 
 #[test]
@@ -259,15 +255,10 @@ fn equal_metadata_requests_share_a_response_until_the_image_changes() {
 #[test]
 fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients() {
     let node = Node::with_topic("1", 1);
-    let resource = DescribeConfigsResource {
-        resource_type: support::BROKER,
-        resource_name: "1".to_owned(),
-        configuration_keys: None,
-    };
     let request = DescribeConfigsRequest {
-        resources: vec![resource],
         include_synonyms: true,
         include_documentation: true,
+        ..Resource::Broker("1").describe_request(None)
     };
     let frames = request_frame(&request, 4, 0, None).repeat(20);
     let _unread: Vec<_> = (0..100).map(|_| node.send_only(&frames)).collect();

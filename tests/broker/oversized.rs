@@ -11,7 +11,7 @@ use millrace_net::messages::list_groups::ListGroupsRequest;
 use millrace_net::{ErrorCode, Request};
 use millrace_wire::field::STRING_BYTES_MAX;
 
-use crate::support::{Broker, Connection, wait_until};
+use crate::support::{Broker, Connection, Resource, wait_until};
 
 fn longest() -> String {
     "x".repeat(STRING_BYTES_MAX)
@@ -19,11 +19,12 @@ fn longest() -> String {
 
 /// Sends a request on a new connection.
 fn call<R: Request>(broker: &Broker, request: &R, version: i16) -> std::io::Result<R::Response> {
-    Connection::open(broker.address).expect("the broker is up").request(request, version)
+    broker.connect().request(request, version)
 }
 
-fn describe_configs(resource_type: i8, name: &str, count: usize) -> DescribeConfigsRequest {
-    let resource_name = name.to_owned();
+/// Builds a request that names the same resource `count` times.
+fn describe_configs(resource: Resource<'_>, count: usize) -> DescribeConfigsRequest {
+    let (resource_type, resource_name) = resource.type_and_name();
     let resource = DescribeConfigsResource { resource_type, resource_name, ..Default::default() };
     DescribeConfigsRequest { resources: vec![resource; count], ..Default::default() }
 }
@@ -46,7 +47,8 @@ fn an_error_that_quotes_the_longest_string_is_returned() {
         assert!(results[1].error_message.as_ref().unwrap().contains("retention.ms"));
     }
 
-    let results = call(&broker, &describe_configs(2, &longest(), 1), 1).unwrap().results;
+    let results =
+        call(&broker, &describe_configs(Resource::Topic(&longest()), 1), 1).unwrap().results;
     assert_eq!(results[0].error_code, ErrorCode::InvalidTopicException.code());
 }
 
@@ -88,6 +90,7 @@ fn a_request_that_would_multiply_its_size_loses_only_its_connection() {
         ListGroupsRequest { states_filter: vec![String::new(); 20_000], ..Default::default() };
     assert!(call(&broker, &list, 4).is_err());
 
-    assert!(call(&broker, &describe_configs(32, "g", 103), 4).is_err());
-    assert_eq!(call(&broker, &describe_configs(32, "g", 102), 4).unwrap().results.len(), 102);
+    let describe_group = |count| call(&broker, &describe_configs(Resource::Group("g"), count), 4);
+    assert!(describe_group(103).is_err());
+    assert_eq!(describe_group(102).unwrap().results.len(), 102);
 }

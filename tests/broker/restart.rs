@@ -6,13 +6,14 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::{
-    Broker, Connection, PRODUCE_VERSION, batch, produce_request, wait_until, wanted,
-};
 use bytes::Bytes;
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::produce::ProduceRequest;
+
+use crate::support::{
+    Broker, Connection, PRODUCE_VERSION, Resource, batch, env_or, produce_request, wait_until,
+};
 
 /// Partitions in the second test.
 const PARTITIONS: i32 = 1_000;
@@ -22,123 +23,138 @@ const BATCH_BYTES: u64 = 900 << 10;
 /// The startup times that a client measured.
 #[derive(Debug)]
 #[allow(dead_code, reason = "printed")]
-struct Seen {
+struct StartupTimes {
     api_versions: Duration,
     metadata: Duration,
     fetch: Duration,
 }
 
 /// Starts a broker and sends ApiVersions, Metadata and a fetch from the middle of partition 0.
-fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, Seen) {
-    let began = Instant::now();
+fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, StartupTimes) {
+    let started = Instant::now();
     let broker = Broker::start(dir, &[]);
-    let mut connection = Connection::open(broker.address).expect("it listens");
+    let mut connection = broker.connect();
     if let Err(error) = connection.request(&ApiVersionsRequest::default(), 0) {
-        panic!("{error}: no answer from a broker that said {:#?}", broker.said());
+        panic!("{error}; the broker's log: {:#?}", broker.log_lines());
     }
-    let api_versions = began.elapsed();
-    connection.metadata().expect("a response");
-    let metadata = began.elapsed();
-    let fetched = connection.fetch(topic, 0, offset).expect("a response");
-    assert_eq!(fetched.error_code, 0, "at {offset} of a broker that said {:#?}", broker.said());
+    let api_versions = started.elapsed();
+
+    connection.metadata().unwrap();
+    let metadata = started.elapsed();
+
+    let fetched = connection.fetch(topic, 0, offset).unwrap();
+    assert_eq!(
+        fetched.error_code,
+        0,
+        "offset {offset}; the broker's log: {:#?}",
+        broker.log_lines()
+    );
     assert!(fetched.records.is_some_and(|records| !records.is_empty()), "nothing at {offset}");
-    (broker, Seen { api_versions, metadata, fetch: began.elapsed() })
+    (broker, StartupTimes { api_versions, metadata, fetch: started.elapsed() })
 }
 
 /// Produces `mib` MiB to partition 0 with several batches in flight, and returns the number of records.
 fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
-    let value = Bytes::from(vec![7_u8; usize::try_from(BATCH_BYTES).expect("small")]);
+    let value = Bytes::from(vec![7_u8; usize::try_from(BATCH_BYTES).unwrap()]);
     let request = produce_request(topic, 0, batch(ProducerStamp::default(), [value]));
     let batches = ((mib << 20) / BATCH_BYTES).max(2);
-    let response = |connection: &mut Connection| {
-        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).expect("a response");
+    let await_ack = |connection: &mut Connection| {
+        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     };
+
     for sent in 0..batches {
         connection.send(&request, PRODUCE_VERSION).expect("the broker reads");
         if sent >= 4 {
-            response(connection);
+            await_ack(connection);
         }
     }
     for _ in 0..batches.min(4) {
-        response(connection);
+        await_ack(connection);
     }
-    i64::try_from(batches).expect("few")
+    i64::try_from(batches).unwrap()
 }
 
 /// Waits until a shard has written its checkpoint.
 fn wait_for_checkpoint(dir: &Path) {
     let newest = || {
-        let entries = std::fs::read_dir(dir).expect("the log dir").filter_map(Result::ok);
-        let is_one = |entry: &std::fs::DirEntry| {
+        let entries = std::fs::read_dir(dir).unwrap().filter_map(Result::ok);
+        let is_checkpoint = |entry: &std::fs::DirEntry| {
             entry.path().extension().is_some_and(|extension| extension == "checkpoint")
         };
-        let written = |entry: std::fs::DirEntry| entry.metadata().ok()?.modified().ok();
-        entries.filter(is_one).filter_map(written).max()
+        let modified = |entry: std::fs::DirEntry| entry.metadata().ok()?.modified().ok();
+        entries.filter(is_checkpoint).filter_map(modified).max()
     };
+
     let before = std::time::SystemTime::now();
-    wait_until("a checkpoint is written", || newest().is_some_and(|at| at > before));
+    wait_until("a checkpoint is written", || newest().is_some_and(|time| time > before));
 }
 
 #[test]
 fn a_start_after_a_kill_takes_as_long_with_much_data_as_with_little() {
-    let much = wanted("MILLRACE_RESTART_MIB", 256);
-    let mut seen = Vec::new();
-    for mib in [much / 50, much] {
-        let dir = tempfile::tempdir().expect("a directory");
+    let large_mib = env_or("MILLRACE_RESTART_MIB", 256);
+    let mut after_checkpoint = Vec::new();
+    for mib in [large_mib / 50, large_mib] {
+        let dir = tempfile::tempdir().unwrap();
         let broker = Broker::start(dir.path(), &[]);
-        let mut connection = Connection::open(broker.address).expect("it listens");
+        let mut connection = broker.connect();
         connection.create_topic("t", 1, &[]);
         let records = fill(&mut connection, "t", mib);
+
         broker.kill();
         let (broker, times) = start(dir.path(), "t", records / 2);
         println!("{mib} MiB in one partition, killed at once: {times:?}");
+
         // The tail that recovery must read now has the same size, however large the log is.
-        let mut connection = Connection::open(broker.address).expect("it listens");
+        let mut connection = broker.connect();
         fill(&mut connection, "t", 1);
         wait_for_checkpoint(dir.path());
         broker.kill();
         let (broker, times) = start(dir.path(), "t", records / 2);
         println!("{mib} MiB in one partition, killed after a checkpoint: {times:?}");
-        seen.push(times);
+        after_checkpoint.push(times);
+
         assert!(broker.stop());
         let (broker, times) = start(dir.path(), "t", records / 2);
         println!("{mib} MiB in one partition, stopped: {times:?}");
         drop(broker);
     }
-    let bound = seen[0].fetch * 4 + Duration::from_secs(2);
-    assert!(seen[1].fetch < bound, "{:?} is not as fast as {:?}", seen[1], seen[0]);
+
+    let bound = after_checkpoint[0].fetch * 4 + Duration::from_secs(2);
+    assert!(
+        after_checkpoint[1].fetch < bound,
+        "{:?} is not as fast as {:?}",
+        after_checkpoint[1],
+        after_checkpoint[0]
+    );
 }
 
 #[test]
 fn a_thousand_partitions_start_at_once() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let mut connection = Connection::open(broker.address).expect("it listens");
-    let began = Instant::now();
+    let mut connection = broker.connect();
+    let started = Instant::now();
     connection.create_topic("many", PARTITIONS, &[]);
-    println!("{PARTITIONS} partitions made in {:?}", began.elapsed());
+    println!("{PARTITIONS} partitions made in {:?}", started.elapsed());
+
     for partition in 0..PARTITIONS {
         let records = batch(ProducerStamp::default(), [[7_u8; 100]]);
-        let mut produced = None;
-        wait_until("the partition takes records", || {
-            let response =
-                connection.produce("many", partition, records.clone()).expect("answered");
-            produced = Some(response.error_code);
-            response.error_code == 0
-        });
-        assert_eq!(produced, Some(0));
+        connection.append_with_retries("many", partition, &records);
     }
     println!("one record in each: {} MiB", broker.memory_bytes() >> 20);
-    let began = Instant::now();
+
+    let started = Instant::now();
     assert!(broker.stop());
-    println!("stopped in {:?}", began.elapsed());
+    println!("stopped in {:?}", started.elapsed());
+
     for round in 0..3 {
         let (broker, times) = start(dir.path(), "many", 0);
         println!("{round}: stopped: {times:?}, {} MiB", broker.memory_bytes() >> 20);
         assert!(times.fetch < Duration::from_secs(5), "{times:?}");
         assert!(broker.stop());
     }
+
     for round in 0..3 {
         let (broker, _) = start(dir.path(), "many", 0);
         broker.kill();
@@ -152,43 +168,44 @@ fn a_thousand_partitions_start_at_once() {
 #[test]
 fn new_producers_are_refused_at_the_limit_until_the_periodic_check_expires_others() {
     const THROTTLING_QUOTA_EXCEEDED: i16 = 89;
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let broker =
         Broker::start(dir.path(), &["--set", "producer.id.expiration.check.interval.ms=20"]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
-    connection.set_configs((4, ""), &[("millrace.producer.ids.max", Some("1"))]);
+    connection.set_configs(Resource::AllBrokers, &[("millrace.producer.ids.max", Some("1"))]);
     let produce = |connection: &mut Connection, id| {
         let id = millrace_engine::ProducerId(id);
         let records = batch(ProducerStamp { id, epoch: 0, base_sequence: 0 }, ["x"]);
-        connection.produce("t", 0, records).expect("served").error_code
+        connection.produce("t", 0, records).unwrap().error_code
     };
+
     assert_eq!(produce(&mut connection, 1), 0);
     assert_eq!(produce(&mut connection, 2), THROTTLING_QUOTA_EXCEEDED);
-    let is_logged = || broker.said().iter().any(|line| line.contains("t-0: the partition tracks"));
-    crate::support::wait_until("the limit is logged", is_logged);
-    connection.set_configs((4, ""), &[("producer.id.expiration.ms", Some("1"))]);
-    crate::support::wait_until("the first producer expires", || produce(&mut connection, 2) == 0);
+    broker.wait_for_log("t-0: the partition tracks");
+
+    connection.set_configs(Resource::AllBrokers, &[("producer.id.expiration.ms", Some("1"))]);
+    wait_until("the first producer expires", || produce(&mut connection, 2) == 0);
 }
 
 #[test]
 fn a_start_after_a_kill_logs_what_recovery_did_and_one_after_a_stop_does_not() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let start = || Broker::start(dir.path(), &["--shards", "1"]);
     let broker = start();
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
+    let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
     let records = batch(ProducerStamp::default(), ["x"]);
-    assert_eq!(connection.produce("t", 0, records).expect("served").error_code, 0);
+    connection.append("t", 0, records);
+
     broker.kill();
     let broker = start();
     for expected in ["was not clean; recovering 1 partitions", "nothing was truncated"] {
-        crate::support::wait_until(expected, || {
-            broker.said().iter().any(|line| line.contains(expected))
-        });
+        broker.wait_for_log(expected);
     }
+
     assert!(broker.stop());
     let broker = start();
-    assert!(!broker.said().iter().any(|line| line.contains("recover")));
+    assert!(!broker.has_logged("recover"));
     assert!(broker.stop());
 }

@@ -6,19 +6,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{BROKER, Broker, Connection};
-use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use crate::support::{ANY_PORT, Broker, MILLRACE, Resource};
 
 /// Exit status for a configuration that is refused.
 const EXIT_CONFIG: i32 = 78;
 
 fn millrace(dir: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+    let mut command = Command::new(MILLRACE);
     command.current_dir(dir).args(["serve", "--admin", ""]);
     command
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -28,20 +27,26 @@ fn an_unknown_authorizer_stops_startup_before_files_are_created() {
     let file = dir.path().join("server.properties");
     let class = "com.example.OwnAuthorizer";
     std::fs::write(&file, format!("log.dirs=made\nauthorizer.class.name={class}\n")).unwrap();
-    let ended = millrace(dir.path()).arg("--config").arg(&file).output().unwrap();
-    assert_eq!(ended.status.code(), Some(EXIT_CONFIG), "{}", said(&ended));
-    assert!(said(&ended).contains("authorizer.class.name = 'com.example"), "{}", said(&ended));
+
+    let output = millrace(dir.path()).arg("--config").arg(&file).output().unwrap();
+    assert_eq!(output.status.code(), Some(EXIT_CONFIG), "{}", stderr(&output));
+    assert!(
+        stderr(&output).contains("authorizer.class.name = 'com.example"),
+        "{}",
+        stderr(&output)
+    );
     assert!(!dir.path().join("made").exists());
 }
 
 #[test]
 fn a_port_in_use_is_reported_with_a_remedy_before_files_are_created() {
     let dir = tempfile::tempdir().unwrap();
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = std::net::TcpListener::bind(ANY_PORT).unwrap();
     let address = taken.local_addr().unwrap();
-    let ended = millrace(dir.path()).args(["--listen", &address.to_string()]).output().unwrap();
-    assert_eq!(ended.status.code(), Some(1), "{}", said(&ended));
-    let last = said(&ended).lines().last().unwrap_or_default().to_owned();
+
+    let output = millrace(dir.path()).args(["--listen", &address.to_string()]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    let last = stderr(&output).lines().last().unwrap_or_default().to_owned();
     assert!(last.contains(&address.to_string()) && last.contains("--listen 127.0.0.1:"), "{last}");
     assert!(!dir.path().join("data").exists());
 }
@@ -52,11 +57,13 @@ fn a_non_utf8_environment_variable_matters_only_if_it_is_a_setting() {
     let latin1 = OsStr::from_bytes(b"M\xFCller");
     // The last flag ends the start once the environment has been read.
     let run = |name| millrace(dir.path()).env(name, latin1).args(["--set", "no=1"]).output();
-    let others = said(&run("COMPANY").unwrap());
-    assert!(others.contains("no (flag): unknown setting"), "{others}");
-    let ours = said(&run("KAFKA_BROKER_RACK").unwrap());
-    assert!(ours.contains("environment variable KAFKA_BROKER_RACK"), "{ours}");
-    assert!(!ours.contains("panicked"), "{ours}");
+
+    let unrelated = stderr(&run("COMPANY").unwrap());
+    assert!(unrelated.contains("no (flag): unknown setting"), "{unrelated}");
+
+    let setting = stderr(&run("KAFKA_BROKER_RACK").unwrap());
+    assert!(setting.contains("environment variable KAFKA_BROKER_RACK"), "{setting}");
+    assert!(!setting.contains("panicked"), "{setting}");
 }
 
 /// The values on the right are those of Apache Kafka 4.3.1 for the same file.
@@ -69,17 +76,13 @@ fn a_utf16_file_is_read_and_its_values_are_reported_as_in_kafka() {
                 listener.name.plaintext.max.connections=50\r\n";
     let units = text.encode_utf16().flat_map(u16::to_le_bytes);
     std::fs::write(&file, [0xFF, 0xFE].into_iter().chain(units).collect::<Vec<u8>>()).unwrap();
-    let config = file.to_str().expect("a temporary folder's name is text");
+
+    let config = file.to_str().unwrap();
     let broker = Broker::start(&dir.path().join("data"), &["--config", config]);
-    let mut connection = Connection::open(broker.address).unwrap();
-    let resource = DescribeConfigsResource {
-        resource_type: BROKER,
-        resource_name: "1".to_owned(),
-        configuration_keys: None,
-    };
-    let request =
-        DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
+    let mut connection = broker.connect();
+    let request = Resource::Broker("1").describe_request(None);
     let configs = connection.request(&request, 4).unwrap().results.remove(0).configs;
+
     for (name, value) in [
         ("num.partitions", "7"),
         ("auto.create.topics.enable", "true"),

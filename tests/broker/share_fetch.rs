@@ -9,9 +9,6 @@ use millrace_client::share::Acknowledgement::{self, Accept, Reject, Release};
 use millrace_client::share::{ShareOutcome, ShareSession};
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerStamp};
 use millrace_net::ErrorCode;
-use millrace_net::messages::alter_client_quotas::{
-    AlterClientQuotasRequest, EntityData, EntryData, OpData,
-};
 use millrace_net::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
@@ -26,10 +23,12 @@ use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use millrace_wire::Uuid;
 
-use crate::support::{self, BROKER, Broker, Connection, batch, now_ms, replicas, wait_until};
+use crate::support::{
+    Broker, Connection, Resource, batch, now_ms, replicas, wait_until, with_settings,
+};
 
 pub(crate) const GROUP: &str = "workers";
-const GROUP_CONFIG: (i8, &str) = (32, GROUP);
+const GROUP_CONFIG: Resource<'_> = Resource::Group(GROUP);
 const TOPIC: &str = "jobs";
 
 pub(crate) fn initialization(
@@ -50,14 +49,22 @@ pub(crate) fn create_queue(admin: &mut Connection, partitions: i32, start_offset
     initialize(admin, TOPIC, partitions, start_offset)
 }
 
+/// Initializes the group's state in an existing topic, and returns the topic's id.
 fn initialize(admin: &mut Connection, topic: &str, partitions: i32, start_offset: i64) -> Uuid {
     let metadata =
         admin.request(&MetadataRequest { topics: None, ..Default::default() }, 12).unwrap();
-    let id = metadata.topics.iter().find(|it| it.name.as_deref() == Some(topic)).unwrap().topic_id;
+    let id = metadata
+        .topics
+        .iter()
+        .find(|candidate| candidate.name.as_deref() == Some(topic))
+        .unwrap()
+        .topic_id;
+
+    // The lookup creates the share coordinator's topic.
     let coordinator_keys = vec![format!("{GROUP}:{id}:0")];
-    admin
-        .request(&FindCoordinatorRequest { key_type: 2, coordinator_keys, ..Default::default() }, 6)
-        .unwrap();
+    let find = FindCoordinatorRequest { key_type: 2, coordinator_keys, ..Default::default() };
+    admin.request(&find, 6).unwrap();
+
     for partition in 0..partitions {
         wait_until("the state is initialized", || {
             let response = admin.request(&initialization(id, partition, start_offset), 0).unwrap();
@@ -68,11 +75,9 @@ fn initialize(admin: &mut Connection, topic: &str, partitions: i32, start_offset
 }
 
 fn start(dir: &Path, settings: &[&str]) -> (Broker, Connection) {
-    let settings = settings.iter().chain(&["share.coordinator.state.topic.num.partitions=1"]);
-    let arguments =
-        settings.flat_map(|it| ["--set", it]).chain(["--shards", "2", "--admin", "127.0.0.1:0"]);
-    let broker = Broker::start(dir, &arguments.collect::<Vec<_>>());
-    let admin = Connection::open(broker.address).unwrap();
+    let settings = [settings, &["share.coordinator.state.topic.num.partitions=1"]].concat();
+    let broker = Broker::start(dir, &with_settings(&["--shards", "2"], &settings));
+    let admin = broker.connect();
     (broker, admin)
 }
 
@@ -84,9 +89,10 @@ fn join(dir: &Path, first: &Broker) -> Broker {
 
 fn produce(admin: &mut Connection, partition: i32, count: usize, size: usize) {
     let records = batch(ProducerStamp::default(), vec![vec![b'x'; size]; count]);
-    assert_eq!(admin.produce(TOPIC, partition, records).unwrap().error_code, 0);
+    admin.append(TOPIC, partition, records);
 }
 
+/// A member of the share group.
 struct Worker {
     connection: Connection,
     session: ShareSession,
@@ -99,7 +105,7 @@ impl Worker {
         let mut session = ShareSession::new(GROUP, id);
         session.assign((0..partitions).map(|index| (topic, index)));
         session.max_wait_ms = 600_000;
-        Self { connection: Connection::open(broker.address).unwrap(), session, topic }
+        Self { connection: broker.connect(), session, topic }
     }
 
     fn send(&mut self) {
@@ -118,9 +124,8 @@ impl Worker {
 
     /// Fetches once from the loaded share partitions, without waiting for records.
     fn poll(&mut self) -> ShareOutcome {
-        self.connection
-            .send(&ShareFetchRequest { min_bytes: 0, ..self.session.fetch_request() }, 2)
-            .unwrap();
+        let request = ShareFetchRequest { min_bytes: 0, ..self.session.fetch_request() };
+        self.connection.send(&request, 2).unwrap();
         self.receive()
     }
 
@@ -135,15 +140,16 @@ impl Worker {
 /// Returns the acquired ranges, and checks that the response has exactly the batches that they need.
 fn ranges(outcome: &ShareOutcome) -> Vec<(i64, i64, i16)> {
     assert_eq!(outcome.errors, []);
-    for it in &outcome.deliveries {
-        let batches: Vec<_> = BatchIter::new(&it.records)
-            .map(|it| it.header.base_offset.0..it.header.next_offset().0)
+    for delivery in &outcome.deliveries {
+        let batches: Vec<_> = BatchIter::new(&delivery.records)
+            .map(|batch| batch.header.base_offset.0..batch.header.next_offset().0)
             .collect();
-        assert!(batches[0].contains(&it.acquired[0].first_offset));
-        assert!(batches.last().unwrap().contains(&it.acquired.last().unwrap().last_offset));
+        assert!(batches[0].contains(&delivery.acquired[0].first_offset));
+        assert!(batches.last().unwrap().contains(&delivery.acquired.last().unwrap().last_offset));
     }
-    let acquired = outcome.deliveries.iter().flat_map(|it| &it.acquired);
-    acquired.map(|it| (it.first_offset, it.last_offset, it.delivery_count)).collect()
+
+    let acquired = outcome.deliveries.iter().flat_map(|delivery| &delivery.acquired);
+    acquired.map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
 }
 
 #[test]
@@ -152,25 +158,32 @@ fn a_record_wakes_one_of_many_waiting_workers() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &[]);
     let topic = create_queue(&mut admin, 1, 0);
+
     let mut workers: Vec<_> =
         (0..WORKERS).map(|id| Worker::new(&broker, &id.to_string(), topic, 1)).collect();
     for worker in &mut workers {
-        (worker.session.max_records, worker.session.is_record_limit) = (1, true);
+        worker.session.max_records = 1;
+        worker.session.is_record_limit = true;
         worker.poll();
         worker.send();
     }
     assert_eq!(broker.metric("millrace_fetch_waiters"), 1);
-    (0..WORKERS / 3).for_each(|_| produce(&mut admin, 0, 3, 10));
-    let mut offsets: Vec<_> = workers.iter_mut().flat_map(|it| ranges(&it.receive())).collect();
+
+    for _ in 0..WORKERS / 3 {
+        produce(&mut admin, 0, 3, 10);
+    }
+    let mut offsets: Vec<_> =
+        workers.iter_mut().flat_map(|worker| ranges(&worker.receive())).collect();
     offsets.sort_unstable();
-    assert!(offsets.into_iter().eq((0..WORKERS as i64).map(|at| (at, at, 1))));
+    assert!(offsets.into_iter().eq((0..WORKERS as i64).map(|offset| (offset, offset, 1))));
     let woken = broker.metric("millrace_share_fetches_woken_total");
     assert!((WORKERS / 2..2 * WORKERS).contains(&woken), "{woken} wake-ups");
+
     drop(workers);
     wait_until("the group's memory is freed", || {
         ["sessions", "partitions"]
             .iter()
-            .all(|it| broker.metric(&format!("millrace_share_{it}")) == 0)
+            .all(|gauge| broker.metric(&format!("millrace_share_{gauge}")) == 0)
     });
 }
 
@@ -180,21 +193,25 @@ fn confirmed_acknowledgements_and_the_latest_offset_survive_kills_and_pruning() 
     let (broker, mut admin) = start(dir.path(), &[]);
     let topic = create_queue(&mut admin, 1, -1);
     produce(&mut admin, 0, 2, 10);
+
     let mut worker = Worker::new(&broker, "a", topic, 1);
     assert_eq!(ranges(&worker.poll()), []);
     produce(&mut admin, 0, 6, 10);
     assert_eq!(worker.fetch(), [(2, 7, 1)]);
+
     broker.kill();
     let (broker, mut admin) =
         start(dir.path(), &["share.coordinator.state.topic.prune.interval.ms=20"]);
     let mut worker = Worker::new(&broker, "a", topic, 1);
     assert_eq!(worker.fetch(), [(2, 7, 1)]);
+
     worker.ack(3..5, Accept);
     worker.ack(6..8, Release);
     wait_until("the state is pruned", || {
         admin.fetch("__share_group_state", 0, 4).unwrap().error_code
             == ErrorCode::OffsetOutOfRange.code()
     });
+
     broker.kill();
     let (broker, _) = start(dir.path(), &[]);
     assert_eq!(Worker::new(&broker, "a", topic, 1).fetch(), [(2, 2, 1), (5, 5, 1), (6, 7, 2)]);
@@ -205,11 +222,17 @@ fn a_backlog_of_small_and_large_batches_in_several_segments_is_delivered_in_orde
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &[]);
     let topic = create_queue(&mut admin, 1, 0);
-    (0..400).for_each(|index| produce(&mut admin, 0, 3, if index % 50 < 4 { 30_000 } else { 200 }));
-    let (mut worker, mut next) = (Worker::new(&broker, "a", topic, 1), 0);
-    (worker.session.max_records, worker.session.max_bytes) = (70, 300_000);
+    for index in 0..400 {
+        let size = if index % 50 < 4 { 30_000 } else { 200 };
+        produce(&mut admin, 0, 3, size);
+    }
+
+    let mut worker = Worker::new(&broker, "a", topic, 1);
+    let mut next = 0;
+    worker.session.max_records = 70;
+    worker.session.max_bytes = 300_000;
     while next < 1200 {
-        worker.session.is_record_limit ^= true;
+        worker.session.is_record_limit = !worker.session.is_record_limit;
         for (first, last, count) in worker.fetch() {
             assert_eq!((first, count), (next, 1));
             worker.session.acknowledge((topic, 0), first..=last, Accept);
@@ -229,11 +252,18 @@ fn partitions_take_turns_and_a_forgotten_one_still_takes_acknowledgements() {
         produce(&mut admin, partition, 1, 10);
         assert_eq!(worker.fetch(), [(0, 0, 1)]);
     }
-    (0..3).for_each(|partition| produce(&mut admin, partition, 9, 10));
-    (worker.session.max_records, worker.session.is_record_limit) = (1, true);
-    let served: Vec<_> =
-        (0..3).flat_map(|_| worker.poll().deliveries).map(|it| it.partition.1).collect();
+
+    for partition in 0..3 {
+        produce(&mut admin, partition, 9, 10);
+    }
+    worker.session.max_records = 1;
+    worker.session.is_record_limit = true;
+    let served: Vec<_> = (0..3)
+        .flat_map(|_| worker.poll().deliveries)
+        .map(|delivery| delivery.partition.1)
+        .collect();
     assert_eq!(served, [0, 1, 2]);
+
     worker.session.assign([]);
     worker.session.acknowledge((topic, 1), 0..=1, Accept);
     let outcome = worker.poll();
@@ -246,13 +276,17 @@ fn the_group_follows_deleted_records_and_a_deleted_topic_ends_its_fetches() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &["group.share.partition.max.record.locks=100"]);
     let topic = create_queue(&mut admin, 1, 0);
-    (0..2).for_each(|_| produce(&mut admin, 0, 100, 1));
+    for _ in 0..2 {
+        produce(&mut admin, 0, 100, 1);
+    }
     let [mut one, mut other] = ["a", "b"].map(|id| Worker::new(&broker, id, topic, 1));
     assert_eq!(one.fetch(), [(0, 99, 1)]);
+
     other.send();
     admin.delete_records(TOPIC, 0, 150);
     assert_eq!(ranges(&other.receive()), [(150, 199, 1)]);
     one.ack(0..100, Accept);
+
     one.send();
     admin.delete_topic(TOPIC);
     assert!(matches!(
@@ -267,24 +301,25 @@ fn a_session_serves_any_connection_and_ends_with_the_one_that_opened_it() {
     let (broker, mut admin) = start(dir.path(), &["group.share.max.share.sessions=2"]);
     let topic = create_queue(&mut admin, 1, 0);
     produce(&mut admin, 0, 6, 10);
+
     let [mut one, mut other, mut third] =
         ["a", "b", "c"].map(|id| Worker::new(&broker, id, topic, 1));
     one.fetch();
     other.poll();
     third.session.max_wait_ms = 1;
     assert_eq!(third.poll().errors, [ErrorCode::ShareSessionLimitReached]);
+
     let mut earlier = Vec::new();
     for offset in 0..4 {
-        earlier.push(std::mem::replace(
-            &mut one.connection,
-            Connection::open(broker.address).unwrap(),
-        ));
+        earlier.push(std::mem::replace(&mut one.connection, broker.connect()));
         one.ack(offset..offset + 1, Accept);
     }
+
     drop(earlier);
     assert_eq!(other.fetch(), [(4, 5, 2)]);
     assert_eq!(one.poll().errors, [ErrorCode::ShareSessionNotFound]);
     assert_eq!(third.poll().errors, []);
+
     other.send();
     assert!(broker.stop());
 }
@@ -295,9 +330,11 @@ fn a_state_that_is_ahead_of_the_log_does_not_hide_new_records() {
     let (broker, mut admin) = start(dir.path(), &[]);
     let topic = create_queue(&mut admin, 1, 50);
     produce(&mut admin, 0, 2, 10);
+
     let mut worker = Worker::new(&broker, "a", topic, 1);
     worker.send();
     broker.wait_for_log("the group continues at offset 2");
+
     produce(&mut admin, 0, 2, 10);
     assert_eq!(ranges(&worker.receive()), [(2, 3, 1)]);
 }
@@ -311,13 +348,15 @@ fn a_fenced_leader_stops_delivering_although_nothing_is_acknowledged() {
     let _second = join(&dir.path().join("2"), &broker);
     replicas::create(broker.address, &[1, 2]);
     let topic_id = initialize(&mut admin, replicas::TOPIC, 1, 0);
+
     let records = batch(ProducerStamp::default(), vec![vec![b'x']; 2_000]);
     admin.produce(replicas::TOPIC, 0, records).unwrap();
     let mut worker = Worker::new(&broker, "a", topic_id, 1);
-    (worker.session.max_records, worker.session.is_record_limit) = (1, true);
+    worker.session.max_records = 1;
+    worker.session.is_record_limit = true;
     assert_eq!(worker.fetch(), [(0, 0, 1)]);
 
-    // A successor loads the state, and the leader does not hear of an election.
+    // A successor loads the state, and the leader does not learn of an election.
     let partitions = vec![read::PartitionData { partition: 0, leader_epoch: 100 }];
     let topics = vec![read::TopicData { topic_id, partitions }];
     admin.request(&ReadShareGroupStateRequest { group_id: GROUP.to_owned(), topics }, 0).unwrap();
@@ -332,14 +371,15 @@ fn the_lag_metric_counts_unfinished_records() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &["millrace.group.metrics.interval.ms=100"]);
     let topic = create_queue(&mut admin, 1, 0);
-    admin
-        .request(&FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() }, 0)
-        .unwrap();
+
+    let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
+    admin.request(&find, 0).unwrap();
     let partitions = vec![AlterShareGroupOffsetsRequestPartition::default()];
     let topics =
         vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.to_owned(), partitions }];
     let reset = AlterShareGroupOffsetsRequest { group_id: GROUP.to_owned(), topics };
     wait_until("the group exists", || admin.request(&reset, 0).unwrap().error_code == 0);
+
     let await_lag = |lag| {
         wait_until(&format!("the lag is {lag}"), || {
             broker.metric("millrace_consumer_group_lag") == lag
@@ -347,11 +387,13 @@ fn the_lag_metric_counts_unfinished_records() {
     };
     produce(&mut admin, 0, 10, 1);
     await_lag(10);
+
     let mut worker = Worker::new(&broker, "a", topic, 1);
     worker.fetch();
     worker.ack(0..2, Accept);
     worker.ack(5..8, Reject);
     await_lag(5);
+
     admin.delete_topic(TOPIC);
     await_lag(0);
 }
@@ -370,15 +412,18 @@ fn a_group_can_start_at_an_age() {
             ms.map(OffsetReset::ByDuration)
         );
     }
+
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &[]);
     let topic = create_queue(&mut admin, 1, -1);
     admin.set_configs(GROUP_CONFIG, &[("share.auto.offset.reset", Some("by_duration:PT1H"))]);
+
     let mut builder = BatchBuilder::new(BatchSpec::default());
     for minutes in [120, 30, 0] {
         builder.append(now_ms() - minutes * 60_000, None, None, &[]);
     }
     admin.produce(TOPIC, 0, builder.build().unwrap()).unwrap();
+
     assert_eq!(Worker::new(&broker, "a", topic, 1).fetch(), [(1, 2, 1)]);
 }
 
@@ -387,18 +432,9 @@ fn a_throttled_fetch_keeps_its_records() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &[]);
     let topic = create_queue(&mut admin, 1, 0);
-    let entity = vec![EntityData { entity_type: "client-id".to_owned(), entity_name: None }];
-    let ops = vec![OpData { key: "consumer_byte_rate".to_owned(), value: 1000.0, remove: false }];
-    admin
-        .request(
-            &AlterClientQuotasRequest {
-                entries: vec![EntryData { entity, ops }],
-                validate_only: false,
-            },
-            1,
-        )
-        .unwrap();
+    admin.set_quota("client-id", None, "consumer_byte_rate", 1000.0);
     produce(&mut admin, 0, 1, 100_000);
+
     let mut worker = Worker::new(&broker, "a", topic, 1);
     let response = worker.connection.request(&worker.session.fetch_request(), 2).unwrap();
     assert!(response.throttle_time_ms > 0);
@@ -413,14 +449,17 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
     enable_dead_letters(&mut admin);
     admin.create_topic("dlq.closed", 1, &[]);
     admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some("dlq.closed"))]);
-    (1..=4).for_each(|size| produce(&mut admin, 0, 1, size));
+
+    for size in 1..=4 {
+        produce(&mut admin, 0, 1, size);
+    }
     let mut worker = Worker::new(&broker, "a", topic, 1);
     worker.fetch();
     worker.ack(0..1, Reject);
     broker.wait_for_log("dlq.closed needs errors.deadletterqueue.group.enable=true");
 
     admin.set_configs(
-        (BROKER, ""),
+        Resource::AllBrokers,
         &[("errors.deadletterqueue.auto.create.topics.enable", Some("true"))],
     );
     admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some("dlq.jobs"))]);
@@ -429,6 +468,7 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
     worker.ack(3..4, Release);
     assert_eq!(worker.fetch(), [(3, 3, 2)]);
     drop(worker);
+
     wait_until("the dead letters are written", || {
         broker.metric("millrace_share_dead_letters_total") == 3
     });
@@ -447,29 +487,25 @@ fn a_dead_letter_reaches_a_topic_on_another_broker() {
         start(&dir.path().join("1"), &["errors.deadletterqueue.topic.name.prefix="]);
     let topic = create_queue(&mut admin, 1, 0);
     enable_dead_letters(&mut admin);
+
     let second = join(&dir.path().join("2"), &broker);
     replicas::create(broker.address, &[2]);
     admin.set_configs(
-        (support::TOPIC, replicas::TOPIC),
+        Resource::Topic(replicas::TOPIC),
         &[("errors.deadletterqueue.group.enable", Some("true"))],
     );
     admin
         .set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some(replicas::TOPIC))]);
+
     produce(&mut admin, 0, 5, 10);
     let mut worker = Worker::new(&broker, "a", topic, 1);
     worker.fetch();
     worker.ack(0..5, Reject);
+
     wait_until("the dead letters are written", || {
         broker.metric("millrace_share_dead_letters_total") == 5
     });
-    assert_eq!(
-        Connection::open(second.address)
-            .unwrap()
-            .fetch(replicas::TOPIC, 0, 0)
-            .unwrap()
-            .high_watermark,
-        5
-    );
+    assert_eq!(second.connect().fetch(replicas::TOPIC, 0, 0).unwrap().high_watermark, 5);
 }
 
 #[test]
@@ -483,6 +519,7 @@ fn a_dead_letter_copies_a_remote_record_and_omits_one_that_is_too_large() {
     admin.create_topic("dlq.jobs", 1, &configs);
     admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some("dlq.jobs"))]);
     admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.copy.record.enable", Some("true"))]);
+
     for size in [1, 1_000, 3] {
         produce(&mut admin, 0, 1, size);
     }
@@ -492,14 +529,15 @@ fn a_dead_letter_copies_a_remote_record_and_omits_one_that_is_too_large() {
     let segment = dir.path().join(format!("{TOPIC}-0/{:020}.log", 0));
     assert!(segment.exists());
     let tiered = [("remote.storage.enable", Some("true")), ("local.retention.ms", Some("1"))];
-    admin.set_configs((support::TOPIC, TOPIC), &tiered);
+    admin.set_configs(Resource::Topic(TOPIC), &tiered);
     wait_until("only the tier has the records", || !segment.exists());
+
     worker.ack(0..3, Reject);
     wait_until("the dead letters are written", || {
         broker.metric("millrace_share_dead_letters_total") == 3
     });
     let expected = ["x jobs 0 0", "jobs 0 1", "xxx jobs 0 2"]
-        .map(|it| format!("{it} workers 1 Offset rejected by client."));
+        .map(|prefix| format!("{prefix} workers 1 Offset rejected by client."));
     assert_eq!(dead_letters(&mut admin), expected);
 }
 
@@ -507,14 +545,11 @@ fn a_dead_letter_copies_a_remote_record_and_omits_one_that_is_too_large() {
 fn dead_letters(admin: &mut Connection) -> Vec<String> {
     let mut dead_letters = Vec::new();
     for batch in BatchIter::new(&admin.fetch("dlq.jobs", 0, 0).unwrap().records.unwrap()) {
-        for record in
-            OpenBatch::open(&batch, usize::MAX).unwrap().records().map(|it| it.unwrap().record)
-        {
-            let fields: Vec<_> = record
-                .value
-                .into_iter()
-                .chain(record.headers.iter().filter_map(|it| it.value))
-                .collect();
+        let batch = OpenBatch::open(&batch, usize::MAX).unwrap();
+        for entry in batch.records() {
+            let record = entry.unwrap().record;
+            let headers = record.headers.iter().filter_map(|header| header.value);
+            let fields: Vec<_> = record.value.into_iter().chain(headers).collect();
             dead_letters.push(String::from_utf8(fields.join(&b' ')).unwrap());
         }
     }
@@ -528,7 +563,6 @@ fn enable_dead_letters(admin: &mut Connection) {
         upgrade_type: 1,
         ..Default::default()
     };
-    let updated = admin
-        .request(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() }, 2);
-    assert_eq!(updated.unwrap().error_code, 0);
+    let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+    assert_eq!(admin.request(&request, 2).unwrap().error_code, 0);
 }

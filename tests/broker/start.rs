@@ -3,9 +3,12 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{Broker, Connection, PRODUCE_VERSION, batch, produce_request};
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
+
+use crate::support::{
+    Broker, Connection, MILLRACE, PRODUCE_VERSION, backends, batch, produce_request,
+};
 
 /// The number of non-empty partitions in the test with few descriptors.
 const PARTITIONS: i32 = 1_000;
@@ -15,27 +18,30 @@ const ROUNDS: usize = 10;
 const FILES_MAX: u32 = 1_500;
 
 /// Runs a broker that is expected to end by itself.
-fn refused(dir: &Path, backend: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_millrace"))
+fn failed_start(dir: &Path, backend: &str) -> Output {
+    Command::new(MILLRACE)
         .args(["serve", "--listen", "127.0.0.1:0", "--shards", "2", "--io-backend", backend])
         .args(["--set", "millrace.admin.listener=", "--data-dir"])
         .arg(dir)
         .output()
-        .expect("the program runs")
+        .unwrap()
 }
 
 #[test]
 fn a_locked_log_dir_is_rejected_and_its_broker_keeps_running() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "1"]);
-    let second = refused(dir.path(), "auto");
-    let said = String::from_utf8_lossy(&second.stderr);
-    assert_eq!(second.status.code(), Some(1), "{said}");
-    assert!(said.contains("another broker has it locked"), "{said}");
-    let mut connection = Connection::open(broker.address).unwrap();
+
+    let second = failed_start(dir.path(), "auto");
+    let stderr = String::from_utf8_lossy(&second.stderr);
+    assert_eq!(second.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("another broker has it locked"), "{stderr}");
+
+    let mut connection = broker.connect();
     connection.create_topic("still-here", 1, &[]);
     drop(connection);
     assert!(broker.stop(), "the first stops cleanly");
+
     // The lock file that a broker leaves behind does not block the next one.
     let third = Broker::start(dir.path(), &["--shards", "1"]);
     assert!(third.stop());
@@ -45,7 +51,7 @@ fn a_locked_log_dir_is_rejected_and_its_broker_keeps_running() {
 /// until then. A restart must not fail with "Address already in use".
 #[test]
 fn a_killed_broker_restarts_immediately_on_its_port_on_each_driver() {
-    for backend in crate::support::backends() {
+    for backend in backends() {
         let dir = tempfile::tempdir().unwrap();
         let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
         for _ in 0..ROUNDS {
@@ -60,27 +66,29 @@ fn a_killed_broker_restarts_immediately_on_its_port_on_each_driver() {
 
 #[test]
 fn an_unreadable_log_dir_ends_the_process_on_each_driver() {
-    for backend in crate::support::backends() {
+    for backend in backends() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("meta.properties"), "garbage\n").unwrap();
-        let ended = refused(dir.path(), backend);
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!(ended.status.code(), Some(1), "{said}");
-        assert!(said.contains("meta.properties"), "{said}");
+
+        let output = failed_start(dir.path(), backend);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(stderr.contains("meta.properties"), "{stderr}");
     }
 }
 
 #[test]
 fn a_wildcard_listener_serves_both_families_and_advertises_ipv4_to_ipv4_on_each_driver() {
-    let v6 = std::net::TcpListener::bind("[::1]:0").is_ok();
-    for backend in crate::support::backends() {
+    let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+    for backend in backends() {
         let dir = tempfile::tempdir().unwrap();
         let listeners = "listeners=PLAINTEXT://:0";
         let broker = Broker::start(dir.path(), &["--io-backend", backend, "--set", listeners]);
+
         let port = broker.address.port();
         for host in ["127.0.0.1", "::1"] {
             let address = std::net::SocketAddr::new(host.parse().unwrap(), port);
-            if address.is_ipv6() && !v6 {
+            if address.is_ipv6() && !has_ipv6 {
                 continue;
             }
             let mut connection = Connection::open(address).unwrap();
@@ -99,8 +107,9 @@ fn many_partitions_recover_and_close_with_few_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     let start = || Broker::start_with_files(FILES_MAX, dir.path(), &["--shards", "1"]);
     let broker = start();
-    let mut connection = Connection::open(broker.address).unwrap();
+    let mut connection = broker.connect();
     connection.create_topic("many", PARTITIONS, &[]);
+
     for partition in 0..PARTITIONS {
         let records = batch(ProducerStamp::default(), ["x"]);
         let request = produce_request("many", partition, records);
@@ -111,18 +120,20 @@ fn many_partitions_recover_and_close_with_few_descriptors() {
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
     }
     broker.kill();
+
     // All recover, then all close, then all open again.
     for _ in 0..2 {
         let broker = start();
-        let mut connection = Connection::open(broker.address).unwrap();
+        let mut connection = broker.connect();
         for partition in [0, PARTITIONS / 2, PARTITIONS - 1] {
             let fetched = connection.fetch("many", partition, 0).unwrap();
             assert_eq!(fetched.error_code, 0);
             assert!(fetched.records.is_some_and(|records| !records.is_empty()));
         }
         drop(connection);
+
         let failed: Vec<_> =
-            broker.said().into_iter().filter(|line| line.contains("the log failed")).collect();
+            broker.log_lines().into_iter().filter(|line| line.contains("the log failed")).collect();
         assert!(failed.is_empty(), "{failed:#?}");
         assert!(broker.stop(), "it stops cleanly");
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Broker, Connection};
+use crate::support::{Broker, backends, wait_until};
 
 /// Well below the grace period of 5 s for requests in flight. A shard that is not woken after its last log closes
 /// would wait for that timer.
@@ -10,22 +10,25 @@ const STOP_MAX: Duration = Duration::from_secs(2);
 
 #[test]
 fn a_stop_without_clients_does_not_wait_for_a_timer_on_each_driver() {
-    for backend in crate::support::backends() {
+    for backend in backends() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::start(dir.path(), &["--io-backend", backend, "--shards", "1"]);
-        let mut connection = Connection::open(broker.address).unwrap();
+        let mut connection = broker.connect();
         connection.create_topic("stop", 1, &[]);
         drop(connection);
+
         // The broker must be idle, because the completion of any operation would wake the shard.
-        let (mut last, mut equal) = (Duration::ZERO, 0);
-        crate::support::wait_until("the broker is at rest", || {
-            let now = broker.cpu();
-            equal = if now == last { equal + 1 } else { 0 };
-            last = now;
-            equal > 50
+        let mut last_cpu = Duration::ZERO;
+        let mut unchanged_polls = 0;
+        wait_until("the broker is idle", || {
+            let cpu = broker.cpu_time();
+            unchanged_polls = if cpu == last_cpu { unchanged_polls + 1 } else { 0 };
+            last_cpu = cpu;
+            unchanged_polls > 50
         });
-        let begun = Instant::now();
+
+        let started = Instant::now();
         assert!(broker.stop(), "it stops cleanly");
-        assert!(begun.elapsed() < STOP_MAX, "{backend}: a stop took {:?}", begun.elapsed());
+        assert!(started.elapsed() < STOP_MAX, "{backend}: a stop took {:?}", started.elapsed());
     }
 }

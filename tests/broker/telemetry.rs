@@ -11,25 +11,31 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::random::Random;
 use millrace_wire::{Uuid, Writer};
 
-use crate::support::{BROKER, Broker, Connection, metrics};
+use crate::support::{Broker, Connection, Resource, metrics};
 
-const CLIENT_METRICS: i8 = 16;
+/// The encoded field `aggregation_temporality` with the value `DELTA`.
+const DELTA_TEMPORALITY: [u8; 2] = [2 << 3, 1];
+/// The encoded field `is_monotonic` with the value `true`.
+const MONOTONIC: [u8; 2] = [3 << 3, 1];
 
-struct Rig {
+// These are the field numbers of the metric types in OTLP.
+const SUM: u8 = 7;
+const HISTOGRAM: u8 = 9;
+const EXPONENTIAL_HISTOGRAM: u8 = 10;
+const SUMMARY: u8 = 11;
+
+/// A broker and one connection to it.
+struct Fixture {
     client: Connection,
     broker: Broker,
     _dir: tempfile::TempDir,
 }
 
-impl Rig {
+impl Fixture {
     fn start(client_id: &'static str) -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
-        let broker = Broker::start(dir.path(), &["--admin", "127.0.0.1:0"]);
-        Self {
-            client: Connection::open_as(broker.address, client_id).expect("connected"),
-            broker,
-            _dir: dir,
-        }
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::start(dir.path(), &[]);
+        Self { client: Connection::open_as(broker.address, client_id).unwrap(), broker, _dir: dir }
     }
 
     fn subscribe(&mut self, name: &str, metrics: &str, interval_ms: &str, selectors: &str) {
@@ -38,30 +44,27 @@ impl Rig {
             ("interval.ms", Some(interval_ms)),
             ("match", Some(selectors)),
         ];
-        self.client.set_configs((CLIENT_METRICS, name), &configs);
+        self.client.set_configs(Resource::ClientMetrics(name), &configs);
     }
 
-    fn get(&mut self, client_instance_id: Uuid) -> GetTelemetrySubscriptionsResponse {
-        self.client
-            .request(&GetTelemetrySubscriptionsRequest { client_instance_id }, 0)
-            .expect("a response")
+    fn get_subscription(&mut self, client_instance_id: Uuid) -> GetTelemetrySubscriptionsResponse {
+        self.client.request(&GetTelemetrySubscriptionsRequest { client_instance_id }, 0).unwrap()
     }
 
     /// Returns the first push of a new client instance.
     fn first_push(&mut self, codec: Codec, data: &[u8]) -> PushTelemetryRequest {
-        let subscription = self.get(Uuid::ZERO);
+        let subscription = self.get_subscription(Uuid::ZERO);
         PushTelemetryRequest {
             client_instance_id: subscription.client_instance_id,
             subscription_id: subscription.subscription_id,
             terminating: false,
-            compression_type: i8::try_from(codec.id()).expect("small"),
-            metrics: compress(codec, data, None).expect("compressed").into(),
+            compression_type: i8::try_from(codec.id()).unwrap(),
+            metrics: compress(codec, data, None).unwrap().into(),
         }
     }
 
     fn push(&mut self, request: &PushTelemetryRequest) -> ErrorCode {
-        ErrorCode::from_code(self.client.request(request, 0).expect("a response").error_code)
-            .expect("known")
+        ErrorCode::from_code(self.client.request(request, 0).unwrap().error_code).unwrap()
     }
 
     fn push_new(&mut self, codec: Codec, data: &[u8]) -> ErrorCode {
@@ -70,15 +73,14 @@ impl Rig {
     }
 
     fn is_advertised(&mut self) -> bool {
-        let apis =
-            self.client.request(&ApiVersionsRequest::default(), 0).expect("a response").api_keys;
-        apis.iter().any(|it| it.api_key == ApiKey::PushTelemetry.code())
+        let apis = self.client.request(&ApiVersionsRequest::default(), 0).unwrap().api_keys;
+        apis.iter().any(|api| api.api_key == ApiKey::PushTelemetry.code())
     }
 
     fn series(&self) -> Vec<String> {
         metrics(&self.broker.admin())
             .lines()
-            .filter(|it| it.starts_with("kafka_client_"))
+            .filter(|line| line.starts_with("kafka_client_"))
             .map(str::to_owned)
             .collect()
     }
@@ -87,14 +89,16 @@ impl Rig {
 /// Encodes a length-delimited protobuf field.
 fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
     let mut length = Writer::new();
-    length.uvarint(u32::try_from(content.as_ref().len()).expect("short"));
+    length.uvarint(u32::try_from(content.as_ref().len()).unwrap());
     [&[number << 3 | 2], length.as_slice(), content.as_ref()].concat()
 }
 
+/// Encodes a 64-bit protobuf field.
 fn fixed(number: u8, bits: u64) -> Vec<u8> {
     [&[number << 3 | 1][..], &bits.to_le_bytes()].concat()
 }
 
+/// Encodes a `KeyValue` with a string value.
 fn attribute(number: u8, key: &str, value: &str) -> Vec<u8> {
     field(number, [field(1, key), field(2, field(1, value))].concat())
 }
@@ -110,91 +114,115 @@ fn delta(name: &str, attributes: &[(&str, &str)]) -> Vec<u8> {
     for (key, value) in attributes {
         point.extend(attribute(7, key, value));
     }
-    let sum = [field(1, point), vec![2 << 3, 1, 3 << 3, 1]].concat();
-    metric(name, 7, &sum)
+    let sum = [&field(1, point)[..], &DELTA_TEMPORALITY, &MONOTONIC].concat();
+    metric(name, SUM, &sum)
 }
 
 /// Encodes a histogram, an exponential histogram and a summary of six values that add up to 7.5.
 fn distributions() -> Vec<u8> {
-    let point = |attributes, rest: &[Vec<u8>]| {
+    let point = |attributes_field, rest: &[Vec<u8>]| {
         let totals = [fixed(4, 6), fixed(5, 7.5_f64.to_bits())];
-        field(1, [totals.concat(), attribute(attributes, "a", "b"), rest.concat()].concat())
+        field(1, [totals.concat(), attribute(attributes_field, "a", "b"), rest.concat()].concat())
     };
-    let as_delta = |point| [point, vec![2 << 3, 1]].concat();
+    let as_delta = |point| [point, DELTA_TEMPORALITY.to_vec()].concat();
+
     let counts = field(6, [1, 2, 3].map(u64::to_le_bytes).concat());
     let buckets = [counts, fixed(7, 0.5_f64.to_bits()), fixed(7, 1_f64.to_bits())];
     let median = field(6, [fixed(1, 0.5_f64.to_bits()), fixed(2, 1_f64.to_bits())].concat());
+
     [
-        metric("h", 9, &as_delta(point(9, &buckets))),
-        metric("e", 10, &as_delta(point(1, &[]))),
-        metric("s", 11, &point(7, &[median])),
+        metric("h", HISTOGRAM, &as_delta(point(9, &buckets))),
+        metric("e", EXPONENTIAL_HISTOGRAM, &as_delta(point(1, &[]))),
+        metric("s", SUMMARY, &point(7, &[median])),
     ]
     .concat()
 }
 
 #[test]
 fn a_client_gets_the_union_of_the_subscriptions_that_match_it() {
-    let mut rig = Rig::start("app-1");
-    assert!(!rig.is_advertised());
-    let none = rig.get(Uuid(7));
+    let mut fixture = Fixture::start("app-1");
+    assert!(!fixture.is_advertised());
+    let unmatched = fixture.get_subscription(Uuid(7));
     assert_eq!(
-        (none.client_instance_id, none.push_interval_ms, none.requested_metrics.len()),
+        (
+            unmatched.client_instance_id,
+            unmatched.push_interval_ms,
+            unmatched.requested_metrics.len()
+        ),
         (Uuid(7), 300_000, 0)
     );
-    rig.subscribe("all", "b,a", "3600000", "");
-    rig.subscribe("apps", "c,b", "200000", r"client_id=app-\d+,client_source_address=127\..*");
-    rig.subscribe("prefix", "d", "100", "client_id=app");
-    rig.subscribe("half", "e", "100", "client_id=app-1,client_software_name=other");
-    assert!(rig.is_advertised());
-    let some = rig.get(Uuid(7));
+
+    fixture.subscribe("all", "b,a", "3600000", "");
+    fixture.subscribe("apps", "c,b", "200000", r"client_id=app-\d+,client_source_address=127\..*");
+    fixture.subscribe("prefix", "d", "100", "client_id=app");
+    fixture.subscribe("half", "e", "100", "client_id=app-1,client_software_name=other");
+    assert!(fixture.is_advertised());
+    let matched = fixture.get_subscription(Uuid(7));
     assert_eq!(
-        (some.push_interval_ms, some.requested_metrics.join(",")),
+        (matched.push_interval_ms, matched.requested_metrics.join(",")),
         (200_000, "a,b,c".to_owned())
     );
-    assert_ne!(some.subscription_id, none.subscription_id);
-    assert_eq!(rig.get(Uuid(7)).error_code, ErrorCode::ThrottlingQuotaExceeded.code());
-    rig.subscribe("one", "*", "300000", &format!("client_instance_id={}", Uuid(7)));
-    assert_eq!(rig.get(Uuid(7)).requested_metrics, ["*"]);
-    rig.client.set_configs((BROKER, ""), &[("millrace.telemetry.advertise", Some("never"))]);
-    assert!(!rig.is_advertised());
+    assert_ne!(matched.subscription_id, unmatched.subscription_id);
+    assert_eq!(
+        fixture.get_subscription(Uuid(7)).error_code,
+        ErrorCode::ThrottlingQuotaExceeded.code()
+    );
+
+    fixture.subscribe("one", "*", "300000", &format!("client_instance_id={}", Uuid(7)));
+    assert_eq!(fixture.get_subscription(Uuid(7)).requested_metrics, ["*"]);
+
+    fixture
+        .client
+        .set_configs(Resource::AllBrokers, &[("millrace.telemetry.advertise", Some("never"))]);
+    assert!(!fixture.is_advertised());
 }
 
 #[test]
 fn the_subscription_id_is_the_one_that_kafka_returns() {
-    let mut rig = Rig::start("app");
-    rig.subscribe("x", "org.apache.kafka.producer.,zz,org.apache.kafka.consumer.,a", "60000", "");
-    let id = rig.get(Uuid(0x0304_0506_0708_090a_0b0c_0d0e_0f10_1112)).subscription_id;
+    let mut fixture = Fixture::start("app");
+    fixture.subscribe(
+        "x",
+        "org.apache.kafka.producer.,zz,org.apache.kafka.consumer.,a",
+        "60000",
+        "",
+    );
+    let id =
+        fixture.get_subscription(Uuid(0x0304_0506_0708_090a_0b0c_0d0e_0f10_1112)).subscription_id;
     assert_eq!(id.cast_unsigned(), 0xea42_077f);
 }
 
 #[test]
 fn pushes_get_kafkas_errors() {
-    let mut rig = Rig::start("app");
-    rig.subscribe("all", "*", "300000", "");
+    let mut fixture = Fixture::start("app");
+    fixture.subscribe("all", "*", "300000", "");
     let data = delta("m", &[]);
-    let valid = rig.first_push(Codec::None, &data);
+    let valid = fixture.first_push(Codec::None, &data);
+
     let reserved = PushTelemetryRequest { client_instance_id: Uuid(1), ..valid.clone() };
-    assert_eq!(rig.push(&reserved), ErrorCode::InvalidRequest);
+    assert_eq!(fixture.push(&reserved), ErrorCode::InvalidRequest);
+
     let stale = PushTelemetryRequest { client_instance_id: Uuid(7), ..valid.clone() };
     let unknown =
-        PushTelemetryRequest { compression_type: 9, ..rig.first_push(Codec::None, &data) };
+        PushTelemetryRequest { compression_type: 9, ..fixture.first_push(Codec::None, &data) };
     for (push, error) in [
         (stale, ErrorCode::UnknownSubscriptionId),
         (unknown, ErrorCode::UnsupportedCompressionType),
     ] {
-        assert_eq!(rig.push(&push), error);
-        assert_eq!(rig.get(push.client_instance_id).error_code, 0);
-        assert_eq!(rig.push(&push), ErrorCode::ThrottlingQuotaExceeded);
+        assert_eq!(fixture.push(&push), error);
+        assert_eq!(fixture.get_subscription(push.client_instance_id).error_code, 0);
+        assert_eq!(fixture.push(&push), ErrorCode::ThrottlingQuotaExceeded);
     }
-    assert_eq!(rig.push(&valid), ErrorCode::None);
-    assert_eq!(rig.push(&valid), ErrorCode::ThrottlingQuotaExceeded);
+
+    assert_eq!(fixture.push(&valid), ErrorCode::None);
+    assert_eq!(fixture.push(&valid), ErrorCode::ThrottlingQuotaExceeded);
     assert_eq!(
-        rig.push(&PushTelemetryRequest { terminating: true, ..valid.clone() }),
+        fixture.push(&PushTelemetryRequest { terminating: true, ..valid.clone() }),
         ErrorCode::None
     );
-    assert_eq!(rig.push(&valid), ErrorCode::InvalidRequest);
+    assert_eq!(fixture.push(&valid), ErrorCode::InvalidRequest);
+
     for length in 1..data.len() {
-        assert_eq!(rig.push_new(Codec::None, &data[..length]), ErrorCode::InvalidRecord);
+        assert_eq!(fixture.push_new(Codec::None, &data[..length]), ErrorCode::InvalidRecord);
     }
 }
 
@@ -202,47 +230,56 @@ fn pushes_get_kafkas_errors() {
 /// then caused an error after which clients never push again.
 #[test]
 fn every_codec_is_decompressed_up_to_the_limit() {
-    let mut rig = Rig::start("app");
-    rig.subscribe("all", "*", "300000", "");
+    let mut fixture = Fixture::start("app");
+    fixture.subscribe("all", "*", "300000", "");
+
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        assert_eq!(rig.push_new(codec, &delta("m", &[])), ErrorCode::None);
-        assert_eq!(rig.push_new(codec, &[]), ErrorCode::None, "{codec:?}");
-        assert_eq!(rig.push_new(codec, &vec![0; (1 << 20) + 1]), ErrorCode::TelemetryTooLarge);
+        assert_eq!(fixture.push_new(codec, &delta("m", &[])), ErrorCode::None);
+        assert_eq!(fixture.push_new(codec, &[]), ErrorCode::None, "{codec:?}");
+        assert_eq!(fixture.push_new(codec, &vec![0; (1 << 20) + 1]), ErrorCode::TelemetryTooLarge);
     }
-    assert_eq!(rig.series().len(), 5);
+    assert_eq!(fixture.series().len(), 5);
 }
 
 #[test]
 fn deltas_are_summed_and_the_text_of_clients_is_escaped() {
-    let mut rig = Rig::start("a\"b\n");
-    rig.subscribe("all", "*", "300000", "");
+    let mut fixture = Fixture::start("a\"b\n");
+    fixture.subscribe("all", "*", "300000", "");
+
     let attributes = [("user", "admin"), ("a.b", "first"), ("a-b", "\\\"}\n"), ("__name__", "é")];
-    let push = rig.first_push(Codec::None, &delta("x.y{\n", &attributes));
-    rig.push(&push);
+    let push = fixture.first_push(Codec::None, &delta("x.y{\n", &attributes));
+    fixture.push(&push);
     let id = push.client_instance_id;
-    rig.push(&PushTelemetryRequest { terminating: true, ..push });
-    let own = format!(
+    fixture.push(&PushTelemetryRequest { terminating: true, ..push });
+
+    let client_labels = format!(
         r#"client_id="a\"b\n",client_instance_id="{id}",client_software_name="unknown",user="ANONYMOUS""#
     );
     assert_eq!(
-        rig.series(),
-        [format!(r#"kafka_client_x_y__{{{own},a_b="\\\"}}\n",key___name__="é"}} 5"#)]
+        fixture.series(),
+        [format!(r#"kafka_client_x_y__{{{client_labels},a_b="\\\"}}\n",key___name__="é"}} 5"#)]
     );
 }
 
 #[test]
 fn series_beyond_the_limits_are_dropped_and_counted() {
-    let mut rig = Rig::start("app");
+    let mut fixture = Fixture::start("app");
     let mut data = delta(&"m".repeat(1_025), &[]);
-    data.extend((0..2_100).flat_map(|it| delta(&format!("m{it}"), &[])));
-    assert_eq!(rig.push_new(Codec::None, &data), ErrorCode::None);
-    assert_eq!(rig.series().len(), 0, "nothing was requested");
-    rig.subscribe("all", "*", "300000", "");
-    rig.client.set_configs((BROKER, ""), &[("millrace.telemetry.series.max", Some("2500"))]);
+    data.extend((0..2_100).flat_map(|index| delta(&format!("m{index}"), &[])));
+    assert_eq!(fixture.push_new(Codec::None, &data), ErrorCode::None);
+    assert_eq!(fixture.series().len(), 0, "nothing was requested");
+
+    fixture.subscribe("all", "*", "300000", "");
+    fixture
+        .client
+        .set_configs(Resource::AllBrokers, &[("millrace.telemetry.series.max", Some("2500"))]);
     for expected in [(2_000, 101), (2_500, 1_702)] {
-        assert_eq!(rig.push_new(Codec::None, &data), ErrorCode::None);
+        assert_eq!(fixture.push_new(Codec::None, &data), ErrorCode::None);
         assert_eq!(
-            (rig.series().len(), rig.broker.metric("millrace_telemetry_points_dropped_total")),
+            (
+                fixture.series().len(),
+                fixture.broker.metric("millrace_telemetry_points_dropped_total")
+            ),
             expected
         );
     }
@@ -250,14 +287,16 @@ fn series_beyond_the_limits_are_dropped_and_counted() {
 
 #[test]
 fn histograms_and_summaries_become_series() {
-    let mut rig = Rig::start("app");
-    rig.subscribe("all", "*", "300000", "");
-    let push = rig.first_push(Codec::None, &distributions());
-    rig.push(&push);
-    rig.push(&PushTelemetryRequest { terminating: true, ..push });
+    let mut fixture = Fixture::start("app");
+    fixture.subscribe("all", "*", "300000", "");
+
+    let push = fixture.first_push(Codec::None, &distributions());
+    fixture.push(&push);
+    fixture.push(&PushTelemetryRequest { terminating: true, ..push });
+
     let common = regex::Regex::new(r#"kafka_client_|client_id=.*a="b",?"#).unwrap();
     let series: Vec<_> =
-        rig.series().iter().map(|it| common.replace_all(it, "").into_owned()).collect();
+        fixture.series().iter().map(|line| common.replace_all(line, "").into_owned()).collect();
     let expected = [
         "e_count{} 12",
         "e_sum{} 15",
@@ -273,24 +312,36 @@ fn histograms_and_summaries_become_series() {
     assert_eq!(series, expected);
 }
 
+/// Makes one random change to `data`.
+fn mutate(data: &mut Vec<u8>, random: &mut Random) {
+    let position = random.u32() as usize % data.len();
+    let [byte, ..] = random.u32().to_le_bytes();
+    match random.u32() % 8 {
+        0 => data.insert(position, byte),
+        1 => {
+            let end = data.len().min(position + 10);
+            data[position..end].fill(0xff);
+        }
+        2..5 => data[position] ^= 1 << (byte % 8),
+        _ => data[position] = byte,
+    }
+}
+
 #[test]
 fn a_mutated_push_is_rejected_or_yields_valid_series() {
-    let mut rig = Rig::start("app");
-    rig.subscribe("all", "*", "300000", "");
+    let mut fixture = Fixture::start("app");
+    fixture.subscribe("all", "*", "300000", "");
+
     let mut accepted = 0;
     for seed in 0..1_000 {
-        let (mut random, mut data) = (Random::new(seed), distributions());
+        let mut random = Random::new(seed);
+        let mut data = distributions();
         data.extend(delta("m", &[("key", "value")]));
         for _ in 0..=seed % 3 {
-            let (at, [byte, ..]) = (random.u32() as usize % data.len(), random.u32().to_le_bytes());
-            match random.u32() % 8 {
-                0 => data.insert(at, byte),
-                1 => data.iter_mut().skip(at).take(10).for_each(|it| *it = 0xff),
-                2..5 => data[at] ^= 1 << (byte % 8),
-                _ => data[at] = byte,
-            }
+            mutate(&mut data, &mut random);
         }
-        let error = rig.push_new(Codec::None, &data);
+
+        let error = fixture.push_new(Codec::None, &data);
         assert!(
             matches!(error, ErrorCode::None | ErrorCode::InvalidRecord),
             "seed {seed}: {error:?}"
@@ -298,9 +349,10 @@ fn a_mutated_push_is_rejected_or_yields_valid_series() {
         accepted += u32::from(error.is_none());
     }
     assert!((100..900).contains(&accepted), "{accepted} pushes were accepted");
+
     let syntax = r#"^[[:word:]]+\{([[:alpha:]][[:word:]]*="([^"\\]|\\["\\n])*",?)+\} \S+$"#;
     let syntax = regex::Regex::new(syntax).unwrap();
-    for line in rig.series() {
+    for line in fixture.series() {
         assert!(syntax.is_match(&line), "{line}");
     }
 }

@@ -6,7 +6,7 @@ use millrace_net::ErrorCode;
 use millrace_net::header::read_response;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 
-use crate::support::{Broker, Connection};
+use crate::support::Broker;
 
 /// streamnative/kop#176 and kroxylicious/kroxylicious#1635: an unknown version of ApiVersions ended
 /// the connection.
@@ -15,7 +15,8 @@ fn a_newer_client_falls_back_on_the_same_connection_before_it_logs_in() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = ["--set", "sasl.enabled.mechanisms=SCRAM-SHA-256"];
     let broker = Broker::start_on("SASL_PLAINTEXT://127.0.0.1:0", dir.path(), &arguments);
-    let mut connection = Connection::open(broker.address).unwrap();
+    let mut connection = broker.connect();
+
     // Version 99 has a flexible header and a body that this broker cannot decode.
     let mut socket = connection.socket();
     socket.write_all(b"\0\0\0\x0e\0\x12\0\x63\0\0\0\x07\0\0\0\xff\xff\xff").unwrap();

@@ -5,21 +5,25 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Broker, Connection, backends, batch, wait_until};
 use millrace_engine::ProducerStamp;
+use millrace_net::ErrorCode;
+
+use crate::support::{
+    ANY_PORT, Broker, Connection, MILLRACE, Resource, backends, batch, wait_until,
+};
 
 const SYNCED: &[(&str, &str)] = &[("millrace.durability", "group-commit")];
-const SMALL: [&str; 4] = ["--set", "millrace.wal.bytes=1048576", "--admin", "127.0.0.1:0"];
+const SMALL_WAL: [&str; 2] = ["--set", "millrace.wal.bytes=1048576"];
 
 fn start(dir: &Path, arguments: &[&str]) -> (Broker, Connection) {
-    let broker = Broker::start(dir, &[&SMALL, arguments].concat());
-    let connection = Connection::open(broker.address).expect("the broker is up");
+    let broker = Broker::start(dir, &[&SMALL_WAL, arguments].concat());
+    let connection = broker.connect();
     (broker, connection)
 }
 
 fn wals(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).expect("a log dir").map(|entry| entry.expect("an entry").path());
-    paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).collect()
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
 }
 
 fn segment(dir: &Path, partition: i32) -> PathBuf {
@@ -28,11 +32,11 @@ fn segment(dir: &Path, partition: i32) -> PathBuf {
 
 fn produce(connection: &mut Connection, partition: i32, value: &str) {
     let records = batch(ProducerStamp::default(), [value.repeat(100)]);
-    assert_eq!(connection.produce("t", partition, records).expect("served").error_code, 0);
+    connection.append("t", partition, records);
 }
 
 fn read(connection: &mut Connection, partition: i32) -> Vec<u8> {
-    let response = connection.fetch("t", partition, 0).expect("served");
+    let response = connection.fetch("t", partition, 0).unwrap();
     assert_eq!(response.error_code, 0, "partition {partition}");
     response.records.unwrap_or_default().to_vec()
 }
@@ -46,9 +50,11 @@ fn wal_writes(broker: &Broker) -> u64 {
 fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
     let (broker, mut connection) = start(dir, arguments);
     connection.create_topic("t", partitions, SYNCED);
+
     let mut logs = Vec::new();
     for partition in 0..partitions {
-        let (before, mut synced) = (wal_writes(&broker), Vec::new());
+        let before = wal_writes(&broker);
+        let mut synced = Vec::new();
         wait_until("the write-ahead log takes a batch", || {
             synced = read(&mut connection, partition);
             produce(&mut connection, partition, "acknowledged");
@@ -56,31 +62,36 @@ fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
         });
         logs.push((synced, read(&mut connection, partition)));
     }
+
     broker.kill();
-    for (partition, (synced, all)) in (0..).zip(&mut logs) {
+    for (partition, (synced, acknowledged)) in (0..).zip(&mut logs) {
         if partition % 2 == 1 {
             // The file length reached the disk, but the pages did not.
-            synced.resize(all.len(), 0);
+            synced.resize(acknowledged.len(), 0);
         }
-        fs::write(segment(dir, partition), synced).expect("written");
+        fs::write(segment(dir, partition), synced).unwrap();
     }
+
     // These files would claim that the page cache of this boot still holds the data.
     for shard in 0..3 {
         fs::remove_file(dir.join(format!("millrace-shard-{shard}.checkpoint"))).ok();
     }
-    logs.into_iter().map(|(_, all)| all).collect()
+    logs.into_iter().map(|(_, acknowledged)| acknowledged).collect()
 }
 
 #[test]
 fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_driver() {
     for backend in backends() {
-        let root = tempfile::tempdir().expect("a directory");
-        let (dir, moved) = (root.path().join("data"), root.path().join("moved"));
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("data");
+        let moved = root.path().join("moved");
         let logs = lose_power(&dir, 6, &["--io-backend", backend, "--shards", "3"]);
         assert_eq!(wals(&dir).len(), 3);
-        fs::rename(&dir, &moved).expect("moved");
-        let others = ["--io-backend", backend, "--shards", "2", "--set", "millrace.wal.bytes=0"];
-        let (broker, mut connection) = start(&moved, &others);
+
+        fs::rename(&dir, &moved).unwrap();
+        let changed = ["--io-backend", backend, "--shards", "2", "--set", "millrace.wal.bytes=0"];
+        let (broker, mut connection) = start(&moved, &changed);
+
         for (partition, log) in (0..).zip(&logs) {
             assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
             produce(&mut connection, partition, "more");
@@ -92,17 +103,19 @@ fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_d
 
 #[test]
 fn no_wal_exists_without_synced_topics_or_after_a_clean_stop() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let (broker, mut connection) = start(dir.path(), &[]);
     connection.create_topic("t", 1, &[]);
     produce(&mut connection, 0, "cached");
     assert!(wals(dir.path()).is_empty());
-    connection.set_configs((crate::support::TOPIC, "t"), &[("flush.messages", Some("1"))]);
-    wait_until("three times its size went through it", || {
+
+    connection.set_configs(Resource::Topic("t"), &[("flush.messages", Some("1"))]);
+    wait_until("the write-ahead log has wrapped three times", || {
         produce(&mut connection, 0, &"x".repeat(500));
         wal_writes(&broker) > 60
     });
-    assert_eq!(fs::metadata(&wals(dir.path())[0]).expect("there").len(), (1 << 20) + 8192);
+    assert_eq!(fs::metadata(&wals(dir.path())[0]).unwrap().len(), (1 << 20) + 8192);
+
     assert!(broker.stop());
     assert!(wals(dir.path()).is_empty());
     assert!(dir.path().join(".kafka_cleanshutdown").exists());
@@ -110,82 +123,100 @@ fn no_wal_exists_without_synced_topics_or_after_a_clean_stop() {
 
 #[test]
 fn a_failed_replay_affects_only_its_log_and_completes_later() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let logs = lose_power(dir.path(), 2, &[]);
-    let (file, aside) = (segment(dir.path(), 0), dir.path().join("aside"));
-    fs::rename(&file, &aside).expect("moved");
-    fs::create_dir(&file).expect("in its way");
+    let file = segment(dir.path(), 0);
+    let hidden = dir.path().join("hidden");
+    fs::rename(&file, &hidden).unwrap();
+    fs::create_dir(&file).unwrap();
+
     let (broker, mut connection) = start(dir.path(), &[]);
-    assert_eq!(connection.fetch("t", 0, 0).expect("served").error_code, 56);
+    assert_eq!(
+        connection.fetch("t", 0, 0).unwrap().error_code,
+        ErrorCode::KafkaStorageError.code()
+    );
     assert_eq!(read(&mut connection, 1), logs[1]);
     broker.wait_for_log("is kept for the next start");
     assert!(broker.stop());
-    fs::remove_dir(&file).expect("removed");
-    fs::rename(&aside, &file).expect("back");
+
+    fs::remove_dir(&file).unwrap();
+    fs::rename(&hidden, &file).unwrap();
     let (_broker, mut connection) = start(dir.path(), &[]);
     assert_eq!(read(&mut connection, 0), logs[0]);
 }
 
 #[test]
 fn replay_does_not_overwrite_what_another_program_wrote_after_the_crash() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     lose_power(dir.path(), 1, &[]);
-    let (wal, aside) = (wals(dir.path()).remove(0), dir.path().join("aside"));
-    fs::rename(&wal, &aside).expect("hidden, as from a program that knows none");
+    let wal = wals(dir.path()).remove(0);
+    let hidden = dir.path().join("hidden");
+    fs::rename(&wal, &hidden).unwrap();
+
     let (broker, mut connection) = start(dir.path(), &[]);
     produce(&mut connection, 0, "of the other");
-    let theirs = read(&mut connection, 0);
+    let foreign_log = read(&mut connection, 0);
     assert!(broker.stop());
-    fs::rename(&aside, &wal).expect("back");
+
+    fs::rename(&hidden, &wal).unwrap();
     let (broker, mut connection) = start(dir.path(), &[]);
-    assert_eq!(read(&mut connection, 0), theirs);
+    assert_eq!(read(&mut connection, 0), foreign_log);
     broker.wait_for_log("the log differs from the write-ahead log");
 }
 
 #[test]
 fn records_of_a_deleted_topic_are_not_replayed_into_its_successor() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let (broker, mut connection) = start(dir.path(), &[]);
     connection.create_topic("t", 1, SYNCED);
     produce(&mut connection, 0, "deleted");
+
     connection.delete_topic("t");
-    wait_until("its folder is gone", || !dir.path().join("t-0").exists());
+    wait_until("the partition's directory is removed", || !dir.path().join("t-0").exists());
     connection.create_topic("t", 1, SYNCED);
     broker.kill();
+
     let (_broker, mut connection) = start(dir.path(), &[]);
     assert_eq!(read(&mut connection, 0), b"");
 }
 
 #[test]
 fn more_logs_than_descriptors_are_replayed() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let logs = lose_power(dir.path(), 100, &["--shards", "1"]);
+
     let broker = Broker::start_with_files(80, dir.path(), &["--shards", "1"]);
     wait_until("the write-ahead log is replayed", || wals(dir.path()).is_empty());
     broker.kill();
+
     for (partition, log) in (0..).zip(&logs) {
-        assert_eq!(&fs::read(segment(dir.path(), partition)).expect("there"), log);
+        assert_eq!(&fs::read(segment(dir.path(), partition)).unwrap(), log);
     }
 }
 
 #[test]
 fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let logs = lose_power(dir.path(), 1, &[]);
     let wal = wals(dir.path()).remove(0);
-    let whole = fs::read(&wal).expect("there");
-    fs::write(&wal, [&[0xff; 8192], &whole[8192..]].concat()).expect("written");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
-    command.args(SMALL).args(["--listen", "127.0.0.1:0", "--data-dir"]).arg(dir.path());
-    let ended = command.output().expect("it runs");
-    let said = String::from_utf8_lossy(&ended.stderr);
+    let intact = fs::read(&wal).unwrap();
+    fs::write(&wal, [&[0xff; 8192], &intact[8192..]].concat()).unwrap();
+
+    let mut command = Command::new(MILLRACE);
+    command
+        .args(SMALL_WAL)
+        .args(["--listen", ANY_PORT, "--admin", "", "--data-dir"])
+        .arg(dir.path());
+    let output = command.output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !ended.status.success() && said.contains("header is corrupt. To start without it"),
-        "{said}"
+        !output.status.success() && stderr.contains("header is corrupt. To start without it"),
+        "{stderr}"
     );
-    fs::write(&wal, whole).expect("written");
-    fs::write(dir.path().join("millrace-0.wal"), b"").expect("written");
-    fs::write(dir.path().join("millrace-1.wal"), vec![0; 50_000]).expect("written");
+
+    fs::write(&wal, intact).unwrap();
+    fs::write(dir.path().join("millrace-0.wal"), b"").unwrap();
+    fs::write(dir.path().join("millrace-1.wal"), vec![0; 50_000]).unwrap();
     let (_broker, mut connection) = start(dir.path(), &[]);
     assert_eq!(read(&mut connection, 0), logs[0]);
     assert!(wals(dir.path()).is_empty());
@@ -193,13 +224,14 @@ fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
 
 #[test]
 fn log_verify_reports_the_wal() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     lose_power(dir.path(), 1, &[]);
     for path in [dir.path().to_owned(), segment(dir.path(), 0)] {
-        let mut verify = Command::new(env!("CARGO_BIN_EXE_millrace"));
-        let said = verify.args(["log", "verify"]).arg(path).output().expect("it runs").stderr;
+        let mut verify = Command::new(MILLRACE);
+        let stderr = verify.args(["log", "verify"]).arg(path).output().unwrap().stderr;
         assert!(
-            String::from_utf8_lossy(&said).contains(".wal is a write-ahead log and is not checked")
+            String::from_utf8_lossy(&stderr)
+                .contains(".wal is a write-ahead log and is not checked")
         );
     }
 }

@@ -3,8 +3,9 @@
 //!
 //! The `faults` feature of engine/uring injects the panic. A panic on any other thread would abort the process.
 
-use crate::support::{BROKER, Broker, Connection, TOPIC, metrics, wait_until};
-use millrace_engine::{BatchBuilder, BatchIter, BatchSpec};
+use millrace_engine::BatchIter;
+
+use crate::support::{Broker, Connection, Resource, single_record, wait_until};
 
 const KEYS: usize = 5;
 const BATCHES: usize = 200;
@@ -14,23 +15,25 @@ fn fill(connection: &mut Connection, topic: &str) {
     connection.create_topic(topic, 1, &[("cleanup.policy", "compact"), ("segment.ms", "1")]);
     let ratio = ("min.cleanable.dirty.ratio", Some("0"));
     for number in 0..BATCHES {
-        let mut builder = BatchBuilder::new(BatchSpec::default());
-        let timestamp = 1_700_000_000_000 + 10 * i64::try_from(number).expect("few");
+        let timestamp = 1_700_000_000_000 + 10 * i64::try_from(number).unwrap();
         let key = format!("key-{}", number % KEYS);
-        builder.append(timestamp, Some(key.as_bytes()), Some(&[7; 100]), &[]);
-        let batch = builder.build().expect("no codec");
-        let response = connection.produce(topic, 0, batch).expect("a response");
-        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+        connection.append(
+            topic,
+            0,
+            single_record(timestamp, Some(key.as_bytes()), Some(&[7; 100])),
+        );
     }
+
     // Only now may it be compacted.
-    connection.set_configs((TOPIC, topic), &[ratio]);
+    connection.set_configs(Resource::Topic(topic), &[ratio]);
 }
 
 /// How many records are left in the topic.
-fn left(connection: &mut Connection, topic: &str) -> i32 {
-    let (mut offset, mut count) = (0, 0);
+fn record_count(connection: &mut Connection, topic: &str) -> i32 {
+    let mut offset = 0;
+    let mut count = 0;
     loop {
-        let response = connection.fetch(topic, 0, offset).expect("a response");
+        let response = connection.fetch(topic, 0, offset).unwrap();
         assert_eq!(response.error_code, 0);
         for batch in BatchIter::new(&response.records.unwrap_or_default()) {
             count += batch.header.record_count;
@@ -44,36 +47,38 @@ fn left(connection: &mut Connection, topic: &str) -> i32 {
 
 #[test]
 fn a_worker_that_panics_is_logged_and_replaced_while_the_broker_serves() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let second_piece = [("MILLRACE_FAULT_COMPUTE", "2")];
-    let mut broker = Broker::start_with_environment(&second_piece, dir.path(), &[]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    connection.set_configs((BROKER, ""), &[("log.cleaner.backoff.ms", Some("10"))]);
+    let dir = tempfile::tempdir().unwrap();
+    let panic_in_second_job = [("MILLRACE_FAULT_COMPUTE", "2")];
+    let mut broker = Broker::start_with_environment(&panic_in_second_job, dir.path(), &[]);
+    let mut connection = broker.connect();
+    connection.set_configs(Resource::AllBrokers, &[("log.cleaner.backoff.ms", Some("10"))]);
+
     fill(&mut connection, "fatal");
-    let admin = broker.admin();
-    let count = |name: &str| {
-        let page = metrics(&admin);
-        let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.unwrap_or_else(|| panic!("no {name} in {page}")).to_owned()
-    };
-    wait_until("a worker has died", || count("millrace_compaction_worker_restarts_total") == "1");
-    assert_eq!(count("millrace_compaction_failures_total"), "1");
-    assert_eq!(count("millrace_compaction_uncleanable_partitions"), "1");
-    let says = |words: &str| broker.said().iter().any(|line| line.contains(words));
-    wait_until("it is logged", || says("fatal-0: compaction failed and is disabled"));
-    assert!(says("'millrace-idle'") || says("'millrace-nice'"), "who died: {:?}", broker.said());
-    let all = i32::try_from(BATCHES).expect("few");
-    assert_eq!(left(&mut connection, "fatal"), all, "nothing of it is changed");
+    let restarts = "millrace_compaction_worker_restarts_total";
+    wait_until("a worker has died", || broker.sample(restarts) == 1);
+    wait_until("the failure is counted", || {
+        broker.sample("millrace_compaction_failures_total") == 1
+            && broker.sample("millrace_compaction_uncleanable_partitions") == 1
+    });
+    let log = broker.wait_for_log("fatal-0: compaction failed and is disabled");
+    assert!(log.contains("'millrace-idle'") || log.contains("'millrace-nice'"), "{log}");
+
+    let produced = i32::try_from(BATCHES).unwrap();
+    assert_eq!(record_count(&mut connection, "fatal"), produced, "nothing of it is changed");
 
     fill(&mut connection, "next");
-    let most = i32::try_from(KEYS + 5).expect("few");
-    wait_until("the next log is compacted", || left(&mut connection, "next") < most);
-    assert_eq!(left(&mut connection, "fatal"), all);
-    assert_eq!(count("millrace_compaction_worker_restarts_total"), "1");
+    let compacted_max = i32::try_from(KEYS + 5).unwrap();
+    wait_until("the next log is compacted", || {
+        record_count(&mut connection, "next") < compacted_max
+    });
+    assert_eq!(record_count(&mut connection, "fatal"), produced);
+    assert_eq!(broker.sample(restarts), 1);
     assert!(broker.is_up());
-    assert!(broker.stop(), "it stops cleanly, without waiting for the dead");
+    assert!(broker.stop(), "the stop does not wait for the dead worker");
 
     let broker = Broker::start(dir.path(), &[]);
-    let mut connection = Connection::open(broker.address).expect("the broker is up");
-    wait_until("the one given up is compacted", || left(&mut connection, "fatal") < most);
+    let mut connection = broker.connect();
+    wait_until("the abandoned log is compacted", || {
+        record_count(&mut connection, "fatal") < compacted_max
+    });
 }

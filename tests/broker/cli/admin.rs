@@ -2,18 +2,19 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
 
-use super::broker::{Broker, TIMEOUT, run, text};
+use super::broker::{CliBroker, run, text};
+use crate::support::{ANY_PORT, TIMEOUT, wait_for};
 
 #[test]
 fn a_broker_becomes_ready_and_counts_requests() {
-    let broker = Broker::start_with(&["--shards", "2"]);
+    let broker = CliBroker::start_with(&["--shards", "2"]);
     assert_eq!(broker.admin_get("/healthz"), ("HTTP/1.1 200 OK".into(), "alive\n".into()));
     broker.wait_ready();
     assert_eq!(broker.metric("millrace_shards"), Some(2.0));
     assert_eq!(broker.metric("millrace_serving"), Some(2.0));
     assert!(broker.metric("process_resident_memory_bytes") > Some(1_000_000.0));
+
     let count = "millrace_request_seconds_count{api=\"ApiVersions\"}";
     assert_eq!(broker.metric(count), Some(0.0));
     let mut stream = TcpStream::connect(&broker.listen).unwrap();
@@ -22,58 +23,62 @@ fn a_broker_becomes_ready_and_counts_requests() {
     let mut reply = [0; 10];
     stream.read_exact(&mut reply).unwrap();
     assert_eq!(reply[4..], [0, 0, 0, 7, 0, 0]);
-    assert_eq!(broker.metric(count), Some(1.0));
+
+    broker.await_metric(count, Some(1.0));
     assert_eq!(broker.metric("millrace_connections"), Some(1.0));
 }
 
 #[test]
 fn the_admin_page_loads_no_external_resources() {
-    let broker = Broker::start_with(&["--shards", "2"]);
+    let broker = CliBroker::start_with(&["--shards", "2"]);
     broker.wait_ready();
+
     let browser = b"GET / HTTP/1.1\r\nAccept: text/html,*/*;q=0.8\r\n\r\n";
     let page = broker.admin_exchange(browser);
     assert!(page.contains("Content-Type: text/html") && page.ends_with("</html>\n"), "{page}");
-    let is_foreign =
-        |link: &&str| ["src=", "href=", "://", "@import"].iter().any(|it| link.contains(it));
+    let is_foreign = |link: &&str| {
+        ["src=", "href=", "://", "@import"].iter().any(|marker| link.contains(marker))
+    };
     assert_eq!(page.split_whitespace().find(is_foreign), None);
+
     // The routes that the page requests exist, and programs still get the list of routes at the root.
     assert!(broker.admin_get("/").1.starts_with("/metrics\n/slowest\n/healthz\n/readyz\n"));
     let requested = page.split("get('").skip(1).filter_map(|rest| rest.split('\'').next());
-    let requested: Vec<&str> = requested.filter(|it| !it.contains(['_', '/'])).collect();
+    let requested: Vec<&str> = requested.filter(|route| !route.contains(['_', '/'])).collect();
     assert_eq!(requested, ["metrics", "shards", "storage", "slowest", "host", "cluster"]);
+
     let json = |path| -> Vec<serde_json::Value> {
-        serde_json::from_str(&broker.admin_get(path).1).expect("a list")
+        serde_json::from_str(&broker.admin_get(path).1).unwrap()
     };
     let shards = json("/shards");
     assert_eq!(
-        shards.iter().map(|it| it["shard"].as_u64()).collect::<Vec<_>>(),
+        shards.iter().map(|shard| shard["shard"].as_u64()).collect::<Vec<_>>(),
         [Some(0), Some(1)]
     );
-    let is_whole = |it: &serde_json::Value| it["name"].is_string() && it["why"].is_string();
-    assert!(json("/host").iter().all(is_whole));
+    let is_complete =
+        |check: &serde_json::Value| check["name"].is_string() && check["why"].is_string();
+    assert!(json("/host").iter().all(is_complete));
 }
 
 #[test]
 fn the_page_data_covers_the_topics_of_all_shards_and_the_disk() {
-    let broker = Broker::start_with(&["--shards", "2"]);
+    let broker = CliBroker::start_with(&["--shards", "2"]);
     broker.wait_ready();
     broker.ok(&["topic", "create", "empty"], b"");
     broker.ok(&["topic", "create", "orders", "--partitions", "3"], b"");
     broker.ok(&["produce", "orders"], &[b'x'; 5000]);
-    let json = |path| -> serde_json::Value {
-        serde_json::from_str(&broker.admin_get(path).1).expect("JSON")
-    };
-    let begun = Instant::now();
-    loop {
+
+    let json =
+        |path| -> serde_json::Value { serde_json::from_str(&broker.admin_get(path).1).unwrap() };
+    let topics = wait_for("both topics are tallied", || {
         let topics = json("/topics");
-        let (first, second) = (&topics[0], &topics[1]);
-        if first["partitions"] == 3 && first["bytes"].as_u64() > Some(0) && second["bytes"] == 0 {
-            assert!(first["topic"] == "orders" && second["topic"] == "empty", "{topics}");
-            break;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "{topics}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        let is_tallied = topics[0]["partitions"] == 3
+            && topics[0]["bytes"].as_u64() > Some(0)
+            && topics[1]["bytes"] == 0;
+        is_tallied.then_some(topics)
+    });
+    assert!(topics[0]["topic"] == "orders" && topics[1]["topic"] == "empty", "{topics}");
+
     let storage = json("/storage");
     let dir = &storage["log_dirs"][0];
     assert!(dir["bytes_free"].as_u64() > Some(0), "{storage}");
@@ -83,10 +88,11 @@ fn the_page_data_covers_the_topics_of_all_shards_and_the_disk() {
 
 #[test]
 fn malformed_requests_are_rejected_and_the_port_keeps_serving() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     let status = |request: &[u8]| {
         broker.admin_exchange(request).lines().next().map(str::to_owned).unwrap_or_default()
     };
+
     assert_eq!(status(b"POST /metrics HTTP/1.1\r\n\r\n"), "HTTP/1.1 405 Method Not Allowed");
     assert_eq!(status(b"GET /secret HTTP/1.1\r\n\r\n"), "HTTP/1.1 404 Not Found");
     assert_eq!(status(b"\0\0\0\x0a\0\x12\0\0"), "HTTP/1.1 400 Bad Request");
@@ -97,7 +103,7 @@ fn malformed_requests_are_rejected_and_the_port_keeps_serving() {
 
 #[test]
 fn health_checks_pass_while_connections_beyond_the_limits_are_refused() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.wait_ready();
     let connect = |request: &str| {
         let mut stream = TcpStream::connect(&broker.admin).unwrap();
@@ -110,7 +116,7 @@ fn health_checks_pass_while_connections_beyond_the_limits_are_refused() {
     for request in ["", "GET /metr", "GET / HTTP/1.1\r\n\r\n"] {
         let streams: Vec<TcpStream> = (0..100).map(|_| connect(request)).collect();
         for path in ["/healthz", "/readyz", "/caughtup", "/insync"] {
-            assert_eq!(broker.admin_get(path).0, "HTTP/1.1 200 OK", "{path} beside {request:?}");
+            assert_eq!(broker.admin_get(path).0, "HTTP/1.1 200 OK", "{path} during {request:?}");
         }
 
         let is_refused = |mut stream: &TcpStream| {
@@ -123,27 +129,30 @@ fn health_checks_pass_while_connections_beyond_the_limits_are_refused() {
 
 #[test]
 fn startup_fails_if_an_explicit_admin_address_is_in_use() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = TcpListener::bind(ANY_PORT).unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let data = tempfile::tempdir().unwrap();
     let data_dir = data.path().to_str().unwrap();
+
     let output = run(
         &["serve", "--listen", "127.0.0.1:0", "--admin", &address, "--data-dir", data_dir],
         b"",
     );
+
     assert_eq!(output.status.code(), Some(1));
-    let said = text(&output.stderr);
-    assert!(said.contains("cannot bind") && said.contains(&address), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("cannot bind") && stderr.contains(&address), "{stderr}");
 }
 
 #[test]
 fn with_a_password_only_health_checks_are_open() {
-    let broker = Broker::start_with(&["--set", "millrace.admin.password=a:b"]);
+    let broker = CliBroker::start_with(&["--set", "millrace.admin.password=a:b"]);
     broker.wait_ready();
-    let get = |path: &str, shown: &str| {
-        let request = format!("GET {path} HTTP/1.1\r\nauthorization: {shown}\r\n\r\n");
+    let get = |path: &str, credentials: &str| {
+        let request = format!("GET {path} HTTP/1.1\r\nauthorization: {credentials}\r\n\r\n");
         broker.admin_exchange(request.as_bytes())
     };
+
     for path in [
         "/",
         "/metrics",
@@ -168,5 +177,6 @@ fn with_a_password_only_health_checks_are_open() {
             assert!(reply.starts_with("HTTP/1.1 200") && !reply.contains("a:b"), "{path}, {right}");
         }
     }
+
     assert_eq!(broker.admin_get("/insync").0, "HTTP/1.1 200 OK");
 }

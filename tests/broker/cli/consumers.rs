@@ -1,15 +1,15 @@
 //! `millrace consume` with several topics and as a member of a group.
 
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::broker::{Broker, MILLRACE, column, spawn};
-use crate::support::wait_until;
+use super::broker::{CliBroker, column, spawn};
+use crate::support::{MILLRACE, Process, wait_until};
 
-fn start() -> Broker {
-    Broker::start_with(&[
+fn start() -> CliBroker {
+    CliBroker::start_with(&[
         "--shards=1",
         "--set=group.initial.rebalance.delay.ms=0",
         "--set=group.min.session.timeout.ms=1000",
@@ -17,42 +17,40 @@ fn start() -> Broker {
     ])
 }
 
-fn read(broker: &Broker, line: &str) -> String {
+/// Runs `consume` with the arguments in `line`, and returns the concatenated values.
+fn consume(broker: &CliBroker, line: &str) -> String {
     broker.ok(&format!("consume --format {{value}} {line}").split(' ').collect::<Vec<_>>(), b"")
 }
 
-fn committed(broker: &Broker) -> Value {
+fn committed(broker: &CliBroker) -> Value {
     column(&broker.query("group describe g")[0]["offsets"], "committed")
 }
 
 /// A member of group `g` that follows topic `t`. It is killed when dropped.
-struct Member(Child);
+struct Member(Process);
 
 impl Member {
-    fn start(broker: &Broker) -> Self {
-        Self(spawn(&[
-            "consume",
-            "t",
-            "-fg",
-            "g",
-            "--property=session.timeout.ms=3000",
-            "-b",
-            &broker.listen,
-        ]))
+    fn start(broker: &CliBroker) -> Self {
+        Self::start_with(broker, &["--property=session.timeout.ms=3000"])
     }
 
+    fn start_with(broker: &CliBroker, options: &[&str]) -> Self {
+        let consume = ["consume", "t", "-fg", "g", "-b", &broker.listen];
+        Self(Process { child: spawn(&[&consume, options].concat()) })
+    }
+
+    fn stdout(&mut self) -> &mut std::process::ChildStdout {
+        self.0.child.stdout.as_mut().unwrap()
+    }
+
+    /// Stops the member cleanly and returns the output that was not read yet.
     fn stop(mut self) -> String {
-        assert!(Command::new("kill").arg(self.0.id().to_string()).status().unwrap().success());
-        let mut out = String::new();
-        self.0.stdout.take().unwrap().read_to_string(&mut out).unwrap();
-        assert!(self.0.wait().unwrap().success());
-        out
-    }
-}
+        self.0.signal("TERM");
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
+        let mut output = String::new();
+        self.stdout().read_to_string(&mut output).unwrap();
+        assert!(self.0.wait().success());
+        output
     }
 }
 
@@ -62,11 +60,12 @@ fn a_group_commits_only_what_was_printed() {
     let broker = start();
     broker.ok(&["produce", "t"], b"1\n2\n3\n4\n");
     broker.ok(&["produce", "tu"], b"a\nb\n");
-    assert_eq!(read(&broker, "t tu t"), "1234ab");
-    assert_eq!(read(&broker, "--regex t"), "1234");
-    assert_eq!(read(&broker, "--regex t.? --until -1"), "123a");
-    assert_eq!(read(&broker, "t tu -g g -n 1"), "1");
-    assert_eq!(read(&broker, "t -g g --until 3"), "23");
+
+    assert_eq!(consume(&broker, "t tu t"), "1234ab");
+    assert_eq!(consume(&broker, "--regex t"), "1234");
+    assert_eq!(consume(&broker, "--regex t.? --until -1"), "123a");
+    assert_eq!(consume(&broker, "t tu -g g -n 1"), "1");
+    assert_eq!(consume(&broker, "t -g g --until 3"), "23");
 
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -75,15 +74,15 @@ fn a_group_commits_only_what_was_printed() {
     assert!(closed.status().unwrap().success());
     assert_eq!(committed(&broker), json!([3]));
 
-    assert_eq!(read(&broker, "t tu -g g --from end"), "4");
+    assert_eq!(consume(&broker, "t tu -g g --from end"), "4");
     broker.ok(&["produce", "tu"], b"c\n");
-    assert_eq!(read(&broker, "t tu -g g --from end"), "c");
+    assert_eq!(consume(&broker, "t tu -g g --from end"), "c");
     broker.query("group delete-offsets g --topic tu");
-    assert_eq!(read(&broker, "t tu -g g"), "abc");
+    assert_eq!(consume(&broker, "t tu -g g"), "abc");
     assert_eq!(broker.query("group describe g")[0]["state"], "Empty");
 
     broker.query("group reset workers --share --topic t --topic tu --to-earliest --execute");
-    assert!(["1234abc", "abc1234"].contains(&&*read(&broker, "t tu --share workers -n 7")));
+    assert!(["1234abc", "abc1234"].contains(&&*consume(&broker, "t tu --share workers -n 7")));
     broker.query("group delete-offsets workers --topic t");
     assert_eq!(
         column(&broker.query("group describe workers")[0]["offsets"], "topic"),
@@ -95,19 +94,23 @@ fn a_group_commits_only_what_was_printed() {
 fn members_share_new_partitions_and_survive_a_restart() {
     let mut broker = start();
     broker.ok(&["produce", "t"], b"1\n");
-    assert_eq!(read(&broker, "t -g g"), "1");
+    assert_eq!(consume(&broker, "t -g g"), "1");
+
     let members = [(); 2].map(|()| Member::start(&broker));
     wait_until("both have joined", || {
         let group = &broker.query("group describe g")[0];
         group["state"] == "Stable" && group["members"][1].is_object()
     });
+
     broker.query("topic alter t -p 2");
     broker.ok(&["produce", "t", "-p", "1"], b"2\n");
     wait_until("the new partition is read", || committed(&broker) == json!([1, 1]));
+
     broker.end("KILL");
     broker.start_again();
     broker.ok(&["produce", "t", "-p", "0"], b"3\n");
     wait_until("they continue", || committed(&broker) == json!([2, 1]));
+
     let mut printed = members.map(Member::stop);
     printed.sort();
     assert_eq!(printed, ["2\n", "3\n"]);
@@ -116,21 +119,24 @@ fn members_share_new_partitions_and_survive_a_restart() {
 #[test]
 fn a_blocked_output_keeps_the_session_and_a_signal_loses_nothing() {
     let broker = start();
-    let lines: String = (0..4_000).map(|it| format!("{it:0200}") + "\n").collect();
+    let lines: String = (0..4_000).map(|number| format!("{number:0200}") + "\n").collect();
     broker.ok(&["produce", "t"], lines.as_bytes());
+
     let mut member = Member::start(&broker);
     let mut printed = String::new();
-    BufReader::with_capacity(1, member.0.stdout.as_mut().unwrap()).read_line(&mut printed).unwrap();
+    BufReader::with_capacity(1, member.stdout()).read_line(&mut printed).unwrap();
+
     // The pipe stays full for longer than the session timeout.
     std::thread::sleep(std::time::Duration::from_secs(4));
     printed += &member.stop();
+
     assert_eq!(committed(&broker), json!([printed.lines().count()]));
     assert!(printed + &broker.ok(&["consume", "t", "-g", "g"], b"") == lines);
 }
 
 #[test]
 fn an_offline_partition_does_not_hold_up_the_others() {
-    let [first, _second, mut third] = Broker::cluster(&[
+    let [first, _second, mut third] = CliBroker::cluster(&[
         "--set=group.initial.rebalance.delay.ms=0",
         "--set=offsets.topic.num.partitions=1",
     ]);
@@ -139,10 +145,12 @@ fn an_offline_partition_does_not_hold_up_the_others() {
         first.query(&format!("partition move t:{index} --to {node} --execute"));
         first.ok(&["produce", "t", "-p", index], index.as_bytes());
     }
-    assert_eq!(read(&first, "t -g g --from 0 --until 0"), "");
+    assert_eq!(consume(&first, "t -g g --from 0 --until 0"), "");
+
     third.end("TERM");
-    let member = Member(spawn(&["consume", "t", "-fg", "g", "-b", &first.listen]));
+    let member = Member::start_with(&first, &[]);
     wait_until("partition 1 is read", || committed(&first) == json!([0, 1]));
+
     third.start_again();
     wait_until("partition 0 is read", || committed(&first) == json!([1, 1]));
     assert_eq!(member.stop(), "1\n0\n");

@@ -2,16 +2,19 @@
 
 use std::net::TcpListener;
 
-use super::broker::{Broker, run, spawn, text};
+use super::broker::{CliBroker, run, spawn, text};
+use crate::support::{ANY_PORT, Process, reserve_address};
 
 #[test]
 fn every_health_check_passes_on_a_single_node() {
-    let mut broker = Broker::start_with(&["--shards", "2", "--set", "millrace.admin.password=a"]);
+    let mut broker =
+        CliBroker::start_with(&["--shards", "2", "--set", "millrace.admin.password=a"]);
     for check in ["healthz", "readyz", "caughtup", "insync"] {
-        let done = run(&["health", check, "--admin", &broker.admin, "--wait=60", "--json"], b"");
-        let value: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
-        assert!(done.status.success() && value["ok"] == true, "{value}");
+        let output = run(&["health", check, "--admin", &broker.admin, "--wait=60", "--json"], b"");
+        let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(output.status.success() && value["ok"] == true, "{value}");
     }
+
     broker.end("TERM");
     for (admin, status) in [(broker.admin.as_str(), 3), ("9095", 2)] {
         assert_eq!(run(&["health", "--admin", admin], b"").status.code(), Some(status));
@@ -20,16 +23,16 @@ fn every_health_check_passes_on_a_single_node() {
 
 #[test]
 fn a_node_that_waits_for_its_cluster_is_alive_but_not_ready() {
-    let bind = || TcpListener::bind("127.0.0.1:0").unwrap();
-    let (silent, data) = (bind(), tempfile::tempdir().unwrap());
-    let admin = format!("--admin={}", bind().local_addr().unwrap());
+    let silent = TcpListener::bind(ANY_PORT).unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let admin = format!("--admin={}", reserve_address());
     let join = format!("--join={}", silent.local_addr().unwrap());
     let directory = format!("--data-dir={}", data.path().display());
-    let mut node = spawn(&["--listen=127.0.0.1:0", &admin, &join, &directory]);
+    let _node = Process { child: spawn(&["--listen=127.0.0.1:0", &admin, &join, &directory]) };
+
     let alive = run(&["health", "healthz", &admin, "--wait=50"], b"");
     let ready = run(&["health", &admin], b"");
-    node.kill().unwrap();
-    node.wait().unwrap();
+
     assert_eq!((text(&alive.stdout), ready.status.code()), ("alive\n", Some(1)));
     assert!(text(&ready.stderr).contains("waiting for its cluster"));
 }
@@ -40,9 +43,10 @@ fn the_key_and_a_password_may_be_in_files_of_their_own() {
     let secrets = tempfile::tempdir().unwrap();
     let dir = secrets.path().join("made").display().to_string();
     assert!(run(&["certs", "make", &dir, "--host", "127.0.0.1"], b"").status.success());
+
     let pem = std::fs::read_to_string(format!("{dir}/broker.pem")).unwrap();
-    let blocks = pem.split("-----BEGIN").skip(1).map(|it| format!("-----BEGIN{it}"));
-    let (key, chain): (String, String) = blocks.partition(|it| it.contains("PRIVATE KEY"));
+    let blocks = pem.split("-----BEGIN").skip(1).map(|block| format!("-----BEGIN{block}"));
+    let (key, chain): (String, String) = blocks.partition(|block| block.contains("PRIVATE KEY"));
     let client = format!(
         "security.protocol=SASL_SSL\nssl.truststore.location={dir}/ca.pem\n\
          sasl.mechanism=PLAIN\nsasl.username=app"
@@ -53,7 +57,8 @@ fn the_key_and_a_password_may_be_in_files_of_their_own() {
     {
         std::fs::write(format!("{dir}/{name}"), content).unwrap();
     }
-    let broker = Broker::start_with(&[
+
+    let broker = CliBroker::start_with(&[
         "--set=listeners=SASL_SSL://127.0.0.1:0",
         &format!("--set=ssl.keystore.location={dir}/tls.crt"),
         &format!("--set=millrace.tls.key.location={dir}/tls.key"),
@@ -66,6 +71,7 @@ fn the_key_and_a_password_may_be_in_files_of_their_own() {
              required user_app=${{d:{dir}:app}};"
         ),
     ]);
+
     let config = format!("--command-config={dir}/client");
     for (property, status) in [
         (format!("sasl.password={PASSWORD}"), 0),
@@ -73,7 +79,7 @@ fn the_key_and_a_password_may_be_in_files_of_their_own() {
         ("sasl.password=a".to_owned(), 1),
         (format!("sasl.password.file={dir}/missing"), 2),
     ] {
-        let done = broker.run(&["topic", "list", &config, "--property", &property], b"");
-        assert_eq!(done.status.code(), Some(status), "{property}: {}", text(&done.stderr));
+        let output = broker.run(&["topic", "list", &config, "--property", &property], b"");
+        assert_eq!(output.status.code(), Some(status), "{property}: {}", text(&output.stderr));
     }
 }

@@ -1,12 +1,12 @@
 //! What scripts and users may expect of every command: examples, `--json` and exit statuses.
 
-use std::net::TcpListener;
 use std::process::Command;
 
 use clap::CommandFactory;
 use millrace_cli::Arguments;
 
-use super::broker::{Broker, MILLRACE, text};
+use super::broker::{CliBroker, text};
+use crate::support::{MILLRACE, start_closing_server};
 
 /// These commands run a broker, are interactive, or print a file for another program.
 const WITHOUT_JSON: [&str; 10] = [
@@ -22,64 +22,76 @@ const WITHOUT_JSON: [&str; 10] = [
     "tune rollback",
 ];
 
+/// Returns the commands without subcommands, each with its full name.
 fn leaves<'a>(command: &'a clap::Command, path: &str) -> Vec<(String, &'a clap::Command)> {
     if !command.has_subcommands() {
         return vec![(path.trim().to_owned(), command)];
     }
-    let named = command.get_subcommands().filter(|it| it.get_name() != "help");
-    named.flat_map(|it| leaves(it, &format!("{path} {}", it.get_name()))).collect()
+    command
+        .get_subcommands()
+        .filter(|child| child.get_name() != "help")
+        .flat_map(|child| leaves(child, &format!("{path} {}", child.get_name())))
+        .collect()
 }
 
 /// Returns the arguments of each example, without comments and redirections.
 fn examples(command: &clap::Command) -> Vec<Vec<String>> {
     let help =
         command.get_after_help().map(ToString::to_string).unwrap_or_default().replace("\\\n", "");
-    let lines = help.lines().filter(|it| it.starts_with("  "));
-    let lines = lines.filter_map(|it| {
-        it.split_once("millrace ")?.1.split("  ").next()?.split(['<', '>']).next()
-    });
-    let words = |line: &str| {
-        let parts = line.split('\'').zip([false, true].into_iter().cycle());
-        let words =
-            parts.flat_map(
-                |(it, is_quoted)| {
-                    if is_quoted { vec![it] } else { it.split_whitespace().collect() }
-                },
-            );
-        words.map(str::to_owned).collect()
-    };
-    lines.map(words).collect()
+    help.lines().filter(|line| line.starts_with("  ")).filter_map(example_arguments).collect()
+}
+
+/// Splits the `millrace` command in a line of help text into arguments, as a shell would.
+fn example_arguments(line: &str) -> Option<Vec<String>> {
+    let (_, command) = line.split_once("millrace ")?;
+    let without_comment = command.split("  ").next()?;
+    let without_redirection = without_comment.split(['<', '>']).next()?;
+
+    let mut arguments = Vec::new();
+    for (index, part) in without_redirection.split('\'').enumerate() {
+        let is_quoted = index % 2 == 1;
+        if is_quoted {
+            arguments.push(part.to_owned());
+        } else {
+            arguments.extend(part.split_whitespace().map(str::to_owned));
+        }
+    }
+    Some(arguments)
 }
 
 #[test]
 fn every_command_has_valid_examples_json_and_the_documented_exit_statuses() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let closing = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || listener.incoming().for_each(drop));
-    let (mut root, directory) = (Arguments::command(), tempfile::tempdir().unwrap());
+    let closing = start_closing_server().to_string();
+    let mut root = Arguments::command();
+    let directory = tempfile::tempdir().unwrap();
     root.build();
     let mut parser = root.clone();
     let manual = include_str!("../../../docs/CLI_COMPARISON.md");
+
     for (name, command) in leaves(&root, "") {
-        let has = |flag| command.get_arguments().any(|it| it.get_long() == Some(flag));
+        let has = |flag| command.get_arguments().any(|argument| argument.get_long() == Some(flag));
         assert!(has("json") || WITHOUT_JSON.contains(&&*name), "{name} lacks --json");
-        let mut all = examples(command);
-        for words in &all {
-            let parsed =
-                parser.try_get_matches_from_mut([&["millrace".to_owned()], &words[..]].concat());
-            parsed.unwrap_or_else(|error| panic!("{words:?}: {error}"));
+
+        let mut examples = examples(command);
+        for arguments in &examples {
+            let parsed = parser
+                .try_get_matches_from_mut([&["millrace".to_owned()], &arguments[..]].concat());
+            parsed.unwrap_or_else(|error| panic!("{arguments:?}: {error}"));
         }
-        all.retain(|words| words.join(" ").starts_with(&name));
-        assert!(!all.is_empty(), "{name} has no example");
-        assert!(manual.contains(&format!("`{}", all[0][0])), "the manual lacks {name}");
+        examples.retain(|arguments| arguments.join(" ").starts_with(&name));
+        assert!(!examples.is_empty(), "{name} has no example");
+        assert!(manual.contains(&format!("`{}", examples[0][0])), "the manual lacks {name}");
+
+        // Only the commands that connect to a broker have this flag.
         if !has("profile") {
             continue;
         }
         for (flags, status) in [(["-b", &closing], 3), (["--profile", "missing"], 2)] {
             let mut program = Command::new(MILLRACE);
             program.env_clear().env("HOME", directory.path()).current_dir(directory.path());
-            let output = program.args(&all[0]).args(flags).arg("--json").output().unwrap();
-            let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+            let output = program.args(&examples[0]).args(flags).arg("--json").output().unwrap();
+            let stdout = text(&output.stdout);
+            let stderr = text(&output.stderr);
             assert_eq!(output.status.code(), Some(status), "{name}: {stderr}");
             assert!(stderr.contains("error: "), "{name}: {stderr}");
             assert!(
@@ -92,14 +104,15 @@ fn every_command_has_valid_examples_json_and_the_documented_exit_statuses() {
 
 #[test]
 fn bad_input_is_explained_and_changes_nothing() {
-    let broker = Broker::with_authorizer();
+    let broker = CliBroker::with_authorizer();
     broker.query("topic create t -p 2");
     broker.ok(&["produce", "t", "-p", "0"], b"1\n2\n3\n");
     let state = || {
         ["topic describe t", "topic list", "group list", "acl list", "quota list", "feature list"]
-            .map(|it| broker.query(it))
+            .map(|line| broker.query(line))
     };
     let before = state();
+
     for (line, status, part) in [
         ("topic trim t --before 2 --execute", 1, "partition 1 ends at offset 0"),
         ("topic trim t:0,2 --before end --execute", 1, "has no partition 2"),
@@ -138,6 +151,7 @@ fn bad_input_is_explained_and_changes_nothing() {
     ] {
         broker.fails(line, status, part);
     }
+
     for harmless in [
         "topic trim t --before end",
         "topic trim t --before @-1 --execute",
@@ -145,5 +159,6 @@ fn bad_input_is_explained_and_changes_nothing() {
     ] {
         broker.query(harmless);
     }
+
     assert_eq!(state(), before);
 }

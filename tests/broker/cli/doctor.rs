@@ -4,29 +4,33 @@ use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use super::broker::{Broker, run, spawn, text};
-use crate::support::wait_until;
+use super::broker::{CliBroker, run, spawn, text};
+use crate::support::{ANY_PORT, wait_until, with_settings};
 
-fn await_findings(broker: &Broker, checks: &[&str]) {
+fn await_findings(broker: &CliBroker, checks: &[&str]) {
     wait_until(&format!("{checks:?}"), || {
-        let found = broker.findings("--timeout 1");
-        checks.iter().all(|it| found.iter().any(|other| other == it))
+        let findings = broker.findings("--timeout 1");
+        checks.iter().all(|check| findings.iter().any(|finding| finding == check))
     });
 }
 
 #[test]
 fn doctor_follows_a_cluster_that_loses_its_nodes() {
-    let [mut first, mut second, mut third] = Broker::cluster(&[]);
+    let [mut first, mut second, mut third] = CliBroker::cluster(&[]);
     first.query("topic create t -p 3 --replication-factor 3");
     first.query("doctor --wait 60");
     assert_eq!(first.findings(""), [""; 0]);
+
     third.end("KILL");
     await_findings(&first, &["broker-down", "under-replicated"]);
     first.fails("doctor", 5, "broker-down");
+
     second.end("KILL");
     await_findings(&first, &["no-controller"]);
+
     first.end("KILL");
     first.fails("doctor", 3, "could not be checked");
+
     // The wait outlasts refused connections (<https://github.com/redpanda-data/helm-charts/pull/1262>).
     let waiting = spawn(&["doctor", "--wait=60", "--timeout=2", "-b", &first.listen]);
     first.start_again();
@@ -39,16 +43,17 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
 
 #[test]
 fn doctor_finds_a_wrong_advertised_address() {
-    let other = Broker::start_with(&[
+    let other = CliBroker::start_with(&[
         "--shards=2",
         "--set=millrace.shard.listeners=PLAINTEXT://127.0.0.1:0",
     ]);
     other.query("topic create t -p 2");
     assert_eq!(other.findings(&format!("--admin {}", other.admin)), [""; 0]);
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+
+    let silent = TcpListener::bind(ANY_PORT).unwrap();
     for address in [&other.listen, &silent.local_addr().unwrap().to_string()] {
         await_findings(
-            &Broker::start_with(&["--shards=1", "--advertise", address]),
+            &CliBroker::start_with(&["--shards=1", "--advertise", address]),
             &["advertised-address"],
         );
     }
@@ -61,6 +66,7 @@ fn a_bundle_has_no_planted_secret() {
     assert!(
         run(&["certs", "make", dir, "--days=7", "--password=PLANTED-store"], b"").status.success()
     );
+
     let settings = [
         "listener.security.protocol.map=PLAINTEXT:SASL_SSL",
         "sasl.enabled.mechanisms=PLAIN",
@@ -75,8 +81,8 @@ fn a_bundle_has_no_planted_secret() {
         "millrace.tier.s3.secret.access.key=PLANTED-s3",
         "sasl.oauthbearer.token.endpoint.url=https://a:PLANTED/@url@idp.invalid/t?k=PLANTED-query",
     ];
-    let broker =
-        Broker::start_with(&settings.iter().flat_map(|it| ["--set", it]).collect::<Vec<_>>());
+    let broker = CliBroker::start_with(&with_settings(&[], &settings));
+
     let client = format!(
         "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.username=a\nsasl.password=PLANTED-login\n\
          ssl.truststore.location={dir}/ca.pem"
@@ -85,7 +91,7 @@ fn a_bundle_has_no_planted_secret() {
     let log = format!(
         "{}\n{}\n{}{key}\nrejected PLANTED-login and PLANTED-admin\nKAFKA_SSL_KEY_PASSWORD=two words PLANTED\n\
          {{\"secret\": \"PLANTED\"}}\nAuthorization: Basic PLANTED\nsasl.jaas.config=x \\\r\n PLANTED\nthe last line\n",
-        broker.said.lock().unwrap().join("\n"),
+        broker.log(),
         settings.join("\n"),
         text(&run(&["--data-dir", dir, "--set=ssl.key.pw=PLANTED"], b"").stderr),
     );
@@ -94,11 +100,13 @@ fn a_bundle_has_no_planted_secret() {
     {
         std::fs::write(directory.path().join(name), content).unwrap();
     }
+
     let login = format!("--command-config={dir}/client");
     broker.ok(&["produce", "orders", &login], b"PLANTED-record\n");
     broker.query(&format!("group reset billing --topic orders --to-earliest --execute {login}"));
     broker.fails(&format!("doctor --strict {login}"), 5, "certificate-expiring");
     broker.query(&format!("config set --broker 1 plugin.unknown=PLANTED {login}"));
+
     let archive = format!("{dir}/bundle.tar.gz");
     let line = format!(
         "bundle {login} -o {archive} --log {dir}/log --admin {} --admin-password-file {dir}/admin --timeout 60",
@@ -108,13 +116,15 @@ fn a_bundle_has_no_planted_secret() {
     assert_eq!(broker.query(&line)["missing"], serde_json::json!({}));
     broker.fails(&line, 2, "already exists");
     assert_eq!(std::fs::metadata(&archive).unwrap().mode() & 0o777, 0o600);
+
     let unpacked = Command::new("tar").args(["-xzOf", &archive]).output().unwrap().stdout;
-    let private = key.split("PRIVATE KEY-----").nth(1).unwrap();
+    let private_key = key.split("PRIVATE KEY-----").nth(1).unwrap();
     let leaks: Vec<_> = text(&unpacked)
         .lines()
-        .filter(|it| it.contains("PLANTED") || it.len() > 8 && private.contains(it))
+        .filter(|line| line.contains("PLANTED") || line.len() > 8 && private_key.contains(line))
         .collect();
     assert!(leaks.is_empty(), "{leaks:#?}");
+
     for kept in [
         "certificate-expiring",
         "\"lag\": 1",

@@ -1,11 +1,13 @@
 //! Moves, replication factors and elections in a cluster of three nodes.
 
+use std::io::{BufRead as _, BufReader};
+
 use serde_json::{Value, json};
 
-use super::broker::{Broker, column, spawn, text};
+use super::broker::{CliBroker, column, spawn, text};
 use crate::support::wait_until;
 
-fn await_field(broker: &Broker, field: &str, expected: &Value) {
+fn await_field(broker: &CliBroker, field: &str, expected: &Value) {
     wait_until(&format!("{field} is {expected}"), || {
         broker.query("partition list t")[0][field] == *expected
     });
@@ -13,14 +15,16 @@ fn await_field(broker: &Broker, field: &str, expected: &Value) {
 
 #[test]
 fn a_throttled_move_is_listed_and_cancelled() {
-    let [first, _second, _third] = Broker::cluster(&["--set=replica.fetch.max.bytes=100000"]);
+    let [first, _second, _third] = CliBroker::cluster(&["--set=replica.fetch.max.bytes=100000"]);
     first.query("topic create t --replication-factor 1");
     first.query("partition move t:0 --to 1 --execute");
     first.ok(&["produce", "t"], ("x".repeat(999) + "\n").repeat(4_000).as_bytes());
     first.query("config set --broker 1 leader.replication.throttled.rate=77");
-    let settings =
-        || ["config describe --broker 1", "config describe --topic t"].map(|it| first.query(it));
+    let settings = || {
+        ["config describe --broker 1", "config describe --topic t"].map(|line| first.query(line))
+    };
     let before = settings();
+
     let mut mover = spawn(&[
         "partition",
         "move",
@@ -32,19 +36,19 @@ fn a_throttled_move_is_listed_and_cancelled() {
         "-b",
         &first.listen,
     ]);
-    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(mover.stderr.take().unwrap()))
-        .map(Result::unwrap);
-    assert!(
-        lines
-            .any(|it| it.starts_with("0 of 1 partitions moved") && it.contains("MiB left to copy"))
-    );
+    let mut lines = BufReader::new(mover.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(
+        |line| line.starts_with("0 of 1 partitions moved") && line.contains("MiB left to copy")
+    ));
+
     let moving = &first.query("partition moves")[0];
     assert_eq!((&moving["replicas"], &moving["new replicas"]), (&json!([1]), &json!([2])));
     assert!(moving["copied_bytes"].as_u64() < moving["total_bytes"].as_u64());
     assert!(!first.findings("").contains(&"under-replicated".to_owned()));
     first.fails("partition move t --to 3 --execute", 1, "already being moved");
+
     assert_eq!(column(&first.query("partition cancel t:0"), "topic"), json!(["t"]));
-    assert!(lines.any(|it| it.contains("was cancelled")));
+    assert!(lines.any(|line| line.contains("was cancelled")));
     assert_eq!(mover.wait().unwrap().code(), Some(1));
     assert_eq!(settings(), before);
 
@@ -59,10 +63,11 @@ fn a_throttled_move_is_listed_and_cancelled() {
 
 #[test]
 fn replicas_and_leaders_change_on_request() {
-    let [first, mut second, mut third] = Broker::cluster(&[]);
+    let [first, mut second, mut third] = CliBroker::cluster(&[]);
     first.query("topic create t --replication-factor 1");
     first.ok(&["produce", "t"], b"kept\n");
     first.query("topic alter t --replication-factor 3 --execute");
+
     let plan = first.query("partition move t --to 3,2").to_string();
     let from_stdin = ["partition", "move", "--from-file", "-", "--execute"];
     let partly_valid =
@@ -71,6 +76,7 @@ fn replicas_and_leaders_change_on_request() {
     assert_eq!(first.query("topic list")[0]["replication_factor"], 3);
     first.ok(&from_stdin, format!("\u{feff}{plan}\r\n").as_bytes());
     await_field(&first, "leader", &json!(3));
+
     assert_eq!(first.query("partition elect t --leader 2")[0]["elected"], true);
     await_field(&first, "leader", &json!(2));
     assert_eq!(first.query("partition elect --all"), json!([]));
@@ -82,6 +88,7 @@ fn replicas_and_leaders_change_on_request() {
     await_field(&first, "leader", &json!(-1));
     assert_eq!(column(&first.query("partition elect t --unclean"), "leader"), json!([-1]));
     first.fails("topic alter t --replication-factor 1 --execute", 1, "has no leader");
+
     wait_until("node 3 is elected", || {
         first.run(&["partition", "elect", "t", "--unclean", "--execute"], b"").status.success()
     });
@@ -92,6 +99,7 @@ fn replicas_and_leaders_change_on_request() {
     first.query("topic alter t --set min.insync.replicas=2");
     wait_until("it is applied", || first.findings("").contains(&"under-min-isr".to_owned()));
     first.fails("topic alter t --replication-factor 1 --execute", 1, "min.insync.replicas=2");
+
     first.query("topic alter t --unset min.insync.replicas");
     wait_until("it is applied", || first.query("topic describe t")[0]["configs"] == json!({}));
     first.query("topic alter t --replication-factor 1 --execute");

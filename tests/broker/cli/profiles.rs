@@ -3,8 +3,10 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use super::broker::{Broker, MILLRACE, text};
+use super::broker::{CliBroker, text};
+use crate::support::MILLRACE;
 
+/// A home directory for the profiles of one test.
 struct Home(tempfile::TempDir);
 
 impl Home {
@@ -12,9 +14,10 @@ impl Home {
     fn run(&self, line: &str, status: i32) -> String {
         let mut command = Command::new(MILLRACE);
         command.env_clear().env("HOME", self.0.path()).current_dir(self.0.path());
-        command.envs(line.split(' ').map_while(|it| it.split_once('=')));
+        command.envs(line.split(' ').map_while(|word| word.split_once('=')));
         let output =
-            command.args(line.split(' ').skip_while(|it| it.contains('='))).output().unwrap();
+            command.args(line.split(' ').skip_while(|word| word.contains('='))).output().unwrap();
+
         let printed = [text(&output.stdout), text(&output.stderr)].concat();
         assert_eq!(output.status.code(), Some(status), "{line}: {printed}");
         assert!(!printed.contains("hunter2"), "{printed}");
@@ -24,24 +27,28 @@ impl Home {
 
 #[test]
 fn a_profile_logs_in_only_to_its_own_cluster() {
-    let (home, open) = (Home(tempfile::tempdir().unwrap()), Broker::start());
-    let secured = Broker::start_with(&[
+    let home = Home(tempfile::tempdir().unwrap());
+    let plaintext = CliBroker::start();
+    let with_sasl = CliBroker::start_with(&[
         "--set=listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT",
         "--set=sasl.enabled.mechanisms=PLAIN",
         "--set=listener.name.plaintext.plain.sasl.jaas.config=\
          org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\" hunter2=#\\\\é🔑 \";",
     ]);
+
     let write = |name: &str, bytes: &[u8]| std::fs::write(home.0.path().join(name), bytes).unwrap();
     let client = format!(
         "\u{feff}bootstrap.servers={}\r\nsecurity.protocol=SASL_PLAINTEXT\r\nsasl.mechanism=PLAIN\r\n\
          sasl.username=a\r\nsasl.pasword=hunter2\r\n",
-        secured.listen
+        with_sasl.listen
     );
     write("client", &client.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     write("password", "\u{feff} hunter2=#\\é🔑 \r\n".as_bytes());
+
     home.run("profile set prod --command-config client --password-file password --json", 0);
     let path = home.0.path().join(".config/millrace/profiles/prod.properties");
     assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
+
     let saved = std::fs::read(&path).unwrap();
     for wrong in [
         "set prod --property sasl.pasword=hunter2",
@@ -54,12 +61,14 @@ fn a_profile_logs_in_only_to_its_own_cluster() {
         home.run(&format!("profile {wrong}"), 2);
     }
     assert_eq!(std::fs::read(&path).unwrap(), saved);
+
     home.run("topic create in-prod --profile prod", 0);
     assert!(home.run("MILLRACE_PROFILE=prod topic list", 0).contains("in-prod"));
     home.run("profile use prod", 0);
     assert!(home.run("profile describe", 0).contains("sasl.password=(hidden)"));
-    let (flag, variable) =
-        (format!("-b {}", open.listen), format!("MILLRACE_BOOTSTRAP={}", open.listen));
+
+    let flag = format!("-b {}", plaintext.listen);
+    let variable = format!("MILLRACE_BOOTSTRAP={}", plaintext.listen);
     for (line, status, part) in [
         ("topic list".to_owned(), 0, "in-prod"),
         (format!("topic list {flag}"), 0, "no topics"),
@@ -74,6 +83,7 @@ fn a_profile_logs_in_only_to_its_own_cluster() {
     ] {
         assert!(home.run(&line, status).contains(part), "{line}");
     }
+
     home.run("profile delete prod", 0);
     assert_eq!(home.run("profile list --json", 0), "[]\n");
     assert!(home.run("profile describe", 2).contains("no default"));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use super::broker::{Broker, run, text};
+use super::broker::{CliBroker, run, text};
 
 /// Lines that are all different, some of them long.
 fn lines(count: usize) -> Vec<u8> {
@@ -15,13 +15,13 @@ fn lines(count: usize) -> Vec<u8> {
 
 #[test]
 fn lines_round_trip_with_every_codec() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     let input = lines(5_000);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         broker.ok(&["topic", "create", codec, "-p", "1"], b"");
-        let words =
+        let arguments =
             ["produce", codec, "-z", codec, "--idempotent", "--batch-bytes", "20000", "--json"];
-        let sent: Value = serde_json::from_str(&broker.ok(&words, &input)).unwrap();
+        let sent: Value = serde_json::from_str(&broker.ok(&arguments, &input)).unwrap();
         assert_eq!(sent["records"], 5_000);
         assert!(sent["batches"].as_u64().unwrap() > 10);
         assert_eq!(broker.ok(&["consume", codec], b"").as_bytes(), input, "{codec}");
@@ -30,24 +30,27 @@ fn lines_round_trip_with_every_codec() {
 
 #[test]
 fn keys_choose_partitions_and_all_record_fields_are_shown() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["topic", "create", "t", "-p", "4"], b"");
-    let words = ["produce", "t", "-k", "=>", "-H", "source=test", "--acks", "1"];
-    broker.ok(&words, b"a=>1\nb=>2\na=>3\nno key\nb=>\n");
-    let shown = broker.ok(&["consume", "t", "--json"], b"");
+    let arguments = ["produce", "t", "-k", "=>", "-H", "source=test", "--acks", "1"];
+    broker.ok(&arguments, b"a=>1\nb=>2\na=>3\nno key\nb=>\n");
+
+    let output = broker.ok(&["consume", "t", "--json"], b"");
     let records: Vec<Value> =
-        shown.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(records.len(), 5);
-    let of = |key: &str| -> Vec<&Value> {
+
+    let with_key = |key: &str| -> Vec<&Value> {
         records.iter().filter(|record| record["key"] == key).collect()
     };
-    let values: Vec<&Value> = of("a").iter().map(|record| &record["value"]).collect();
+    let values: Vec<&Value> = with_key("a").iter().map(|record| &record["value"]).collect();
     assert_eq!(values, ["1", "3"], "the order of a key holds");
-    assert_eq!(of("a")[0]["partition"], of("a")[1]["partition"]);
-    assert_eq!(of("a")[1]["headers"][0]["value"], "test");
-    assert_eq!(of("b")[1]["value"], "");
-    assert!(of("a")[0]["timestamp"].as_i64().unwrap() > 1_700_000_000_000);
-    let partition = of("b")[0]["partition"].to_string();
+    assert_eq!(with_key("a")[0]["partition"], with_key("a")[1]["partition"]);
+    assert_eq!(with_key("a")[1]["headers"][0]["value"], "test");
+    assert_eq!(with_key("b")[1]["value"], "");
+    assert!(with_key("a")[0]["timestamp"].as_i64().unwrap() > 1_700_000_000_000);
+
+    let partition = with_key("b")[0]["partition"].to_string();
     let format = ["consume", "t", "-p", &partition, "--format", "{key}:{value};", "--max", "1"];
     let first = broker.ok(&format, b"");
     assert!(["b:2;", "a:1;", ":no key;"].contains(&first.as_str()), "{first}");
@@ -55,8 +58,9 @@ fn keys_choose_partitions_and_all_record_fields_are_shown() {
 
 #[test]
 fn consuming_starts_at_the_requested_position() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["produce", "t", "--partition", "0"], b"0\n1\n2\n3\n4\n");
+
     let from = |start: &str| broker.ok(&["consume", "t", "--from", start], b"");
     assert_eq!(from("beginning"), "0\n1\n2\n3\n4\n");
     assert_eq!(from("3"), "3\n4\n");
@@ -64,6 +68,7 @@ fn consuming_starts_at_the_requested_position() {
     assert_eq!(from("end"), "");
     assert_eq!(from("2020-01-01T00:00:00Z"), "0\n1\n2\n3\n4\n");
     assert_eq!(from("2999-01-01"), "");
+
     let output = broker.run(&["consume", "t", "--from", "99", "--follow"], b"");
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("OFFSET_OUT_OF_RANGE"), "{}", text(&output.stderr));
@@ -71,7 +76,7 @@ fn consuming_starts_at_the_requested_position() {
 
 #[test]
 fn following_prints_new_records() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["topic", "create", "t"], b"");
     std::thread::scope(|scope| {
         let follow = scope.spawn(|| broker.ok(&["consume", "t", "--follow", "--max", "2"], b""));
@@ -81,13 +86,13 @@ fn following_prints_new_records() {
     });
 }
 
-fn log_file(broker: &Broker, directory: &str) -> PathBuf {
+fn log_file(broker: &CliBroker, directory: &str) -> PathBuf {
     broker.data.path().join(directory).join("00000000000000000000.log")
 }
 
 #[test]
 fn log_files_are_dumped_and_corruption_is_located() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["topic", "create", "t", "-c", "index.interval.bytes=0"], b"");
     broker.ok(&["produce", "t", "--batch-bytes", "3000", "-z", "lz4"], &lines(1_000));
     let file = log_file(&broker, "t-0");
@@ -98,9 +103,10 @@ fn log_files_are_dumped_and_corruption_is_located() {
     assert_eq!((last["last_offset"].as_i64(), last["codec"].as_str()), (Some(999), Some("lz4")));
     let records = ok(&["log", "dump", path, "--records", "--from", "990"]);
     assert!(records.lines().last().unwrap().contains("\"line 999 "));
-    let whole = run(&["log", "verify", path, "--json"], b"");
-    assert!(whole.status.success(), "{}", text(&whole.stdout));
-    let report: Value = serde_json::from_slice(&whole.stdout).unwrap();
+
+    let verified = run(&["log", "verify", path, "--json"], b"");
+    assert!(verified.status.success(), "{}", text(&verified.stdout));
+    let report: Value = serde_json::from_slice(&verified.stdout).unwrap();
     assert_eq!(
         (report[0]["records"].as_u64(), report[0]["next_offset"].as_i64()),
         (Some(1000), Some(1000))
@@ -108,27 +114,30 @@ fn log_files_are_dumped_and_corruption_is_located() {
 
     // The test corrupts a copy, so that the broker's own files stay intact.
     let copy = tempfile::tempdir().unwrap();
-    let damaged = copy.path().join("00000000000000000000.log");
+    let corrupt = copy.path().join("00000000000000000000.log");
     let mut bytes = fs::read(&file).unwrap();
     let second: Value = serde_json::from_str(batches.lines().nth(1).unwrap()).unwrap();
-    let at = usize::try_from(second["position"].as_u64().unwrap()).unwrap();
-    bytes[at + 100] ^= 1;
+    let position = usize::try_from(second["position"].as_u64().unwrap()).unwrap();
+    bytes[position + 100] ^= 1;
     bytes.truncate(bytes.len() - 1);
-    fs::write(&damaged, bytes).unwrap();
+    fs::write(&corrupt, bytes).unwrap();
     let index = 9_i32.to_be_bytes().into_iter().chain(5_i32.to_be_bytes()).collect::<Vec<u8>>();
-    fs::write(damaged.with_extension("index"), index).unwrap();
+    fs::write(corrupt.with_extension("index"), index).unwrap();
+
     let output = run(&["log", "verify", copy.path().to_str().unwrap()], b"");
     assert_eq!(output.status.code(), Some(4));
-    let said = text(&output.stdout);
-    for part in
-        [format!("at byte {at}: CRC"), "truncated batch".into(), "no batch starts at byte 5".into()]
-    {
-        assert!(said.contains(&part), "{part} is missing:\n{said}");
+    let stdout = text(&output.stdout);
+    for part in [
+        format!("at byte {position}: CRC"),
+        "truncated batch".into(),
+        "no batch starts at byte 5".into(),
+    ] {
+        assert!(stdout.contains(&part), "{part} is missing:\n{stdout}");
     }
 }
 
-fn ok(words: &[&str]) -> String {
-    let output = run(words, b"");
-    assert!(output.status.success(), "{words:?}: {}", text(&output.stderr));
+fn ok(arguments: &[&str]) -> String {
+    let output = run(arguments, b"");
+    assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
     text(&output.stdout).to_owned()
 }

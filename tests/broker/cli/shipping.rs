@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
-use super::broker::{Broker, run, spawn, text};
+use super::broker::{CliBroker, run, spawn, text};
+use crate::support::{ANY_PORT, MILLRACE, Process, read_frame, start_closing_server, wait_until};
 
 /// The numbers of a text of numbered lines.
 fn numbers(text: &str) -> Vec<u64> {
@@ -18,56 +19,62 @@ fn numbers(text: &str) -> Vec<u64> {
 
 #[test]
 fn a_long_line_is_accepted_after_any_other_input() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     let short = |count| "short\n".repeat(count);
     let input = format!("{}{}\n{}", short(2_400), "L".repeat(900_000), short(10));
-    let words = ["produce", "t", "--linger", "60000", "--batch-bytes", "5000000"];
-    broker.ok(&words, input.as_bytes());
+
+    let arguments = ["produce", "t", "--linger", "60000", "--batch-bytes", "5000000"];
+    broker.ok(&arguments, input.as_bytes());
     assert!(broker.ok(&["consume", "t"], b"") == input);
 }
 
 #[test]
 fn only_an_oversized_line_is_rejected_and_reported() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["topic", "create", "t", "-c", "max.message.bytes=1000"], b"");
+
     let input = format!("a\nb\n{}\nc\nd", "x".repeat(2_000));
     let output = broker.run(&["produce", "t", "--json"], input.as_bytes());
+
     assert_eq!(output.status.code(), Some(1));
     let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&summary["records"], &summary["refused"]), (&4.into(), &1.into()));
-    let said = text(&output.stderr);
+    let stderr = text(&output.stderr);
     for part in ["line 3 of 2,000 bytes", "MESSAGE_TOO_LARGE", "1 of 5 lines were rejected"] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(stderr.contains(part), "{part}: {stderr}");
     }
     assert_eq!(broker.ok(&["consume", "t"], b""), "a\nb\nc\nd\n");
 }
 
 #[test]
 fn only_the_line_that_the_broker_names_is_rejected() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["topic", "create", "t", "-c", "cleanup.policy=compact"], b"");
+
     let output = broker.run(&["produce", "t", "-k", "\\t"], b"k\t1\nno key\nk\t2\n");
+
     assert_eq!(output.status.code(), Some(1));
-    let said = text(&output.stderr);
-    assert!(said.contains("line 2 of 6 bytes"), "{said}");
-    assert!(said.contains("1 lines contain no '\\t'"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("line 2 of 6 bytes"), "{stderr}");
+    assert!(stderr.contains("1 lines contain no '\\t'"), "{stderr}");
     assert_eq!(broker.ok(&["consume", "t", "--format", "{key}={value} "], b""), "k=1 k=2 ");
 }
 
 #[test]
 fn a_null_marker_stands_for_null() {
-    let broker = Broker::start();
-    let words = ["produce", "t", "-k", "=", "--null-marker", "-"];
-    broker.ok(&words, b"a=-\nb=\n-=c\nd=--\n");
-    let shown = broker.ok(&["consume", "t", "--json"], b"");
+    let broker = CliBroker::start();
+    let arguments = ["produce", "t", "-k", "=", "--null-marker", "-"];
+    broker.ok(&arguments, b"a=-\nb=\n-=c\nd=--\n");
+
+    let output = broker.ok(&["consume", "t", "--json"], b"");
     let record = |line| -> [Value; 2] {
         let mut record: Value = serde_json::from_str(line).unwrap();
         [record["key"].take(), record["value"].take()]
     };
-    let found: Vec<[Value; 2]> = shown.lines().map(record).collect();
+    let records: Vec<[Value; 2]> = output.lines().map(record).collect();
     let null = Value::Null;
     assert_eq!(
-        found,
+        records,
         [
             ["a".into(), null.clone()],
             ["b".into(), "".into()],
@@ -79,11 +86,12 @@ fn a_null_marker_stands_for_null() {
 
 #[test]
 fn input_without_lines_creates_no_topic() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     let directory = broker.data.path();
     std::fs::write(directory.join("packed"), b"\x1f\x8b\x08\0\n").unwrap();
     std::fs::write(directory.join("wide"), b"\xff\xfea\0\n\0").unwrap();
     std::fs::write(directory.join("empty"), b"").unwrap();
+
     for (name, code, part) in [
         ("missing", 1, "No such file"),
         (".", 1, "is a directory"),
@@ -93,24 +101,28 @@ fn input_without_lines_creates_no_topic() {
     ] {
         let path = directory.join(name);
         let output = broker.run(&["produce", "t", "-f", path.to_str().unwrap()], b"");
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{name}: {said}");
-        assert!(said.contains(part), "{name}: {said}");
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{name}: {stderr}");
+        assert!(stderr.contains(part), "{name}: {stderr}");
     }
+
     assert_eq!(broker.ok(&["topic", "list"], b""), "no topics\n");
 }
 
 #[test]
 fn a_single_line_is_sent_while_the_input_stays_open() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     let mut produce = spawn(&["produce", "t", "-f", "-", "--bootstrap", &broker.listen]);
     let mut input = produce.stdin.take().unwrap();
+
     input.write_all(b"one\n").unwrap();
-    while !broker.ok(&["topic", "list"], b"").contains("t ") {}
+    wait_until("the topic exists", || broker.ok(&["topic", "list"], b"").contains("t "));
     assert_eq!(broker.ok(&["consume", "t", "--follow", "-n", "1"], b""), "one\n");
+
     input.write_all(b"two\nhalf of").unwrap();
     let two = ["consume", "t", "--follow", "-n", "1", "--from", "1"];
     assert_eq!(broker.ok(&two, b""), "two\n");
+
     assert!(Command::new("kill").arg(produce.id().to_string()).status().unwrap().success());
     let output = produce.wait_with_output().unwrap();
     assert!(text(&output.stdout).starts_with("2 records"), "{}", text(&output.stdout));
@@ -120,194 +132,215 @@ fn a_single_line_is_sent_while_the_input_stays_open() {
 
 #[test]
 fn every_line_is_stored_once_and_in_order_however_often_the_broker_dies() {
-    let mut broker = Broker::start();
+    let mut broker = CliBroker::start();
     broker.ok(&["topic", "create", "t"], b"");
-    let words = ["produce", "t", "--batch-bytes", "500", "--linger", "0", "--json"];
-    let mut produce = spawn(&[&words[..], &["--bootstrap", &broker.listen]].concat());
+    let arguments = ["produce", "t", "--batch-bytes", "500", "--linger", "0", "--json"];
+    let mut produce = spawn(&[&arguments[..], &["--bootstrap", &broker.listen]].concat());
     let mut input = produce.stdin.take().unwrap();
+
     let lines = 60_000;
     // Lines keep arriving after each restart, however fast the earlier ones were stored.
-    let (more, wants_more) = std::sync::mpsc::channel();
+    let (resume, resumed) = std::sync::mpsc::channel();
     let writer = std::thread::spawn(move || {
         for number in 0..lines {
             writeln!(input, "{number}").unwrap();
             if number % 12_000 == 11_999 && number + 1 < lines {
-                wants_more.recv().unwrap();
+                resumed.recv().unwrap();
             }
         }
     });
-    let mut deaths = 0;
+
+    let mut restarts = 0;
     while produce.try_wait().unwrap().is_none() {
         // The broker dies with batches in flight, some of them stored but not acknowledged.
-        let signal = if deaths % 3 == 2 { "TERM" } else { "KILL" };
+        let signal = if restarts % 3 == 2 { "TERM" } else { "KILL" };
         let before = stored(&broker);
-        let _ = more.send(());
+        let _ = resume.send(());
         while stored(&broker) < (before + 2_000).min(lines) {}
         broker.end(signal);
         broker.start_again();
-        deaths += 1;
+        restarts += 1;
     }
+
     writer.join().unwrap();
     let output = produce.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(summary["records"], lines);
-    assert!(deaths > 3, "it died {deaths} times");
-    let found = numbers(&broker.ok(&["consume", "t"], b""));
-    assert!(found.iter().copied().eq(0..lines), "{} lines", found.len());
+    assert!(restarts > 3, "it died {restarts} times");
+    let stored_numbers = numbers(&broker.ok(&["consume", "t"], b""));
+    assert!(stored_numbers.iter().copied().eq(0..lines), "{} lines", stored_numbers.len());
 }
 
 /// A proxy between clients and a broker. From a certain response on, it withholds all responses until the broker
 /// closes the connections.
-struct Between {
+struct MutingProxy {
     address: String,
-    broker: Arc<Mutex<String>>,
-    is_mute: Arc<AtomicBool>,
+    broker_address: Mutex<String>,
+    responses_until_mute: AtomicUsize,
+    is_mute: AtomicBool,
 }
 
-impl Between {
-    fn start(responses: usize) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let (broker, is_mute) = (Arc::<Mutex<String>>::default(), Arc::<AtomicBool>::default());
-        let (target, mute) = (Arc::clone(&broker), Arc::clone(&is_mute));
-        let left = Arc::new(AtomicUsize::new(responses));
+impl MutingProxy {
+    fn start(responses_until_mute: usize) -> Arc<Self> {
+        let listener = TcpListener::bind(ANY_PORT).unwrap();
+        let proxy = Arc::new(Self {
+            address: listener.local_addr().unwrap().to_string(),
+            broker_address: Mutex::default(),
+            responses_until_mute: AtomicUsize::new(responses_until_mute),
+            is_mute: AtomicBool::new(false),
+        });
+
+        let acceptor = Arc::clone(&proxy);
         std::thread::spawn(move || {
-            for client in listener.incoming().map(Result::unwrap) {
-                // If the broker is down, the proxy closes the client's connection.
-                let Ok(broker) = TcpStream::connect(&*target.lock().unwrap()) else { continue };
-                let (mut from, mut to) = (client.try_clone().unwrap(), broker.try_clone().unwrap());
-                std::thread::spawn(move || std::io::copy(&mut from, &mut to));
-                let (mute, left) = (Arc::clone(&mute), Arc::clone(&left));
-                std::thread::spawn(move || pass_responses(broker, client, &mute, &left));
+            for client in listener.incoming() {
+                Arc::clone(&acceptor).serve(client.unwrap());
             }
         });
-        Self { address, broker, is_mute }
+        proxy
     }
-}
 
-fn pass_responses(mut from: TcpStream, mut to: TcpStream, mute: &AtomicBool, left: &AtomicUsize) {
-    let mut length = [0; 4];
-    while from.read_exact(&mut length).is_ok() {
-        let mut response = vec![0; u32::from_be_bytes(length) as usize];
-        if from.read_exact(&mut response).is_err() {
-            break;
-        }
-        let is_last = left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) == Ok(1);
-        if !mute.load(SeqCst) && to.write_all(&[&length[..], &response].concat()).is_err() {
-            break;
-        }
-        if is_last {
-            mute.store(true, SeqCst);
-        }
+    /// Starts a thread for each direction. If the broker is down, it closes the client's connection.
+    fn serve(self: Arc<Self>, client: TcpStream) {
+        let Ok(broker) = TcpStream::connect(&*self.broker_address.lock().unwrap()) else { return };
+
+        let mut from_client = client.try_clone().unwrap();
+        let mut to_broker = broker.try_clone().unwrap();
+        std::thread::spawn(move || std::io::copy(&mut from_client, &mut to_broker));
+        std::thread::spawn(move || self.forward_responses(broker, client));
     }
-    let _ = to.shutdown(std::net::Shutdown::Both);
+
+    fn forward_responses(&self, mut broker: TcpStream, mut client: TcpStream) {
+        while let Ok(frame) = read_frame(&mut broker) {
+            let remaining = self
+                .responses_until_mute
+                .fetch_update(SeqCst, SeqCst, |count| count.checked_sub(1));
+            if !self.is_mute.load(SeqCst) && client.write_all(&frame).is_err() {
+                break;
+            }
+            if remaining == Ok(1) {
+                self.is_mute.store(true, SeqCst);
+            }
+        }
+        let _ = client.shutdown(std::net::Shutdown::Both);
+    }
 }
 
 #[test]
 fn unacknowledged_batches_of_a_stopped_broker_are_not_stored_twice() {
-    let between = Between::start(40);
-    let mut broker = Broker::start_with(&["--shards", "1", "--advertise", &between.address]);
-    between.broker.lock().unwrap().clone_from(&broker.listen);
-    let words = ["produce", "t", "--batch-bytes", "100", "--bootstrap", &between.address];
-    let mut produce = spawn(&words);
+    let proxy = MutingProxy::start(40);
+    let mut broker = CliBroker::start_with(&["--shards", "1", "--advertise", &proxy.address]);
+    proxy.broker_address.lock().unwrap().clone_from(&broker.listen);
+
+    let arguments = ["produce", "t", "--batch-bytes", "100", "--bootstrap", &proxy.address];
+    let mut produce = spawn(&arguments);
     let input = (0..2_000).map(|number| number.to_string()).collect::<Vec<_>>().join("\n");
     produce.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-    while !between.is_mute.load(SeqCst) {
+    wait_until("the proxy withholds responses", || {
         assert!(produce.try_wait().unwrap().is_none());
-    }
+        proxy.is_mute.load(SeqCst)
+    });
+
     broker.end("TERM");
-    between.is_mute.store(false, SeqCst);
+    proxy.is_mute.store(false, SeqCst);
     broker.start_again();
+
     let output = produce.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).starts_with("2,000 records"), "{}", text(&output.stdout));
-    let found = numbers(&broker.ok(&["consume", "t"], b""));
-    assert!(found.iter().copied().eq(0..2_000), "{found:?}");
+    let stored_numbers = numbers(&broker.ok(&["consume", "t"], b""));
+    assert!(stored_numbers.iter().copied().eq(0..2_000), "{stored_numbers:?}");
 }
 
-/// Records of the topic `t`.
-fn stored(broker: &Broker) -> u64 {
+/// Returns the number of records in topic `t`.
+fn stored(broker: &CliBroker) -> u64 {
     broker.json(&["topic", "describe", "t"])[0]["partitions"][0]["records"].as_u64().unwrap()
 }
 
 #[test]
 fn following_survives_a_restart_and_finds_new_partitions() {
-    let mut broker = Broker::start();
+    let mut broker = CliBroker::start();
     broker.ok(&["produce", "t", "-p", "0"], b"1\n");
-    let mut follow = spawn(&["consume", "t", "--follow", "--bootstrap", &broker.listen]);
-    let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines();
+    let mut follow =
+        Process { child: spawn(&["consume", "t", "--follow", "--bootstrap", &broker.listen]) };
+    let mut lines = BufReader::new(follow.child.stdout.take().unwrap()).lines();
     let mut next = || lines.next().unwrap().unwrap();
     assert_eq!(next(), "1");
+
     for (signal, line) in [("TERM", "2"), ("KILL", "3")] {
         broker.end(signal);
         broker.start_again();
         broker.ok(&["produce", "t", "-p", "0"], format!("{line}\n").as_bytes());
         assert_eq!(next(), line);
     }
+
     broker.ok(&["topic", "alter", "t", "--partitions", "2"], b"");
     broker.ok(&["produce", "t", "-p", "1"], b"4\n");
     assert_eq!(next(), "4");
-    follow.kill().unwrap();
-    follow.wait().unwrap();
 }
 
 #[test]
 fn valid_records_before_a_corrupt_one_are_shown() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     broker.ok(&["topic", "create", "t", "-p", "2"], b"");
     for line in ["one\n", "two\n", "three\n"] {
         broker.ok(&["produce", "t", "-p", "0"], line.as_bytes());
     }
     broker.ok(&["produce", "t", "-p", "1"], b"other\n");
+
     let file = broker.data.path().join("t-0/00000000000000000000.log");
     let bytes = std::fs::read(&file).unwrap();
-    let at = bytes.windows(3).position(|window| window == b"two").unwrap();
+    let position = bytes.windows(3).position(|window| window == b"two").unwrap();
     let file = std::fs::File::options().write(true).open(file).unwrap();
-    std::os::unix::fs::FileExt::write_all_at(&file, b"x", at as u64).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"x", position as u64).unwrap();
+
     let output = broker.run(&["consume", "t"], b"");
     assert_eq!(output.status.code(), Some(4));
-    let mut shown: Vec<&str> = text(&output.stdout).lines().collect();
-    shown.sort_unstable();
-    assert_eq!(shown, ["one", "other"]);
-    let said = text(&output.stderr);
-    assert!(said.contains("t partition 0 offset 1: CRC mismatch"), "{said}");
-    assert!(said.contains("--partition 0 --from 2"), "{said}");
+    let mut printed: Vec<&str> = text(&output.stdout).lines().collect();
+    printed.sort_unstable();
+    assert_eq!(printed, ["one", "other"]);
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("t partition 0 offset 1: CRC mismatch"), "{stderr}");
+    assert!(stderr.contains("--partition 0 --from 2"), "{stderr}");
     assert_eq!(broker.ok(&["consume", "t", "-p", "0", "--from", "2"], b""), "three\n");
 }
 
 #[test]
 fn a_closed_output_pipe_is_not_an_error() {
-    let broker = Broker::start();
+    let broker = CliBroker::start();
     let input = "line\n".repeat(100_000);
     broker.ok(&["produce", "t"], input.as_bytes());
+
     let mut consume = spawn(&["consume", "t", "--bootstrap", &broker.listen]);
     let mut first = [0; 5];
     consume.stdout.take().unwrap().read_exact(&mut first).unwrap();
+
     let output = consume.wait_with_output().unwrap();
     assert_eq!((output.status.code(), text(&output.stderr)), (Some(0), ""));
 }
 
 #[test]
 fn an_address_comes_from_the_environment_and_in_several_forms() {
-    let broker = Broker::start();
-    let list = |words: &[&str], variable: &str| {
-        let mut command = Command::new(super::broker::MILLRACE);
-        command.args(["topic", "list"]).args(words).env_clear().env("MILLRACE_BOOTSTRAP", variable);
+    let broker = CliBroker::start();
+    let list = |arguments: &[&str], variable: &str| {
+        let mut command = Command::new(MILLRACE);
+        command
+            .args(["topic", "list"])
+            .args(arguments)
+            .env_clear()
+            .env("MILLRACE_BOOTSTRAP", variable);
         command.output().unwrap().status.code()
     };
-    // This server closes every connection.
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nobody = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || listener.incoming().for_each(drop));
-    let nobody = nobody.as_str();
+    let closing = &start_closing_server().to_string();
+
     assert_eq!(list(&[], &broker.listen), Some(0));
-    assert_eq!(list(&[], nobody), Some(3));
-    let several = format!("{nobody}, PLAINTEXT://{}", broker.listen);
+    assert_eq!(list(&[], closing), Some(3));
+    let several = format!("{closing}, PLAINTEXT://{}", broker.listen);
     for name in ["--bootstrap-server", "--bootstrap", "--broker-list", "-b"] {
-        assert_eq!(list(&[name, &several], nobody), Some(0), "{name}");
+        assert_eq!(list(&[name, &several], closing), Some(0), "{name}");
     }
-    assert_eq!(list(&["-b", "127.0.0.1:none"], nobody), Some(2));
+    assert_eq!(list(&["-b", "127.0.0.1:none"], closing), Some(2));
+
     let output = run(&["topic", "list", "--help"], b"");
     assert!(text(&output.stdout).contains("MILLRACE_BOOTSTRAP"));
 }

@@ -1,13 +1,14 @@
 //! The `millrace tune` commands that do not change the host.
 
-use super::broker::{Broker, run, text};
+use super::broker::{CliBroker, run, text};
 
 #[test]
 fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
-    let mut broker = Broker::start();
+    let mut broker = CliBroker::start();
     let directory = broker.data.path().to_str().unwrap().to_owned();
     broker.end("TERM");
-    let peer = Broker::start();
+    let peer = CliBroker::start();
+
     let probe = run(
         &[
             "tune",
@@ -27,19 +28,22 @@ fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
         assert!(error.contains("direct I/O requires io_uring"), "{error}");
         return;
     }
+
     let measured: serde_json::Value = serde_json::from_slice(&probe.stdout).unwrap();
     assert!(measured.as_array().unwrap().len() >= 10, "{measured}");
     assert!(text(&probe.stdout).contains("peer: there and back"), "{measured}");
-    let reported = |broker: &Broker, what: &str| {
-        broker.said.lock().unwrap().iter().filter(|line| line.contains(what)).count()
+    let times_logged = |broker: &CliBroker, text: &str| {
+        broker.log().lines().filter(|line| line.contains(text)).count()
     };
+
     broker.start_again();
-    assert_eq!(reported(&broker, "from millrace-probe.json"), 1);
+    assert_eq!(times_logged(&broker, "from millrace-probe.json"), 1);
     broker.end("KILL");
+
     // A truncated file does not prevent startup.
     std::fs::write(broker.data.path().join("millrace-probe.json"), "{").unwrap();
     broker.start_again();
-    assert_eq!(reported(&broker, "millrace-probe.json cannot be used"), 1);
+    assert_eq!(times_logged(&broker, "millrace-probe.json cannot be used"), 1);
 }
 
 #[test]
@@ -47,17 +51,19 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("work");
     let path = path.to_str().unwrap();
-    let refused = |words: &[&str]| {
-        let output = run(words, b"");
-        assert!(!output.status.success(), "{words:?}");
+    let refused = |arguments: &[&str]| {
+        let output = run(arguments, b"");
+        assert!(!output.status.success(), "{arguments:?}");
         text(&output.stderr).to_owned()
     };
+
     let error = refused(&["tune", "probe", "--data-dir", path]);
     assert!(error.contains("no such directory"), "{error}");
+
     // UTF-16 with a byte order mark, as Windows saves it.
-    let work: Vec<u8> =
+    let workload: Vec<u8> =
         "\u{feff}partitions=4\r\nacks=2\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    std::fs::write(path, work).unwrap();
+    std::fs::write(path, workload).unwrap();
     let error = refused(&["tune", "search", "--workload", path]);
     assert!(error.contains("line 2 is invalid: `acks=2`: acks must be 1 or all"), "{error}");
 }
@@ -66,10 +72,12 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
 #[test]
 fn settings_are_found_for_short_records() {
     let dir = tempfile::tempdir().unwrap();
-    let (directory, file) = (dir.path().to_str().unwrap(), dir.path().join("work"));
+    let directory = dir.path().to_str().unwrap();
+    let file = dir.path().join("work");
     std::fs::write(&file, "partitions=1\nrecord.bytes=100\nconsumers=1\nreads=1").unwrap();
-    let words = ["tune", "search", "--mebibytes", "1", "--data-dir", directory, "--workload"];
-    let found = run(&[&words[..], &[file.to_str().unwrap()]].concat(), b"");
-    assert!(found.status.success(), "{}", text(&found.stderr));
-    assert!(text(&found.stdout).contains("batch.size="), "{}", text(&found.stdout));
+
+    let arguments = ["tune", "search", "--mebibytes", "1", "--data-dir", directory, "--workload"];
+    let output = run(&[&arguments[..], &[file.to_str().unwrap()]].concat(), b"");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(text(&output.stdout).contains("batch.size="), "{}", text(&output.stdout));
 }

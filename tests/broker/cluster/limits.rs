@@ -7,7 +7,7 @@ use millrace_engine::ProducerStamp;
 use millrace_net::messages::metadata::MetadataRequest;
 
 use super::{Nodes, PARTITIONS, TOPIC, create_topic};
-use crate::support::{BROKER, Broker, Connection, batch, wait_until};
+use crate::support::{Broker, Connection, Resource, batch, wait_until};
 
 const FILES_MAX: u32 = 256;
 /// How long a test waits for a response that must not arrive.
@@ -15,14 +15,16 @@ const SILENCE: Duration = Duration::from_millis(300);
 
 /// Opens connections that stay silent.
 fn idle_clients(address: SocketAddr, count: u32) -> Vec<TcpStream> {
-    (0..count).map(|_| TcpStream::connect(address).expect("the kernel accepts it")).collect()
+    (0..count).map(|_| TcpStream::connect(address).unwrap()).collect()
 }
 
 fn await_isr_size(connection: &mut Connection, size: usize) {
     wait_until("all ISRs have the size", || {
         let topics = connection.metadata().expect("an admitted client is served").topics;
         let topic = topics.iter().find(|topic| topic.name.as_deref() == Some(TOPIC));
-        topic.is_some_and(|topic| topic.partitions.iter().all(|it| it.isr_nodes.len() == size))
+        topic.is_some_and(|topic| {
+            topic.partitions.iter().all(|partition| partition.isr_nodes.len() == size)
+        })
     });
 }
 
@@ -31,14 +33,14 @@ fn await_isr_size(connection: &mut Connection, size: usize) {
 fn restart_under_limit(mut nodes: Nodes, settings: &[(&str, Option<&str>)], clients: u32) {
     nodes.await_voters(3);
     create_topic(nodes.addresses[0]);
-    let mut admitted = Connection::open(nodes.addresses[0]).expect("it is up");
+    let mut admitted = Connection::open(nodes.addresses[0]).unwrap();
     await_isr_size(&mut admitted, 3);
-    admitted.set_configs((BROKER, ""), settings);
+    admitted.set_configs(Resource::AllBrokers, settings);
 
     let mut idle: Vec<_> =
         nodes.addresses.iter().map(|address| idle_clients(*address, clients)).collect();
     for index in [1, 2] {
-        nodes.down(index).kill();
+        nodes.take(index).kill();
         await_isr_size(&mut admitted, 2);
         nodes.start_again(index);
         idle[index] = idle_clients(nodes.addresses[index], clients);
@@ -48,17 +50,17 @@ fn restart_under_limit(mut nodes: Nodes, settings: &[(&str, Option<&str>)], clie
     wait_until("a write is replicated", || {
         (0..PARTITIONS).any(|partition| {
             let records = batch(ProducerStamp::default(), ["value"]);
-            admitted.produce(TOPIC, partition, records).expect("served").error_code == 0
+            admitted.produce(TOPIC, partition, records).unwrap().error_code == 0
         })
     });
 
     // The first node may have applied the settings after its idle clients had connected.
     idle.truncate(1);
     idle.push(idle_clients(nodes.addresses[0], clients));
-    let mut excess = Connection::open(nodes.addresses[0]).expect("the kernel accepts it");
-    excess.socket().set_read_timeout(Some(SILENCE)).expect("a socket");
+    let mut excess = Connection::open(nodes.addresses[0]).unwrap();
+    excess.socket().set_read_timeout(Some(SILENCE)).unwrap();
     excess.metadata().expect_err("the limit holds for clients");
-    nodes.up[0].as_ref().expect("it is up").wait_for_log("applying backpressure");
+    nodes.up[0].as_ref().unwrap().wait_for_log("applying backpressure");
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn nodes_rejoin_above_the_creation_rate() {
 
 #[test]
 fn nodes_rejoin_when_clients_have_used_up_their_descriptors() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().unwrap();
     let first = Broker::start_with_files(FILES_MAX, directory.path(), &["--shards", "2"]);
     let mut nodes = Nodes {
         directories: vec![directory],
@@ -87,23 +89,24 @@ fn nodes_rejoin_when_clients_have_used_up_their_descriptors() {
     };
     nodes.add();
     nodes.add();
-    wait_until("all serve", || nodes.serving(0) == 3);
+    wait_until("all nodes serve", || nodes.advertised_brokers(0) == 3);
+
     restart_under_limit(nodes, &[], FILES_MAX);
 }
 
 #[test]
 fn a_waiting_client_is_served_when_the_limit_rises() {
     let nodes = Nodes::start(2);
-    let mut admitted = Connection::open(nodes.addresses[0]).expect("it is up");
-    admitted.set_configs((BROKER, ""), &[("max.connections", Some("1"))]);
+    let mut admitted = Connection::open(nodes.addresses[0]).unwrap();
+    admitted.set_configs(Resource::AllBrokers, &[("max.connections", Some("1"))]);
 
-    let mut waiting = Connection::open(nodes.addresses[0]).expect("the kernel accepts it");
-    waiting.socket().set_read_timeout(Some(SILENCE)).expect("a socket");
+    let mut waiting = Connection::open(nodes.addresses[0]).unwrap();
+    waiting.socket().set_read_timeout(Some(SILENCE)).unwrap();
     waiting.metadata().expect_err("it waits");
 
     // The other node's connections do not count.
-    admitted.set_configs((BROKER, ""), &[("max.connections", Some("2"))]);
-    waiting.socket().set_read_timeout(Some(Duration::from_mins(1))).expect("a socket");
+    admitted.set_configs(Resource::AllBrokers, &[("max.connections", Some("2"))]);
+    waiting.socket().set_read_timeout(Some(Duration::from_mins(1))).unwrap();
     waiting.receive::<MetadataRequest>(8).expect("its request was kept");
     waiting.metadata().expect("it is read again");
 }

@@ -7,7 +7,7 @@ use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 
 use super::Nodes;
 use crate::support::replicas::{TOPIC, await_state, create, produce, state};
-use crate::support::{Connection, batch, wait_until};
+use crate::support::{Connection, Resource, batch, wait_until};
 
 const COMMITTED: &str = "committed by the first leader";
 
@@ -16,7 +16,7 @@ fn segment(dir: &Path) -> Vec<u8> {
 }
 
 fn has_committed(dir: &Path) -> bool {
-    segment(dir).windows(COMMITTED.len()).any(|it| it == COMMITTED.as_bytes())
+    segment(dir).windows(COMMITTED.len()).any(|window| window == COMMITTED.as_bytes())
 }
 
 /// Broker 2 commits a record alone and stops. Broker 3, which lacks it, is elected uncleanly.
@@ -25,18 +25,21 @@ fn elect_a_stale_leader() -> Nodes {
     nodes.await_voters(3);
     let first = nodes.addresses[0];
     create(first, &[2, 3]);
-    assert!(nodes.down(2).stop());
+
+    assert!(nodes.take(2).stop());
     await_state(first, 2, 1);
     produce(nodes.addresses[1], &batch(ProducerStamp::default(), [COMMITTED]));
-    assert!(nodes.down(1).stop());
+    assert!(nodes.take(1).stop());
+
     nodes.start_again(2);
     let unclean =
         ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
     wait_until("broker 3 is elected", || {
-        let _ = Connection::open(first).and_then(|mut it| it.request(&unclean, 2));
+        let _ = Connection::open(first).and_then(|mut connection| connection.request(&unclean, 2));
         state(first) == Some((3, 1))
     });
-    let elected = nodes.up[2].as_ref().expect("it is up");
+
+    let elected = nodes.up[2].as_ref().unwrap();
     wait_until("it is counted", || elected.metric("millrace_unclean_leader_elections_total") > 0);
     nodes
 }
@@ -53,10 +56,12 @@ fn a_stale_leader_that_has_committed_nothing_is_replaced() {
 fn committed_records_that_a_leader_has_replaced_are_kept_in_a_stray_directory() {
     let mut nodes = elect_a_stale_leader();
     produce(nodes.addresses[2], &batch(ProducerStamp::default(), ["another history"]));
+
     nodes.start_again(1);
     await_state(nodes.addresses[0], 3, 2);
-    let entries = std::fs::read_dir(nodes.directories[1].path()).expect("the log directory");
-    let dirs = entries.map(|entry| entry.expect("an entry").path());
+
+    let entries = std::fs::read_dir(nodes.directories[1].path()).unwrap();
+    let dirs = entries.map(|entry| entry.unwrap().path());
     let kept: Vec<_> = dirs.filter(|dir| has_committed(dir)).collect();
     assert!(matches!(&kept[..], [dir] if dir.to_string_lossy().ends_with("-stray")), "{kept:?}");
 }
@@ -67,17 +72,23 @@ fn removing_a_throttle_wakes_the_follower() {
     let mut nodes = Nodes::start(2);
     let first = nodes.addresses[0];
     create(first, &[1, 2]);
-    let mut admin = Connection::open(first).expect("it is up");
-    admin.set_configs((2, TOPIC), &[("follower.replication.throttled.replicas", Some("*"))]);
-    admin.set_configs((4, ""), &[(RATE, Some("1"))]);
-    assert!(nodes.down(1).stop());
+    let mut admin = Connection::open(first).unwrap();
+    admin.set_configs(
+        Resource::Topic(TOPIC),
+        &[("follower.replication.throttled.replicas", Some("*"))],
+    );
+    admin.set_configs(Resource::AllBrokers, &[(RATE, Some("1"))]);
+
+    assert!(nodes.take(1).stop());
     for _ in 0..8 {
         produce(first, &batch(ProducerStamp::default(), [vec![7; 500_000]]));
     }
+
     nodes.start_again(1);
     let replica = nodes.directories[1].path().join(format!("{TOPIC}-0"));
     wait_until("the first fetch has used up the rate", || !segment(&replica).is_empty());
     assert_eq!(state(first), Some((1, 1)));
-    admin.set_configs((4, ""), &[(RATE, None)]);
+
+    admin.set_configs(Resource::AllBrokers, &[(RATE, None)]);
     await_state(first, 1, 2);
 }

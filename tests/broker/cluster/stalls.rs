@@ -5,9 +5,9 @@ use std::process::{Child, Command, Stdio};
 use millrace_engine::ProducerStamp;
 
 use super::Nodes;
-use crate::full_disk::{Disk, Kind};
+use crate::full_disk::{Disk, Filesystem};
 use crate::support::replicas::{create, produce, state};
-use crate::support::{Broker, admin_get, batch, wait_until};
+use crate::support::{Broker, MILLRACE, admin_get, batch, wait_until};
 
 /// Keeps a file system frozen. A shell thaws it at the end of its input, and so even if the test is
 /// killed.
@@ -18,7 +18,7 @@ impl Freeze {
         let script = r#"trap '' INT TERM; fsfreeze -f "$0"; read -r _; fsfreeze -u "$0""#;
         let shell =
             Command::new("sh").args(["-c", script]).arg(disk.path()).stdin(Stdio::piped()).spawn();
-        Self(shell.expect("a shell"))
+        Self(shell.unwrap())
     }
 }
 
@@ -31,38 +31,49 @@ impl Drop for Freeze {
 
 #[test]
 fn node_with_frozen_disk_gives_up_its_partitions_and_returns() {
-    let Some(disk) = Disk::mount(Kind::Ext4) else {
+    let Some(disk) = Disk::mount(Filesystem::Ext4) else {
         return println!("not run: this user cannot mount a file system");
     };
+
     let nodes = Nodes::start(2);
     let healthy = nodes.addresses[0];
     let arguments = ["--join", &healthy.to_string(), "--set", "millrace.stall.timeout.ms=3000"];
-    let sick = Broker::start(&disk.path().join("data"), &arguments);
+    let stalled = Broker::start(&disk.path().join("data"), &arguments);
     nodes.await_voters(3);
     create(healthy, &[3, 1, 2]);
 
     let records = batch(ProducerStamp::default(), ["record"]);
-    produce(sick.address, &records);
+    produce(stalled.address, &records);
 
     let freeze = Freeze::start(&disk);
     wait_until("the first node leads", || state(healthy) == Some((1, 2)));
     produce(healthy, &records);
 
-    sick.wait_for_log("data is stalled");
+    stalled.wait_for_log("data is stalled");
     wait_until("readiness fails", || {
-        admin_get(&sick.admin(), "/readyz").contains("a disk is stalled")
+        admin_get(&stalled.admin(), "/readyz").contains("a disk is stalled")
     });
-    assert!(admin_get(&sick.admin(), "/healthz").starts_with("HTTP/1.1 200"));
-    assert_eq!(sick.metric("millrace_log_dirs_stalled"), 1);
-    wait_until("no outdated metadata is served", || state(sick.address) != Some((3, 3)));
+    assert!(admin_get(&stalled.admin(), "/healthz").starts_with("HTTP/1.1 200"));
+    assert_eq!(stalled.metric("millrace_log_dirs_stalled"), 1);
+    wait_until("no outdated metadata is served", || state(stalled.address) != Some((3, 3)));
 
-    let doctor = Command::new(env!("CARGO_BIN_EXE_millrace"))
-        .args(["doctor", "-b", &healthy.to_string(), "--admin", &sick.admin(), "--timeout", "60"])
+    let doctor = Command::new(MILLRACE)
+        .args([
+            "doctor",
+            "-b",
+            &healthy.to_string(),
+            "--admin",
+            &stalled.admin(),
+            "--timeout",
+            "60",
+        ])
         .output()
-        .expect("the command runs");
+        .unwrap();
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("disk-stalled"), "{doctor:?}");
 
     drop(freeze);
     wait_until("the node is in sync", || state(healthy).is_some_and(|(_, in_sync)| in_sync == 3));
-    wait_until("it is ready", || admin_get(&sick.admin(), "/readyz").starts_with("HTTP/1.1 200"));
+    wait_until("it is ready", || {
+        admin_get(&stalled.admin(), "/readyz").starts_with("HTTP/1.1 200")
+    });
 }

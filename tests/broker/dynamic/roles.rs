@@ -1,9 +1,6 @@
 //! Requests whose result depends on the role of the node: two brokers beside a separate controller.
 
-use std::net::TcpListener;
-
 use millrace_net::ErrorCode;
-use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::metadata::{
@@ -11,46 +8,41 @@ use millrace_net::messages::metadata::{
 };
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
-use crate::support::{BROKER, Broker, Connection, fetch_request, wait_until};
+use crate::support::{Broker, Connection, Resource, fetch_request, reserve_address, wait_until};
 
 /// The partitions of topic `t`, which is created if it does not exist.
 fn partitions(connection: &mut Connection, version: i16) -> Vec<MetadataResponsePartition> {
     let topic = MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() };
     let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
-    connection.request(&request, version).expect("a response").topics.remove(0).partitions
+    connection.request(&request, version).unwrap().topics.remove(0).partitions
 }
 
 fn max_connections(connection: &mut Connection, node: &str) -> Option<String> {
-    let resource = DescribeConfigsResource {
-        resource_type: BROKER,
-        resource_name: node.to_owned(),
-        configuration_keys: Some(vec!["max.connections".to_owned()]),
-    };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-    connection.request(&request, 4).expect("a response").results.remove(0).configs.remove(0).value
+    connection.config_value(Resource::Broker(node), "max.connections")
 }
 
 #[test]
 fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let quorum = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port");
+    let dir = tempfile::tempdir().unwrap();
+    let quorum = reserve_address();
     let start = |id: u8, listener: &str, settings: &str| {
         let file = dir.path().join(format!("{id}.properties"));
         let common = format!(
             "node.id={id}\ncontroller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@{quorum}"
         );
-        std::fs::write(&file, format!("{common}\nlisteners={listener}\n{settings}"))
-            .expect("written");
-        let arguments = ["--config", file.to_str().expect("UTF-8"), "--admin", "", "--shards", "1"];
+        std::fs::write(&file, format!("{common}\nlisteners={listener}\n{settings}")).unwrap();
+        let arguments = ["--config", file.to_str().unwrap(), "--admin", "", "--shards", "1"];
         Broker::start_on(listener, &dir.path().join(id.to_string()), &arguments)
     };
-    std::fs::create_dir(dir.path().join("1")).expect("created");
+
+    std::fs::create_dir(dir.path().join("1")).unwrap();
     let identity = "version=1\ncluster.id=bWlsbHJhY2Utb3JhY2xlMQ\nnode.id=1\ndirectory.id=AAAAAAAAAAAAAAAAAAAFBQ\n";
-    std::fs::write(dir.path().join("1/meta.properties"), identity).expect("written");
+    std::fs::write(dir.path().join("1/meta.properties"), identity).unwrap();
     let controller = start(1, &format!("CONTROLLER://{quorum}"), "process.roles=controller");
+
     let settings = "process.roles=broker\nnum.partitions=3\ndefault.replication.factor=2";
     let [first, second] = [2, 3].map(|id| start(id, "PLAINTEXT://127.0.0.1:0", settings));
-    let mut client = Connection::open(first.address).expect("connected");
+    let mut client = first.connect();
 
     // An auto-created topic has the broker's defaults.
     wait_until("the topic exists", || !partitions(&mut client, 1).is_empty());
@@ -61,18 +53,18 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
     let topic = TopicRequest { name: "t".to_owned(), partition_indexes: vec![0, 1, 2] };
     let request = DescribeProducersRequest { topics: vec![topic] };
     wait_until("every replica describes its producers", || {
-        let response = client.request(&request, 0).expect("a response");
+        let response = client.request(&request, 0).unwrap();
         response.topics[0].partitions.iter().all(|partition| partition.error_code == 0)
     });
 
     let mut fetch = fetch_request("__cluster_metadata", &[0], 0, 0);
     fetch.replica_id = 99;
-    let mut admin = Connection::open(quorum).expect("connected");
-    assert_eq!(admin.request(&fetch, 12).expect("a response").error_code, 0);
+    let mut admin = Connection::open(quorum).unwrap();
+    assert_eq!(admin.request(&fetch, 12).unwrap().error_code, 0);
 
     // The controller listener accepts settings for the controller and for brokers.
-    admin.set_configs((BROKER, "1"), &[("max.connections", Some("501"))]);
-    admin.set_configs((BROKER, "2"), &[("max.connections", Some("502"))]);
+    admin.set_configs(Resource::Broker("1"), &[("max.connections", Some("501"))]);
+    admin.set_configs(Resource::Broker("2"), &[("max.connections", Some("502"))]);
     wait_until("both settings apply", || {
         max_connections(&mut admin, "1").as_deref() == Some("501")
             && max_connections(&mut client, "2").as_deref() == Some("502")
@@ -82,27 +74,29 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
     let feature = "eligible.leader.replicas.version".to_owned();
     let update = FeatureUpdateKey { feature, max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-    assert_eq!(admin.request(&request, 0).expect("a response").error_code, 0);
-    let refused = client.alter_configs((BROKER, "2"), &[("min.insync.replicas", Some("2"))]);
+    assert_eq!(admin.request(&request, 0).unwrap().error_code, 0);
+    let refused =
+        client.alter_configs(Resource::Broker("2"), &[("min.insync.replicas", Some("2"))]);
     assert_eq!(refused.error_code, ErrorCode::InvalidConfig.code());
 
     assert!(second.stop());
     wait_until("version 0 reports the replica that is down", || {
-        let is_reported = |it: &MetadataResponsePartition| {
-            it.error_code == ErrorCode::ReplicaNotAvailable.code() && it.replica_nodes == [2]
+        let is_reported = |partition: &MetadataResponsePartition| {
+            partition.error_code == ErrorCode::ReplicaNotAvailable.code()
+                && partition.replica_nodes == [2]
         };
         partitions(&mut client, 0).iter().all(is_reported)
     });
     assert!(
         partitions(&mut client, 1)
             .iter()
-            .all(|it| it.error_code == 0 && it.replica_nodes.len() == 2)
+            .all(|partition| partition.error_code == 0 && partition.replica_nodes.len() == 2)
     );
 
     // Without a controller the offsets topic cannot be created, and the connection stays usable.
     controller.kill();
     let request = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
-    let found = client.request(&request, 3).expect("a response");
-    assert_eq!(found.error_code, ErrorCode::CoordinatorNotAvailable.code());
+    let response = client.request(&request, 3).unwrap();
+    assert_eq!(response.error_code, ErrorCode::CoordinatorNotAvailable.code());
     assert_eq!(partitions(&mut client, 1).len(), 3);
 }

@@ -1,7 +1,6 @@
 //! Checks `docs/ACCESS.md` against running nodes: the metadata log, the controller APIs and the admin port.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
@@ -15,7 +14,10 @@ use millrace_net::messages::{
 use millrace_net::{ApiKey, Request};
 
 use super::{CLUSTER_DENIED, open};
-use crate::support::{Broker, Connection, admin_get, fetch_request, wait_until};
+use crate::support::{
+    Broker, Connection, MILLRACE, admin_get, fetch_request, reserve_address, wait_until,
+    with_settings,
+};
 
 const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -26,23 +28,26 @@ const LOGIN: [&str; 3] = [
      username=node password=node user_node=node user_app=app user_peer=peer;",
 ];
 
-/// The first three cells of each row of the table.
-fn rows() -> impl Iterator<Item = [&'static str; 3]> {
+/// A row of the table in the document.
+struct Row {
+    /// The name of an API, or a route of the admin port.
+    request: &'static str,
+    listener: &'static str,
+    callers: &'static str,
+}
+
+fn rows() -> impl Iterator<Item = Row> {
     let lines = include_str!("../../../docs/ACCESS.md").lines();
     lines.skip_while(|line| !line.starts_with("| Request |")).skip(2).map(|line| {
         let cells: Vec<_> = line.split('|').map(str::trim).collect();
-        [cells[1], cells[2], cells[3]]
+        Row { request: cells[1], listener: cells[2], callers: cells[3] }
     })
 }
 
-fn start(dir: &Path, listeners: &str, settings: &[&str], more: &[&str]) -> Broker {
-    let settings = settings.iter().flat_map(|setting| ["--set", setting]);
-    let arguments: Vec<_> = settings.chain(more.iter().copied()).collect();
-    Broker::start_on(listeners, dir, &[&["--shards", "1", "--admin", ""], &arguments[..]].concat())
-}
-
-fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port")
+fn start(dir: &Path, listeners: &str, settings: &[&str], extra_arguments: &[&str]) -> Broker {
+    let mut arguments = with_settings(&["--shards", "1", "--admin", ""], settings);
+    arguments.extend(extra_arguments);
+    Broker::start_on(listeners, dir, &arguments)
 }
 
 /// Whether the node responds to an empty request instead of closing the connection.
@@ -53,11 +58,12 @@ fn responds<R: Request + Default>(connect: &dyn Fn() -> Connection, version: i16
 /// Asserts what the connections of `connect` are offered and served.
 #[track_caller]
 fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
-    let versions = connect().request(&ApiVersionsRequest::default(), 0).expect("a response");
-    let offered =
-        TABLE.iter().filter(|row| versions.api_keys.iter().any(|it| it.api_key == row.key.code()));
+    let versions = connect().request(&ApiVersionsRequest::default(), 0).unwrap();
+    let offered = TABLE
+        .iter()
+        .filter(|row| versions.api_keys.iter().any(|api| api.api_key == row.key.code()));
     let offered: BTreeSet<_> = offered.map(|row| format!("{:?}", row.key)).collect();
-    let expected = rows().filter(|[name, listener, _]| match *listener {
+    let expected = rows().filter(|Row { request: name, listener, .. }| match *listener {
         // These nodes bind no controller listener.
         "node" => {
             is_node
@@ -67,16 +73,18 @@ fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
         // The telemetry APIs are advertised only while a subscription exists.
         other => other != "admin" && !name.contains("Telemetry"),
     });
-    assert_eq!(offered, expected.map(|[name, ..]| name.to_owned()).collect());
+    assert_eq!(offered, expected.map(|row| row.request.to_owned()).collect());
 
     let mut fetch = fetch_request("__cluster_metadata", &[0], 0, 0);
     fetch.replica_id = 99;
-    let fetched = connect().request(&fetch, 12).expect("a response");
+    let fetched = connect().request(&fetch, 12).unwrap();
     assert_eq!(fetched.error_code, if is_node { 0 } else { CLUSTER_DENIED });
     assert_eq!(fetched.responses.is_empty(), !is_node);
+
     let registration = broker_registration::BrokerRegistrationRequest::default();
-    let registered = connect().request(&registration, 0).expect("a response");
+    let registered = connect().request(&registration, 0).unwrap();
     assert_eq!(registered.error_code == CLUSTER_DENIED, !is_node);
+
     let responded = [
         responds::<vote::VoteRequest>(connect, 0),
         responds::<begin_quorum_epoch::BeginQuorumEpochRequest>(connect, 0),
@@ -94,54 +102,60 @@ fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
 
 #[test]
 fn only_the_inter_broker_listener_serves_nodes() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (inside, clients) = (free_address(), free_address());
-    let listeners = format!("SASL_PLAINTEXT://{clients},PLAINTEXT://{inside}");
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = reserve_address();
+    let clients = reserve_address();
+    let listeners = format!("SASL_PLAINTEXT://{clients},PLAINTEXT://{nodes}");
     let _broker = start(dir.path(), &listeners, &LOGIN, &[]);
-    assert_access(&|| Connection::open(inside).expect("connected"), true);
+
+    assert_access(&|| Connection::open(nodes).unwrap(), true);
     assert_access(&|| open(clients, "node"), false);
 }
 
 #[test]
 fn a_client_listener_without_authentication_does_not_serve_nodes() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (inside, clients) = (free_address(), free_address());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = reserve_address();
+    let clients = reserve_address();
     let settings = [
         "listener.security.protocol.map=CLIENTS:PLAINTEXT,NODES:PLAINTEXT",
         "inter.broker.listener.name=NODES",
     ];
-    let listeners = format!("CLIENTS://{clients},NODES://{inside}");
+    let listeners = format!("CLIENTS://{clients},NODES://{nodes}");
     let _broker = start(dir.path(), &listeners, &settings, &[]);
-    assert_access(&|| Connection::open(inside).expect("connected"), true);
-    assert_access(&|| Connection::open(clients).expect("connected"), false);
+
+    assert_access(&|| Connection::open(nodes).unwrap(), true);
+    assert_access(&|| Connection::open(clients).unwrap(), false);
 }
 
 #[test]
 fn a_shared_listener_serves_only_the_principals_of_nodes() {
     let permissive = [AUTHORIZER, "allow.everyone.if.no.acl.found=true", "super.users=User:peer"];
     for settings in [&["millrace.node.principals=User:other; User:peer"][..], &permissive] {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().unwrap();
         let settings = [&LOGIN, settings].concat();
         let broker = start(dir.path(), "SASL_PLAINTEXT://127.0.0.1:0", &settings, &[]);
+
         for (user, is_node) in [("app", false), ("node", true), ("peer", true)] {
             assert_access(&|| open(broker.address, user), is_node);
         }
         wait_until("the refusal is logged", || {
             broker
-                .said()
+                .log_lines()
                 .iter()
-                .any(|it| it.contains("User:app") && it.contains("millrace.node.principals"))
+                .any(|line| line.contains("User:app") && line.contains("millrace.node.principals"))
         });
     }
 }
 
 #[test]
 fn a_node_joins_a_shared_tls_listener_only_with_the_certificate_of_a_node() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().join("certs");
-    let mut make = Command::new(env!("CARGO_BIN_EXE_millrace"));
-    assert!(make.args(["certs", "make"]).arg(&certs).output().expect("it runs").status.success());
-    let node = |id: u8, certificate: &str, more: &[&str]| {
+    let mut make = Command::new(MILLRACE);
+    assert!(make.args(["certs", "make"]).arg(&certs).output().unwrap().status.success());
+
+    let node = |id: u8, certificate: &str, arguments: &[&str]| {
         let settings = [
             &format!("node.id={id}"),
             "ssl.client.auth=required",
@@ -150,28 +164,29 @@ fn a_node_joins_a_shared_tls_listener_only_with_the_certificate_of_a_node() {
             &format!("ssl.keystore.location={}/{certificate}.pem", certs.display()),
             &format!("ssl.truststore.location={}/ca.pem", certs.display()),
         ];
-        start(&dir.path().join(id.to_string()), "SSL://127.0.0.1:0", &settings, more)
+        start(&dir.path().join(id.to_string()), "SSL://127.0.0.1:0", &settings, arguments)
     };
+
     let first = node(1, "broker", &[]);
     let join = ["--join", &first.address.to_string()];
     let _second = node(2, "broker", &join);
     let client = node(3, "client", &join);
-    wait_until("the client's certificate is refused", || {
-        client.said().iter().any(|line| line.contains("millrace.node.principals"))
-    });
+
+    client.wait_for_log("millrace.node.principals");
     wait_until("the second node has joined", || dir.path().join("2/meta.properties").exists());
 }
 
 #[test]
 fn the_admin_routes_require_the_password_as_stated() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let admin = ["--admin", "127.0.0.1:0", "--shards", "1"];
+    let dir = tempfile::tempdir().unwrap();
+    let admin = ["--shards", "1"];
     let unprotected = Broker::start(&dir.path().join("1"), &admin);
     let password = [&admin[..], &["--set", "millrace.admin.password=secret"]].concat();
     let protected = Broker::start(&dir.path().join("2"), &password);
-    let mut stated = BTreeSet::new();
-    for [route, _, callers] in rows().filter(|[_, listener, _]| *listener == "admin") {
-        let route = route.trim_matches('`');
+
+    let mut documented = BTreeSet::new();
+    for Row { request, callers, .. } in rows().filter(|row| row.listener == "admin") {
+        let route = request.trim_matches('`');
         let is_refused =
             |broker: &Broker| admin_get(&broker.admin(), route).starts_with("HTTP/1.1 401");
         assert_eq!(
@@ -179,9 +194,10 @@ fn the_admin_routes_require_the_password_as_stated() {
             (false, callers == "password"),
             "{route}"
         );
-        stated.insert(route);
+        documented.insert(route);
     }
+
     let index = admin_get(&unprotected.admin(), "/");
     let listed = index.lines().filter(|line| line.starts_with('/')).chain(["/"]);
-    assert_eq!(stated, listed.collect());
+    assert_eq!(documented, listed.collect());
 }

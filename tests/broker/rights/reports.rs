@@ -21,10 +21,13 @@ fn request(connection: &mut Connection) -> (i16, NodeReport) {
 fn a_report_needs_a_login_and_cluster_action() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
-    let (mut admin, mut user) = (open(broker.address, "admin"), open(broker.address, "some"));
+    let mut admin = open(broker.address, "admin");
+    let mut user = open(broker.address, "some");
+
     let denied = (CLUSTER_DENIED, NodeReport::default());
-    assert_eq!(request(&mut Connection::open(broker.address).unwrap()), denied);
+    assert_eq!(request(&mut broker.connect()), denied);
     assert_eq!(request(&mut user), denied);
-    allow(&mut admin, Operation::ClusterAction, (ResourceKind::Cluster, CLUSTER_NAME));
+
+    allow(&mut admin, Operation::ClusterAction, ResourceKind::Cluster, CLUSTER_NAME);
     assert_eq!(request(&mut user).1.log_dirs.len(), 1);
 }

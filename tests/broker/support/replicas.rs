@@ -22,9 +22,11 @@ pub(crate) fn create(address: SocketAddr, replicas: &[i32]) {
         assignments: vec![assignment],
         configs: Vec::new(),
     };
+
     let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
     wait_until("the topic exists", || {
-        let _ = Connection::open(address).and_then(|mut it| it.request(&request, 5));
+        let _ =
+            Connection::open(address).and_then(|mut connection| connection.request(&request, 5));
         state(address).is_some()
     });
     await_state(address, replicas[0], replicas.len());
@@ -33,20 +35,20 @@ pub(crate) fn create(address: SocketAddr, replicas: &[i32]) {
 /// The leader and the size of the ISR.
 pub(crate) fn state(address: SocketAddr) -> Option<(i32, usize)> {
     let metadata = Connection::open(address).ok()?.metadata().ok()?;
-    let topic = metadata.topics.iter().find(|it| it.name.as_deref() == Some(TOPIC))?;
-    topic.partitions.first().map(|it| (it.leader_id, it.isr_nodes.len()))
+    let topic = metadata.topics.iter().find(|topic| topic.name.as_deref() == Some(TOPIC))?;
+    topic.partitions.first().map(|partition| (partition.leader_id, partition.isr_nodes.len()))
 }
 
 pub(crate) fn await_state(address: SocketAddr, leader: i32, in_sync: usize) {
-    let what = format!("broker {leader} leads with {in_sync} in sync");
-    wait_until(&what, || state(address) == Some((leader, in_sync)));
+    let description = format!("broker {leader} leads with {in_sync} in sync");
+    wait_until(&description, || state(address) == Some((leader, in_sync)));
 }
 
 /// Produces a batch until the broker acknowledges it.
 pub(crate) fn produce(address: SocketAddr, records: &Bytes) {
     wait_until("the batch is acknowledged", || {
-        let produced =
-            Connection::open(address).and_then(|mut it| it.produce(TOPIC, 0, records.clone()));
-        produced.is_ok_and(|it| it.error_code == 0)
+        let produced = Connection::open(address)
+            .and_then(|mut connection| connection.produce(TOPIC, 0, records.clone()));
+        produced.is_ok_and(|response| response.error_code == 0)
     });
 }

@@ -1,14 +1,16 @@
 //! What commands report before they lose records, and how groups and producers continue afterwards.
 
 use super::*;
+use crate::cli::broker::run;
+use crate::support::wait_until;
 
 /// Runs a command that must succeed and print all `parts` on standard error.
 #[track_caller]
-pub(super) fn warns(broker: &Broker, line: &str, parts: &[&str]) {
+pub(super) fn warns(broker: &CliBroker, line: &str, parts: &[&str]) {
     let output = broker.run(&words(line), b"");
     let printed = text(&output.stderr);
     assert!(
-        output.status.success() && parts.iter().all(|it| printed.contains(it)),
+        output.status.success() && parts.iter().all(|part| printed.contains(part)),
         "{line}: {printed}"
     );
 }
@@ -18,6 +20,7 @@ fn groups_of_a_shortened_log_get_the_records_that_were_written_before_they_retur
     let mut broker = source_with_records("");
     commit(&broker, "readers", "t", 3);
     ok(&broker, "group reset workers --share --topic t --to-latest --execute");
+
     broker.end("TERM");
     let segment = broker.data.path().join("t-0/00000000000000000000.log");
     let batches = std::fs::read(&segment).unwrap();
@@ -39,9 +42,10 @@ fn groups_of_a_shortened_log_get_the_records_that_were_written_before_they_retur
 fn groups_are_moved_back_after_a_wiped_only_replica_and_after_a_recovery() {
     let mut first = start("");
     // The offsets topic is created while there is only one node.
-    connect(&first).create_topic("shared", 1, &[]);
+    first.connect().create_topic("shared", 1, &[]);
     write(&first, "shared", &["a"]);
     commit(&first, "ahead", "shared", 3);
+
     let mut second = start(&format!("--join {} --set node.id=2", first.listen));
     second.wait_ready();
     ok(&first, "partition move shared --to 1,2 --execute");
@@ -59,9 +63,9 @@ fn groups_are_moved_back_after_a_wiped_only_replica_and_after_a_recovery() {
     first.end("KILL");
     second.end("KILL");
     let recover = format!("cluster recover --data-dir {}", first.data.path().display());
-    let plan = crate::cli::broker::run(&words(&recover), b"");
+    let plan = run(&words(&recover), b"");
     assert!(text(&plan.stdout).contains("restart the idempotent and transactional producers"));
-    assert!(crate::cli::broker::run(&words(&format!("{recover} --execute")), b"").status.success());
+    assert!(run(&words(&format!("{recover} --execute")), b"").status.success());
     first.start_again();
     first.ok(&["produce", "shared"], b"b\nc\nd\n");
     wait_until("the group is at the recovered end", || committed(&first, "ahead") == Some(1));
@@ -69,17 +73,20 @@ fn groups_are_moved_back_after_a_wiped_only_replica_and_after_a_recovery() {
 
 #[test]
 fn an_unknown_lag_is_not_zero_and_a_forced_promotion_lists_it() {
-    let (mut source, mut copy) = (source_with_records(""), start(""));
+    let mut source = source_with_records("");
+    let mut copy = start("");
     follow(&copy, &source.listen, "--exclude own");
     await_ends(&copy, &[3, 0]);
     fails(&copy, "topic create later", 1, "reserved for mirror default");
     ok(&copy, "topic create own");
 
     source.end("KILL");
-    await_status(&copy, |it| it["partitions"][0]["state"] == "waiting" && it["lag"].is_null());
+    await_status(&copy, |status| {
+        status["partitions"][0]["state"] == "waiting" && status["lag"].is_null()
+    });
     copy.end("TERM");
     copy.start_again();
-    await_status(&copy, |it| it["partitions"][0]["end_offset"] == 3);
+    await_status(&copy, |status| status["partitions"][0]["end_offset"] == 3);
     for name in ["millrace_mirror_lag_seconds", "millrace_mirror_lag_records"] {
         assert_eq!(copy.metric(name), Some(f64::INFINITY));
     }
@@ -90,20 +97,24 @@ fn an_unknown_lag_is_not_zero_and_a_forced_promotion_lists_it() {
 
 #[test]
 fn a_throttled_mirror_shows_its_lag_and_keeps_group_offsets_behind_their_output() {
-    let (source, copy) = (start(""), start(""));
+    let source = start("");
+    let copy = start("");
     for topic in ["in", "out"] {
-        connect(&source).create_topic(topic, 1, &[]);
+        source.connect().create_topic(topic, 1, &[]);
     }
     write(&source, "in", &["a", "b"]);
     follow(&copy, &source.listen, "--throttle 1kB");
     await_ends(&copy, &[2, 0]);
+
     // This batch uses up the throttle for a quarter of an hour.
     write(&source, "out", &[&"x".repeat(900_000)]);
     await_ends(&copy, &[2, 1]);
 
     write(&source, "out", &["A", "B"]);
     commit(&source, "job", "in", 2);
-    await_status(&copy, |it| it["lag"] == 2 && it["warnings"].to_string().contains("out-0"));
+    await_status(&copy, |status| {
+        status["lag"] == 2 && status["warnings"].to_string().contains("out-0")
+    });
 
     let listed = ["out-0: at least 2 offsets", "group(s) job are not copied", "auto.offset.reset"];
     warns(&copy, "mirror promote --force", &listed);
@@ -116,9 +127,10 @@ fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
     let mut copy = start(
         "--set producer.id.expiration.ms=1 --set producer.id.expiration.check.interval.ms=50",
     );
-    let id = ProducerId(connect(&copy).producer_id());
+    let id = ProducerId(copy.connect().producer_id());
     let stamp = ProducerStamp { id, epoch: 0, base_sequence: 0 };
-    connect(&source).produce("t", 0, batch(stamp, ["d"])).unwrap();
+    source.connect().produce("t", 0, batch(stamp, ["d"])).unwrap();
+
     follow(&copy, &source.listen, "");
     await_ends(&copy, &[4, 0]);
     wait_until("the producer expires", || copy.query("transaction producers t") == json!([]));
@@ -128,13 +140,17 @@ fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
     copy.end("KILL");
     for directory in [copy.data.path().to_owned(), copy.data.path().join("t-0")] {
         for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
-            if path.extension().is_some_and(|it| it == "snapshot" || it == "checkpoint") {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "snapshot" || extension == "checkpoint")
+            {
                 std::fs::remove_file(path).unwrap();
             }
         }
     }
+
     copy.start_again();
-    connect(&copy).produce("t", 0, batch(stamp, ["e"])).unwrap();
+    copy.connect().produce("t", 0, batch(stamp, ["e"])).unwrap();
     assert_eq!(ok(&copy, "consume t --format {offset}{value}"), "0a1b2c3d5e");
 }
 
@@ -145,6 +161,7 @@ fn deletions_list_what_they_remove() {
         commit(&broker, "readers", "t", 2);
         warns(&broker, line, &["group readers loses its offsets for topic t: {0: 2}"]);
     }
+
     warns(&broker, "topic trim t:0 --before 1 --execute", &["t-0 loses the offsets 0 to 0"]);
     warns(&broker, "topic alter t --set retention.bytes=1000000", &["deletes any records"]);
     warns(&broker, "topic delete t", &["topic t loses up to 2 records"]);

@@ -1,15 +1,16 @@
 //! Sources that behave unlike a current broker, made by a proxy that edits responses.
 
-use std::io::{Read as _, Result, Write as _};
+use std::io::{Result, Write as _};
 use std::net::{TcpListener, TcpStream};
 
 use millrace_engine::BatchIter;
 use millrace_net::header::{read_response, response_frame};
-use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
 use millrace_net::{ApiKey, Request};
 
 use super::*;
+use crate::support::{ANY_PORT, Resource, read_frame, wait_until};
 
 /// The newest versions of Kafka 2.4, which has no topic ids and does not check epochs in a fetch.
 const VERSIONS: [(ApiKey, i16); 5] = [
@@ -20,46 +21,54 @@ const VERSIONS: [(ApiKey, i16); 5] = [
     (ApiKey::DescribeConfigs, 2),
 ];
 
-fn read_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
-    let mut length = [0; 4];
-    stream.read_exact(&mut length)?;
-    let mut body = vec![0; u32::from_be_bytes(length) as usize];
-    stream.read_exact(&mut body).map(|()| [&length[..], &body].concat())
-}
-
 fn edited<R: Request>(frame: &[u8], version: i16, edit: impl Fn(&mut R::Response)) -> Vec<u8> {
     let (id, mut response) = read_response::<R>(&frame[4..], version).unwrap();
     edit(&mut response);
     response_frame(&response, version, id)
 }
 
+fn limit_versions(response: &mut ApiVersionsResponse) {
+    for api in &mut response.api_keys {
+        if let Some((_, limit)) = VERSIONS.iter().find(|(key, _)| key.code() == api.api_key) {
+            api.max_version = *limit;
+        }
+    }
+}
+
+/// Forwards a client's requests until either side closes. `edit` changes each fetched partition.
 fn relay(mut client: TcpStream, broker: &str, edit: fn(&mut PartitionData)) -> Result<()> {
     let mut broker = TcpStream::connect(broker)?;
     loop {
         let request = read_frame(&mut client)?;
         broker.write_all(&request)?;
-        let [key, version] = [4, 6].map(|at| i16::from_be_bytes([request[at], request[at + 1]]));
+        let key = i16::from_be_bytes([request[4], request[5]]);
+        let version = i16::from_be_bytes([request[6], request[7]]);
+
         let frame = read_frame(&mut broker)?;
-        client.write_all(&match ApiKey::from_code(key) {
-            Some(ApiKey::ApiVersions) => edited::<ApiVersionsRequest>(&frame, version, |it| {
-                for api in &mut it.api_keys {
-                    let limit = VERSIONS.iter().find(|(key, _)| key.code() == api.api_key);
-                    api.max_version = limit.map_or(api.max_version, |it| it.1);
-                }
-            }),
-            Some(ApiKey::Fetch) => edited::<FetchRequest>(&frame, version, |it| {
-                it.responses.iter_mut().flat_map(|it| &mut it.partitions).for_each(edit);
+        let frame = match ApiKey::from_code(key) {
+            Some(ApiKey::ApiVersions) => {
+                edited::<ApiVersionsRequest>(&frame, version, limit_versions)
+            }
+            Some(ApiKey::Fetch) => edited::<FetchRequest>(&frame, version, |response| {
+                response
+                    .responses
+                    .iter_mut()
+                    .flat_map(|topic| &mut topic.partitions)
+                    .for_each(edit);
             }),
             _ => frame,
-        })?;
+        };
+        client.write_all(&frame)?;
     }
 }
 
 /// Starts a source behind the proxy, and a broker that mirrors it.
-fn behind_proxy(edit: fn(&mut PartitionData)) -> (Broker, Broker) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+fn behind_proxy(edit: fn(&mut PartitionData)) -> (CliBroker, CliBroker) {
+    let listener = TcpListener::bind(ANY_PORT).unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (source, copy) = (source_with_records(&format!("--advertise {address}")), start(""));
+    let source = source_with_records(&format!("--advertise {address}"));
+    let copy = start("");
+
     let direct = source.listen.clone();
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
@@ -67,6 +76,7 @@ fn behind_proxy(edit: fn(&mut PartitionData)) -> (Broker, Broker) {
             std::thread::spawn(move || relay(client, &direct, edit));
         }
     });
+
     follow(&copy, &address, "");
     (source, copy)
 }
@@ -77,11 +87,13 @@ fn without_topic_ids_the_last_batch_reveals_a_recreated_topic() {
     commit(&source, "readers", "t", 2);
     wait_until("the offset is copied", || committed(&copy, "readers") == Some(2));
     await_ends(&copy, &[3, 0]);
+
     ok(&copy, "mirror pause");
-    connect(&source).delete_topic("t");
-    connect(&source).create_topic("t", 2, &[]);
+    source.connect().delete_topic("t");
+    source.connect().create_topic("t", 2, &[]);
     ok(&copy, "mirror resume");
     await_error(&copy, "has truncated its log below offset 2");
+
     write(&source, "t", &["x"; 5]);
     ok(&copy, "mirror resume");
     await_error(&copy, "other records at offset 2");
@@ -98,8 +110,11 @@ fn the_lag_is_unknown_while_a_connected_source_does_not_respond() {
         }
     });
     await_ends(&copy, &[3, 0]);
+
     write(&source, "t", &["d"]);
-    await_status(&copy, |it| it["lag"].is_null() && it["partitions"][0]["state"] == "copying");
+    await_status(&copy, |status| {
+        status["lag"].is_null() && status["partitions"][0]["state"] == "copying"
+    });
 }
 
 #[test]
@@ -118,9 +133,11 @@ fn a_corrupt_batch_is_not_copied() {
 #[test]
 fn a_gap_at_the_end_of_a_compacted_log_is_no_lag_and_its_offsets_are_not_reused() {
     let (source, copy) = behind_proxy(|data| data.high_watermark += 7);
-    await_status(&copy, |it| it["lag"] == 14);
-    connect(&source).set_configs((TOPIC, "t"), &[("cleanup.policy", Some("compact"))]);
+    await_status(&copy, |status| status["lag"] == 14);
+
+    source.connect().set_configs(Resource::Topic("t"), &[("cleanup.policy", Some("compact"))]);
     await_ends(&copy, &[3, 0]);
+
     losses::warns(&copy, "mirror promote", &["its last 7 offsets"]);
     copy.ok(&words("produce t --partition 0 -k :"), b"key:d\n");
     assert_eq!(ok(&copy, "consume t --partition 0 --format {offset}{value}"), "0a1b2c10d");
@@ -131,10 +148,10 @@ fn records_that_a_slow_source_withholds_are_not_taken_for_a_gap() {
     // The source serves the first three batches, as if the others were in a segment on slow storage.
     let (source, copy) = behind_proxy(|data| {
         let records = data.records.take().unwrap_or_default();
-        let served = BatchIter::new(&records).take_while(|it| it.header.base_offset.0 < 3);
-        data.records = Some(records.slice(..served.map(|it| it.bytes.len()).sum::<usize>()));
+        let served = BatchIter::new(&records).take_while(|batch| batch.header.base_offset.0 < 3);
+        data.records = Some(records.slice(..served.map(|batch| batch.bytes.len()).sum::<usize>()));
     });
-    connect(&source).set_configs((TOPIC, "t"), &[("cleanup.policy", Some("compact"))]);
+    source.connect().set_configs(Resource::Topic("t"), &[("cleanup.policy", Some("compact"))]);
     await_ends(&copy, &[3, 0]);
     source.ok(&words("produce t --partition 0 -k :"), b"key:d\n");
 

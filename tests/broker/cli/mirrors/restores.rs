@@ -4,8 +4,9 @@ use std::path::Path;
 
 use super::*;
 use crate::cli::broker::run;
+use crate::support::wait_until;
 
-fn start_with_store(store: &Path) -> Broker {
+fn start_with_store(store: &Path) -> CliBroker {
     start(&format!(
         "--set millrace.tier.url=file://{} --set millrace.tier.upload.interval.ms=1000 \
          --set remote.log.manager.task.interval.ms=100",
@@ -24,9 +25,10 @@ fn await_upload(store: &Path, partition: i32, end: i64) {
 }
 
 /// Replaces the directory of a stopped broker with a restore, and starts the broker.
-fn restore(broker: &mut Broker, store: &Path, options: &str) {
+fn restore(broker: &mut CliBroker, store: &Path, options: &str) {
     let data = broker.data.path();
     std::fs::remove_dir_all(data).unwrap();
+
     let line = format!(
         "tier restore --url file://{} --data-dir {} {options}",
         store.display(),
@@ -41,7 +43,7 @@ fn restore(broker: &mut Broker, store: &Path, options: &str) {
 fn one_topic_is_restored_from_a_store_into_a_running_cluster() {
     let store = tempfile::tempdir().unwrap();
     let mut node = start_with_store(store.path());
-    connect(&node).create_topic("t", 1, &[("remote.storage.enable", "true")]);
+    node.connect().create_topic("t", 1, &[("remote.storage.enable", "true")]);
     write(&node, "t", &["a", "b", "c"]);
     await_upload(store.path(), 0, 3);
     node.end("KILL");
@@ -59,7 +61,8 @@ fn one_topic_is_restored_from_a_store_into_a_running_cluster() {
 #[test]
 fn a_mirror_that_is_restored_inside_a_transaction_continues() {
     let store = tempfile::tempdir().unwrap();
-    let (source, mut copy) = (source_with_records(""), start_with_store(store.path()));
+    let source = source_with_records("");
+    let mut copy = start_with_store(store.path());
     let mut producers = ["first", "second"].map(|name| {
         let mut producer = Producer::new(&source, name);
         producer.begin();
@@ -67,6 +70,7 @@ fn a_mirror_that_is_restored_inside_a_transaction_continues() {
         producer
     });
     producers[0].end(true);
+
     follow(&copy, &source.listen, "");
     await_ends(&copy, &[3, 3]);
     ok(&copy, "topic alter t --set remote.storage.enable=true");
@@ -82,8 +86,10 @@ fn a_mirror_that_is_restored_inside_a_transaction_continues() {
 #[test]
 fn a_source_whose_batches_have_newer_epochs_than_its_leader_is_mirrored() {
     const EPOCH_AT: usize = 12;
-    let (mut source, copy) = (source_with_records(""), start(""));
+    let mut source = source_with_records("");
+    let copy = start("");
     source.end("TERM");
+
     let segment = source.data.path().join("t-0/00000000000000000000.log");
     let mut batches = std::fs::read(&segment).unwrap();
     let last = batches.len() / 3 * 2;

@@ -7,6 +7,7 @@ use millrace_mirror::protocol::{Action, Report, Request, Response};
 
 use super::*;
 use crate::cli::broker::run;
+use crate::support::{Broker, MILLRACE, wait_until};
 
 const PASSWORD: &str = "correct-horse";
 const AUTHORIZER: &str =
@@ -14,20 +15,20 @@ const AUTHORIZER: &str =
 
 /// Starts a broker that requires a client certificate, a login and ACLs, and writes the properties of
 /// its users into `dir`.
-fn secured_source(dir: &Path) -> crate::support::Broker {
-    let at = dir.display();
-    let made = std::process::Command::new(crate::cli::broker::MILLRACE)
-        .args(["certs", "make"])
-        .current_dir(dir)
-        .output();
-    assert!(made.unwrap().status.success());
-    let write = |name: &str, own: &str, more: String| {
+fn secured_source(dir: &Path) -> Broker {
+    let path = dir.display();
+    let output =
+        std::process::Command::new(MILLRACE).args(["certs", "make"]).current_dir(dir).output();
+    assert!(output.unwrap().status.success());
+
+    let write = |name: &str, certificate: &str, settings: String| {
         let stores = format!(
-            "ssl.truststore.type=PEM\nssl.truststore.location={at}/certs/ca.pem\n\
-             ssl.keystore.type=PEM\nssl.keystore.location={at}/certs/{own}.pem"
+            "ssl.truststore.type=PEM\nssl.truststore.location={path}/certs/ca.pem\n\
+             ssl.keystore.type=PEM\nssl.keystore.location={path}/certs/{certificate}.pem"
         );
-        std::fs::write(dir.join(name), format!("{stores}\n{more}\n")).unwrap();
+        std::fs::write(dir.join(name), format!("{stores}\n{settings}\n")).unwrap();
     };
+
     // The truststore is too large for one setting, as a system's is.
     let authority = std::fs::read(dir.join("certs/ca.pem")).unwrap();
     std::fs::write(dir.join("certs/many.pem"), authority.repeat(100)).unwrap();
@@ -42,10 +43,11 @@ fn secured_source(dir: &Path) -> crate::support::Broker {
             file,
             "client",
             format!(
-                "security.protocol=SASL_SSL\n{login}\nssl.truststore.location={at}/certs/many.pem"
+                "security.protocol=SASL_SSL\n{login}\nssl.truststore.location={path}/certs/many.pem"
             ),
         );
     }
+
     let module =
         "org.apache.kafka.common.security.plain.PlainLoginModule required user_admin=secret;";
     write(
@@ -56,61 +58,70 @@ fn secured_source(dir: &Path) -> crate::support::Broker {
          listener.name.sasl_ssl.plain.sasl.jaas.config={module}\n{AUTHORIZER}\nsuper.users=User:admin"
         ),
     );
-    let config = format!("{at}/server");
-    crate::support::Broker::start_on(
-        "SASL_SSL://127.0.0.1:0",
-        &dir.join("data"),
-        &["--config", &config],
-    )
+
+    let config = format!("{path}/server");
+    Broker::start_on("SASL_SSL://127.0.0.1:0", &dir.join("data"), &["--config", &config])
 }
 
+/// Returns the concatenated contents of all files below a directory.
 fn content_below(dir: &Path) -> String {
-    let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+    let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let read = |path: &Path| {
         String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
     };
-    paths.map(|it| read(&it) + &content_below(&it)).collect()
+    paths.map(|path| read(&path) + &content_below(&path)).collect()
 }
 
 #[test]
 fn a_secured_source_is_mirrored_and_its_password_is_shown_nowhere() {
     let root = tempfile::tempdir().unwrap();
-    let (at, source) = (root.path().display(), secured_source(root.path()));
+    let dir = root.path().display();
+    let source = secured_source(root.path());
     let from = source.address.to_string();
     let admin = |line: &str, input: &str| {
-        let output =
-            run(&words(&format!("{line} -b {from} --command-config {at}/admin")), input.as_bytes());
+        let output = run(
+            &words(&format!("{line} -b {from} --command-config {dir}/admin")),
+            input.as_bytes(),
+        );
         assert!(output.status.success(), "{line}: {output:?}");
     };
+
     admin("user create reader --password-file -", PASSWORD);
     admin("produce t", "a\nb\n");
     admin("acl allow reader --consume t --group g", "");
+
     let store = root.path().join("store");
     let mut copy = start(&format!(
         "--set millrace.tier.url=file://{} --set millrace.tier.upload.interval.ms=1000",
         store.display()
     ));
+
+    // The command checks the login and the permissions before it creates a mirror.
     let create = format!("mirror create --from {from} --topics t");
     fails(&copy, &create, 3, "--source-config");
-    fails(&copy, &format!("{create} --source-config {at}/wrong"), 1, "the source: user reader");
+    fails(&copy, &format!("{create} --source-config {dir}/wrong"), 1, "the source: user reader");
     let lacking = "lacks DescribeConfigs on topic t, Describe on group h";
-    fails(&copy, &format!("{create} --groups g,h --source-config {at}/reader"), 1, lacking);
+    fails(&copy, &format!("{create} --groups g,h --source-config {dir}/reader"), 1, lacking);
     admin("topic create unread", "");
     admin("acl allow reader --operation Describe --topic unread", "");
     fails(
         &copy,
-        &format!("{create},unread --source-config {at}/reader"),
+        &format!("{create},unread --source-config {dir}/reader"),
         1,
         "lacks Read on topic unread",
     );
     admin("topic delete unread", "");
-    follow(&copy, &from, &format!("--source-config {at}/wrong --skip-check"));
+
+    // Without that check, the status reports the same problems.
+    follow(&copy, &from, &format!("--source-config {dir}/wrong --skip-check"));
     await_error(&copy, "authentication");
-    ok(&copy, &format!("mirror alter --source-config {at}/reader"));
+    ok(&copy, &format!("mirror alter --source-config {dir}/reader"));
     await_error(&copy, "DescribeConfigs");
     admin("acl allow reader --operation DescribeConfigs --topic t", "");
     await_ends(&copy, &[2]);
     fails(&copy, &format!("mirror alter --from {}", copy.listen), 1, "needs --source-config again");
+
+    // A restart needs no certificate files, and makes the metadata log private again.
     copy.end("TERM");
     let log = copy.data.path().join("__cluster_metadata-0/00000000000000000000.log");
     let mode = || log.metadata().unwrap().permissions().mode() & 0o777;
@@ -120,25 +131,24 @@ fn a_secured_source_is_mirrored_and_its_password_is_shown_nowhere() {
     std::fs::remove_file(root.path().join("certs/client.pem")).unwrap();
     copy.start_again();
     await_ends(&copy, &[3]);
+
     wait_until("the backup has the mirror", || {
         content_below(&store).contains("millrace.mirror.name")
     });
     let commands =
         ["config describe --broker 1", "config describe --topic t", "mirror status", "mirror list"];
-    let mut shown = commands.map(|it| ok(&copy, &format!("{it} --json"))).concat();
-    shown.extend([
-        content_below(&store),
-        copy.admin_get("/metrics").1,
-        copy.said.lock().unwrap().concat(),
-    ]);
-    assert!(!shown.contains(PASSWORD) && !shown.contains("\"files\""));
+    let mut exposed = commands.map(|command| ok(&copy, &format!("{command} --json"))).concat();
+    exposed.extend([content_below(&store), copy.admin_get("/metrics").1, copy.log()]);
+    assert!(!exposed.contains(PASSWORD) && !exposed.contains("\"files\""));
     assert!(content_below(copy.data.path()).contains(PASSWORD), "the search would find it");
     assert_eq!(mode(), 0o600);
 
     ok(&copy, "mirror alter --groups g,h");
     await_error(&copy, "the source hides group h");
     ok(&copy, "mirror alter --groups .* --topics t.*,absent");
-    await_status(&copy, |it| it["warnings"].as_array().is_some_and(|all| all.len() == 4));
+    await_status(&copy, |status| {
+        status["warnings"].as_array().is_some_and(|warnings| warnings.len() == 4)
+    });
     losses::warns(
         &copy,
         "mirror promote",
@@ -157,16 +167,17 @@ fn mirrors_need_permissions_on_the_cluster() {
         groups: None,
         wants_ends: false,
     };
+
     for (action, operation) in [
         (Action::Describe, "Describe"),
         (Action::ForcePromote, "Alter"),
         (Action::Report(report), "ClusterAction"),
     ] {
         let request = Request { name: "default".to_owned(), action }.encode();
-        let response = Response::decode(&connect(&broker).request(&request, 2).unwrap());
+        let response = Response::decode(&broker.connect().request(&request, 2).unwrap());
         let denied = ErrorCode::ClusterAuthorizationFailed.code();
         assert!(
-            matches!(&response, Response::Failed(code, why) if *code == denied && why.contains(operation)),
+            matches!(&response, Response::Failed(code, reason) if *code == denied && reason.contains(operation)),
             "{response:?}"
         );
     }

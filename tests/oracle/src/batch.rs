@@ -19,6 +19,13 @@ use crate::codec::{Input, from_hex, put_uvarint, to_hex};
 /// The default batch timestamp, 2023-11-14T22:13:20Z, in Unix milliseconds.
 pub const TIMESTAMP: i64 = 1_700_000_000_000;
 
+/// The size of a batch's header.
+const HEADER_BYTES: usize = 61;
+/// The attribute bit of a batch whose timestamps come from the broker.
+const LOG_APPEND_TIME: i64 = 8;
+/// The attribute bit of a batch whose base timestamp is a delete horizon.
+const DELETE_HORIZON: i64 = 64;
+
 /// Computes CRC-32C (Castagnoli) bit by bit, which is slow but obviously correct.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     let mut crc = !0_u32;
@@ -32,12 +39,12 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// Encodes a list of batch descriptions.
-pub fn encode_all(described: &Value) -> Result<Vec<u8>> {
+pub fn encode_all(descriptions: &Value) -> Result<Vec<u8>> {
     let mut out = Vec::new();
-    for batch in described.as_array().context("records: not a list")? {
+    for batch in descriptions.as_array().context("records: not a list")? {
         match batch {
             Value::String(hex) => out.extend_from_slice(&from_hex(hex)?),
-            described => encode(&mut out, described)?,
+            description => encode(&mut out, description)?,
         }
     }
     Ok(out)
@@ -45,8 +52,8 @@ pub fn encode_all(described: &Value) -> Result<Vec<u8>> {
 
 fn encode(out: &mut Vec<u8>, batch: &Value) -> Result<()> {
     let int = |name: &str, default: i64| batch[name].as_i64().unwrap_or(default);
-    let none = Vec::new();
-    let records = batch["records"].as_array().unwrap_or(&none);
+    let records = batch["records"].as_array().map(Vec::as_slice).unwrap_or_default();
+
     let repeat = int("repeat", 1);
     let mut payload = Vec::new();
     let mut count = 0;
@@ -60,37 +67,42 @@ fn encode(out: &mut Vec<u8>, batch: &Value) -> Result<()> {
             }
         }
     }
+
     let count = int("count", count);
     let base_timestamp = int("base_timestamp", TIMESTAMP);
     let last_delta = int("last_offset_delta", count - 1);
-    let mut tail = Vec::new();
-    tail.extend_from_slice(&low::<2>(int("attributes", 0)));
-    tail.extend_from_slice(&low::<4>(last_delta));
-    tail.extend_from_slice(&base_timestamp.to_be_bytes());
+
+    let mut checksummed = Vec::new();
+    checksummed.extend_from_slice(&low_bytes::<2>(int("attributes", 0)));
+    checksummed.extend_from_slice(&low_bytes::<4>(last_delta));
+    checksummed.extend_from_slice(&base_timestamp.to_be_bytes());
     let delta_max = records.iter().filter_map(|record| record["delta"].as_i64()).max();
     let newest = base_timestamp + delta_max.unwrap_or(0);
-    tail.extend_from_slice(&int("max_timestamp", newest).to_be_bytes());
-    tail.extend_from_slice(&int("producer_id", -1).to_be_bytes());
-    tail.extend_from_slice(&low::<2>(int("producer_epoch", -1)));
-    tail.extend_from_slice(&low::<4>(int("base_sequence", -1)));
-    tail.extend_from_slice(&low::<4>(count));
-    tail.extend_from_slice(&payload);
-    let crc = i64::from(crc32c(&tail)) + int("crc", 0);
+    checksummed.extend_from_slice(&int("max_timestamp", newest).to_be_bytes());
+    checksummed.extend_from_slice(&int("producer_id", -1).to_be_bytes());
+    checksummed.extend_from_slice(&low_bytes::<2>(int("producer_epoch", -1)));
+    checksummed.extend_from_slice(&low_bytes::<4>(int("base_sequence", -1)));
+    checksummed.extend_from_slice(&low_bytes::<4>(count));
+    checksummed.extend_from_slice(&payload);
+    let crc = i64::from(crc32c(&checksummed)) + int("crc", 0);
 
     let start = out.len();
     out.extend_from_slice(&int("base_offset", 0).to_be_bytes());
-    let length = int("length", i64::try_from(tail.len())? + 9);
-    out.extend_from_slice(&low::<4>(length));
-    out.extend_from_slice(&low::<4>(int("leader_epoch", -1)));
-    out.extend_from_slice(&low::<1>(int("magic", 2)));
-    out.extend_from_slice(&low::<4>(crc));
-    out.extend_from_slice(&tail);
+    // The length also covers the leader epoch, the magic byte and the CRC.
+    let length = int("length", i64::try_from(checksummed.len())? + 9);
+    out.extend_from_slice(&low_bytes::<4>(length));
+    out.extend_from_slice(&low_bytes::<4>(int("leader_epoch", -1)));
+    out.extend_from_slice(&low_bytes::<1>(int("magic", 2)));
+    out.extend_from_slice(&low_bytes::<4>(crc));
+    out.extend_from_slice(&checksummed);
+
     let cut = usize::try_from(int("cut", 0))?;
     out.truncate(out.len().saturating_sub(cut).max(start));
     Ok(())
 }
 
-fn low<const N: usize>(value: i64) -> [u8; N] {
+/// Returns the `N` least significant bytes in big-endian order.
+fn low_bytes<const N: usize>(value: i64) -> [u8; N] {
     let mut bytes = [0; N];
     bytes.copy_from_slice(&value.to_be_bytes()[8 - N..]);
     bytes
@@ -115,8 +127,9 @@ fn put_record(out: &mut Vec<u8>, record: &Value, index: i64) {
         Value::Array(pair) => (&pair[0], &pair[1]),
         other => (&other["key"], &other["value"]),
     };
-    let none = Vec::new();
-    let headers = record["headers"].as_array().unwrap_or(&none);
+    let headers = record["headers"].as_array().map(Vec::as_slice).unwrap_or_default();
+
+    // The first byte holds the record's attributes, which are unused.
     let mut body = vec![0];
     put_varint(&mut body, record["delta"].as_i64().unwrap_or(0));
     put_varint(&mut body, record["offset"].as_i64().unwrap_or(index));
@@ -127,6 +140,7 @@ fn put_record(out: &mut Vec<u8>, record: &Value, index: i64) {
         put_blob(&mut body, &header[0]);
         put_blob(&mut body, &header[1]);
     }
+
     put_varint(out, body.len() as i64);
     out.extend_from_slice(&body);
 }
@@ -134,16 +148,17 @@ fn put_record(out: &mut Vec<u8>, record: &Value, index: i64) {
 /// Decodes batches into JSON. An incomplete last batch becomes `{"partial": bytes}`.
 pub fn decode_all(bytes: &[u8]) -> Result<Value> {
     let mut batches = Vec::new();
-    let mut at = 0;
-    while at < bytes.len() {
-        let rest = &bytes[at..];
+    let mut position = 0;
+    while position < bytes.len() {
+        let rest = &bytes[position..];
+        // The length field follows the base offset and counts the bytes after it.
         let size = rest.get(8..12).map(|length| {
             12 + length.iter().fold(0_usize, |sum, byte| (sum << 8) | usize::from(*byte))
         });
         match size {
-            Some(size) if (61..=rest.len()).contains(&size) => {
+            Some(size) if (HEADER_BYTES..=rest.len()).contains(&size) => {
                 batches.push(decode(&rest[..size])?);
-                at += size;
+                position += size;
             }
             _ => {
                 batches.push(json!({ "partial": rest.len() }));
@@ -155,75 +170,80 @@ pub fn decode_all(bytes: &[u8]) -> Result<Value> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Value> {
-    let mut input = Input { bytes, at: 0 };
+    let mut input = Input { bytes, position: 0 };
     let base_offset = input.int(8, true)?;
-    input.int(4, true)?;
+    let _length = input.int(4, true)?;
     let leader_epoch = input.int(4, true)?;
     let magic = input.int(1, true)?;
     let crc = input.int(4, false)?;
-    let right = crc == i64::from(crc32c(&bytes[input.at..]));
+    let is_crc_right = crc == i64::from(crc32c(&bytes[input.position..]));
     let attributes = input.int(2, true)?;
     let last_offset_delta = input.int(4, true)?;
     let base_timestamp = input.int(8, true)?;
-    // With LogAppendTime the broker writes its clock here.
-    let max_timestamp = match (attributes & 8, input.int(8, true)?) {
-        (8, time) if time > TIMESTAMP => json!("<now>"),
-        (_, time) => json!(time),
-    };
+    let max_timestamp = input.int(8, true)?;
     let producer_id = input.int(8, true)?;
     let producer_epoch = input.int(2, true)?;
     let base_sequence = input.int(4, true)?;
     let count = input.int(4, true)?;
-    let payload = &bytes[input.at..];
-    let has_horizon = attributes & HORIZON != 0;
-    let shown = match payload.len() {
-        _ if has_horizon => json!(plain(payload, count)?),
+    let payload = &bytes[input.position..];
+
+    let has_horizon = attributes & DELETE_HORIZON != 0;
+    let payload_summary = match payload.len() {
+        _ if has_horizon => json!(decode_records(payload, count)?),
         length if length > 200 => json!(format!("{length} bytes, crc {:08x}", crc32c(payload))),
         _ => json!(to_hex(payload)),
     };
+
     // The delete horizon depends on the broker's clock.
     let base_timestamp = if has_horizon { json!("<now>") } else { json!(base_timestamp) };
+    // With LogAppendTime, so does the maximum timestamp.
+    let is_append_time = attributes & LOG_APPEND_TIME != 0 && max_timestamp > TIMESTAMP;
+    let max_timestamp = if is_append_time { json!("<now>") } else { json!(max_timestamp) };
+
     Ok(json!({
         "base_offset": base_offset, "leader_epoch": leader_epoch, "magic": magic,
-        "crc_right": right, "attributes": attributes, "last_offset_delta": last_offset_delta,
+        "crc_right": is_crc_right, "attributes": attributes, "last_offset_delta": last_offset_delta,
         "base_timestamp": base_timestamp, "max_timestamp": max_timestamp,
         "producer_id": producer_id, "producer_epoch": producer_epoch,
-        "base_sequence": base_sequence, "count": count, "payload": shown,
+        "base_sequence": base_sequence, "count": count, "payload": payload_summary,
     }))
 }
 
-/// Attribute bit of a batch whose base timestamp is a delete horizon.
-const HORIZON: i64 = 64;
-
 /// Decodes records as offset delta, key and value. Timestamps are omitted, because they are
 /// relative to a delete horizon.
-fn plain(payload: &[u8], count: i64) -> Result<Vec<Value>> {
-    let mut input = Input { bytes: payload, at: 0 };
-    let blob = |input: &mut Input<'_>| -> Result<Value> {
-        let length = varint(input)?;
-        if length < 0 {
-            return Ok(Value::Null);
-        }
-        Ok(json!(to_hex(input.take(usize::try_from(length)?)?)))
-    };
-    (0..count)
-        .map(|_| {
-            let length = varint(&mut input)?;
-            let end = input.at + usize::try_from(length)?;
-            input.take(1)?;
-            varint(&mut input)?;
-            let offset = varint(&mut input)?;
-            let record = json!([offset, blob(&mut input)?, blob(&mut input)?]);
-            input.at = end;
-            Ok(record)
-        })
-        .collect()
+fn decode_records(payload: &[u8], count: i64) -> Result<Vec<Value>> {
+    let mut input = Input { bytes: payload, position: 0 };
+    let mut records = Vec::new();
+    for _ in 0..count {
+        let length = varint(&mut input)?;
+        let end = input.position + usize::try_from(length)?;
+
+        let _attributes = input.take(1)?;
+        let _timestamp_delta = varint(&mut input)?;
+        let offset_delta = varint(&mut input)?;
+        let key = decode_blob(&mut input)?;
+        let value = decode_blob(&mut input)?;
+        records.push(json!([offset_delta, key, value]));
+
+        // The headers are skipped.
+        input.position = end;
+    }
+    Ok(records)
 }
 
-/// A signed varint (zigzag).
+/// Reads a key or a value as hex, or as null.
+fn decode_blob(input: &mut Input<'_>) -> Result<Value> {
+    let length = varint(input)?;
+    if length < 0 {
+        return Ok(Value::Null);
+    }
+    Ok(json!(to_hex(input.take(usize::try_from(length)?)?)))
+}
+
+/// Reads a signed varint in zigzag encoding.
 fn varint(input: &mut Input<'_>) -> Result<i64> {
-    let coded = input.uvarint()?;
-    Ok((coded >> 1).cast_signed() ^ -(coded & 1).cast_signed())
+    let zigzag = input.uvarint()?;
+    Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
 }
 
 #[cfg(test)]
@@ -236,9 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_is_encoded_decodes_to_its_description() {
+    fn batch_that_is_encoded_decodes_to_its_description() {
         let described = json!([{ "records": [["k", "v"], [null, null]], "producer_id": 7 }]);
         let decoded = decode_all(&encode_all(&described).unwrap()).unwrap();
+
         assert_eq!(decoded[0]["count"], 2);
         assert_eq!(decoded[0]["producer_id"], 7);
         assert_eq!(decoded[0]["crc_right"], true);

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 /// How long a start may take on a busy machine.
-const START_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The settings with which Kafka was recorded: no initial rebalance delay, few internal partitions.
-const AS_RECORDED: [&str; 4] =
+const RECORDING_SETTINGS: [&str; 4] =
     ["--set", "group.initial.rebalance.delay.ms=0", "--set", "offsets.topic.num.partitions=4"];
 
 /// The setting that postpones the first retention check, which would delete the old records of
@@ -34,47 +34,49 @@ impl Broker {
     /// exits.
     pub fn start(binary: &Path, arguments: &[&str]) -> Result<Self> {
         let port = free_port()?;
-        let admin = free_port()?;
+        let admin_port = free_port()?;
         let directory =
             std::env::temp_dir().join(format!("millrace-oracle-{}-{port}", std::process::id()));
         std::fs::create_dir_all(&directory)?;
+
         let log = directory.join("broker.log");
         let bootstrap = format!("127.0.0.1:{port}");
-        let errors = std::fs::File::create(&log)?;
+        let log_file = std::fs::File::create(&log)?;
         let child = Command::new(binary)
             .arg("serve")
             .args(["--listen", &bootstrap])
-            .args(["--admin", &format!("127.0.0.1:{admin}")])
+            .args(["--admin", &format!("127.0.0.1:{admin_port}")])
             .arg("--data-dir")
             .arg(directory.join("data"))
-            .args(AS_RECORDED)
+            .args(RECORDING_SETTINGS)
             .args(["--set", &format!("{RETENTION_DELAY}=3600000")])
             .args(arguments)
             .stdin(Stdio::null())
-            .stdout(errors.try_clone()?)
-            .stderr(errors)
+            .stdout(log_file.try_clone()?)
+            .stderr(log_file)
             .spawn()
             .with_context(|| binary.display().to_string())?;
         let mut broker = Self { child, directory, bootstrap };
+
         let start = Instant::now();
         while TcpStream::connect(&broker.bootstrap).is_err() {
-            let ended = broker.child.try_wait()?;
-            if ended.is_some() || start.elapsed() > START_MAX {
+            let exit_status = broker.child.try_wait()?;
+            if exit_status.is_some() || start.elapsed() > START_TIMEOUT {
                 let text = std::fs::read_to_string(&log).unwrap_or_default();
-                bail!("the broker did not start ({ended:?}):\n{text}");
+                bail!("the broker did not start ({exit_status:?}):\n{text}");
             }
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(broker)
     }
 
-    /// What the broker has written to its standard output and error.
+    /// Returns the broker's standard output and error so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.join("broker.log")).unwrap_or_default()
     }
 
     /// Returns whether the process is still running.
-    pub fn lives(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 }

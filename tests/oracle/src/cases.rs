@@ -24,6 +24,23 @@ use serde_json::{Value, json};
 
 use crate::script::Script;
 
+/// A topic ID that no topic has.
+const UNKNOWN_ID: &str = "00112233445566778899aabbccddeeff";
+const ZERO_ID: &str = "00000000000000000000000000000000";
+
+// These are the types of configuration resources.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
+
+// These are the operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
 /// Returns all cases in the order in which they run.
 pub fn all() -> Vec<Script> {
     let mut scripts = Vec::new();
@@ -49,24 +66,29 @@ pub fn all() -> Vec<Script> {
     scripts
 }
 
-/// A batch of plain records with the values `values`.
+/// Describes a batch of records with these values and no keys.
 fn batch(values: &[&str]) -> Value {
     let records: Vec<Value> = values.iter().map(|value| json!([null, value])).collect();
     json!({ "records": records })
 }
 
-/// `object` with the fields of `more` added or replaced.
-fn with(mut object: Value, more: &Value) -> Value {
-    if let (Value::Object(base), Value::Object(more)) = (&mut object, more) {
-        for (name, value) in more {
+/// Returns `object` with the fields of `overrides` added or replaced.
+fn with(mut object: Value, overrides: &Value) -> Value {
+    if let (Value::Object(base), Value::Object(overrides)) = (&mut object, overrides) {
+        for (name, value) in overrides {
             base.insert(name.clone(), value.clone());
         }
     }
     object
 }
 
-/// A Produce body for partition `partition` of topic `%T-a` holding `records`. From version 13 on
-/// the topic goes by its id, captured as `$a`.
+/// Builds one entry of an IncrementalAlterConfigs request.
+fn config_change(name: &str, operation: i8, value: Value) -> Value {
+    json!({ "Name": name, "ConfigOperation": operation, "Value": value })
+}
+
+/// Builds a Produce request for one partition of the topic `%T-a`. From version 13 on, the topic is
+/// identified by the ID that was captured as `$a`.
 fn produce(version: i16, partition: i32, acks: i16, records: &Value) -> Value {
     let data = json!([{ "Index": partition, "Records": records }]);
     let topic = if version >= 13 {
@@ -77,16 +99,17 @@ fn produce(version: i16, partition: i32, acks: i16, records: &Value) -> Value {
     json!({ "Acks": acks, "TimeoutMs": 30_000, "TopicData": [topic] })
 }
 
-/// A Fetch body of one partition of topic `%T-a` from `offset`; `more` goes into the partition.
-fn fetch(version: i16, partition: i32, offset: i64, more: &Value) -> Value {
-    let data = with(
-        json!({ "Partition": partition, "FetchOffset": offset, "PartitionMaxBytes": 1 << 20 }),
-        more,
-    );
-    fetch_of(version, &json!([fetch_topic(version, &json!([data]))]))
+/// Builds a Fetch request for one partition of `%T-a`. `overrides` adds fields to the partition.
+fn fetch(version: i16, partition: i32, offset: i64, overrides: &Value) -> Value {
+    let partition = with(fetch_partition(partition, offset), overrides);
+    fetch_request(version, &json!([fetch_topic(version, &json!([partition]))]))
 }
 
-/// A Fetch topic `%T-a` with these partitions.
+fn fetch_partition(partition: i32, offset: i64) -> Value {
+    json!({ "Partition": partition, "FetchOffset": offset, "PartitionMaxBytes": 1 << 20 })
+}
+
+/// Builds the entry of the topic `%T-a` in a Fetch request.
 fn fetch_topic(version: i16, partitions: &Value) -> Value {
     if version >= 13 {
         json!({ "TopicId": "$a", "Partitions": partitions })
@@ -95,8 +118,8 @@ fn fetch_topic(version: i16, partitions: &Value) -> Value {
     }
 }
 
-/// A Fetch body with these topics that does not wait.
-fn fetch_of(version: i16, topics: &Value) -> Value {
+/// Builds a Fetch request that does not wait for records.
+fn fetch_request(version: i16, topics: &Value) -> Value {
     let mut body = json!({
         "MaxWaitMs": 0, "MinBytes": 0, "MaxBytes": 1 << 20, "IsolationLevel": 0, "Topics": topics,
     });

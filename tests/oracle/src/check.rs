@@ -10,7 +10,7 @@ use crate::cases;
 use crate::compare::{self, Allowed, Difference};
 use crate::corpus::{Corpus, Recorded, Response};
 use crate::layout::Layouts;
-use crate::mask::{Wanted, masked};
+use crate::mask::{MaskOptions, masked};
 use crate::script::{Player, Script};
 
 /// The result of one case.
@@ -22,7 +22,7 @@ pub enum Outcome {
         allowed: usize,
     },
     /// These fields differ and are not allowed to.
-    Different(Vec<Found>),
+    Different(Vec<Mismatch>),
     /// The recording does not match the script, so the case must be recorded again.
     Stale(String),
     /// The script could not run to its end.
@@ -31,7 +31,7 @@ pub enum Outcome {
 
 /// A field that differs from the newest Apache Kafka's.
 #[derive(Debug)]
-pub struct Found {
+pub struct Mismatch {
     /// The request whose response differs.
     pub request: String,
     /// The field, with both values.
@@ -72,13 +72,14 @@ pub fn allow_list() -> Result<Vec<Allowed>> {
     compare::allow_list(include_str!("../allow.txt"))
 }
 
-/// Cases whose name contains `filter`.
-pub fn chosen(filter: &str) -> Vec<Script> {
+/// Returns the cases whose name contains `filter`.
+pub fn select_cases(filter: &str) -> Vec<Script> {
     cases::all().into_iter().filter(|script| script.name.contains(filter)).collect()
 }
 
 /// The cases and APIs that Millrace does not support yet (`pending.txt`). They are recorded, but a
 /// full check skips them. Naming a case runs all of it.
+#[derive(Default)]
 struct Pending {
     cases: Vec<&'static str>,
     apis: Vec<&'static str>,
@@ -86,21 +87,24 @@ struct Pending {
 
 impl Pending {
     fn read(filter: &str) -> Self {
+        if !filter.is_empty() {
+            return Self::default();
+        }
+
         let listed = |kind: &str| {
             include_str!("../pending.txt")
                 .lines()
-                .filter(|_| filter.is_empty())
                 .filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))
                 .collect()
         };
         Self { cases: listed("case"), apis: listed("api") }
     }
 
-    fn holds_case(&self, name: &str) -> bool {
+    fn contains_case(&self, name: &str) -> bool {
         self.cases.iter().any(|prefix| name.starts_with(prefix))
     }
 
-    fn holds_request(&self, request: &str) -> bool {
+    fn contains_request(&self, request: &str) -> bool {
         self.apis.iter().any(|api| request.split(' ').next() == Some(api))
     }
 }
@@ -115,15 +119,16 @@ fn run_name() -> String {
 /// Runs `script` and masks its replies.
 fn play(player: &mut Player<'_>, script: &Script) -> Result<Recorded> {
     let exchanges = player.play(script)?;
-    let wanted = Wanted {
+    let options = MaskOptions {
         prefix: player.prefix(),
         only_own: script.only_own,
-        reports_waits: script.reports_waits,
+        records_throttling: script.records_throttling,
     };
+
     Ok(exchanges
         .into_iter()
         .map(|exchange| {
-            let reply = masked(&exchange.api, &exchange.reply, wanted);
+            let reply = masked(&exchange.api, &exchange.reply, options);
             Response { request: exchange.request, reply, older: Vec::new() }
         })
         .collect())
@@ -136,18 +141,19 @@ fn play(player: &mut Player<'_>, script: &Script) -> Result<Recorded> {
 pub fn record(bootstrap: &str, filter: &str) -> Result<usize> {
     let layouts = Layouts::built_in()?;
     let directory = corpus_directory();
-    let before = Corpus::load(&directory)?;
-    let mut corpus = if filter.is_empty() { Corpus::default() } else { before.clone() };
+    let previous = Corpus::load(&directory)?;
+    let mut corpus = if filter.is_empty() { Corpus::default() } else { previous.clone() };
+
     let mut player = Player::new(&layouts, bootstrap, &run_name());
-    let scripts = chosen(filter);
+    let scripts = select_cases(filter);
     let mut recorded = 0;
     for script in &scripts {
         match play(&mut player, script) {
             Ok(mut responses) => {
-                let before = before.cases.get(&script.name).into_iter().flatten();
-                for (response, before) in responses.iter_mut().zip(before) {
-                    if (&response.request, &response.reply) == (&before.request, &before.reply) {
-                        response.older.clone_from(&before.older);
+                let old_responses = previous.cases.get(&script.name).into_iter().flatten();
+                for (response, old) in responses.iter_mut().zip(old_responses) {
+                    if response.request == old.request && response.reply == old.reply {
+                        response.older.clone_from(&old.older);
                     }
                 }
                 corpus.cases.insert(script.name.clone(), responses);
@@ -156,6 +162,7 @@ pub fn record(bootstrap: &str, filter: &str) -> Result<usize> {
             Err(error) => println!("FAILED {}: {error:#}", script.name),
         }
     }
+
     corpus.save(&directory)?;
     anyhow::ensure!(recorded == scripts.len(), "{recorded} of {} cases recorded", scripts.len());
     Ok(recorded)
@@ -171,47 +178,69 @@ pub fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<usiz
     let layouts = Layouts::built_in()?;
     let directory = corpus_directory();
     let mut corpus = Corpus::load(&directory)?;
+
     let mut recorded = 0;
-    for script in &chosen(filter) {
+    for script in &select_cases(filter) {
         let newest = corpus.cases.get_mut(&script.name);
         let newest = newest.with_context(|| format!("{} was never recorded", script.name))?;
-        let mut fewest: Option<Vec<Vec<Difference>>> = None;
-        for _ in 0..OLDER_RUNS {
-            // Each run needs its own names, because groups outlive their case.
-            let mut player = Player::new(&layouts, bootstrap, &run_name());
-            let Ok(older) = play(&mut player, script) else {
-                // For example, the case's topic may use a setting that this version lacks.
-                let mut found = vec![Vec::new(); newest.len()];
-                found[0].push(Difference::new("the case", "can be played", "cannot be played"));
-                fewest = Some(found);
-                break;
-            };
-            let found = otherwise(newest, &older)
-                .with_context(|| format!("{} has other requests now", script.name))?;
-            let count = |found: &[Vec<Difference>]| found.iter().map(Vec::len).sum::<usize>();
-            if fewest.as_ref().is_none_or(|fewest| count(&found) < count(fewest)) {
-                fewest = Some(found);
+        let differences = fewest_differences(&layouts, bootstrap, script, newest)?;
+
+        for (response, differences) in newest.iter_mut().zip(differences) {
+            response.older.retain(|(older_version, _)| older_version != version);
+            for difference in differences {
+                response.older.push((version.to_owned(), difference));
             }
-            if fewest.as_deref().is_some_and(|fewest| count(fewest) == 0) {
-                break;
-            }
-        }
-        for (response, found) in newest.iter_mut().zip(fewest.unwrap_or_default()) {
-            response.older.retain(|(of, _)| of != version);
-            response.older.extend(found.into_iter().map(|found| (version.to_owned(), found)));
         }
         recorded += 1;
     }
+
     corpus.save(&directory)?;
     Ok(recorded)
 }
 
+/// Runs a case up to `OLDER_RUNS` times. Returns the differing fields of each response, for the run
+/// that was closest to `newest`.
+fn fewest_differences(
+    layouts: &Layouts,
+    bootstrap: &str,
+    script: &Script,
+    newest: &Recorded,
+) -> Result<Vec<Vec<Difference>>> {
+    let mut fewest = Vec::new();
+    let mut fewest_count = usize::MAX;
+    for _ in 0..OLDER_RUNS {
+        // Each run needs its own names, because groups outlive their case.
+        let mut player = Player::new(layouts, bootstrap, &run_name());
+        let Ok(older) = play(&mut player, script) else {
+            // For example, the case's topic may use a setting that this version lacks.
+            let mut differences = vec![Vec::new(); newest.len()];
+            differences[0].push(Difference::new("the case", "can be played", "cannot be played"));
+            return Ok(differences);
+        };
+
+        let differences = differences_by_response(newest, &older)
+            .with_context(|| format!("{} has other requests now", script.name))?;
+        let count = differences.iter().map(Vec::len).sum();
+        if count < fewest_count {
+            fewest = differences;
+            fewest_count = count;
+        }
+        if count == 0 {
+            break;
+        }
+    }
+    Ok(fewest)
+}
+
 /// Returns the differing fields of each response, or `None` if the requests do not match.
-fn otherwise(newest: &Recorded, older: &Recorded) -> Option<Vec<Vec<Difference>>> {
-    let same = newest.iter().map(|response| &response.request);
-    let same = same.eq(older.iter().map(|response| &response.request));
+fn differences_by_response(newest: &Recorded, older: &Recorded) -> Option<Vec<Vec<Difference>>> {
+    let requests = newest.iter().map(|response| &response.request);
+    if requests.ne(older.iter().map(|response| &response.request)) {
+        return None;
+    }
+
     let pairs = newest.iter().zip(older);
-    same.then(|| pairs.map(|(new, old)| compare::differences(&new.reply, &old.reply)).collect())
+    Some(pairs.map(|(new, old)| compare::differences(&new.reply, &old.reply)).collect())
 }
 
 /// Runs the selected cases against the broker at `bootstrap` and compares with the recording.
@@ -223,24 +252,27 @@ pub fn check(
     let layouts = Layouts::built_in()?;
     let corpus = Corpus::load(&corpus_directory())?;
     let allow = allow_list()?;
+
     let mut used = vec![BTreeSet::new(); allow.len()];
     let mut report = Report::default();
     let mut player = Player::new(&layouts, bootstrap, &run_name());
     let pending = Pending::read(filter);
-    for script in chosen(filter) {
-        if pending.holds_case(&script.name) {
+    for script in select_cases(filter) {
+        if pending.contains_case(&script.name) {
             continue;
         }
+
         let outcome = match (corpus.cases.get(&script.name), play(&mut player, &script)) {
             (None, _) => Outcome::Stale("never recorded".to_owned()),
             (_, Err(error)) => Outcome::Broken(format!("{error:#}")),
             (Some(kafka), Ok(other)) => {
-                judge(&script.name, kafka, &other, (&allow, &pending), &mut used)
+                evaluate(&script.name, kafka, &other, &allow, &pending, &mut used)
             }
         };
         notify(&script.name, &outcome);
         report.cases.push((script.name, outcome));
     }
+
     if filter.is_empty() {
         report.unused = unused(&allow, &used, &report.cases);
     }
@@ -248,33 +280,41 @@ pub fn check(
 }
 
 /// Describes the allow-list entries that are broader than the actual differences.
+/// `used` holds, for each entry, the cases in which it covered a difference.
 fn unused(
     allow: &[Allowed],
     used: &[BTreeSet<String>],
     cases: &[(String, Outcome)],
 ) -> Vec<String> {
-    let mut reported = Vec::new();
+    let mut messages = Vec::new();
     for (entry, used) in allow.iter().zip(used) {
         if used.is_empty() {
-            reported.push(format!("nothing differs so: {entry}"));
+            messages.push(format!("nothing differs so: {entry}"));
+        }
+
+        // An entry for a whole group need not apply to each of its cases.
+        if entry.covers_whole_group() {
+            continue;
         }
         let mut named = cases.iter().map(|(name, _)| name).filter(|name| entry.names_case(name));
-        let not_so = named.find(|name| !used.contains(*name));
-        if let Some(name) = not_so.filter(|_| !entry.is_of_a_whole_group()) {
-            reported.push(format!("{name} does not differ so: {entry}"));
+        if let Some(name) = named.find(|name| !used.contains(*name)) {
+            messages.push(format!("{name} does not differ so: {entry}"));
         }
     }
-    reported
+    messages
 }
 
-fn judge(
+/// Compares a broker's responses with Kafka's, and adds the case to `used` for each allow-list
+/// entry that covers a difference.
+fn evaluate(
     case: &str,
     kafka: &Recorded,
     other: &Recorded,
-    (allow, pending): (&[Allowed], &Pending),
+    allow: &[Allowed],
+    pending: &Pending,
     used: &mut [BTreeSet<String>],
 ) -> Outcome {
-    let mut found = Vec::new();
+    let mut mismatches = Vec::new();
     let mut allowed = 0;
     for (index, Response { request, reply, older }) in kafka.iter().enumerate() {
         let Some(response) = other.get(index) else {
@@ -283,9 +323,10 @@ fn judge(
         if response.request != *request {
             return Outcome::Stale(format!("recorded: {request}\n  sent: {}", response.request));
         }
-        if pending.holds_request(request) {
+        if pending.contains_request(request) {
             continue;
         }
+
         for difference in compare::differences(reply, &response.reply) {
             match compare::allowed(allow, case, &difference) {
                 Some(entry) => {
@@ -293,16 +334,19 @@ fn judge(
                     allowed += 1;
                 }
                 None => {
-                    let here = older.iter().filter(|(_, older)| older.path == difference.path);
-                    let older = here.map(|(version, older)| (version.clone(), older.other.clone()));
-                    let older = older.collect();
-                    found.push(Found { request: request.clone(), difference, older });
+                    let older = older
+                        .iter()
+                        .filter(|(_, older)| older.path == difference.path)
+                        .map(|(version, older)| (version.clone(), older.other.clone()))
+                        .collect();
+                    mismatches.push(Mismatch { request: request.clone(), difference, older });
                 }
             }
         }
     }
+
     if kafka.len() != other.len() {
         return Outcome::Stale(format!("{} answers recorded", kafka.len()));
     }
-    if found.is_empty() { Outcome::Equal { allowed } } else { Outcome::Different(found) }
+    if mismatches.is_empty() { Outcome::Equal { allowed } } else { Outcome::Different(mismatches) }
 }

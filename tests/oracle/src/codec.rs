@@ -22,8 +22,8 @@ pub fn from_hex(text: &str) -> Result<Vec<u8>> {
     ensure!(text.len().is_multiple_of(2), "odd hex length: {text}");
     (0..text.len())
         .step_by(2)
-        .map(|at| {
-            let digits = text.get(at..at + 2).context("hex is not ASCII")?;
+        .map(|index| {
+            let digits = text.get(index..index + 2).context("hex is not ASCII")?;
             u8::from_str_radix(digits, 16).with_context(|| format!("hex {text}"))
         })
         .collect()
@@ -32,17 +32,17 @@ pub fn from_hex(text: &str) -> Result<Vec<u8>> {
 /// Encodes `value` as a message body in `version`.
 pub fn encode(message: &Message, version: i16, value: &Value) -> Result<Vec<u8>> {
     let mut out = Vec::new();
-    let flexible = message.flexible.holds(version);
+    let flexible = message.flexible.contains(version);
     put_fields(&mut out, &message.fields, version, flexible, value)?;
     Ok(out)
 }
 
 /// Decodes a message body into JSON. Trailing bytes are an error.
 pub fn decode(message: &Message, version: i16, bytes: &[u8]) -> Result<Value> {
-    let mut input = Input { bytes, at: 0 };
-    let flexible = message.flexible.holds(version);
+    let mut input = Input { bytes, position: 0 };
+    let flexible = message.flexible.contains(version);
     let value = input.fields(&message.fields, version, flexible)?;
-    ensure!(input.at == bytes.len(), "{} bytes left over", bytes.len() - input.at);
+    ensure!(input.position == bytes.len(), "{} bytes left over", bytes.len() - input.position);
     Ok(value)
 }
 
@@ -66,15 +66,16 @@ fn put_fields(
     let object = value.as_object().unwrap_or(&empty);
     for name in object.keys() {
         ensure!(
-            fields.iter().any(|field| field.name == *name && field.versions.holds(version)),
+            fields.iter().any(|field| field.name == *name && field.versions.contains(version)),
             "version {version} has no field {name}"
         );
     }
+
     let mut tagged: Vec<(u32, Vec<u8>)> = Vec::new();
-    for field in fields.iter().filter(|field| field.versions.holds(version)) {
+    for field in fields.iter().filter(|field| field.versions.contains(version)) {
         let given = object.get(&field.name);
         match field.tag {
-            Some((tag, range)) if flexible && range.holds(version) => {
+            Some((tag, range)) if flexible && range.contains(version) => {
                 if let Some(given) = given {
                     let mut body = Vec::new();
                     put_field(&mut body, field, version, flexible, given)?;
@@ -88,6 +89,7 @@ fn put_fields(
             }
         }
     }
+
     if flexible {
         tagged.sort();
         put_uvarint(out, tagged.len() as u64);
@@ -105,6 +107,7 @@ fn default_of(field: &Field) -> Result<Value> {
     if text == Some("null") {
         return Ok(Value::Null);
     }
+
     Ok(match &field.kind {
         Kind::Bool => json!(text == Some("true")),
         Kind::Int(..) => match text {
@@ -130,7 +133,8 @@ fn put_field(
     flexible: bool,
     value: &Value,
 ) -> Result<()> {
-    if field.kind == Kind::Struct && field.nullable.holds(version) {
+    // A nullable struct starts with a byte that says whether it is present.
+    if field.kind == Kind::Struct && field.nullable.contains(version) {
         if value.is_null() {
             out.push(0xff);
             return Ok(());
@@ -140,10 +144,23 @@ fn put_field(
     put_value(out, &field.kind, &field.fields, version, flexible, value)
 }
 
-fn put_length(out: &mut Vec<u8>, flexible: bool, wide: bool, length: Option<usize>) -> Result<()> {
+/// The size of a length prefix in versions that are not flexible.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Prefix {
+    Int16,
+    Int32,
+}
+
+/// Appends the length of a string, a blob or an array. `None` stands for null.
+fn put_length(
+    out: &mut Vec<u8>,
+    flexible: bool,
+    prefix: Prefix,
+    length: Option<usize>,
+) -> Result<()> {
     if flexible {
         put_uvarint(out, length.map_or(0, |length| length as u64 + 1));
-    } else if wide {
+    } else if prefix == Prefix::Int32 {
         let length = length.map_or(Ok(-1), i32::try_from)?;
         out.extend_from_slice(&length.to_be_bytes());
     } else {
@@ -174,7 +191,7 @@ fn put_value(
         Kind::String => {
             let text = value.as_str();
             ensure!(text.is_some() || value.is_null(), "neither text nor null: {value}");
-            put_length(out, flexible, false, text.map(str::len))?;
+            put_length(out, flexible, Prefix::Int16, text.map(str::len))?;
             out.extend_from_slice(text.unwrap_or_default().as_bytes());
         }
         Kind::Bytes | Kind::Records => {
@@ -183,7 +200,7 @@ fn put_value(
                 Value::String(hex) => Some(from_hex(hex)?),
                 described => Some(batch::encode_all(described)?),
             };
-            put_length(out, flexible, true, bytes.as_ref().map(Vec::len))?;
+            put_length(out, flexible, Prefix::Int32, bytes.as_ref().map(Vec::len))?;
             out.extend_from_slice(&bytes.unwrap_or_default());
         }
         Kind::Uuid => {
@@ -195,7 +212,7 @@ fn put_value(
         Kind::Array(element) => {
             let list = value.as_array();
             ensure!(list.is_some() || value.is_null(), "neither a list nor null: {value}");
-            put_length(out, flexible, true, list.map(Vec::len))?;
+            put_length(out, flexible, Prefix::Int32, list.map(Vec::len))?;
             for item in list.into_iter().flatten() {
                 put_value(out, element, fields, version, flexible, item)?;
             }
@@ -209,21 +226,21 @@ pub struct Input<'a> {
     /// The complete input.
     pub bytes: &'a [u8],
     /// The position of the next byte.
-    pub at: usize,
+    pub position: usize,
 }
 
 impl<'a> Input<'a> {
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes.
     pub fn take(&mut self, count: usize) -> Result<&'a [u8]> {
-        let end = self.at.checked_add(count).context("length overflows")?;
-        let Some(bytes) = self.bytes.get(self.at..end) else {
-            bail!("{count} bytes due at {} of {}", self.at, self.bytes.len());
+        let end = self.position.checked_add(count).context("length overflows")?;
+        let Some(bytes) = self.bytes.get(self.position..end) else {
+            bail!("{count} bytes due at {} of {}", self.position, self.bytes.len());
         };
-        self.at = end;
+        self.position = end;
         Ok(bytes)
     }
 
-    /// A big-endian integer of `count` bytes.
+    /// Reads a big-endian integer of `count` bytes.
     pub fn int(&mut self, count: usize, signed: bool) -> Result<i64> {
         let bytes = self.take(count)?;
         let negative = signed && bytes[0] & 0x80 != 0;
@@ -234,7 +251,7 @@ impl<'a> Input<'a> {
         Ok(value)
     }
 
-    /// An unsigned varint.
+    /// Reads an unsigned varint.
     pub fn uvarint(&mut self) -> Result<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
@@ -247,11 +264,12 @@ impl<'a> Input<'a> {
         bail!("varint too long")
     }
 
-    fn length(&mut self, flexible: bool, wide: bool) -> Result<Option<usize>> {
+    /// Reads the length of a string, a blob or an array. `None` stands for null.
+    fn length(&mut self, flexible: bool, prefix: Prefix) -> Result<Option<usize>> {
         let length = if flexible {
             i64::try_from(self.uvarint()?)? - 1
         } else {
-            self.int(if wide { 4 } else { 2 }, true)?
+            self.int(if prefix == Prefix::Int32 { 4 } else { 2 }, true)?
         };
         ensure!(length >= -1, "length {length}");
         Ok(usize::try_from(length).ok())
@@ -259,30 +277,32 @@ impl<'a> Input<'a> {
 
     fn fields(&mut self, fields: &[Field], version: i16, flexible: bool) -> Result<Value> {
         let mut object = Map::new();
-        for field in fields.iter().filter(|field| field.versions.holds(version)) {
-            let tagged = flexible && field.tag.is_some_and(|(_, range)| range.holds(version));
-            if !tagged {
+        for field in fields.iter().filter(|field| field.versions.contains(version)) {
+            let is_tagged = flexible && field.tag.is_some_and(|(_, range)| range.contains(version));
+            if !is_tagged {
                 let value =
                     self.field(field, version, flexible).with_context(|| field.name.clone())?;
                 object.insert(field.name.clone(), value);
             }
         }
+
         if flexible {
             for _ in 0..self.uvarint()? {
                 let tag = self.uvarint()?;
                 let size = usize::try_from(self.uvarint()?)?;
                 let body = self.take(size)?;
-                let known = fields.iter().find(|field| {
-                    field.versions.holds(version)
+                let declared = fields.iter().find(|field| {
+                    field.versions.contains(version)
                         && field.tag.is_some_and(|(number, _)| u64::from(number) == tag)
                 });
-                let Some(field) = known else {
+                let Some(field) = declared else {
                     object.insert(format!("Tag{tag}"), json!(to_hex(body)));
                     continue;
                 };
-                let mut inner = Input { bytes: body, at: 0 };
+
+                let mut inner = Input { bytes: body, position: 0 };
                 let value = inner.field(field, version, flexible)?;
-                ensure!(inner.at == body.len(), "tag {tag} has bytes left over");
+                ensure!(inner.position == body.len(), "tag {tag} has bytes left over");
                 object.insert(field.name.clone(), value);
             }
         }
@@ -290,7 +310,8 @@ impl<'a> Input<'a> {
     }
 
     fn field(&mut self, field: &Field, version: i16, flexible: bool) -> Result<Value> {
-        if field.kind == Kind::Struct && field.nullable.holds(version) && self.int(1, true)? < 0 {
+        if field.kind == Kind::Struct && field.nullable.contains(version) && self.int(1, true)? < 0
+        {
             return Ok(Value::Null);
         }
         self.value(&field.kind, &field.fields, version, flexible)
@@ -307,21 +328,21 @@ impl<'a> Input<'a> {
             Kind::Bool => json!(self.int(1, false)? != 0),
             Kind::Int(bytes, signed) => json!(self.int(usize::from(*bytes), *signed)?),
             Kind::Float64 => json!(f64::from_bits(self.int(8, true)?.cast_unsigned())),
-            Kind::String => match self.length(flexible, false)? {
+            Kind::String => match self.length(flexible, Prefix::Int16)? {
                 None => Value::Null,
                 Some(length) => json!(std::str::from_utf8(self.take(length)?)?),
             },
-            Kind::Bytes => match self.length(flexible, true)? {
+            Kind::Bytes => match self.length(flexible, Prefix::Int32)? {
                 None => Value::Null,
                 Some(length) => json!(to_hex(self.take(length)?)),
             },
-            Kind::Records => match self.length(flexible, true)? {
+            Kind::Records => match self.length(flexible, Prefix::Int32)? {
                 None => Value::Null,
                 Some(length) => batch::decode_all(self.take(length)?)?,
             },
             Kind::Uuid => json!(to_hex(self.take(16)?)),
             Kind::Struct => self.fields(fields, version, flexible)?,
-            Kind::Array(element) => match self.length(flexible, true)? {
+            Kind::Array(element) => match self.length(flexible, Prefix::Int32)? {
                 None => Value::Null,
                 Some(count) => {
                     let mut list = Vec::new();

@@ -1,5 +1,7 @@
 //! Compares two JSON trees field by field, and applies the list of allowed differences.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
@@ -21,24 +23,31 @@ impl Difference {
     }
 }
 
-/// All fields in which `other` differs from `kafka`.
+/// Returns all fields in which `other` differs from `kafka`.
 pub fn differences(kafka: &Value, other: &Value) -> Vec<Difference> {
-    let mut found = Vec::new();
-    walk("", Some(kafka), Some(other), &mut found);
-    found
+    let mut differences = Vec::new();
+    walk("", Some(kafka), Some(other), &mut differences);
+    differences
 }
 
-fn walk(path: &str, kafka: Option<&Value>, other: Option<&Value>, found: &mut Vec<Difference>) {
-    let below = |name: &str| {
+/// Collects the differences at and below `path`. `None` is a missing value.
+fn walk(
+    path: &str,
+    kafka: Option<&Value>,
+    other: Option<&Value>,
+    differences: &mut Vec<Difference>,
+) {
+    let child_path = |name: &str| {
         if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
     };
+
     match (kafka, other) {
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
             for name in left.keys() {
-                walk(&below(name), left.get(name), right.get(name), found);
+                walk(&child_path(name), left.get(name), right.get(name), differences);
             }
             for name in right.keys().filter(|name| !left.contains_key(*name)) {
-                walk(&below(name), None, right.get(name), found);
+                walk(&child_path(name), None, right.get(name), differences);
             }
         }
         // Entries that have names are matched by them, so that one missing entry is one difference.
@@ -46,47 +55,49 @@ fn walk(path: &str, kafka: Option<&Value>, other: Option<&Value>, found: &mut Ve
             Some(key) => {
                 for item in left {
                     let name = item[key].to_string();
-                    let twin = right.iter().find(|twin| twin[key] == item[key]);
-                    walk(&below(name.trim_matches('"')), Some(item), twin, found);
+                    let peer = right.iter().find(|peer| peer[key] == item[key]);
+                    walk(&child_path(name.trim_matches('"')), Some(item), peer, differences);
                 }
                 for item in right {
-                    if !left.iter().any(|twin| twin[key] == item[key]) {
+                    if !left.iter().any(|peer| peer[key] == item[key]) {
                         let name = item[key].to_string();
-                        walk(&below(name.trim_matches('"')), None, Some(item), found);
+                        walk(&child_path(name.trim_matches('"')), None, Some(item), differences);
                     }
                 }
             }
             None => {
                 for index in 0..left.len().max(right.len()) {
                     let name = index.to_string();
-                    walk(&below(&name), left.get(index), right.get(index), found);
+                    walk(&child_path(&name), left.get(index), right.get(index), differences);
                 }
             }
         },
         (left, right) if left == right => {}
-        (left, right) => found.push(Difference {
+        (left, right) => differences.push(Difference {
             path: path.to_owned(),
-            kafka: shown(left),
-            other: shown(right),
+            kafka: abbreviated(left),
+            other: abbreviated(right),
         }),
     }
 }
 
 /// Returns a field that uniquely identifies the entries of both lists, if there is one.
 fn key_of(left: &[Value], right: &[Value]) -> Option<&'static str> {
-    ["ApiKey", "Name", "ResourceName", "PartitionIndex", "Index"].into_iter().find(|key| {
-        [left, right].iter().all(|list| {
-            let mut names: Vec<String> = list.iter().map(|item| item[*key].to_string()).collect();
-            let all = !list.is_empty() && list.iter().all(|item| !item[*key].is_null());
-            let count = names.len();
-            names.sort();
-            names.dedup();
-            all && names.len() == count
-        })
-    })
+    ["ApiKey", "Name", "ResourceName", "PartitionIndex", "Index"]
+        .into_iter()
+        .find(|key| is_unique_key(left, key) && is_unique_key(right, key))
 }
 
-fn shown(value: Option<&Value>) -> String {
+fn is_unique_key(list: &[Value], key: &str) -> bool {
+    if list.is_empty() || list.iter().any(|item| item[key].is_null()) {
+        return false;
+    }
+
+    let values: BTreeSet<String> = list.iter().map(|item| item[key].to_string()).collect();
+    values.len() == list.len()
+}
+
+fn abbreviated(value: Option<&Value>) -> String {
     let text = value.map_or_else(|| "absent".to_owned(), Value::to_string);
     if text.chars().count() > 160 {
         text.chars().take(160).chain("…".chars()).collect()
@@ -113,7 +124,7 @@ impl Allowed {
     }
 
     /// Returns whether the entry applies to every case of a group.
-    pub fn is_of_a_whole_group(&self) -> bool {
+    pub fn covers_whole_group(&self) -> bool {
         self.case.strip_suffix("/*").is_some_and(|group| !group.contains(['*', '#']))
     }
 
@@ -140,14 +151,20 @@ pub fn allow_list(text: &str) -> Result<Vec<Allowed>> {
         if line.trim().is_empty() || line.starts_with('#') {
             continue;
         }
+
         let parts: Vec<&str> = line.splitn(4, '|').map(str::trim).collect();
         let values = parts.get(2).and_then(|values| values.split_once(" > "));
         let (Some((kafka, other)), [case, path, _, reason]) = (values, parts.as_slice()) else {
             bail!("not `case | path | kafka > here | reason`: {line}");
         };
-        let [case, path, kafka, other, reason] =
-            [*case, *path, kafka.trim(), other.trim(), *reason].map(str::to_owned);
-        let entry = Allowed { case, path, kafka, other, reason };
+        let entry = Allowed {
+            case: (*case).to_owned(),
+            path: (*path).to_owned(),
+            kafka: kafka.trim().to_owned(),
+            other: other.trim().to_owned(),
+            reason: (*reason).to_owned(),
+        };
+
         let texts = [&entry.case, &entry.path, &entry.kafka, &entry.other, &entry.reason];
         ensure!(texts.iter().all(|text| !text.is_empty()), "something is empty: {line}");
         ensure!(entry.path != "*", "a path of anything: {line}");
@@ -161,16 +178,19 @@ pub fn allowed(list: &[Allowed], case: &str, difference: &Difference) -> Option<
     list.iter().position(|entry| entry.covers(case, difference))
 }
 
+/// Matches all of `text` against a pattern in which `*` is any text and `#` is one or more digits.
 fn matches(pattern: &str, text: &str) -> bool {
-    let Some(at) = pattern.find(['*', '#']) else {
+    let Some(wildcard) = pattern.find(['*', '#']) else {
         return pattern == text;
     };
-    let (head, tail) = (&pattern[..at], &pattern[at + 1..]);
+    let head = &pattern[..wildcard];
+    let tail = &pattern[wildcard + 1..];
     let Some(rest) = text.strip_prefix(head) else {
         return false;
     };
+
     let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-    let lengths = if pattern[at..].starts_with('#') { 1..=digits } else { 0..=rest.len() };
+    let lengths = if pattern[wildcard..].starts_with('#') { 1..=digits } else { 0..=rest.len() };
     lengths
         .filter(|length| rest.is_char_boundary(*length))
         .any(|length| matches(tail, &rest[length..]))
@@ -182,7 +202,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_changed_field_and_a_missing_entry_are_each_one_difference() {
+    fn changed_field_and_a_missing_entry_are_each_one_difference() {
         let kafka = json!({ "Topics": [{ "Name": "a", "ErrorCode": 0 }, { "Name": "b" }] });
         let other = json!({ "Topics": [{ "Name": "a", "ErrorCode": 3 }] });
         let paths: Vec<String> =
@@ -200,19 +220,20 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_covers_one_field_with_these_values_and_nothing_beside_it() {
+    fn entry_covers_only_its_case_field_and_values() {
         let list = allow_list("a/v# | Topics.#.ErrorCode | -1 > 3 | why").expect("it is one");
-        let found = |case: &str, path: &str, kafka: &str, other: &str| {
-            let [path, kafka, other] = [path, kafka, other].map(str::to_owned);
-            allowed(&list, case, &Difference { path, kafka, other }).is_some()
+        let is_allowed = |case: &str, path: &str, kafka: &str, other: &str| {
+            allowed(&list, case, &Difference::new(path, kafka, other)).is_some()
         };
-        assert!(found("a/v3", "Topics.0.ErrorCode", "-1", "3"));
-        assert!(!found("a/v3", "Topics.0.ErrorCode", "-1", "4"));
-        assert!(!found("a/v3", "Topics.0.ErrorCode", "0", "3"));
-        assert!(!found("a/v3", "Topics.0.Partition", "-1", "3"));
-        assert!(!found("a/x", "Topics.0.ErrorCode", "-1", "3"));
-        for wrong in ["a | b", "a | b | c | d", "a | b | > 1 | d", "a | * | 0 > 1 | d"] {
-            assert!(allow_list(wrong).is_err(), "{wrong}");
+
+        assert!(is_allowed("a/v3", "Topics.0.ErrorCode", "-1", "3"));
+        assert!(!is_allowed("a/v3", "Topics.0.ErrorCode", "-1", "4"));
+        assert!(!is_allowed("a/v3", "Topics.0.ErrorCode", "0", "3"));
+        assert!(!is_allowed("a/v3", "Topics.0.Partition", "-1", "3"));
+        assert!(!is_allowed("a/x", "Topics.0.ErrorCode", "-1", "3"));
+
+        for malformed in ["a | b", "a | b | c | d", "a | b | > 1 | d", "a | * | 0 > 1 | d"] {
+            assert!(allow_list(malformed).is_err(), "{malformed}");
         }
     }
 }

@@ -50,6 +50,7 @@ impl Corpus {
         if !directory.exists() {
             return Ok(corpus);
         }
+
         for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "txt") {
@@ -74,10 +75,10 @@ impl Corpus {
                     let response = Response { request: request.clone(), reply, older: Vec::new() };
                     case.as_mut().context("an answer before the first case")?.push(response);
                 }
-                Some(("~", otherwise)) => {
+                Some(("~", difference)) => {
                     let response = case.as_mut().and_then(|case| case.last_mut());
                     let response = response.context("a difference before the first answer")?;
-                    response.older.push(older(otherwise)?);
+                    response.older.push(parse_older(difference)?);
                 }
                 _ if line.is_empty() || line.starts_with('#') => {}
                 _ => bail!("not a line of a corpus: {line}"),
@@ -89,6 +90,7 @@ impl Corpus {
     /// Writes one file per group; files of groups that are gone are left alone.
     pub fn save(&self, directory: &Path) -> Result<()> {
         std::fs::create_dir_all(directory)?;
+
         let mut groups: BTreeMap<&str, String> = BTreeMap::new();
         for (name, exchanges) in &self.cases {
             let group = name.split('/').next().unwrap_or(name);
@@ -106,6 +108,7 @@ impl Corpus {
                 }
             }
         }
+
         for (group, text) in groups {
             std::fs::write(directory.join(format!("{group}.txt")), text)?;
         }
@@ -114,7 +117,7 @@ impl Corpus {
 }
 
 /// Reads `version | field | newest > older`.
-fn older(text: &str) -> Result<(String, Difference)> {
+fn parse_older(text: &str) -> Result<(String, Difference)> {
     let parts = text.split_once(" | ").and_then(|(version, rest)| {
         let (path, values) = rest.split_once(" | ")?;
         let (kafka, other) = values.split_once(" > ")?;

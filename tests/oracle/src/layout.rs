@@ -33,6 +33,7 @@ impl Versions {
         if text == "none" {
             return Ok(Self::NONE);
         }
+
         if let Some(min) = text.strip_suffix('+') {
             return Ok(Self { min: min.parse()?, max: i16::MAX });
         }
@@ -43,8 +44,8 @@ impl Versions {
         })
     }
 
-    /// True if `version` is inside.
-    pub const fn holds(self, version: i16) -> bool {
+    /// Returns whether `version` is in the range.
+    pub const fn contains(self, version: i16) -> bool {
         self.min <= version && version <= self.max
     }
 }
@@ -167,7 +168,7 @@ pub struct Layouts {
 }
 
 impl Layouts {
-    /// The tables of this repository (`layouts.txt`).
+    /// Returns the tables of this repository (`layouts.txt`).
     pub fn built_in() -> Result<Self> {
         Self::parse(include_str!("../layouts.txt"))
     }
@@ -184,10 +185,11 @@ impl Layouts {
             let [api, direction, key, valid, flexible] = words[..] else {
                 bail!("not a message head: {head}");
             };
+
             let message = Message {
-                key: after(key, "key=")?.parse()?,
-                valid: Versions::parse(after(valid, "valid=")?)?,
-                flexible: Versions::parse(after(flexible, "flexible=")?)?,
+                key: value_after(key, "key=")?.parse()?,
+                valid: Versions::parse(value_after(valid, "valid=")?)?,
+                flexible: Versions::parse(value_after(flexible, "flexible=")?)?,
                 fields: parse_fields(&mut lines, 2)?,
             };
             match direction {
@@ -199,36 +201,34 @@ impl Layouts {
         Ok(layouts)
     }
 
-    /// The request table of `api`.
+    /// Returns the request table of `api`.
     pub fn request(&self, api: &str) -> Result<&Message> {
         self.requests.get(api).with_context(|| format!("no API {api}"))
     }
 
-    /// The response table of `api`.
+    /// Returns the response table of `api`.
     pub fn response(&self, api: &str) -> Result<&Message> {
         self.responses.get(api).with_context(|| format!("no API {api}"))
     }
 }
 
-fn after<'a>(word: &'a str, prefix: &str) -> Result<&'a str> {
+fn value_after<'a>(word: &'a str, prefix: &str) -> Result<&'a str> {
     word.strip_prefix(prefix).with_context(|| format!("{word} does not start with {prefix}"))
 }
 
+/// Parses fields until a line is indented by less than `indent` spaces.
 fn parse_fields<'a, I: Iterator<Item = &'a str>>(
     lines: &mut std::iter::Peekable<I>,
     indent: usize,
 ) -> Result<Vec<Field>> {
     let mut fields = Vec::new();
-    while let Some(line) = lines.peek() {
-        if line.len() - line.trim_start().len() < indent {
-            break;
-        }
-        let line = lines.next().unwrap_or_default();
+    while let Some(line) = lines.next_if(|line| line.len() - line.trim_start().len() >= indent) {
         let mut words = line.split_whitespace();
         let (Some(name), Some(kind), Some(versions)) = (words.next(), words.next(), words.next())
         else {
             bail!("not a field: {line}");
         };
+
         let mut field = Field {
             name: name.to_owned(),
             kind: Kind::parse(kind),
@@ -238,6 +238,7 @@ fn parse_fields<'a, I: Iterator<Item = &'a str>>(
             default: None,
             fields: Vec::new(),
         };
+
         for word in words {
             match word.split_once('=') {
                 Some(("null", range)) => field.nullable = Versions::parse(range)?,
@@ -249,6 +250,7 @@ fn parse_fields<'a, I: Iterator<Item = &'a str>>(
                 _ => bail!("attribute {word} in: {line}"),
             }
         }
+
         field.fields = parse_fields(lines, indent + 2)?;
         fields.push(field);
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use millrace_oracle::check::{self, Found, Outcome};
+use millrace_oracle::check::{self, Mismatch, Outcome};
 use millrace_oracle::compare::Difference;
 use millrace_oracle::{broker, import};
 
@@ -29,9 +29,11 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the command, and returns whether it succeeded.
 fn run() -> Result<bool> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+
     match words[..] {
         ["layouts", directory] => {
             let text = import::layouts(Path::new(directory))?;
@@ -39,12 +41,12 @@ fn run() -> Result<bool> {
             std::fs::write(&target, text).context("write layouts.txt")?;
             Ok(true)
         }
-        ["record", "--older", version, bootstrap] => recorded_older(version, bootstrap, ""),
+        ["record", "--older", version, bootstrap] => record_older(version, bootstrap, ""),
         ["record", "--older", version, bootstrap, filter] => {
-            recorded_older(version, bootstrap, filter)
+            record_older(version, bootstrap, filter)
         }
-        ["record", bootstrap] => recorded(bootstrap, ""),
-        ["record", bootstrap, filter] => recorded(bootstrap, filter),
+        ["record", bootstrap] => record(bootstrap, ""),
+        ["record", bootstrap, filter] => record(bootstrap, filter),
         ["check", "--start", binary, ref rest @ ..] => {
             let (filter, extra) = match rest {
                 ["--", extra @ ..] => ("", extra),
@@ -53,63 +55,70 @@ fn run() -> Result<bool> {
                 [] => ("", [].as_slice()),
                 _ => bail!(USAGE),
             };
+
             let mut broker = broker::Broker::start(Path::new(binary), extra)?;
-            let good = checked(&broker.bootstrap.clone(), filter);
-            if !broker.lives() {
+            let passed = check_broker(&broker.bootstrap, filter);
+            if !broker.is_running() {
                 println!("the broker died:\n{}", broker.log());
                 return Ok(false);
             }
-            good
+            passed
         }
-        ["check", bootstrap] => checked(bootstrap, ""),
-        ["check", bootstrap, filter] => checked(bootstrap, filter),
-        ["list"] => listed(""),
-        ["list", filter] => listed(filter),
+        ["check", bootstrap] => check_broker(bootstrap, ""),
+        ["check", bootstrap, filter] => check_broker(bootstrap, filter),
+        ["list"] => list_cases(""),
+        ["list", filter] => list_cases(filter),
         _ => bail!(USAGE),
     }
 }
 
-fn listed(filter: &str) -> Result<bool> {
-    for script in check::chosen(filter) {
+fn list_cases(filter: &str) -> Result<bool> {
+    for script in check::select_cases(filter) {
         println!("{}", script.name);
     }
     Ok(true)
 }
 
-fn recorded(bootstrap: &str, filter: &str) -> Result<bool> {
+fn record(bootstrap: &str, filter: &str) -> Result<bool> {
     println!("{} cases recorded", check::record(bootstrap, filter)?);
     Ok(true)
 }
 
-fn recorded_older(version: &str, bootstrap: &str, filter: &str) -> Result<bool> {
+fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<bool> {
     println!("{} cases recorded", check::record_older(version, bootstrap, filter)?);
     Ok(true)
 }
 
-fn checked(bootstrap: &str, filter: &str) -> Result<bool> {
-    let report = check::check(bootstrap, filter, &mut |case, outcome| match outcome {
-        Outcome::Equal { .. } => println!("ok        {case}"),
-        Outcome::Stale(why) => println!("STALE     {case}: {why}"),
-        Outcome::Broken(why) => println!("BROKEN    {case}: {why}"),
-        Outcome::Different(found) => {
-            println!("DIFFERENT {case}");
-            let mut last = "";
-            for Found { request, difference, older } in found {
-                if request != last {
-                    println!("  > {request}");
-                    last = request;
-                }
-                let Difference { path, kafka, other } = difference;
-                println!("    {path}: kafka {kafka}, here {other}");
-                for (version, said) in older {
-                    println!("      kafka {version} {said}");
-                }
-            }
-        }
-    })?;
+fn check_broker(bootstrap: &str, filter: &str) -> Result<bool> {
+    let report = check::check(bootstrap, filter, &mut print_outcome)?;
+
     for entry in &report.unused {
         println!("allowed too much: {entry}");
     }
     println!("{} passed, {} failed", report.passed(), report.failed());
     Ok(report.failed() == 0)
+}
+
+fn print_outcome(case: &str, outcome: &Outcome) {
+    match outcome {
+        Outcome::Equal { .. } => println!("ok        {case}"),
+        Outcome::Stale(reason) => println!("STALE     {case}: {reason}"),
+        Outcome::Broken(reason) => println!("BROKEN    {case}: {reason}"),
+        Outcome::Different(mismatches) => {
+            println!("DIFFERENT {case}");
+            let mut last_request = "";
+            for Mismatch { request, difference, older } in mismatches {
+                if request != last_request {
+                    println!("  > {request}");
+                    last_request = request;
+                }
+
+                let Difference { path, kafka, other } = difference;
+                println!("    {path}: kafka {kafka}, here {other}");
+                for (version, value) in older {
+                    println!("      kafka {version} {value}");
+                }
+            }
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Masks the values that may differ between two correct responses, using rules on field names.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 enum Rule {
     /// The value is ignored.
@@ -21,14 +21,14 @@ enum Rule {
 }
 
 /// The name of the throttle time field.
-const WAIT: &str = "ThrottleTimeMs";
+const THROTTLE_TIME: &str = "ThrottleTimeMs";
 
 /// The attributes of a batch that ends a transaction.
 const MARKER: i64 = 0x30;
 
 /// Field name, API (`*`: any) and rule. Every other field is compared exactly.
 const RULES: &[(&str, &str, Rule)] = &[
-    (WAIT, "*", Rule::Hide),
+    (THROTTLE_TIME, "*", Rule::Hide),
     // The broker's address differs between runs.
     ("Host", "*", Rule::Hide),
     ("Port", "*", Rule::Hide),
@@ -91,7 +91,7 @@ const UNORDERED: &[(&str, &str)] = &[
 const NAMES: &[&str] = &["Name", "TopicName", "Topic", "GroupId", "ResourceName"];
 
 /// The broker settings that depend on the run, such as addresses, directories and sizes.
-const OF_THE_RUN: &[&str] = &[
+const RUN_SPECIFIC_SETTINGS: &[&str] = &[
     "advertised.listeners",
     "broker.id",
     "controller.listener.names",
@@ -115,85 +115,96 @@ const OF_THE_RUN: &[&str] = &[
 
 /// A case's options for masking its responses.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted<'a> {
+pub struct MaskOptions<'a> {
     /// The topic prefix of the run, which is replaced by `%T`.
     pub prefix: &'a str,
     /// Whether to remove the entries of other cases' topics.
     pub only_own: bool,
     /// Whether to keep the fact that a response has a throttle time.
-    pub reports_waits: bool,
+    pub records_throttling: bool,
 }
 
 /// Returns `reply` with the masking rules for `api` applied.
-pub fn masked(api: &str, reply: &Value, wanted: Wanted<'_>) -> Value {
+pub fn masked(api: &str, reply: &Value, options: MaskOptions<'_>) -> Value {
     let mut value = reply.clone();
-    mask(api, &mut value, wanted);
+    mask(api, &mut value, options);
     value
 }
 
-fn mask(api: &str, value: &mut Value, wanted: Wanted<'_>) {
-    let Wanted { prefix, only_own, reports_waits } = wanted;
+fn mask(api: &str, value: &mut Value, options: MaskOptions<'_>) {
+    let prefix = options.prefix;
     match value {
         Value::String(text) if text.contains(prefix) => *text = text.replace(prefix, "%T"),
         Value::String(text) if text.contains(&in_hex(prefix)) => {
-            // The name is embedded in opaque bytes, after its length.
-            let parts: Vec<&str> = text.split(&in_hex(prefix)).collect();
-            let last = parts.len() - 1;
-            let cut = |(at, part): (usize, &&str)| {
-                let end = if at < last { part.len().saturating_sub(4) } else { part.len() };
-                part[..end].to_owned()
-            };
-            let parts: Vec<String> = parts.iter().enumerate().map(cut).collect();
-            *text = parts.join("$%T$");
+            *text = mask_hex_prefix(text, &in_hex(prefix));
         }
         Value::Array(list) => {
             for item in list {
-                mask(api, item, wanted);
+                mask(api, item, options);
             }
         }
-        Value::Object(object) => {
-            let of_the_run = api == "DescribeConfigs"
-                && OF_THE_RUN.iter().any(|name| object.get("Name") == Some(&json!(name)));
-            // The broker writes transaction markers, so their timestamps come from its clock.
-            let is_marker = object.get("attributes").and_then(Value::as_i64) == Some(MARKER);
-            for (name, item) in object.iter_mut() {
-                if is_marker && name.ends_with("_timestamp") {
-                    apply(&Rule::Clock, item);
-                    continue;
-                }
-                if of_the_run && ["Value", "ConfigSource", "Synonyms"].contains(&name.as_str()) {
-                    *item = json!("<any>");
-                    continue;
-                }
-                if reports_waits && name == WAIT {
-                    apply(&Rule::Sign, item);
-                    continue;
-                }
-                if let Some(rule) = rule_of(api, name) {
-                    apply(rule, item);
-                    continue;
-                }
-                mask(api, item, wanted);
-                let Value::Array(list) = item else { continue };
-                if name == "Records" {
-                    // Kafka truncates the last batch at the size limit, and clients drop partial
-                    // batches.
-                    list.retain(|batch| batch.get("partial").is_none());
-                }
-                if name == "Configs" {
-                    list.retain(|config| config["Name"] != crate::broker::RETENTION_DELAY);
-                }
-                if only_own && list.iter().any(is_own) {
-                    list.retain(is_own);
-                } else if only_own {
-                    list.retain(|entry| !is_of_another_case(entry));
-                }
-                if holds(UNORDERED, api, name) {
-                    list.sort_by_cached_key(Value::to_string);
-                }
-            }
-        }
+        Value::Object(object) => mask_object(api, object, options),
         _ => {}
+    }
+}
+
+/// Replaces the topic prefix in opaque bytes, along with the name's 16-bit length before it.
+fn mask_hex_prefix(hex: &str, hex_prefix: &str) -> String {
+    let mut masked = String::new();
+    let mut rest = hex;
+    while let Some((before, after)) = rest.split_once(hex_prefix) {
+        masked.push_str(&before[..before.len().saturating_sub(4)]);
+        masked.push_str("$%T$");
+        rest = after;
+    }
+    masked + rest
+}
+
+fn mask_object(api: &str, object: &mut Map<String, Value>, options: MaskOptions<'_>) {
+    let is_run_specific = api == "DescribeConfigs"
+        && RUN_SPECIFIC_SETTINGS.iter().any(|name| object.get("Name") == Some(&json!(name)));
+    // The broker writes transaction markers, so their timestamps come from its clock.
+    let is_marker = object.get("attributes").and_then(Value::as_i64) == Some(MARKER);
+
+    for (name, value) in object {
+        if is_marker && name.ends_with("_timestamp") {
+            apply(&Rule::Clock, value);
+        } else if is_run_specific && ["Value", "ConfigSource", "Synonyms"].contains(&name.as_str())
+        {
+            apply(&Rule::Hide, value);
+        } else if options.records_throttling && name == THROTTLE_TIME {
+            apply(&Rule::Sign, value);
+        } else if let Some(rule) = rule_of(api, name) {
+            apply(rule, value);
+        } else {
+            mask(api, value, options);
+            if let Value::Array(list) = value {
+                normalize_list(api, name, list, options);
+            }
+        }
+    }
+}
+
+/// Removes the entries of the field `name` that are not compared, and sorts an unordered list.
+fn normalize_list(api: &str, name: &str, list: &mut Vec<Value>, options: MaskOptions<'_>) {
+    if name == "Records" {
+        // Kafka truncates the last batch at the size limit, and clients drop partial batches.
+        list.retain(|batch| batch.get("partial").is_none());
+    }
+    if name == "Configs" {
+        list.retain(|config| config["Name"] != crate::broker::RETENTION_DELAY);
+    }
+
+    if options.only_own {
+        if list.iter().any(is_own) {
+            list.retain(is_own);
+        } else {
+            list.retain(|entry| !is_of_another_case(entry));
+        }
+    }
+
+    if is_unordered(api, name) {
+        list.sort_by_cached_key(Value::to_string);
     }
 }
 
@@ -201,6 +212,7 @@ fn in_hex(text: &str) -> String {
     crate::codec::to_hex(text.as_bytes())
 }
 
+/// Returns whether a masked entry names a topic or a group of this case.
 fn is_own(entry: &Value) -> bool {
     NAMES.iter().any(|name| entry[*name].as_str().is_some_and(|text| text.contains("%T")))
 }
@@ -212,14 +224,14 @@ fn is_of_another_case(entry: &Value) -> bool {
     NAMES.iter().any(|name| entry[*name].as_str().is_some_and(is_prefix))
 }
 
-fn holds(table: &[(&str, &str)], api: &str, name: &str) -> bool {
-    table.iter().any(|(field, of)| *field == name && (*of == "*" || *of == api))
+fn is_unordered(api: &str, name: &str) -> bool {
+    UNORDERED.iter().any(|(field, scope)| *field == name && (*scope == "*" || *scope == api))
 }
 
 fn rule_of(api: &str, name: &str) -> Option<&'static Rule> {
     RULES
         .iter()
-        .find(|(field, of, _)| *field == name && (*of == "*" || *of == api))
+        .find(|(field, scope, _)| *field == name && (*scope == "*" || *scope == api))
         .map(|(_, _, rule)| rule)
 }
 

@@ -16,9 +16,12 @@ use crate::connection::{CLIENT, Connection, Reply, frame};
 use crate::layout::Layouts;
 
 /// How long a step that waits for a state is repeated.
-const UNTIL_MAX: Duration = Duration::from_secs(20);
+const UNTIL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a repeated request waits for.
+/// The correlation ID that the request of a [`Step::Raw`] must carry.
+pub const RAW_CORRELATION_ID: i32 = 0x0102_0304;
+
+/// The condition that a repeated request waits for.
 #[derive(Clone, Debug)]
 pub enum Until {
     /// The reply holds this value at this JSON pointer.
@@ -48,13 +51,13 @@ pub struct Call {
     /// Variables set from the reply: name and JSON pointer.
     pub captures: Vec<(String, String)>,
     /// Whether this is a setup request, whose reply is used but not recorded.
-    pub quiet: bool,
+    pub is_setup: bool,
     /// A condition on the reply. The request is repeated until it holds.
     pub until: Option<Until>,
     /// The client ID to send, or `None` for [`CLIENT`].
     pub client: Option<String>,
     /// False for a produce with acks=0, which has no reply.
-    pub replies: bool,
+    pub expects_reply: bool,
 }
 
 /// One step of a script.
@@ -64,8 +67,8 @@ pub enum Step {
     Call(Call),
     /// Requests sent in one write, replies read afterwards.
     Pipeline(Vec<Call>),
-    /// Sends raw bytes and records one reply or the disconnect. If an API is named, the reply is
-    /// decoded as its version 0.
+    /// Sends raw bytes and records one reply or the disconnect. The reply is decoded if an API and
+    /// a version are given.
     Raw(Vec<u8>, Option<(String, i16)>),
     /// A request sent over another connection, by number; its reply is taken later.
     Send(usize, Call),
@@ -88,18 +91,18 @@ pub struct Script {
     /// Whether responses that list all topics are filtered to this case's topics.
     pub only_own: bool,
     /// Whether the presence of a throttle time is recorded.
-    pub reports_waits: bool,
+    pub records_throttling: bool,
     topics: Vec<String>,
 }
 
 impl Script {
-    /// An empty script.
+    /// Creates an empty script.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
             steps: Vec::new(),
             only_own: false,
-            reports_waits: false,
+            records_throttling: false,
             topics: Vec::new(),
         }
     }
@@ -111,59 +114,54 @@ impl Script {
     }
 
     /// Records whether a response has a throttle time, but not its length, which varies.
-    pub fn reports_waits(mut self) -> Self {
-        self.reports_waits = true;
+    pub fn records_throttling(mut self) -> Self {
+        self.records_throttling = true;
         self
     }
 
-    /// A recorded request.
+    /// Adds a recorded request.
     pub fn call(mut self, api: &str, version: i16, body: Value) -> Self {
         self.steps.push(Step::Call(call(api, version, body)));
         self
     }
 
+    /// Adds a recorded request for each body.
+    pub fn call_each(
+        mut self,
+        api: &str,
+        version: i16,
+        bodies: impl IntoIterator<Item = Value>,
+    ) -> Self {
+        self.steps.extend(bodies.into_iter().map(|body| Step::Call(call(api, version, body))));
+        self
+    }
+
     /// Adds a setup request, which is not recorded.
-    pub fn quiet(mut self, api: &str, version: i16, body: Value) -> Self {
-        let mut step = call(api, version, body);
-        step.quiet = true;
-        self.steps.push(Step::Call(step));
-        self
+    pub fn setup(self, api: &str, version: i16, body: Value) -> Self {
+        self.step(Step::Call(Call { is_setup: true, ..call(api, version, body) }))
     }
 
-    /// A request repeated until its reply holds `value` at `pointer`; not recorded.
-    pub fn until(
-        mut self,
-        api: &str,
-        version: i16,
-        body: Value,
-        pointer: &str,
-        value: Value,
-    ) -> Self {
-        let mut step = call(api, version, body);
-        step.quiet = true;
-        step.until = Some(Until::Is(pointer.to_owned(), value));
-        self.steps.push(Step::Call(step));
-        self
+    /// Adds a setup request that is repeated until its reply holds `value` at `pointer`.
+    pub fn until(self, api: &str, version: i16, body: Value, pointer: &str, value: Value) -> Self {
+        let until = Some(Until::Is(pointer.to_owned(), value));
+        self.step(Step::Call(Call { is_setup: true, until, ..call(api, version, body) }))
     }
 
-    /// A request repeated while its reply holds `value` at `pointer`; not recorded.
+    /// Adds a setup request that is repeated while its reply holds `value` at `pointer`.
     pub fn until_not(
-        mut self,
+        self,
         api: &str,
         version: i16,
         body: Value,
         pointer: &str,
         value: Value,
     ) -> Self {
-        let mut step = call(api, version, body);
-        step.quiet = true;
-        step.until = Some(Until::IsNot(pointer.to_owned(), value));
-        self.steps.push(Step::Call(step));
-        self
+        let until = Some(Until::IsNot(pointer.to_owned(), value));
+        self.step(Step::Call(Call { is_setup: true, until, ..call(api, version, body) }))
     }
 
     /// Makes the last request use the client ID `id`.
-    pub fn by(mut self, id: &str) -> Self {
+    pub fn with_client_id(mut self, id: &str) -> Self {
         if let Some(Step::Call(call)) = self.steps.last_mut() {
             call.client = Some(id.to_owned());
         }
@@ -184,12 +182,9 @@ impl Script {
         self
     }
 
-    /// A request that has no reply.
-    pub fn silent(mut self, api: &str, version: i16, body: Value) -> Self {
-        let mut step = call(api, version, body);
-        step.replies = false;
-        self.steps.push(Step::Call(step));
-        self
+    /// Adds a request that has no reply.
+    pub fn call_without_reply(self, api: &str, version: i16, body: Value) -> Self {
+        self.step(Step::Call(Call { expects_reply: false, ..call(api, version, body) }))
     }
 
     /// Sends a request over connection `number` (from 1) without waiting for the reply.
@@ -198,9 +193,10 @@ impl Script {
         self
     }
 
-    /// Takes the reply to what was sent over connection `number`, recorded.
+    /// Records the reply on connection `number`. Each capture is a variable and a JSON pointer.
     pub fn receive(mut self, number: usize, captures: &[(&str, &str)]) -> Self {
         self.steps.push(Step::Receive(number));
+
         let sent = self.steps.iter_mut().rev().find_map(|step| match step {
             Step::Send(to, call) if *to == number => Some(call),
             _ => None,
@@ -225,20 +221,21 @@ impl Script {
         let name = format!("%T-{suffix}");
         let configs: Vec<Value> =
             configs.iter().map(|(key, value)| json!({ "Name": key, "Value": value })).collect();
-        let mut script = self.quiet(
+        let mut script = self.setup(
             "CreateTopics",
             7,
             json!({ "Topics": [{ "Name": name, "NumPartitions": partitions,
                 "ReplicationFactor": 1, "Configs": configs }], "timeoutMs": 30_000 }),
         );
+
         script.topics.push(name);
-        script.capture(suffix, "/Topics/0/TopicId").ready(suffix, partitions - 1)
+        script.capture(suffix, "/Topics/0/TopicId").wait_for_topic(suffix, partitions - 1)
     }
 
     /// Waits until the partitions of the topic `%T-{suffix}` up to `last` answer requests.
     ///
     /// Kafka shows a topic in its metadata before its log is there, partition by partition.
-    pub fn ready(self, suffix: &str, last: i32) -> Self {
+    pub fn wait_for_topic(self, suffix: &str, last: i32) -> Self {
         let name = format!("%T-{suffix}");
         let mut script = self.until(
             "Metadata",
@@ -247,6 +244,7 @@ impl Script {
             "/Topics/0/Partitions/0/LeaderId",
             json!(1),
         );
+
         for partition in 0..=last {
             script = script.until(
                 "ListOffsets",
@@ -261,7 +259,7 @@ impl Script {
     }
 
     /// Registers a topic that the script creates itself, so that it is deleted at the end.
-    pub fn owns(mut self, suffix: &str) -> Self {
+    pub fn owns_topic(mut self, suffix: &str) -> Self {
         self.topics.push(format!("%T-{suffix}"));
         self
     }
@@ -271,31 +269,30 @@ impl Script {
         if self.topics.is_empty() {
             return None;
         }
-        let mut step =
-            call("DeleteTopics", 5, json!({ "TopicNames": self.topics, "TimeoutMs": 30_000 }));
-        step.quiet = true;
-        Some(step)
+
+        let body = json!({ "TopicNames": self.topics, "TimeoutMs": 30_000 });
+        Some(Call { is_setup: true, ..call("DeleteTopics", 5, body) })
     }
 }
 
-/// A plain recorded call.
+/// Creates a recorded call without options.
 pub fn call(api: &str, version: i16, body: Value) -> Call {
     Call {
         api: api.to_owned(),
         version,
         body,
         captures: Vec::new(),
-        quiet: false,
+        is_setup: false,
         until: None,
         client: None,
-        replies: true,
+        expects_reply: true,
     }
 }
 
 /// A recorded exchange.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exchange {
-    /// What was sent: API, version and fields before substitution.
+    /// The API, version and fields of the request, before substitution.
     pub request: String,
     /// The API name, which selects the masking rules.
     pub api: String,
@@ -303,14 +300,22 @@ pub struct Exchange {
     pub reply: Value,
 }
 
+/// A connection that [`Step::Send`] opened, with its latest request.
+struct ExtraConnection {
+    connection: Connection,
+    call: Call,
+    correlation: i32,
+}
+
 /// Runs scripts against one broker.
 pub struct Player<'a> {
     layouts: &'a Layouts,
     bootstrap: String,
     run: String,
+    /// The correlation ID of the latest request.
     correlation: i32,
     connection: Option<Connection>,
-    others: BTreeMap<usize, (Connection, Call, i32)>,
+    extra_connections: BTreeMap<usize, ExtraConnection>,
     variables: BTreeMap<String, Value>,
     prefix: String,
 }
@@ -324,7 +329,7 @@ impl<'a> Player<'a> {
             run: run.to_owned(),
             correlation: 0,
             connection: None,
-            others: BTreeMap::new(),
+            extra_connections: BTreeMap::new(),
             variables: BTreeMap::new(),
             prefix: String::new(),
         }
@@ -333,12 +338,13 @@ impl<'a> Player<'a> {
     /// Runs `script` and returns its recorded exchanges.
     pub fn play(&mut self, script: &Script) -> Result<Vec<Exchange>> {
         self.connection = None;
-        self.others.clear();
+        self.extra_connections.clear();
         self.variables.clear();
         self.prefix = format!("{}-{}", self.run, script.name.replace('/', "."));
-        let outcome = self.steps(&script.steps);
+
+        let outcome = self.run_steps(&script.steps);
         if let Some(step) = script.teardown() {
-            let _ = self.one(&step);
+            let _ = self.run_call(&step);
         }
         outcome.with_context(|| script.name.clone())
     }
@@ -348,68 +354,25 @@ impl<'a> Player<'a> {
         &self.prefix
     }
 
-    fn steps(&mut self, steps: &[Step]) -> Result<Vec<Exchange>> {
+    fn run_steps(&mut self, steps: &[Step]) -> Result<Vec<Exchange>> {
         let mut exchanges = Vec::new();
         for (index, step) in steps.iter().enumerate() {
             match step {
                 Step::Call(call) => {
                     let reply = self
-                        .one(call)
+                        .run_call(call)
                         .with_context(|| format!("step {index}, {} {}", call.api, call.version))?;
-                    if !call.quiet && call.replies {
-                        exchanges.push(exchange(call, self.with_producers(reply)));
+                    if !call.is_setup && call.expects_reply {
+                        exchanges.push(exchange(call, self.mask_producer_ids(reply)));
                     }
                 }
-                Step::Pipeline(calls) => {
-                    let mut bytes = Vec::new();
-                    for call in calls {
-                        bytes.extend_from_slice(&self.encode(call)?);
-                    }
-                    let first = self.correlation - i32::try_from(calls.len())? + 1;
-                    self.connected()?.send(&bytes);
-                    for (call, correlation) in calls.iter().zip(first..) {
-                        if call.replies {
-                            let reply = self.reply(&call.api, call.version, correlation)?;
-                            exchanges.push(exchange(call, reply));
-                        }
-                    }
-                }
+                Step::Pipeline(calls) => exchanges.extend(self.run_pipeline(calls)?),
                 Step::Raw(bytes, decode_as) => {
-                    self.connected()?.send(bytes);
                     let (api, version) = decode_as.clone().unwrap_or_default();
-                    let correlation = 0x0102_0304;
-                    let reply = self.reply(&api, version, correlation)?;
-                    exchanges.push(Exchange {
-                        request: format!(
-                            "raw {} bytes {}",
-                            bytes.len(),
-                            codec::to_hex(&bytes[..bytes.len().min(64)])
-                        ),
-                        api,
-                        reply,
-                    });
-                    self.connection = None;
+                    exchanges.push(self.run_raw(bytes, api, version)?);
                 }
-                Step::Send(number, call) => {
-                    let bytes = self.encode(call)?;
-                    let mut connection = match self.others.remove(number) {
-                        Some((connection, ..)) => connection,
-                        None => Connection::open(&self.bootstrap)?,
-                    };
-                    connection.send(&bytes);
-                    self.others.insert(*number, (connection, call.clone(), self.correlation));
-                }
-                Step::Receive(number) => {
-                    let (connection, call, correlation) =
-                        self.others.remove(number).context("nothing was sent")?;
-                    let main = self.connection.replace(connection);
-                    let reply = self.reply(&call.api, call.version, correlation)?;
-                    if let Some(connection) = std::mem::replace(&mut self.connection, main) {
-                        self.others.insert(*number, (connection, call.clone(), 0));
-                    }
-                    self.keep(&call, &reply)?;
-                    exchanges.push(exchange(&call, reply));
-                }
+                Step::Send(number, call) => self.send_on(*number, call)?,
+                Step::Receive(number) => exchanges.push(self.receive_on(*number)?),
                 Step::Reconnect => self.connection = None,
                 Step::Pause(time) => std::thread::sleep(*time),
             }
@@ -417,26 +380,92 @@ impl<'a> Player<'a> {
         Ok(exchanges)
     }
 
-    fn one(&mut self, call: &Call) -> Result<Value> {
+    /// Sends all requests in one write, and then reads their replies.
+    fn run_pipeline(&mut self, calls: &[Call]) -> Result<Vec<Exchange>> {
+        let first_correlation = self.correlation + 1;
+        let mut bytes = Vec::new();
+        for call in calls {
+            bytes.extend_from_slice(&self.encode(call)?);
+        }
+        self.connected()?.send(&bytes);
+
+        let mut exchanges = Vec::new();
+        for (call, correlation) in calls.iter().zip(first_correlation..) {
+            if call.expects_reply {
+                let reply = self.read_reply(&call.api, call.version, correlation)?;
+                exchanges.push(exchange(call, reply));
+            }
+        }
+        Ok(exchanges)
+    }
+
+    /// Sends raw bytes, reads one reply and closes the connection.
+    fn run_raw(&mut self, bytes: &[u8], api: String, version: i16) -> Result<Exchange> {
+        self.connected()?.send(bytes);
+        let reply = self.read_reply(&api, version, RAW_CORRELATION_ID)?;
+        self.connection = None;
+
+        let start = codec::to_hex(&bytes[..bytes.len().min(64)]);
+        Ok(Exchange { request: format!("raw {} bytes {start}", bytes.len()), api, reply })
+    }
+
+    /// Sends a request on the extra connection `number`, which is opened on first use.
+    fn send_on(&mut self, number: usize, call: &Call) -> Result<()> {
+        let bytes = self.encode(call)?;
+        let mut connection = match self.extra_connections.remove(&number) {
+            Some(extra) => extra.connection,
+            None => Connection::open(&self.bootstrap)?,
+        };
+        connection.send(&bytes);
+
+        let extra =
+            ExtraConnection { connection, call: call.clone(), correlation: self.correlation };
+        self.extra_connections.insert(number, extra);
+        Ok(())
+    }
+
+    /// Reads the reply to the latest request on the extra connection `number`.
+    fn receive_on(&mut self, number: usize) -> Result<Exchange> {
+        let ExtraConnection { connection, call, correlation } =
+            self.extra_connections.remove(&number).context("nothing was sent")?;
+
+        // `read_reply` uses the main connection, so the two are swapped meanwhile.
+        let main = self.connection.replace(connection);
+        let reply = self.read_reply(&call.api, call.version, correlation)?;
+        if let Some(connection) = std::mem::replace(&mut self.connection, main) {
+            let extra = ExtraConnection { connection, call: call.clone(), correlation: 0 };
+            self.extra_connections.insert(number, extra);
+        }
+
+        self.capture_variables(&call, &reply)?;
+        Ok(exchange(&call, reply))
+    }
+
+    /// Sends a request, repeatedly if it has a condition, and returns the last reply.
+    fn run_call(&mut self, call: &Call) -> Result<Value> {
         let start = Instant::now();
         loop {
             let bytes = self.encode(call)?;
             self.connected()?.send(&bytes);
-            if !call.replies {
+            if !call.expects_reply {
                 return Ok(Value::Null);
             }
-            let reply = self.reply(&call.api, call.version, self.correlation)?;
-            if let Some(until) = call.until.as_ref().filter(|until| !until.holds(&reply)) {
-                ensure!(start.elapsed() < UNTIL_MAX, "{until:?} never held: {reply}");
+
+            let reply = self.read_reply(&call.api, call.version, self.correlation)?;
+            if let Some(until) = &call.until
+                && !until.holds(&reply)
+            {
+                ensure!(start.elapsed() < UNTIL_TIMEOUT, "{until:?} never held: {reply}");
                 std::thread::sleep(Duration::from_millis(20));
                 continue;
             }
-            self.keep(call, &reply)?;
+
+            self.capture_variables(call, &reply)?;
             return Ok(reply);
         }
     }
 
-    fn keep(&mut self, call: &Call, reply: &Value) -> Result<()> {
+    fn capture_variables(&mut self, call: &Call, reply: &Value) -> Result<()> {
         for (name, pointer) in &call.captures {
             let value = reply
                 .pointer(pointer)
@@ -453,22 +482,25 @@ impl<'a> Player<'a> {
         self.connection.as_mut().context("no connection")
     }
 
+    /// Encodes a request as a frame with the next correlation ID.
     fn encode(&mut self, call: &Call) -> Result<Vec<u8>> {
         self.correlation += 1;
         let body = self.substitute(&call.body)?;
         let request = self.layouts.request(&call.api)?;
         let body = codec::encode(request, call.version, &body)?;
+
         let client = call.client.as_deref().unwrap_or(CLIENT).replace("%T", &self.prefix);
-        frame(self.layouts, (&call.api, call.version), (&client, self.correlation), &body)
+        frame(self.layouts, &call.api, call.version, &client, self.correlation, &body)
     }
 
+    /// Replaces the variables and the topic prefix in a request.
     fn substitute(&self, value: &Value) -> Result<Value> {
         Ok(match value {
             Value::String(text) => match text.strip_prefix('$') {
                 Some(name) => {
                     self.variables.get(name).with_context(|| format!("no variable {name}"))?.clone()
                 }
-                None => json!(with_names(&text.replace("%T", &self.prefix))),
+                None => json!(expand_hex_names(&text.replace("%T", &self.prefix))),
             },
             Value::Array(list) => {
                 list.iter().map(|item| self.substitute(item)).collect::<Result<_>>()?
@@ -483,19 +515,22 @@ impl<'a> Player<'a> {
     }
 
     /// Replaces producer IDs in a reply by the `pid…` variables that captured them.
-    fn with_producers(&self, reply: Value) -> Value {
+    fn mask_producer_ids(&self, reply: Value) -> Value {
         let name_of = |id: &Value| {
             let mut ids = self.variables.iter().filter(|(name, _)| name.starts_with("pid"));
-            ids.find(|(_, known)| *known == id).map(|(name, _)| json!(format!("${name}")))
+            ids.find(|(_, value)| *value == id).map(|(name, _)| json!(format!("${name}")))
         };
+
         match reply {
-            Value::Array(list) => list.into_iter().map(|item| self.with_producers(item)).collect(),
+            Value::Array(list) => {
+                list.into_iter().map(|item| self.mask_producer_ids(item)).collect()
+            }
             Value::Object(object) => object
                 .into_iter()
                 .map(|(field, item)| {
                     let is_id = ["ProducerId", "producer_id"].contains(&field.as_str());
                     let named = if is_id { name_of(&item) } else { None };
-                    (field, named.unwrap_or_else(|| self.with_producers(item)))
+                    (field, named.unwrap_or_else(|| self.mask_producer_ids(item)))
                 })
                 .collect::<serde_json::Map<_, _>>()
                 .into(),
@@ -503,7 +538,8 @@ impl<'a> Player<'a> {
         }
     }
 
-    fn reply(&mut self, api: &str, version: i16, correlation: i32) -> Result<Value> {
+    /// Reads and decodes a reply, or describes why there is none. An empty `api` leaves it as hex.
+    fn read_reply(&mut self, api: &str, version: i16, correlation: i32) -> Result<Value> {
         let frame = match self.connected()?.receive()? {
             Reply::Frame(frame) => frame,
             Reply::Closed => {
@@ -518,16 +554,18 @@ impl<'a> Player<'a> {
         if api.is_empty() {
             return Ok(json!({ "frame": codec::to_hex(&frame) }));
         }
+
         let response = self.layouts.response(api)?;
         // ApiVersions answers with the oldest header whatever the version is (KIP-511).
-        let flexible = response.flexible.holds(version) && api != "ApiVersions";
-        let header = if flexible { 5 } else { 4 };
-        let Some((head, body)) = frame.split_at_checked(header) else {
+        let flexible = response.flexible.contains(version) && api != "ApiVersions";
+        let header_bytes = if flexible { 5 } else { 4 };
+        let Some((header, body)) = frame.split_at_checked(header_bytes) else {
             bail!("a reply of {} bytes", frame.len());
         };
-        if head[..4] != correlation.to_be_bytes() {
-            return Ok(json!({ "correlation": codec::to_hex(&head[..4]), "due": correlation }));
+        if header[..4] != correlation.to_be_bytes() {
+            return Ok(json!({ "correlation": codec::to_hex(&header[..4]), "due": correlation }));
         }
+
         Ok(match codec::decode(response, version, body) {
             Ok(tree) => tree,
             // An unsupported version of ApiVersions is answered in version 0.
@@ -540,7 +578,7 @@ impl<'a> Player<'a> {
 }
 
 /// `$hex16:NAME$` within hex digits becomes the name in hex, with its length in 16 bits before it.
-fn with_names(text: &str) -> String {
+fn expand_hex_names(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
     while let Some((before, tail)) = rest.split_once("$hex16:") {
@@ -553,20 +591,20 @@ fn with_names(text: &str) -> String {
 }
 
 fn exchange(call: &Call, reply: Value) -> Exchange {
-    let by = call.client.as_ref().map_or_else(String::new, |id| format!(" by {id}"));
+    let client = call.client.as_ref().map_or_else(String::new, |id| format!(" by {id}"));
     Exchange {
-        request: format!("{} {}{by} {}", call.api, call.version, shortened(&call.body)),
+        request: format!("{} {}{client} {}", call.api, call.version, shortened(&call.body)),
         api: call.api.clone(),
         reply,
     }
 }
 
-/// A request's text for the recording; long ones by length and checksum.
+/// Returns a request's text for the recording, or its length and checksum if it is long.
 fn shortened(body: &Value) -> String {
     let text = body.to_string();
     if text.len() > 600 {
-        let sum = crate::batch::crc32c(text.as_bytes());
-        format!("{{{} characters, crc {sum:08x}}}", text.len())
+        let crc = crate::batch::crc32c(text.as_bytes());
+        format!("{{{} characters, crc {crc:08x}}}", text.len())
     } else {
         text
     }

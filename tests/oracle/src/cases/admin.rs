@@ -21,6 +21,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
             json!({ "AuthBytes": "" }),
         ));
     }
+
     for version in 1..=3 {
         scripts.push(acls(version));
     }
@@ -32,12 +33,14 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
         ));
     }
     for version in 1..=3 {
-        scripts.push(tokens(version));
+        scripts.push(delegation_tokens(version));
     }
+
     for version in 1..=2 {
         scripts.push(move_to_log_dirs(version));
     }
-    scripts.push(unregister());
+
+    scripts.push(unregister_broker());
     scripts.push(unregister_controller());
     scripts.push(scram());
     scripts.push(Script::new("admin/describe-transactions-v0").call(
@@ -45,11 +48,11 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
         0,
         json!({ "TransactionalIds": ["%T-none", ""] }),
     ));
-    scripts.push(patterns_of_transactions());
+    scripts.push(list_transactions_by_pattern());
 }
 
-/// Delegation tokens over PLAINTEXT. Two of the four requests have no version 3.
-fn tokens(version: i16) -> Script {
+/// Covers delegation tokens over PLAINTEXT. Two of the four requests have no version 3.
+fn delegation_tokens(version: i16) -> Script {
     let script = Script::new(format!("admin/delegation-tokens-v{version}"))
         .call("CreateDelegationToken", version, json!({ "Renewers": [], "MaxLifetimeMs": -1 }))
         .call("DescribeDelegationToken", version, json!({ "Owners": null }))
@@ -57,6 +60,7 @@ fn tokens(version: i16) -> Script {
     if version > 2 {
         return script;
     }
+
     script
         .call("RenewDelegationToken", version, json!({ "Hmac": "00ff", "RenewPeriodMs": -1 }))
         .call("ExpireDelegationToken", version, json!({ "Hmac": "00ff", "ExpiryTimePeriodMs": -1 }))
@@ -64,28 +68,24 @@ fn tokens(version: i16) -> Script {
 
 /// Uses only nonexistent log directories, because a real one has a different path on each broker.
 fn move_to_log_dirs(version: i16) -> Script {
-    let script = Script::new(format!("admin/move-to-log-dirs-v{version}")).topic("a", 1, &[]);
-    let places = [("/no/such/dir", "%T-a", 0), ("/no/such/dir", "%T-none", 0), ("dir", "%T-a", 9)];
-    let script = places.into_iter().fold(script, |script, (path, name, partition)| {
+    let mut script = Script::new(format!("admin/move-to-log-dirs-v{version}")).topic("a", 1, &[]);
+    let moves = [("/no/such/dir", "%T-a", 0), ("/no/such/dir", "%T-none", 0), ("dir", "%T-a", 9)];
+    for (path, name, partition) in moves {
         let topics = json!([{ "Name": name, "Partitions": [partition] }]);
         let body = json!({ "Dirs": [{ "Path": path, "Topics": topics }] });
-        script.call("AlterReplicaLogDirs", version, body)
-    });
+        script = script.call("AlterReplicaLogDirs", version, body);
+    }
     script.call("AlterReplicaLogDirs", version, json!({ "Dirs": [] }))
 }
 
-fn unregister() -> Script {
-    let script = Script::new("admin/unregister-broker-v0");
-    [7, -1, i32::MAX]
-        .into_iter()
-        .fold(script, |script, id| script.call("UnregisterBroker", 0, json!({ "BrokerId": id })))
+fn unregister_broker() -> Script {
+    let requests = [7, -1, i32::MAX].map(|id| json!({ "BrokerId": id }));
+    Script::new("admin/unregister-broker-v0").call_each("UnregisterBroker", 0, requests)
 }
 
 fn unregister_controller() -> Script {
-    let script = Script::new("admin/unregister-controller-v0");
-    [1, 7, -1, i32::MAX].into_iter().fold(script, |script, id| {
-        script.call("UnregisterController", 0, json!({ "ControllerId": id }))
-    })
+    let requests = [1, 7, -1, i32::MAX].map(|id| json!({ "ControllerId": id }));
+    Script::new("admin/unregister-controller-v0").call_each("UnregisterController", 0, requests)
 }
 
 fn reassign(version: i16) -> Script {
@@ -96,64 +96,69 @@ fn reassign(version: i16) -> Script {
         let body = json!({ "TimeoutMs": 10_000, "Topics": topics });
         script = script.call("AlterPartitionReassignments", version, body);
     }
+
     for (topic, index) in [("%T-a", 9), ("%T-none", 0)] {
         let partitions = json!([{ "PartitionIndex": index, "Replicas": [1] }]);
         let topics = json!([{ "Name": topic, "Partitions": partitions }]);
         let body = json!({ "TimeoutMs": 10_000, "Topics": topics });
         script = script.call("AlterPartitionReassignments", version, body);
     }
+
     script.call("AlterPartitionReassignments", version, json!({ "Topics": [] }))
 }
 
 /// Covers no-op feature updates and all rejected ones. Version 0 has no upgrade type.
 fn features(version: i16) -> Script {
     let mut bodies = Vec::new();
-    let mut call = |updates: &[(&str, i16, i8)]| {
-        let update = |(feature, level, kind): &(&str, i16, i8)| {
+    let mut add_request = |updates: &[(&str, i16, i8)]| {
+        let update = |(feature, level, upgrade_type): &(&str, i16, i8)| {
             let mut body = json!({ "Feature": feature, "MaxVersionLevel": level });
             if version == 0 {
-                body["AllowDowngrade"] = json!(*kind != 1);
+                body["AllowDowngrade"] = json!(*upgrade_type != 1);
             } else {
-                body["UpgradeType"] = json!(kind);
+                body["UpgradeType"] = json!(upgrade_type);
             }
             body
         };
         let updates: Vec<Value> = updates.iter().map(update).collect();
         bodies.push(json!({ "timeoutMs": 10_000, "FeatureUpdates": updates }));
     };
-    call(&[]);
-    call(&[("metadata.version", 30, 1)]);
+
+    add_request(&[]);
+    add_request(&[("metadata.version", 30, 1)]);
     for level in [31, 29, 7, 6, 0, -1] {
-        for kind in [1, 2, 3] {
-            call(&[("metadata.version", level, kind)]);
+        for upgrade_type in [1, 2, 3] {
+            add_request(&[("metadata.version", level, upgrade_type)]);
         }
     }
-    call(&[("metadata.version", 30, 0)]);
-    call(&[("metadata.version", 30, 9)]);
-    call(&[("nope", 1, 1)]);
-    call(&[("nope", 0, 1)]);
-    call(&[("group.version", 2, 1)]);
-    call(&[("group.version", 0, 1)]);
-    call(&[("group.version", 1, 1), ("nope", 1, 1)]);
-    call(&[("group.version", 1, 1), ("metadata.version", 30, 1)]);
-    let script = Script::new(format!("admin/features-v{version}"));
-    bodies.into_iter().fold(script, |script, body| script.call("UpdateFeatures", version, body))
+
+    add_request(&[("metadata.version", 30, 0)]);
+    add_request(&[("metadata.version", 30, 9)]);
+    add_request(&[("nope", 1, 1)]);
+    add_request(&[("nope", 0, 1)]);
+    add_request(&[("group.version", 2, 1)]);
+    add_request(&[("group.version", 0, 1)]);
+    add_request(&[("group.version", 1, 1), ("nope", 1, 1)]);
+    add_request(&[("group.version", 1, 1), ("metadata.version", 30, 1)]);
+
+    Script::new(format!("admin/features-v{version}")).call_each("UpdateFeatures", version, bodies)
 }
 
 fn elect(version: i16) -> Script {
     let mut script = Script::new(format!("admin/elect-v{version}")).topic("a", 2, &[]);
-    let kinds: &[i8] = if version == 0 { &[0] } else { &[0, 1, 7] };
-    for kind in kinds {
+    let election_types: &[i8] = if version == 0 { &[0] } else { &[0, 1, 7] };
+    for election_type in election_types {
         let topics = json!([
             { "Topic": "%T-a", "Partitions": [0, 1, 9] },
             { "Topic": "%T-none", "Partitions": [0] },
         ]);
         let mut body = json!({ "TopicPartitions": topics, "TimeoutMs": 10_000 });
         if version > 0 {
-            body["ElectionType"] = json!(kind);
+            body["ElectionType"] = json!(election_type);
         }
         script = script.call("ElectLeaders", version, body);
     }
+
     script.call("ElectLeaders", version, json!({ "TopicPartitions": [], "TimeoutMs": 10_000 }))
 }
 
@@ -163,6 +168,7 @@ fn quorum(version: i16) -> Script {
             partitions.iter().map(|index| json!({ "PartitionIndex": index })).collect();
         json!({ "Topics": [{ "TopicName": topic, "Partitions": partitions }] })
     };
+
     Script::new(format!("admin/quorum-v{version}"))
         .call("DescribeQuorum", version, request("__cluster_metadata", &[0]))
         .call("DescribeQuorum", version, request("__cluster_metadata", &[1]))
@@ -174,6 +180,7 @@ fn resources(version: i16) -> Script {
     if version == 0 {
         return script.call("ListConfigResources", 0, json!({}));
     }
+
     for kinds in [json!([4]), json!([8]), json!([16]), json!([4, 8]), json!([99]), json!([4, 0])] {
         script = script.call("ListConfigResources", version, json!({ "ResourceTypes": kinds }));
     }
@@ -188,23 +195,24 @@ fn list_transactions(version: i16) -> Script {
     if version < 2 {
         return script;
     }
-    ["a.*", "", "(a", "a{2,1}", "\\Qa.b\\E"].into_iter().fold(script, |script, pattern| {
-        let body = json!({ "StateFilters": ["Nonsense"], "ProducerIdFilters": [],
-            "TransactionalIdPattern": pattern });
-        script.call("ListTransactions", version, body)
-    })
+
+    let requests = ["a.*", "", "(a", "a{2,1}", "\\Qa.b\\E"].map(|pattern| {
+        json!({ "StateFilters": ["Nonsense"], "ProducerIdFilters": [],
+            "TransactionalIdPattern": pattern })
+    });
+    script.call_each("ListTransactions", version, requests)
 }
 
-fn patterns_of_transactions() -> Script {
+fn list_transactions_by_pattern() -> Script {
     let request = |pattern: Value| {
         json!({ "StateFilters": ["Nonsense"], "ProducerIdFilters": [987_654],
             "TransactionalIdPattern": pattern })
     };
     let patterns =
         [json!(""), json!("%T-.*"), json!("["), json!("(?=a)"), json!("a**"), Value::Null];
-    patterns.into_iter().fold(Script::new("admin/list-transactions-by-pattern-v2"), |script, it| {
-        script.call("ListTransactions", 2, request(it))
-    })
+
+    let script = Script::new("admin/list-transactions-by-pattern-v2");
+    script.call_each("ListTransactions", 2, patterns.map(request))
 }
 
 fn acls(version: i16) -> Script {
@@ -216,6 +224,7 @@ fn acls(version: i16) -> Script {
         "ResourceType": 2, "ResourceName": "%T-a", "ResourcePatternType": 3,
         "Principal": "User:somebody", "Host": "*", "Operation": 3, "PermissionType": 3,
     });
+
     Script::new(format!("admin/acls-v{version}"))
         .call("DescribeAcls", version, filter.clone())
         .call("CreateAcls", version, json!({ "Creations": [creation] }))
@@ -224,9 +233,10 @@ fn acls(version: i16) -> Script {
 
 fn scram() -> Script {
     let users = |names: &[&str]| {
-        let each: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
-        json!({ "Users": each })
+        let entries: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
+        json!({ "Users": entries })
     };
+
     Script::new("admin/scram-v0")
         .call("DescribeUserScramCredentials", 0, users(&["%T-somebody"]))
         .call("DescribeUserScramCredentials", 0, users(&["%T-a", "%T-b", "%T-a"]))

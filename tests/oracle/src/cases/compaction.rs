@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{fetch, produce, with};
+use super::{BROKER, DELETE, SET, config_change, fetch, produce, with};
 use crate::script::Script;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
@@ -13,18 +13,18 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
 }
 
 /// The timestamp of all records. It is in the future, so that no producer expires.
-const LATE: i64 = 4_000_000_000_000;
+const FUTURE_TIMESTAMP: i64 = 4_000_000_000_000;
 /// The value of `log.cleaner.backoff.ms` during these cases.
 const BACKOFF_MS: &str = "50";
 
-fn backoff(script: Script, op: i8, value: &Value) -> Script {
-    let change = json!({ "Name": "log.cleaner.backoff.ms", "ConfigOperation": op, "Value": value });
-    let resource = json!({ "ResourceType": 4, "ResourceName": "", "Configs": [change] });
-    script.quiet("IncrementalAlterConfigs", 1, json!({ "Resources": [resource] }))
+fn alter_backoff(script: Script, operation: i8, value: Value) -> Script {
+    let change = config_change("log.cleaner.backoff.ms", operation, value);
+    let resource = json!({ "ResourceType": BROKER, "ResourceName": "", "Configs": [change] });
+    script.setup("IncrementalAlterConfigs", 1, json!({ "Resources": [resource] }))
 }
 
 /// Creates a topic whose segments roll quickly and are compacted as soon as possible.
-fn compacted(name: &str, more: &[(&str, &str)]) -> Script {
+fn compacted(name: &str, overrides: &[(&str, &str)]) -> Script {
     let mut configs = vec![
         ("cleanup.policy", "compact"),
         ("min.cleanable.dirty.ratio", "0"),
@@ -32,21 +32,21 @@ fn compacted(name: &str, more: &[(&str, &str)]) -> Script {
         ("min.compaction.lag.ms", "0"),
         ("message.timestamp.after.max.ms", "9223372036854775807"),
     ];
-    configs.extend(more);
-    backoff(Script::new(name), 0, &json!(BACKOFF_MS)).topic("a", 1, &configs)
+    configs.extend(overrides);
+    alter_backoff(Script::new(name), SET, json!(BACKOFF_MS)).topic("a", 1, &configs)
 }
 
 /// Produces a batch of keys and values. A value of `None` is a tombstone.
-fn put(script: Script, records: &[(&str, Option<&str>)], more: &Value) -> Script {
+fn put(script: Script, records: &[(&str, Option<&str>)], overrides: &Value) -> Script {
     let records: Vec<Value> = records.iter().map(|(key, value)| json!([key, value])).collect();
-    let batch = with(json!({ "records": records, "base_timestamp": LATE }), more);
-    script.quiet("Produce", 9, produce(9, 0, -1, &json!([batch])))
+    let batch = with(json!({ "records": records, "base_timestamp": FUTURE_TIMESTAMP }), overrides);
+    script.setup("Produce", 9, produce(9, 0, -1, &json!([batch])))
 }
 
 /// Rolls the segment by producing a batch that is `round` × 1,000 seconds later. That batch stays
 /// in the active segment, which is never compacted.
 fn roll(script: Script, round: i64) -> Script {
-    let later = json!({ "base_timestamp": LATE + round * 1_000_000 });
+    let later = json!({ "base_timestamp": FUTURE_TIMESTAMP + round * 1_000_000 });
     put(script, &[("active", Some(&round.to_string()))], &later)
 }
 
@@ -61,20 +61,24 @@ fn latest_values() -> Script {
     script = put(script, &[("e", Some("1")), ("f", Some("1"))], &producer);
     script = put(script, &[("e", Some("2")), ("f", Some("2")), ("b", Some("2"))], &none);
     script = roll(script, 1);
-    let first = "/Responses/0/Partitions/0/Records/0/base_offset";
-    let gone = "/Responses/0/Partitions/0/Records/0/count";
-    script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), gone, json!(1));
+
+    let first_base_offset = "/Responses/0/Partitions/0/Records/0/base_offset";
+    let first_record_count = "/Responses/0/Partitions/0/Records/0/count";
+    script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), first_record_count, json!(1));
     script = script.call("Fetch", 12, fetch(12, 0, 0, &json!({})));
     for offset in [1, 3, 4, 6, 8, 11, 12] {
         script = script.call("Fetch", 12, fetch(12, 0, offset, &json!({})));
     }
-    script = script.call("ListOffsets", 7, ends(-2)).call("ListOffsets", 7, ends(-1));
+    script =
+        script.call("ListOffsets", 7, list_offsets(-2)).call("ListOffsets", 7, list_offsets(-1));
+
     // A second compaction runs over the result of the first.
     script = put(script, &[("c", Some("2")), ("g", Some("1"))], &none);
     script = roll(script, 2);
-    script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), first, json!(4));
+    script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), first_base_offset, json!(4));
     script = script.call("Fetch", 12, fetch(12, 0, 0, &json!({})));
-    backoff(script, 1, &Value::Null)
+
+    alter_backoff(script, DELETE, Value::Null)
 }
 
 fn tombstones() -> Script {
@@ -83,10 +87,13 @@ fn tombstones() -> Script {
     script = put(script, &[("a", Some("1")), ("b", Some("1"))], &none);
     script = put(script, &[("a", None), ("c", Some("1"))], &none);
     script = roll(script, 1);
-    let horizon = "/Responses/0/Partitions/0/Records/1/attributes";
-    script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), horizon, json!(64));
+
+    // Compaction sets the delete horizon bit, 64, on the batch with the tombstone.
+    let attributes = "/Responses/0/Partitions/0/Records/1/attributes";
+    script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), attributes, json!(64));
     script = script.call("Fetch", 12, fetch(12, 0, 0, &json!({})));
-    backoff(script, 1, &Value::Null)
+
+    alter_backoff(script, DELETE, Value::Null)
 }
 
 /// A tombstone that expires in the compaction that first sees it is removed by the next one.
@@ -96,18 +103,23 @@ fn old_tombstones() -> Script {
     script = put(script, &[("a", Some("1"))], &none);
     script = put(script, &[("a", None)], &none);
     script = roll(script, 1);
-    let first = |name: &str| format!("/Responses/0/Partitions/0/Records/0/{name}");
-    let all = fetch(12, 0, 0, &json!({}));
-    script = script.until("Fetch", 12, all.clone(), &first("attributes"), json!(64));
-    script = script.call("Fetch", 12, all.clone());
+
+    let first_batch_field = |name: &str| format!("/Responses/0/Partitions/0/Records/0/{name}");
+    let fetch_all = fetch(12, 0, 0, &json!({}));
+    script =
+        script.until("Fetch", 12, fetch_all.clone(), &first_batch_field("attributes"), json!(64));
+    script = script.call("Fetch", 12, fetch_all.clone());
+
     script = put(script, &[("b", Some("1"))], &none);
     script = roll(script, 2);
-    script = script.until("Fetch", 12, all.clone(), &first("base_offset"), json!(2));
-    script = script.call("Fetch", 12, all);
-    backoff(script, 1, &Value::Null)
+    script =
+        script.until("Fetch", 12, fetch_all.clone(), &first_batch_field("base_offset"), json!(2));
+    script = script.call("Fetch", 12, fetch_all);
+
+    alter_backoff(script, DELETE, Value::Null)
 }
 
-fn ends(timestamp: i64) -> Value {
+fn list_offsets(timestamp: i64) -> Value {
     json!({ "ReplicaId": -1, "Topics": [{ "Name": "%T-a", "Partitions": [
         { "PartitionIndex": 0, "Timestamp": timestamp }] }] })
 }

@@ -2,11 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::{batch, produce};
+use super::{
+    APPEND, BROKER, BROKER_LOGGER, DELETE, SET, SUBTRACT, TOPIC, batch, config_change, produce,
+};
 use crate::script::Script;
-
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     describe(scripts);
@@ -26,42 +25,28 @@ fn describe(scripts: &mut Vec<Script>) {
     for version in 1..=4 {
         let request =
             |resources: Value| json!({ "Resources": resources, "IncludeSynonyms": false });
-        let mut synonyms = request(json!([resource(TOPIC, "%T-a", &Value::Null)]));
+        let single = |kind, name, keys: Value| request(json!([resource(kind, name, &keys)]));
+        let mut synonyms = single(TOPIC, "%T-a", Value::Null);
         synonyms["IncludeSynonyms"] = json!(true);
+
         let mut script = Script::new(format!("configs/describe-v{version}"))
             .topic("a", 1, &[("retention.ms", "1234"), ("cleanup.policy", "compact")])
-            .call(api, version, request(json!([resource(TOPIC, "%T-a", &Value::Null)])))
+            .call(api, version, single(TOPIC, "%T-a", Value::Null))
             .call(api, version, synonyms)
-            .call(api, version, request(json!([resource(TOPIC, "%T-a", &json!([]))])))
-            .call(
-                api,
-                version,
-                request(json!([resource(TOPIC, "%T-a", &json!(["retention.ms", "no.such.key"]))])),
-            )
-            .call(api, version, request(json!([resource(TOPIC, "%T-none", &Value::Null)])))
-            .call(api, version, request(json!([resource(TOPIC, "bad name", &Value::Null)])))
-            .call(api, version, request(json!([resource(TOPIC, "", &Value::Null)])))
+            .call(api, version, single(TOPIC, "%T-a", json!([])))
+            .call(api, version, single(TOPIC, "%T-a", json!(["retention.ms", "no.such.key"])))
+            .call(api, version, single(TOPIC, "%T-none", Value::Null))
+            .call(api, version, single(TOPIC, "bad name", Value::Null))
+            .call(api, version, single(TOPIC, "", Value::Null))
             .call(api, version, request(json!([])))
-            .call(
-                api,
-                version,
-                request(json!([resource(
-                    BROKER,
-                    "1",
-                    &json!(["log.retention.ms", "num.partitions"])
-                )])),
-            )
-            .call(api, version, request(json!([resource(BROKER, "", &Value::Null)])))
-            .call(api, version, request(json!([resource(BROKER, "77", &Value::Null)])))
-            .call(api, version, request(json!([resource(BROKER, "x", &Value::Null)])))
-            .call(api, version, request(json!([resource(0, "x", &Value::Null)])))
-            .call(api, version, request(json!([resource(3, "x", &Value::Null)])))
-            .call(api, version, request(json!([resource(99, "x", &Value::Null)])))
-            .call(
-                api,
-                version,
-                request(json!([resource(8, "1", &json!(["kafka.server.KafkaServer"]))])),
-            )
+            .call(api, version, single(BROKER, "1", json!(["log.retention.ms", "num.partitions"])))
+            .call(api, version, single(BROKER, "", Value::Null))
+            .call(api, version, single(BROKER, "77", Value::Null))
+            .call(api, version, single(BROKER, "x", Value::Null))
+            .call(api, version, single(0, "x", Value::Null))
+            .call(api, version, single(3, "x", Value::Null))
+            .call(api, version, single(99, "x", Value::Null))
+            .call(api, version, single(BROKER_LOGGER, "1", json!(["kafka.server.KafkaServer"])))
             .call(
                 api,
                 version,
@@ -70,9 +55,9 @@ fn describe(scripts: &mut Vec<Script>) {
                     resource(TOPIC, "%T-none", &Value::Null)
                 ])),
             );
+
         if version >= 3 {
-            let mut documented =
-                request(json!([resource(TOPIC, "%T-a", &json!(["retention.ms"]))]));
+            let mut documented = single(TOPIC, "%T-a", json!(["retention.ms"]));
             documented["IncludeDocumentation"] = json!(true);
             script = script.call(api, version, documented);
         }
@@ -86,7 +71,8 @@ fn broker_configs(scripts: &mut Vec<Script>) {
         scripts.push(Script::new(format!("configs/{name}")).call(
             api,
             4,
-            json!({ "Resources": [resource(BROKER, "1", &Value::Null)], "IncludeSynonyms": synonyms }),
+            json!({ "Resources": [resource(BROKER, "1", &Value::Null)],
+                "IncludeSynonyms": synonyms }),
         ));
     }
 }
@@ -98,53 +84,37 @@ fn setting(name: &str, value: &Value) -> Value {
 fn alter(scripts: &mut Vec<Script>) {
     let api = "AlterConfigs";
     for version in 0..=2 {
-        let request = |kind: i8, name: &str, configs: Value, validate: Value| {
-            json!({ "Resources": [{ "ResourceType": kind, "ResourceName": name, "Configs": configs }],
-                "ValidateOnly": validate })
+        let request = |kind: i8, name: &str, configs: Value, validate_only: Value| {
+            json!({ "Resources": [{ "ResourceType": kind, "ResourceName": name,
+                "Configs": configs }],
+                "ValidateOnly": validate_only })
         };
-        let one = json!([setting("retention.ms", &json!("99"))]);
-        let shown = json!({ "Resources": [resource(TOPIC, "%T-a", &json!(["retention.ms", "segment.ms", "cleanup.policy"]))] });
+        let retention = json!([setting("retention.ms", &json!("99"))]);
+        let set = |name, value: Value| {
+            request(TOPIC, "%T-a", json!([setting(name, &value)]), json!(false))
+        };
+        let keys = json!(["retention.ms", "segment.ms", "cleanup.policy"]);
+        let describe = json!({ "Resources": [resource(TOPIC, "%T-a", &keys)] });
+
         scripts.push(
             Script::new(format!("configs/alter-v{version}"))
                 .topic("a", 1, &[("cleanup.policy", "compact")])
-                .call(api, version, request(TOPIC, "%T-a", one.clone(), json!(true)))
-                .call("DescribeConfigs", 4, shown.clone())
+                .call(api, version, request(TOPIC, "%T-a", retention.clone(), json!(true)))
+                .call("DescribeConfigs", 4, describe.clone())
                 // The non-incremental API replaces everything, so cleanup.policy returns to its
                 // default.
-                .call(api, version, request(TOPIC, "%T-a", one.clone(), json!(false)))
-                .call("DescribeConfigs", 4, shown.clone())
+                .call(api, version, request(TOPIC, "%T-a", retention.clone(), json!(false)))
+                .call("DescribeConfigs", 4, describe.clone())
                 .call(api, version, request(TOPIC, "%T-a", json!([]), json!(false)))
-                .call("DescribeConfigs", 4, shown)
-                .call(api, version, request(TOPIC, "%T-none", one.clone(), json!(false)))
-                .call(api, version, request(TOPIC, "bad name", one.clone(), json!(false)))
-                .call(
-                    api,
-                    version,
-                    request(TOPIC, "%T-a", json!([setting("no.such", &json!("1"))]), json!(false)),
-                )
-                .call(
-                    api,
-                    version,
-                    request(
-                        TOPIC,
-                        "%T-a",
-                        json!([setting("retention.ms", &json!("x"))]),
-                        json!(false),
-                    ),
-                )
-                .call(
-                    api,
-                    version,
-                    request(
-                        TOPIC,
-                        "%T-a",
-                        json!([setting("retention.ms", &Value::Null)]),
-                        json!(false),
-                    ),
-                )
-                .call(api, version, request(99, "%T-a", one.clone(), json!(false)))
-                .call(api, version, request(BROKER, "77", one.clone(), json!(true)))
-                .call(api, version, request(BROKER, "x", one, json!(true)))
+                .call("DescribeConfigs", 4, describe)
+                .call(api, version, request(TOPIC, "%T-none", retention.clone(), json!(false)))
+                .call(api, version, request(TOPIC, "bad name", retention.clone(), json!(false)))
+                .call(api, version, set("no.such", json!("1")))
+                .call(api, version, set("retention.ms", json!("x")))
+                .call(api, version, set("retention.ms", Value::Null))
+                .call(api, version, request(99, "%T-a", retention.clone(), json!(false)))
+                .call(api, version, request(BROKER, "77", retention.clone(), json!(true)))
+                .call(api, version, request(BROKER, "x", retention, json!(true)))
                 .call(api, version, json!({ "Resources": [] })),
         );
     }
@@ -152,66 +122,73 @@ fn alter(scripts: &mut Vec<Script>) {
 
 fn incremental(scripts: &mut Vec<Script>) {
     let api = "IncrementalAlterConfigs";
-    let change = |name: &str, operation: i8, value: Value| json!({ "Name": name, "ConfigOperation": operation, "Value": value });
-    let (set, delete, append, subtract) = (0, 1, 2, 3);
+    let entry = |kind: i8, name: &str, changes: Value| {
+        json!({ "ResourceType": kind, "ResourceName": name,
+            "Configs": changes })
+    };
+    let set = |name: &str, value: &str| json!([config_change(name, SET, json!(value))]);
+
     for version in 0..=1 {
-        let request = |name: &str, changes: Value| json!({ "Resources": [{ "ResourceType": TOPIC, "ResourceName": name, "Configs": changes }] });
-        let mut validate = request("%T-a", json!([change("segment.ms", set, json!("777"))]));
+        let request =
+            |name: &str, changes: Value| json!({ "Resources": [entry(TOPIC, name, changes)] });
+        let mut validate = request("%T-a", json!([config_change("segment.ms", SET, json!("777"))]));
         validate["ValidateOnly"] = json!(true);
-        let shown = json!({ "Resources": [resource(TOPIC, "%T-a",
+        let describe = json!({ "Resources": [resource(TOPIC, "%T-a",
             &json!(["retention.ms", "segment.ms", "cleanup.policy"]))] });
+
         let changes: Vec<Value> = vec![
-            json!([change("retention.ms", set, json!("5"))]),
-            json!([change("cleanup.policy", append, json!("compact"))]),
-            json!([change("cleanup.policy", subtract, json!("delete"))]),
-            json!([change("cleanup.policy", append, json!("compact"))]),
-            json!([change("cleanup.policy", subtract, json!("compact"))]),
-            json!([change("retention.ms", append, json!("6"))]),
-            json!([change("retention.ms", subtract, json!("6"))]),
-            json!([change("retention.ms", delete, Value::Null)]),
-            json!([change("segment.ms", delete, Value::Null)]),
-            json!([change("retention.ms", set, Value::Null)]),
-            json!([change("retention.ms", set, json!("x"))]),
-            json!([change("no.such.key", set, json!("x"))]),
-            json!([change("no.such.key", delete, Value::Null)]),
-            json!([change("retention.ms", 9, json!("1"))]),
-            json!([change("retention.ms", -1, json!("1"))]),
+            json!([config_change("retention.ms", SET, json!("5"))]),
+            json!([config_change("cleanup.policy", APPEND, json!("compact"))]),
+            json!([config_change("cleanup.policy", SUBTRACT, json!("delete"))]),
+            json!([config_change("cleanup.policy", APPEND, json!("compact"))]),
+            json!([config_change("cleanup.policy", SUBTRACT, json!("compact"))]),
+            json!([config_change("retention.ms", APPEND, json!("6"))]),
+            json!([config_change("retention.ms", SUBTRACT, json!("6"))]),
+            json!([config_change("retention.ms", DELETE, Value::Null)]),
+            json!([config_change("segment.ms", DELETE, Value::Null)]),
+            json!([config_change("retention.ms", SET, Value::Null)]),
+            json!([config_change("retention.ms", SET, json!("x"))]),
+            json!([config_change("no.such.key", SET, json!("x"))]),
+            json!([config_change("no.such.key", DELETE, Value::Null)]),
+            json!([config_change("retention.ms", 9, json!("1"))]),
+            json!([config_change("retention.ms", -1, json!("1"))]),
             json!([
-                change("retention.ms", set, json!("1")),
-                change("retention.ms", set, json!("2"))
+                config_change("retention.ms", SET, json!("1")),
+                config_change("retention.ms", SET, json!("2"))
             ]),
             json!([
-                change("retention.ms", set, json!("1")),
-                change("retention.ms", delete, Value::Null)
+                config_change("retention.ms", SET, json!("1")),
+                config_change("retention.ms", DELETE, Value::Null)
             ]),
             json!([
-                change("retention.ms", set, json!("1")),
-                change("segment.ms", set, json!("bad"))
+                config_change("retention.ms", SET, json!("1")),
+                config_change("segment.ms", SET, json!("bad"))
             ]),
             json!([]),
         ];
+
         let mut script = Script::new(format!("configs/incremental-v{version}"))
             .topic("a", 1, &[])
             .call(api, version, validate)
-            .call("DescribeConfigs", 4, shown.clone());
+            .call("DescribeConfigs", 4, describe.clone());
         for change in changes {
             script = script.call(api, version, request("%T-a", change)).call(
                 "DescribeConfigs",
                 4,
-                shown.clone(),
+                describe.clone(),
             );
         }
+
+        let repeated = ["5", "6"].map(|value| entry(TOPIC, "%T-a", set("retention.ms", value)));
+        let unknown_type = entry(99, "x", set("retention.ms", "5"));
+        let unknown_broker = entry(BROKER, "77", set("num.io.threads", "5"));
         scripts.push(
             script
-                .call(api, version, request("%T-none", json!([change("retention.ms", set, json!("5"))])))
-                .call(api, version, request("bad name", json!([change("retention.ms", set, json!("5"))])))
-                .call(api, version, json!({ "Resources": [
-                    { "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [change("retention.ms", set, json!("5"))] },
-                    { "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [change("retention.ms", set, json!("6"))] }] }))
-                .call(api, version, json!({ "Resources": [
-                    { "ResourceType": 99, "ResourceName": "x", "Configs": [change("retention.ms", set, json!("5"))] }] }))
-                .call(api, version, json!({ "Resources": [
-                    { "ResourceType": BROKER, "ResourceName": "77", "Configs": [change("num.io.threads", set, json!("5"))] }], "ValidateOnly": true }))
+                .call(api, version, request("%T-none", set("retention.ms", "5")))
+                .call(api, version, request("bad name", set("retention.ms", "5")))
+                .call(api, version, json!({ "Resources": repeated }))
+                .call(api, version, json!({ "Resources": [unknown_type] }))
+                .call(api, version, json!({ "Resources": [unknown_broker], "ValidateOnly": true }))
                 .call(api, version, json!({ "Resources": [] })),
         );
     }
@@ -225,7 +202,7 @@ fn log_dirs(scripts: &mut Vec<Script>) {
             Script::new(format!("logdirs/v{version}"))
                 .only_own()
                 .topic("a", 2, &[])
-                .quiet("Produce", 9, produce(9, 0, 1, &json!([batch(&["a", "b"])])))
+                .setup("Produce", 9, produce(9, 0, 1, &json!([batch(&["a", "b"])])))
                 .call(api, version, request(json!([{ "Topic": "%T-a", "Partitions": [0, 1] }])))
                 .call(api, version, request(json!([{ "Topic": "%T-a", "Partitions": [0, 9] }])))
                 .call(api, version, request(json!([{ "Topic": "%T-none", "Partitions": [0] }])))
@@ -237,12 +214,14 @@ fn log_dirs(scripts: &mut Vec<Script>) {
 
 fn reassignments(scripts: &mut Vec<Script>) {
     let api = "ListPartitionReassignments";
+    let request = |topics: Value| json!({ "TimeoutMs": 10_000, "Topics": topics });
+
     scripts.push(
         Script::new("reassignments/v0")
             .topic("a", 2, &[])
-            .call(api, 0, json!({ "TimeoutMs": 10_000, "Topics": null }))
-            .call(api, 0, json!({ "TimeoutMs": 10_000, "Topics": [] }))
-            .call(api, 0, json!({ "TimeoutMs": 10_000, "Topics": [{ "Name": "%T-a", "PartitionIndexes": [0, 1, 9] }] }))
-            .call(api, 0, json!({ "TimeoutMs": 10_000, "Topics": [{ "Name": "%T-none", "PartitionIndexes": [0] }] })),
+            .call(api, 0, request(Value::Null))
+            .call(api, 0, request(json!([])))
+            .call(api, 0, request(json!([{ "Name": "%T-a", "PartitionIndexes": [0, 1, 9] }])))
+            .call(api, 0, request(json!([{ "Name": "%T-none", "PartitionIndexes": [0] }]))),
     );
 }

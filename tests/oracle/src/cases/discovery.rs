@@ -2,10 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::script::{Script, Step, call};
-
-const UNKNOWN_ID: &str = "00112233445566778899aabbccddeeff";
-const ZERO_ID: &str = "00000000000000000000000000000000";
+use super::{UNKNOWN_ID, ZERO_ID};
+use crate::script::{RAW_CORRELATION_ID, Script, Step, call};
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     api_versions(scripts);
@@ -30,7 +28,8 @@ fn api_versions(scripts: &mut Vec<Script>) {
             body,
         ));
     }
-    for (name, software, number) in [
+
+    for (name, software, software_version) in [
         ("empty-name", "", "1"),
         ("empty-version", "oracle", ""),
         ("odd-name", "or acle!", "1"),
@@ -40,49 +39,47 @@ fn api_versions(scripts: &mut Vec<Script>) {
         scripts.push(Script::new(format!("apiversions/software-{name}")).call(
             "ApiVersions",
             3,
-            json!({ "ClientSoftwareName": software, "ClientSoftwareVersion": number }),
+            json!({ "ClientSoftwareName": software, "ClientSoftwareVersion": software_version }),
         ));
     }
+
     // The request names the intended cluster and node, either both or neither.
-    let whom = |cluster: Value, node: i32| {
+    let request_for = |cluster: Value, node: i32| {
         json!({ "ClientSoftwareName": "oracle", "ClientSoftwareVersion": "1.0",
             "ClusterId": cluster, "NodeId": node })
     };
-    let ours = json!("$cluster");
+    let our_cluster = json!("$cluster");
     for (name, cluster, node) in [
-        ("this-one", ours.clone(), 1),
-        ("another-node", ours.clone(), 2),
+        ("this-one", our_cluster.clone(), 1),
+        ("another-node", our_cluster.clone(), 2),
         ("another-cluster", json!("another"), 1),
         ("an-empty-cluster", json!(""), 1),
-        ("only-the-cluster", ours.clone(), -1),
+        ("only-the-cluster", our_cluster.clone(), -1),
         ("only-the-node", Value::Null, 1),
-        ("a-negative-node", ours, -2),
+        ("a-negative-node", our_cluster, -2),
         ("nobody", Value::Null, -1),
     ] {
         scripts.push(
             Script::new(format!("apiversions/meant-{name}"))
-                .quiet("Metadata", 12, json!({ "Topics": [] }))
+                .setup("Metadata", 12, json!({ "Topics": [] }))
                 .capture("cluster", "/ClusterId")
-                .call("ApiVersions", 5, whom(cluster, node))
+                .call("ApiVersions", 5, request_for(cluster, node))
                 // A client that names the wrong target gets an error, and the connection stays
                 // usable.
                 .call("DescribeCluster", 0, json!({})),
         );
     }
+
     // A version beyond every known one is answered in version 0 with error 35 and the ranges.
-    let mut frame = Vec::new();
-    for part in [&[0, 18, 0, 99][..], &[1, 2, 3, 4], &[0, 1, b'o'], &[0, 2, b'x', 2, b'y', 0]] {
-        frame.extend_from_slice(part);
-    }
-    let mut raw = u32::try_from(frame.len()).unwrap_or(0).to_be_bytes().to_vec();
-    raw.extend_from_slice(&frame);
+    let mut request = header(18, 99);
+    request.extend_from_slice(&[0, 2, b'x', 2, b'y', 0]);
     scripts.push(
         Script::new("apiversions/unsupported-version")
-            .step(Step::Raw(raw, Some(("ApiVersions".to_owned(), 0)))),
+            .step(Step::Raw(framed(&request), Some(("ApiVersions".to_owned(), 0)))),
     );
 }
 
-fn topics_of(version: i16, names: &[&str]) -> Value {
+fn metadata_request(version: i16, names: &[&str]) -> Value {
     let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
     let mut body = json!({ "Topics": topics });
     if version >= 4 {
@@ -97,34 +94,39 @@ fn metadata(scripts: &mut Vec<Script>) {
             .only_own()
             .topic("a", 3, &[])
             .topic("b", 1, &[])
-            .call("Metadata", version, topics_of(version, &["%T-a"]))
-            .call("Metadata", version, topics_of(version, &["%T-b", "%T-a"]))
-            .call("Metadata", version, topics_of(version, &["%T-a", "%T-a"]));
+            .call("Metadata", version, metadata_request(version, &["%T-a"]))
+            .call("Metadata", version, metadata_request(version, &["%T-b", "%T-a"]))
+            .call("Metadata", version, metadata_request(version, &["%T-a", "%T-a"]));
+
         // In version 0 an empty list means all topics, later it means none and null means all.
-        script = script.call("Metadata", version, topics_of(version, &[]));
+        script = script.call("Metadata", version, metadata_request(version, &[]));
         if version >= 1 {
-            let mut body = topics_of(version, &[]);
+            let mut body = metadata_request(version, &[]);
             body["Topics"] = Value::Null;
             script = script.call("Metadata", version, body);
         }
+
         if version >= 4 {
-            script = script.call("Metadata", version, topics_of(version, &["%T-none"])).call(
-                "Metadata",
-                version,
-                topics_of(version, &["%T-none", "%T-a", "bad name!"]),
-            );
+            script =
+                script.call("Metadata", version, metadata_request(version, &["%T-none"])).call(
+                    "Metadata",
+                    version,
+                    metadata_request(version, &["%T-none", "%T-a", "bad name!"]),
+                );
         }
+
         if version >= 8 {
-            let mut body = topics_of(version, &["%T-a"]);
+            let mut body = metadata_request(version, &["%T-a"]);
             body["IncludeTopicAuthorizedOperations"] = json!(true);
             if version <= 10 {
                 body["IncludeClusterAuthorizedOperations"] = json!(true);
             }
             script = script.call("Metadata", version, body);
         }
+
         if version >= 12 {
             let by_id = |id: &str, name: Value| {
-                let mut body = topics_of(version, &[]);
+                let mut body = metadata_request(version, &[]);
                 body["Topics"] = json!([{ "TopicId": id, "Name": name }]);
                 body
             };
@@ -142,31 +144,35 @@ fn metadata_edges(scripts: &mut Vec<Script>) {
     let names = ["", ".", "..", "a b", "a/b", "é", "a:b", "__consumer_offsets_", "A.b_c-9"];
     let mut script = Script::new("metadata/invalid-names").only_own();
     for name in names {
-        script = script.call("Metadata", 12, topics_of(12, &[name]));
+        script = script.call("Metadata", 12, metadata_request(12, &[name]));
     }
     let long = "x".repeat(250);
-    script = script.call("Metadata", 12, topics_of(12, &[long.as_str()]));
+    script = script.call("Metadata", 12, metadata_request(12, &[long.as_str()]));
     scripts.push(script);
 
     // Metadata auto-creates the topic, which appears shortly after the first response.
     for version in [1_i16, 4, 9, 12] {
-        let mut body = topics_of(version, &["%T-auto"]);
+        let mut body = metadata_request(version, &["%T-auto"]);
         if version >= 4 {
             body["AllowAutoTopicCreation"] = json!(true);
         }
         scripts.push(
             Script::new(format!("metadata/auto-create-v{version}"))
-                .owns("auto")
+                .owns_topic("auto")
                 .call("Metadata", version, body.clone())
-                .ready("auto", 0)
+                .wait_for_topic("auto", 0)
                 .call("Metadata", version, body),
         );
     }
-    let mut odd = topics_of(12, &["%T-a b", "%T-ok"]);
-    odd["AllowAutoTopicCreation"] = json!(true);
+
+    let mut body = metadata_request(12, &["%T-a b", "%T-ok"]);
+    body["AllowAutoTopicCreation"] = json!(true);
     scripts.push(
-        Script::new("metadata/auto-create-invalid-name").owns("ok").call("Metadata", 12, odd),
+        Script::new("metadata/auto-create-invalid-name")
+            .owns_topic("ok")
+            .call("Metadata", 12, body),
     );
+
     scripts.push(Script::new("metadata/id-of-a-topic-in-a-version-without-lookup").call(
         "Metadata",
         10,
@@ -184,6 +190,7 @@ fn cluster(scripts: &mut Vec<Script>) {
             version,
             json!({ "IncludeClusterAuthorizedOperations": true }),
         );
+
         if version >= 1 {
             for endpoint in [0, 1, 2, 7] {
                 script =
@@ -201,73 +208,83 @@ fn cluster(scripts: &mut Vec<Script>) {
 /// Checks that every connection sees the same metadata, whichever thread serves it.
 fn connections(scripts: &mut Vec<Script>) {
     let mut script = Script::new("cluster/every-connection").topic("a", 2, &[]);
-    for number in 1..=8 {
+    for connection in 1..=8 {
         script = script
-            .send(number, "DescribeCluster", 1, json!({}))
-            .receive(number, &[])
-            .send(number, "Metadata", 12, topics_of(12, &["%T-a"]))
-            .receive(number, &[]);
+            .send(connection, "DescribeCluster", 1, json!({}))
+            .receive(connection, &[])
+            .send(connection, "Metadata", 12, metadata_request(12, &["%T-a"]))
+            .receive(connection, &[]);
     }
     scripts.push(script);
 }
 
+/// Builds a DescribeTopicPartitions request. A null `cursor` is omitted.
+pub(super) fn page_request(names: &[&str], limit: i32, cursor: Value) -> Value {
+    let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
+    let mut body = json!({ "Topics": topics, "ResponsePartitionLimit": limit });
+    if !cursor.is_null() {
+        body["Cursor"] = cursor;
+    }
+    body
+}
+
+pub(super) fn cursor(topic: &str, partition: i32) -> Value {
+    json!({ "TopicName": topic, "PartitionIndex": partition })
+}
+
 fn topic_partitions(scripts: &mut Vec<Script>) {
-    let request = |names: &[&str], limit: i32, cursor: Value| {
-        let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
-        let mut body = json!({ "Topics": topics, "ResponsePartitionLimit": limit });
-        if !cursor.is_null() {
-            body["Cursor"] = cursor;
-        }
-        body
-    };
-    let cursor =
-        |topic: &str, partition: i32| json!({ "TopicName": topic, "PartitionIndex": partition });
     let api = "DescribeTopicPartitions";
+
     scripts.push(
         Script::new("topicpartitions/v0")
             .only_own()
             .topic("a", 4, &[])
             .topic("b", 2, &[])
-            .call(api, 0, request(&["%T-a"], 2000, Value::Null))
-            .call(api, 0, request(&["%T-b", "%T-a"], 2000, Value::Null))
-            .call(api, 0, request(&["%T-a", "%T-b"], 3, Value::Null))
-            .call(api, 0, request(&["%T-a", "%T-b"], 3, cursor("%T-a", 3)))
-            .call(api, 0, request(&["%T-a", "%T-b"], 3, cursor("%T-b", 1)))
-            .call(api, 0, request(&["%T-a", "%T-b"], 4, Value::Null))
-            .call(api, 0, request(&["%T-none"], 2000, Value::Null))
-            .call(api, 0, request(&["%T-none", "%T-a"], 2000, Value::Null))
-            .call(api, 0, request(&["%T-a"], 0, Value::Null))
-            .call(api, 0, request(&["%T-a"], -1, Value::Null))
-            .call(api, 0, request(&["%T-a"], 10, cursor("%T-a", -1)))
-            .call(api, 0, request(&["%T-a"], 10, cursor("%T-a", 99)))
-            .call(api, 0, request(&["%T-a"], 10, cursor("%T-zzz", 0)))
-            .call(api, 0, request(&["bad name"], 10, Value::Null)),
+            .call(api, 0, page_request(&["%T-a"], 2000, Value::Null))
+            .call(api, 0, page_request(&["%T-b", "%T-a"], 2000, Value::Null))
+            .call(api, 0, page_request(&["%T-a", "%T-b"], 3, Value::Null))
+            .call(api, 0, page_request(&["%T-a", "%T-b"], 3, cursor("%T-a", 3)))
+            .call(api, 0, page_request(&["%T-a", "%T-b"], 3, cursor("%T-b", 1)))
+            .call(api, 0, page_request(&["%T-a", "%T-b"], 4, Value::Null))
+            .call(api, 0, page_request(&["%T-none"], 2000, Value::Null))
+            .call(api, 0, page_request(&["%T-none", "%T-a"], 2000, Value::Null))
+            .call(api, 0, page_request(&["%T-a"], 0, Value::Null))
+            .call(api, 0, page_request(&["%T-a"], -1, Value::Null))
+            .call(api, 0, page_request(&["%T-a"], 10, cursor("%T-a", -1)))
+            .call(api, 0, page_request(&["%T-a"], 10, cursor("%T-a", 99)))
+            .call(api, 0, page_request(&["%T-a"], 10, cursor("%T-zzz", 0)))
+            .call(api, 0, page_request(&["bad name"], 10, Value::Null)),
     );
+}
+
+/// Encodes the header of a raw request, with the client ID `o`.
+fn header(api_key: i16, version: i16) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    bytes.extend_from_slice(&api_key.to_be_bytes());
+    bytes.extend_from_slice(&version.to_be_bytes());
+    bytes.extend_from_slice(&RAW_CORRELATION_ID.to_be_bytes());
+    bytes.extend_from_slice(&[0, 1, b'o']);
+    bytes
+}
+
+/// Prefixes a payload with its length.
+fn framed(payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).expect("raw requests are short");
+    [&length.to_be_bytes(), payload].concat()
 }
 
 /// Sends malformed frames. It records whether the broker responds or disconnects, and that it keeps
 /// serving.
 fn frames(scripts: &mut Vec<Script>) {
-    let header = |key: i16, version: i16| {
-        let mut bytes = Vec::new();
-        bytes.extend_from_slice(&key.to_be_bytes());
-        bytes.extend_from_slice(&version.to_be_bytes());
-        bytes.extend_from_slice(&[1, 2, 3, 4, 0, 1, b'o']);
-        bytes
-    };
-    let framed = |payload: &[u8]| {
-        let mut bytes = u32::try_from(payload.len()).unwrap_or(0).to_be_bytes().to_vec();
-        bytes.extend_from_slice(payload);
-        bytes
-    };
-    let mut metadata_truncation = header(3, 9);
-    metadata_truncation.extend_from_slice(&[0, 200]);
-    let mut metadata_more = header(3, 1);
-    metadata_more.extend_from_slice(&[0, 0, 0, 0, 9, 9, 9]);
+    let mut truncated = header(3, 9);
+    truncated.extend_from_slice(&[0, 200]);
+    let mut trailing_bytes = header(3, 1);
+    trailing_bytes.extend_from_slice(&[0, 0, 0, 0, 9, 9, 9]);
     let mut huge_count = header(3, 1);
     huge_count.extend_from_slice(&[0x7f, 0xff, 0xff, 0xff]);
     let mut negative_count = header(3, 0);
     negative_count.extend_from_slice(&[0xff, 0xff, 0xff, 0xfe]);
+
     let frames: [(&str, Vec<u8>); 11] = [
         ("negative-length", vec![0xff, 0xff, 0xff, 0xff]),
         ("length-zero", vec![0, 0, 0, 0]),
@@ -276,8 +293,8 @@ fn frames(scripts: &mut Vec<Script>) {
         ("negative-api", framed(&header(-1, 0))),
         ("metadata-version-too-new", framed(&header(3, 99))),
         ("fetch-version-too-old", framed(&header(1, 3))),
-        ("metadata-cut-short", framed(&metadata_truncation)),
-        ("metadata-bytes-left-over", framed(&metadata_more)),
+        ("metadata-cut-short", framed(&truncated)),
+        ("metadata-bytes-left-over", framed(&trailing_bytes)),
         ("metadata-count-too-large", framed(&huge_count)),
         ("metadata-count-negative", framed(&negative_count)),
     ];
@@ -288,6 +305,7 @@ fn frames(scripts: &mut Vec<Script>) {
                 .call("Metadata", 1, json!({ "Topics": [] })),
         );
     }
+
     for version in [0_i16, 1, 2] {
         let mut bytes = header(0, version);
         bytes.extend_from_slice(&[0, 1, 0, 0, 0, 100, 0, 0, 0, 0]);
@@ -295,6 +313,7 @@ fn frames(scripts: &mut Vec<Script>) {
             Script::new(format!("frames/produce-v{version}")).step(Step::Raw(framed(&bytes), None)),
         );
     }
+
     let calls = vec![
         call("Metadata", 12, json!({ "Topics": [] })),
         call("DescribeCluster", 0, json!({})),

@@ -3,15 +3,13 @@
 
 use serde_json::{Value, json};
 
-use super::{batch, produce, with};
+use super::discovery::{cursor, page_request};
+use super::quotas::{component, remove, set};
+use super::{
+    APPEND, BROKER, BROKER_LOGGER, CLIENT_METRICS, DELETE, GROUP, SET, TOPIC, UNKNOWN_ID, ZERO_ID,
+    batch, config_change, produce, with,
+};
 use crate::script::Script;
-
-const UNKNOWN_ID: &str = "00112233445566778899aabbccddeeff";
-const ZERO_ID: &str = "00000000000000000000000000000000";
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 0..=6 {
@@ -21,10 +19,10 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
         scripts.push(deletions(version));
     }
     for version in 1..=4 {
-        scripts.push(described_twice(version));
+        scripts.push(describe_configs(version));
     }
     for version in 0..=2 {
-        scripts.push(replaced(version));
+        scripts.push(alter_configs(version));
         scripts.push(elections(version));
     }
     for version in 1..=5 {
@@ -42,10 +40,11 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 1..=3 {
         scripts.push(acl_kinds(version));
     }
+
     scripts.push(producers());
     scripts.push(topic_partitions());
     scripts.push(scram());
-    scripts.push(blanks());
+    scripts.push(whitespace_in_configs());
 }
 
 fn coordinators(version: i16) -> Script {
@@ -55,15 +54,19 @@ fn coordinators(version: i16) -> Script {
         1..=3 => json!({ "Key": key, "KeyType": kind }),
         _ => json!({ "CoordinatorKeys": [key, key], "KeyType": kind }),
     };
+
     let script = script.call("FindCoordinator", version, request(json!("%T-g"), 0));
     if version == 0 {
         return script;
     }
-    // Share groups' keys are group:topic id:partition.
-    ["%T-g:", "::", "%T-g:AAAAAAAAAAAAAAAAAAAAAQ:x", "%T-g:AAAAAAAAAAAAAAAAAAAAAQ:-1"]
-        .into_iter()
-        .fold(script, |script, key| script.call("FindCoordinator", version, request(json!(key), 2)))
-        .call("FindCoordinator", version, request(json!("%T-g"), 127))
+
+    // A share group's key has the form `group:topic id:partition`.
+    let keys = ["%T-g:", "::", "%T-g:AAAAAAAAAAAAAAAAAAAAAQ:x", "%T-g:AAAAAAAAAAAAAAAAAAAAAQ:-1"];
+    script.call_each("FindCoordinator", version, keys.map(|key| request(json!(key), 2))).call(
+        "FindCoordinator",
+        version,
+        request(json!("%T-g"), 127),
+    )
 }
 
 fn deletions(version: i16) -> Script {
@@ -75,34 +78,37 @@ fn deletions(version: i16) -> Script {
             .call("DeleteTopics", version, names(json!(["%T-a", "%T-none", "%T-a"])))
             .call("DeleteTopics", version, names(json!(["%T-a"])));
     }
+
     let topic = |id: &str, name: Value| json!({ "TopicId": id, "Name": name });
     let topics = |topics: Value| json!({ "Topics": topics, "TimeoutMs": 30_000 });
-    let (named, by_id) = (topic(ZERO_ID, json!("%T-a")), topic("$a", Value::Null));
+    let by_name = topic(ZERO_ID, json!("%T-a"));
+    let by_id = topic("$a", Value::Null);
     let unknown = topic(UNKNOWN_ID, Value::Null);
-    [
+
+    let lists = [
         json!([unknown, unknown]),
         json!([by_id, by_id]),
-        json!([named, by_id]),
+        json!([by_name, by_id]),
         json!([topic(UNKNOWN_ID, json!("%T-a"))]),
-        json!([unknown, named]),
-    ]
-    .into_iter()
-    .fold(script, |script, list| script.call("DeleteTopics", version, topics(list)))
+        json!([unknown, by_name]),
+    ];
+    script.call_each("DeleteTopics", version, lists.map(topics))
 }
 
 fn resource(kind: i8, name: &str, keys: Value) -> Value {
     json!({ "ResourceType": kind, "ResourceName": name, "ConfigurationKeys": keys })
 }
 
-fn described_twice(version: i16) -> Script {
-    let one = resource(TOPIC, "%T-a", json!(["retention.ms"]));
-    let other = resource(TOPIC, "%T-a", json!(["segment.ms"]));
+fn describe_configs(version: i16) -> Script {
+    let retention = resource(TOPIC, "%T-a", json!(["retention.ms"]));
+    let segment = resource(TOPIC, "%T-a", json!(["segment.ms"]));
     let request = |resources: Value| json!({ "Resources": resources, "IncludeSynonyms": true });
+
     let mut script =
         Script::new(format!("configs/repeated-v{version}")).topic("a", 1, &[("retention.ms", "5")]);
     for resources in [
-        json!([one, one]),
-        json!([one, other]),
+        json!([retention, retention]),
+        json!([retention, segment]),
         json!([resource(TOPIC, "%T-a", json!(["retention.ms", "retention.ms"]))]),
         json!([resource(TOPIC, "%T-a", json!([""]))]),
         json!([resource(BROKER, "1", json!([]))]),
@@ -112,31 +118,35 @@ fn described_twice(version: i16) -> Script {
         json!([resource(GROUP, "", json!([]))]),
         json!([resource(CLIENT_METRICS, "%T-m", json!([]))]),
         json!([resource(CLIENT_METRICS, "", json!([]))]),
-        json!([resource(8, "", json!([])), resource(8, "77", json!([]))]),
+        json!([resource(BROKER_LOGGER, "", json!([])), resource(BROKER_LOGGER, "77", json!([]))]),
     ] {
         script = script.call("DescribeConfigs", version, request(resources));
     }
     script
 }
 
-fn replaced(version: i16) -> Script {
+fn alter_configs(version: i16) -> Script {
     let api = "AlterConfigs";
     let resource = |kind: i8, name: &str, key: &str, value: &str| {
         json!({ "ResourceType": kind, "ResourceName": name,
             "Configs": [{ "Name": key, "Value": value }] })
     };
-    let request =
-        |resources: Value, only: bool| json!({ "Resources": resources, "ValidateOnly": only });
-    let one = resource(TOPIC, "%T-a", "retention.ms", "5");
-    let twice = json!([{ "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [
+    let request = |resources: Value, validate_only: bool| {
+        json!({ "Resources": resources,
+            "ValidateOnly": validate_only })
+    };
+    let retention = resource(TOPIC, "%T-a", "retention.ms", "5");
+    let repeated_key = json!([{ "ResourceType": TOPIC, "ResourceName": "%T-a", "Configs": [
         { "Name": "retention.ms", "Value": "1" }, { "Name": "retention.ms", "Value": "2" }] }]);
-    let shown = json!({ "Resources": [{ "ResourceType": TOPIC, "ResourceName": "%T-a",
+    let describe = json!({ "Resources": [{ "ResourceType": TOPIC, "ResourceName": "%T-a",
         "ConfigurationKeys": ["retention.ms"] }] });
+
     let mut script = Script::new(format!("configs/replaced-v{version}"))
         .topic("a", 1, &[])
-        .call(api, version, request(json!([one, one]), false))
-        .call(api, version, request(twice, false))
-        .call("DescribeConfigs", 4, shown.clone());
+        .call(api, version, request(json!([retention, retention]), false))
+        .call(api, version, request(repeated_key, false))
+        .call("DescribeConfigs", 4, describe.clone());
+
     for (kind, name, key, value) in [
         (TOPIC, "%T-a", "", "1"),
         (GROUP, "%T-g", "consumer.session.timeout.ms", "50000"),
@@ -145,14 +155,15 @@ fn replaced(version: i16) -> Script {
         (CLIENT_METRICS, "%T-m", "interval.ms", "1000"),
         (CLIENT_METRICS, "%T-m", "interval.ms", "x"),
         (CLIENT_METRICS, "", "interval.ms", "1000"),
-        (8, "1", "kafka", "INFO"),
+        (BROKER_LOGGER, "1", "kafka", "INFO"),
         (0, "x", "retention.ms", "1"),
     ] {
         script =
             script.call(api, version, request(json!([resource(kind, name, key, value)]), true));
     }
-    let some = json!([resource(TOPIC, "%T-none", "retention.ms", "1"), one]);
-    script.call(api, version, request(some, false)).call("DescribeConfigs", 4, shown)
+
+    let partly_valid = json!([resource(TOPIC, "%T-none", "retention.ms", "1"), retention]);
+    script.call(api, version, request(partly_valid, false)).call("DescribeConfigs", 4, describe)
 }
 
 fn elections(version: i16) -> Script {
@@ -165,6 +176,7 @@ fn elections(version: i16) -> Script {
         body
     };
     let topic = |name: &str, partitions: Value| json!({ "Topic": name, "Partitions": partitions });
+
     let mut script =
         Script::new(format!("admin/elections-v{version}")).only_own().topic("a", 2, &[]);
     for topics in [
@@ -186,7 +198,7 @@ fn log_dirs(version: i16) -> Script {
     let mut script = Script::new(format!("logdirs/edges-v{version}"))
         .only_own()
         .topic("a", 2, &[])
-        .quiet("Produce", 9, produce(9, 0, 1, &json!([batch(&["a"])])));
+        .setup("Produce", 9, produce(9, 0, 1, &json!([batch(&["a"])])));
     for topics in [
         json!([topic("%T-a", json!([]))]),
         json!([topic("%T-a", json!([0, 0]))]),
@@ -200,11 +212,17 @@ fn log_dirs(version: i16) -> Script {
 
 fn group_configs(version: i16) -> Script {
     let api = "IncrementalAlterConfigs";
-    let change = |name: &str, op: i8, value: Value| json!({ "Name": name, "ConfigOperation": op, "Value": value });
-    let resource = |kind: i8, name: &str, configs: Value| json!({ "ResourceType": kind, "ResourceName": name, "Configs": configs });
-    let request =
-        |resources: Value, only: bool| json!({ "Resources": resources, "ValidateOnly": only });
-    let timeout = change("consumer.session.timeout.ms", 0, json!("50000"));
+    let resource = |kind: i8, name: &str, configs: Value| {
+        json!({ "ResourceType": kind, "ResourceName": name,
+            "Configs": configs })
+    };
+    let single = |kind, name, change: Value| json!([resource(kind, name, json!([change]))]);
+    let request = |resources: Value, validate_only: bool| {
+        json!({ "Resources": resources,
+            "ValidateOnly": validate_only })
+    };
+    let timeout = config_change("consumer.session.timeout.ms", SET, json!("50000"));
+
     let mut script = Script::new(format!("resources/validated-v{version}"));
     for resources in [
         json!([resource(GROUP, "%T-g", json!([timeout]))]),
@@ -213,59 +231,58 @@ fn group_configs(version: i16) -> Script {
             resource(GROUP, "%T-g", json!([timeout]))
         ]),
         json!([resource(GROUP, "%T-g", json!([timeout, timeout]))]),
-        json!([resource(
-            GROUP,
-            "%T-g",
-            json!([change("consumer.session.timeout.ms", 2, json!("1"))])
-        )]),
-        json!([resource(GROUP, "%T-g", json!([change("no.such", 1, Value::Null)]))]),
+        single(GROUP, "%T-g", config_change("consumer.session.timeout.ms", APPEND, json!("1"))),
+        single(GROUP, "%T-g", config_change("no.such", DELETE, Value::Null)),
         json!([resource(GROUP, "%T-g", json!([]))]),
-        json!([resource(CLIENT_METRICS, "%T-m", json!([change("metrics", 2, json!("a"))]))]),
-        json!([resource(CLIENT_METRICS, "%T-m", json!([change("metrics", 0, Value::Null)]))]),
-        json!([resource(CLIENT_METRICS, "%T-m", json!([change("no.such", 1, Value::Null)]))]),
+        single(CLIENT_METRICS, "%T-m", config_change("metrics", APPEND, json!("a"))),
+        single(CLIENT_METRICS, "%T-m", config_change("metrics", SET, Value::Null)),
+        single(CLIENT_METRICS, "%T-m", config_change("no.such", DELETE, Value::Null)),
         json!([resource(CLIENT_METRICS, "%T-m", json!([]))]),
-        json!([resource(BROKER, "1", json!([change("log.retention.ms", 0, json!("x"))]))]),
+        single(BROKER, "1", config_change("log.retention.ms", SET, json!("x"))),
         json!([resource(BROKER, "1", json!([]))]),
-        json!([resource(8, "1", json!([change("no.such.logger", 0, json!("INFO"))]))]),
-        json!([resource(8, "1", json!([change("root", 0, json!("LOUD"))]))]),
-        json!([resource(8, "77", json!([change("root", 0, json!("INFO"))]))]),
+        single(BROKER_LOGGER, "1", config_change("no.such.logger", SET, json!("INFO"))),
+        single(BROKER_LOGGER, "1", config_change("root", SET, json!("LOUD"))),
+        single(BROKER_LOGGER, "77", config_change("root", SET, json!("INFO"))),
         json!([resource(0, "x", json!([timeout]))]),
     ] {
         script = script.call(api, version, request(resources, true));
     }
-    let shown = json!({ "Resources": [{ "ResourceType": GROUP, "ResourceName": "%T-g",
+
+    let describe = json!({ "Resources": [{ "ResourceType": GROUP, "ResourceName": "%T-g",
         "ConfigurationKeys": ["consumer.session.timeout.ms"] }] });
-    script.call("DescribeConfigs", 4, shown)
+    script.call("DescribeConfigs", 4, describe)
 }
 
 fn quota_filters(version: i16) -> Script {
     let api = "DescribeClientQuotas";
-    let part = |kind: &str, matches: i8, name: Option<&str>| json!({ "EntityType": kind, "MatchType": matches, "Match": name });
     let mut script = Script::new(format!("quotas/all-filters-v{version}"));
     let kinds = ["user", "client-id", "ip"];
     for strict in [false, true] {
-        let request = |parts: Value| json!({ "Components": parts, "Strict": strict });
+        let request = |components: Value| json!({ "Components": components, "Strict": strict });
         for kind in kinds {
-            for (matches, name) in [(0, Some("%T-none")), (0, Some("")), (1, None), (2, None)] {
-                let parts = json!([part(kind, matches, name)]);
-                script = script.call(api, version, request(parts));
+            for (match_type, name) in [(0, Some("%T-none")), (0, Some("")), (1, None), (2, None)] {
+                let components = json!([component(kind, match_type, name)]);
+                script = script.call(api, version, request(components));
             }
         }
-        for (one, other) in
+
+        for (first, second) in
             [("user", "client-id"), ("user", "ip"), ("client-id", "ip"), ("ip", "ip")]
         {
-            let parts = json!([part(one, 2, None), part(other, 2, None)]);
-            script = script.call(api, version, request(parts));
+            let components = json!([component(first, 2, None), component(second, 2, None)]);
+            script = script.call(api, version, request(components));
         }
-        let parts = json!([part("user", 2, None), part("client-id", 2, None), part("ip", 2, None)]);
-        script = script.call(api, version, request(parts)).call(api, version, request(json!([])));
+        let components = json!([
+            component("user", 2, None),
+            component("client-id", 2, None),
+            component("ip", 2, None)
+        ]);
+        script =
+            script.call(api, version, request(components)).call(api, version, request(json!([])));
     }
+
     // This covers every entity type, both default and named, with each key that it accepts.
-    let (rate, gone) = (
-        |key: &str| json!([{ "Key": key, "Value": 9e8, "Remove": false }]),
-        |key: &str| json!([{ "Key": key, "Value": 0.0, "Remove": true }]),
-    );
-    let sets: [(Value, &str); 4] = [
+    let quotas: [(Value, &str); 4] = [
         (json!([{ "EntityType": "user", "EntityName": null }]), "request_percentage"),
         (json!([{ "EntityType": "client-id", "EntityName": null }]), "controller_mutation_rate"),
         (
@@ -275,24 +292,29 @@ fn quota_filters(version: i16) -> Script {
         ),
         (json!([{ "EntityType": "ip", "EntityName": "::1" }]), "connection_creation_rate"),
     ];
-    let alter = |entity: &Value, ops: Value| json!({ "Entries": [{ "Entity": entity, "Ops": ops }], "ValidateOnly": false });
-    for (entity, key) in &sets {
-        script = script.call("AlterClientQuotas", version, alter(entity, rate(key)));
+    let alter = |entity: &Value, ops: Value| {
+        json!({ "Entries": [{ "Entity": entity, "Ops": ops }],
+            "ValidateOnly": false })
+    };
+    for (entity, key) in &quotas {
+        script = script.call("AlterClientQuotas", version, alter(entity, json!([set(key, 9e8)])));
     }
-    for parts in [
-        json!([part("user", 1, None)]),
-        json!([part("client-id", 1, None)]),
-        json!([part("user", 1, None), part("client-id", 1, None)]),
-        json!([part("ip", 0, Some("::1"))]),
+
+    for components in [
+        json!([component("user", 1, None)]),
+        json!([component("client-id", 1, None)]),
+        json!([component("user", 1, None), component("client-id", 1, None)]),
+        json!([component("ip", 0, Some("::1"))]),
         json!([]),
     ] {
         for strict in [false, true] {
-            let body = json!({ "Components": parts, "Strict": strict });
+            let body = json!({ "Components": components, "Strict": strict });
             script = script.call(api, version, body);
         }
     }
-    for (entity, key) in &sets {
-        script = script.call("AlterClientQuotas", version, alter(entity, gone(key)));
+
+    for (entity, key) in &quotas {
+        script = script.call("AlterClientQuotas", version, alter(entity, json!([remove(key)])));
     }
     script
 }
@@ -301,14 +323,15 @@ fn config_resources(version: i16) -> Script {
     let api = "ListConfigResources";
     let mut script =
         Script::new(format!("admin/all-config-resources-v{version}")).only_own().topic("a", 1, &[]);
-    let set = |kind: i8, name: &str, key: &str, op: i8, value: Value| {
+    let change = |kind: i8, name: &str, key: &str, operation: i8, value: Value| {
         json!({ "Resources": [{ "ResourceType": kind, "ResourceName": name,
-            "Configs": [{ "Name": key, "ConfigOperation": op, "Value": value }] }] })
+            "Configs": [config_change(key, operation, value)] }] })
     };
     let alter = "IncrementalAlterConfigs";
     script = script
-        .quiet(alter, 1, set(CLIENT_METRICS, "%T-m", "interval.ms", 0, json!("1000")))
-        .quiet(alter, 1, set(GROUP, "%T-g", "consumer.session.timeout.ms", 0, json!("50000")));
+        .setup(alter, 1, change(CLIENT_METRICS, "%T-m", "interval.ms", SET, json!("1000")))
+        .setup(alter, 1, change(GROUP, "%T-g", "consumer.session.timeout.ms", SET, json!("50000")));
+
     if version == 0 {
         script = script.call(api, 0, json!({}));
     } else {
@@ -322,28 +345,33 @@ fn config_resources(version: i16) -> Script {
             script = script.call(api, version, json!({ "ResourceTypes": kinds }));
         }
     }
-    script.quiet(alter, 1, set(CLIENT_METRICS, "%T-m", "interval.ms", 1, Value::Null)).quiet(
-        alter,
-        1,
-        set(GROUP, "%T-g", "consumer.session.timeout.ms", 1, Value::Null),
-    )
+
+    script
+        .setup(alter, 1, change(CLIENT_METRICS, "%T-m", "interval.ms", DELETE, Value::Null))
+        .setup(alter, 1, change(GROUP, "%T-g", "consumer.session.timeout.ms", DELETE, Value::Null))
 }
 
 fn consumer_groups(version: i16) -> Script {
     let request =
         |groups: Value| json!({ "GroupIds": groups, "IncludeAuthorizedOperations": true });
+    let groups = [json!([]), json!(["%T-g", "%T-g"]), json!(["%T-g", "%T-none", ""])];
+
     let script = super::groups::with_coordinator(format!("consumergroups/describe-v{version}"));
-    let api = "ConsumerGroupDescribe";
-    let script = super::groups::joined(script, 3);
-    let script = [json!([]), json!(["%T-g", "%T-g"]), json!(["%T-g", "%T-none", ""])]
-        .into_iter()
-        .fold(script, |script, groups| script.call(api, version, request(groups)));
-    script.call("LeaveGroup", 3, super::groups::leave(3, "$m"))
+    super::groups::join_and_sync(script, 3)
+        .call_each("ConsumerGroupDescribe", version, groups.map(request))
+        .call("LeaveGroup", 3, super::groups::leave(3, "$m"))
 }
 
 fn features(version: i16) -> Script {
-    let update = |name: &str, level: i16, kind: i8| json!({ "Feature": name, "MaxVersionLevel": level, "UpgradeType": kind });
-    let request = |updates: Value, only: bool| json!({ "timeoutMs": 10_000, "FeatureUpdates": updates, "ValidateOnly": only });
+    let update = |name: &str, level: i16, kind: i8| {
+        json!({ "Feature": name, "MaxVersionLevel": level,
+            "UpgradeType": kind })
+    };
+    let request = |updates: Value, validate_only: bool| {
+        json!({ "timeoutMs": 10_000, "FeatureUpdates": updates,
+            "ValidateOnly": validate_only })
+    };
+
     let mut script = Script::new(format!("admin/features-validated-v{version}"));
     for (name, level, kind) in [
         ("group.version", 1, 1),
@@ -365,11 +393,12 @@ fn features(version: i16) -> Script {
             request(json!([update(name, level, kind)]), true),
         );
     }
-    let same = update("group.version", 1, 1);
-    script.call("UpdateFeatures", version, request(json!([same, same]), true)).call(
+
+    let unchanged = update("group.version", 1, 1);
+    script.call("UpdateFeatures", version, request(json!([unchanged, unchanged]), true)).call(
         "UpdateFeatures",
         version,
-        request(json!([same, update("group.version", 0, 2)]), true),
+        request(json!([unchanged, update("group.version", 0, 2)]), true),
     )
 }
 
@@ -384,6 +413,7 @@ fn acl_kinds(version: i16) -> Script {
         json!({ "ResourceType": kind, "ResourceName": "%T-a", "ResourcePatternType": pattern,
             "Principal": principal, "Host": "*", "Operation": 3, "PermissionType": 3 })
     };
+
     let mut script = Script::new(format!("admin/acl-kinds-v{version}"));
     for (kind, pattern, operation, permission) in
         [(0, 1, 1, 1), (99, 1, 1, 1), (2, 0, 1, 1), (2, 3, 0, 1), (2, 3, 3, 0), (2, 3, 3, 3)]
@@ -395,12 +425,14 @@ fn acl_kinds(version: i16) -> Script {
             json!({ "Filters": [filter] }),
         );
     }
+
     for (kind, pattern, principal) in
         [(0, 3, "User:x"), (99, 3, "User:x"), (2, 1, "User:x"), (2, 3, "nobody"), (2, 4, "")]
     {
         let body = json!({ "Creations": [creation(kind, pattern, principal)] });
         script = script.call("CreateAcls", version, body);
     }
+
     script.call("CreateAcls", version, json!({ "Creations": [] })).call(
         "DeleteAcls",
         version,
@@ -411,15 +443,16 @@ fn acl_kinds(version: i16) -> Script {
 fn producers() -> Script {
     let topic =
         |name: &str, partitions: Value| json!({ "Name": name, "PartitionIndexes": partitions });
-    let put = json!([with(
+    let records = json!([with(
         batch(&["x"]),
         &json!({ "producer_id": 940_000, "producer_epoch": 2, "base_sequence": 0 })
     )]);
-    let mut script = Script::new("producerids/described").topic("a", 2, &[]).quiet(
+    let mut script = Script::new("producerids/described").topic("a", 2, &[]).setup(
         "Produce",
         9,
-        produce(9, 0, -1, &put),
+        produce(9, 0, -1, &records),
     );
+
     for topics in [
         json!([]),
         json!([topic("%T-a", json!([]))]),
@@ -435,40 +468,26 @@ fn producers() -> Script {
 
 fn topic_partitions() -> Script {
     let api = "DescribeTopicPartitions";
-    let request = |names: &[&str], limit: i32, cursor: Value| {
-        let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
-        let mut body = json!({ "Topics": topics, "ResponsePartitionLimit": limit });
-        if !cursor.is_null() {
-            body["Cursor"] = cursor;
-        }
-        body
-    };
-    let at =
-        |topic: &str, partition: i32| json!({ "TopicName": topic, "PartitionIndex": partition });
     Script::new("topicpartitions/edges-v0")
         .only_own()
         .topic("a", 2, &[])
-        .call(api, 0, request(&["%T-a", "%T-a"], 2000, Value::Null))
-        .call(api, 0, request(&["", "%T-a"], 2000, Value::Null))
-        .call(api, 0, request(&["%T-none", "%T-a", "%T-zzz"], 1, Value::Null))
-        .call(api, 0, request(&["%T-a"], 1, at("", 0)))
-        .call(api, 0, request(&["%T-a"], 1, at("%T-a", 2)))
-        .call(api, 0, request(&["%T-a"], 1, at("%T-a", 1)))
-        .call(api, 0, request(&["%T-a"], i32::MAX, Value::Null))
-        .call(api, 0, request(&["%T-a"], i32::MIN, Value::Null))
+        .call(api, 0, page_request(&["%T-a", "%T-a"], 2000, Value::Null))
+        .call(api, 0, page_request(&["", "%T-a"], 2000, Value::Null))
+        .call(api, 0, page_request(&["%T-none", "%T-a", "%T-zzz"], 1, Value::Null))
+        .call(api, 0, page_request(&["%T-a"], 1, cursor("", 0)))
+        .call(api, 0, page_request(&["%T-a"], 1, cursor("%T-a", 2)))
+        .call(api, 0, page_request(&["%T-a"], 1, cursor("%T-a", 1)))
+        .call(api, 0, page_request(&["%T-a"], i32::MAX, Value::Null))
+        .call(api, 0, page_request(&["%T-a"], i32::MIN, Value::Null))
 }
 
 fn scram() -> Script {
-    let script = Script::new("admin/scram-edges-v0");
-    [json!([]), json!([{ "Name": "" }, { "Name": "" }])]
-        .into_iter()
-        .fold(script, |script, users| {
-            script.call("DescribeUserScramCredentials", 0, json!({ "Users": users }))
-        })
+    let requests = [json!({ "Users": [] }), json!({ "Users": [{ "Name": "" }, { "Name": "" }] })];
+    Script::new("admin/scram-edges-v0").call_each("DescribeUserScramCredentials", 0, requests)
 }
 
 /// Checks how values with surrounding whitespace are reported at creation and afterwards.
-fn blanks() -> Script {
+fn whitespace_in_configs() -> Script {
     let configs = json!([
         { "Name": "retention.ms", "Value": " 7 " },
         { "Name": "cleanup.policy", "Value": " compact , delete" },
@@ -478,10 +497,11 @@ fn blanks() -> Script {
     let mut topic = json!({ "Name": "%T-b", "NumPartitions": 1, "ReplicationFactor": 1 });
     topic["Configs"] = configs;
     let keys = json!(["retention.ms", "cleanup.policy", "compression.type", "preallocate"]);
-    let shown = json!({ "Resources": [resource(TOPIC, "%T-b", keys)], "IncludeSynonyms": true });
+    let describe = json!({ "Resources": [resource(TOPIC, "%T-b", keys)], "IncludeSynonyms": true });
+
     Script::new("configs/blanks")
-        .owns("b")
+        .owns_topic("b")
         .call("CreateTopics", 7, json!({ "Topics": [topic], "timeoutMs": 30_000 }))
-        .until("DescribeConfigs", 4, shown.clone(), "/Results/0/ErrorCode", json!(0))
-        .call("DescribeConfigs", 4, shown)
+        .until("DescribeConfigs", 4, describe.clone(), "/Results/0/ErrorCode", json!(0))
+        .call("DescribeConfigs", 4, describe)
 }

@@ -2,20 +2,20 @@
 
 use serde_json::{Value, json};
 
+use super::UNKNOWN_ID;
 use crate::script::Script;
-
-const UNKNOWN_ID: &str = "00112233445566778899aabbccddeeff";
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     coordinators(scripts);
     other_coordinators(scripts);
-    alone(scripts);
+    single_member(scripts);
     two_members(scripts);
     static_members(scripts);
     bad_members(scripts);
     commits(scripts);
-    fetches_of_groups(scripts);
+    offset_fetches(scripts);
     deletions(scripts);
+    listings(scripts);
     consumer_protocol(scripts);
     consumer_protocol_fencing(scripts);
 }
@@ -28,7 +28,7 @@ fn find(version: i16, key: &str, kind: i8) -> Value {
     }
 }
 
-/// A script whose group coordinator is found and loaded.
+/// Creates a script that first waits until the group's coordinator is loaded.
 pub(super) fn with_coordinator(name: String) -> Script {
     Script::new(name)
         .until("FindCoordinator", 4, find(4, "%T-g", 0), "/Coordinators/0/ErrorCode", json!(0))
@@ -47,6 +47,7 @@ fn coordinators(scripts: &mut Vec<Script>) {
         let mut script = with_coordinator(format!("coordinators/v{version}"))
             .call(api, version, find(version, "%T-g", 0))
             .call(api, version, find(version, "", 0));
+
         if version >= 1 {
             for kind in [2, 3, -1] {
                 script = script.call(api, version, find(version, "%T-g", kind));
@@ -69,13 +70,14 @@ fn other_coordinators(scripts: &mut Vec<Script>) {
     const COORDINATOR_NOT_AVAILABLE: i16 = 15;
     let api = "FindCoordinator";
     // Kafka creates such a coordinator's topic on the first lookup, and is unavailable until then.
-    let there = |script: Script, key: &str, kind| {
+    let wait_for_coordinator = |script: Script, key: &str, kind| {
         let code = json!(COORDINATOR_NOT_AVAILABLE);
         script.until_not(api, 6, find(6, key, kind), "/Coordinators/0/ErrorCode", code)
     };
+
     for version in 1..=6 {
         let name = format!("coordinators/transactions-v{version}");
-        let mut script = there(Script::new(name), "%T-t", 1);
+        let mut script = wait_for_coordinator(Script::new(name), "%T-t", 1);
         for key in ["%T-t", ""] {
             script = script.call(api, version, find(version, key, 1));
         }
@@ -89,24 +91,23 @@ fn other_coordinators(scripts: &mut Vec<Script>) {
         }
         scripts.push(script);
     }
+
     let key = format!("%T-g:{}:0", "AAAAAAAAAAAAAAAAAAAAAQ");
     for version in 1..=6 {
         let script = Script::new(format!("coordinators/shares-v{version}"));
-        let script = there(script, &key, 2).call(api, version, find(version, &key, 2));
+        let script =
+            wait_for_coordinator(script, &key, 2).call(api, version, find(version, &key, 2));
         scripts.push(script);
     }
+
     for version in 1..=6 {
         let script = Script::new(format!("coordinators/unknown-v{version}"));
-        let kinds = [3, 4, 100, -1, -128];
-        scripts.push(
-            kinds.into_iter().fold(script, |script, kind| {
-                script.call(api, version, find(version, "%T-g", kind))
-            }),
-        );
+        let requests = [3, 4, 100, -1, -128].map(|kind| find(version, "%T-g", kind));
+        scripts.push(script.call_each(api, version, requests));
     }
 }
 
-/// A join with one protocol, `range`.
+/// Builds a JoinGroup request with one protocol, `range`.
 pub(super) fn join(version: i16, member: &str, instance: Option<&str>) -> Value {
     let mut body = json!({ "GroupId": "%T-g", "SessionTimeoutMs": 30_000, "MemberId": member,
         "ProtocolType": "consumer", "Protocols": [{ "Name": "range", "Metadata": "0001" }] });
@@ -150,43 +151,42 @@ pub(super) fn describe(version: i16) -> Value {
 }
 
 /// Joins as the only member of generation 1, whatever steps the version needs; `$m` is its id.
-pub(super) fn joined(script: Script, version: i16) -> Script {
-    let script = if version >= 4 {
-        script.call("JoinGroup", version, join(version, "", None)).capture("m", "/MemberId").call(
-            "JoinGroup",
-            version,
-            join(version, "$m", None),
-        )
-    } else {
-        script.call("JoinGroup", version, join(version, "", None)).capture("m", "/MemberId")
-    };
-    let own = json!([{ "MemberId": "$m", "Assignment": "aabb" }]);
-    script.call("SyncGroup", version.min(5), sync(version.min(5), 1, "$m", &own))
+pub(super) fn join_and_sync(script: Script, version: i16) -> Script {
+    let mut script =
+        script.call("JoinGroup", version, join(version, "", None)).capture("m", "/MemberId");
+    // From version 4 on, the first request only assigns the member ID.
+    if version >= 4 {
+        script = script.call("JoinGroup", version, join(version, "$m", None));
+    }
+
+    let assignment = json!([{ "MemberId": "$m", "Assignment": "aabb" }]);
+    script.call("SyncGroup", version.min(5), sync(version.min(5), 1, "$m", &assignment))
 }
 
 /// Runs one member's whole lifecycle with every version of each request.
-fn alone(scripts: &mut Vec<Script>) {
+fn single_member(scripts: &mut Vec<Script>) {
     for version in 0..=9 {
-        let beat = version.min(4);
-        let gone = version.min(5);
+        let heartbeat_version = version.min(4);
+        let leave_version = version.min(5);
+
         let script = with_coordinator(format!("groups/alone-v{version}"));
         scripts.push(
-            joined(script, version)
-                .call("Heartbeat", beat, heartbeat(1, "$m"))
-                .call("Heartbeat", beat, heartbeat(0, "$m"))
-                .call("Heartbeat", beat, heartbeat(2, "$m"))
-                .call("Heartbeat", beat, heartbeat(1, "stranger"))
-                .call("Heartbeat", beat, heartbeat(1, ""))
+            join_and_sync(script, version)
+                .call("Heartbeat", heartbeat_version, heartbeat(1, "$m"))
+                .call("Heartbeat", heartbeat_version, heartbeat(0, "$m"))
+                .call("Heartbeat", heartbeat_version, heartbeat(2, "$m"))
+                .call("Heartbeat", heartbeat_version, heartbeat(1, "stranger"))
+                .call("Heartbeat", heartbeat_version, heartbeat(1, ""))
                 .call("SyncGroup", version.min(5), sync(version.min(5), 2, "$m", &json!([])))
                 .call("SyncGroup", version.min(5), sync(version.min(5), 1, "$m", &json!([])))
                 .call("DescribeGroups", version.min(6), describe(version.min(6)))
                 .call("JoinGroup", version, join(version, "$m", None))
-                .call("Heartbeat", beat, heartbeat(1, "$m"))
+                .call("Heartbeat", heartbeat_version, heartbeat(1, "$m"))
                 .call("SyncGroup", version.min(5), sync(version.min(5), 2, "$m", &json!([])))
-                .call("LeaveGroup", gone, leave(gone, "stranger"))
-                .call("LeaveGroup", gone, leave(gone, "$m"))
-                .call("LeaveGroup", gone, leave(gone, "$m"))
-                .call("Heartbeat", beat, heartbeat(2, "$m"))
+                .call("LeaveGroup", leave_version, leave(leave_version, "stranger"))
+                .call("LeaveGroup", leave_version, leave(leave_version, "$m"))
+                .call("LeaveGroup", leave_version, leave(leave_version, "$m"))
+                .call("Heartbeat", heartbeat_version, heartbeat(2, "$m"))
                 .call("DescribeGroups", version.min(6), describe(version.min(6))),
         );
     }
@@ -196,9 +196,11 @@ fn alone(scripts: &mut Vec<Script>) {
 fn two_members(scripts: &mut Vec<Script>) {
     for version in 0..=9 {
         let sync_version = version.min(5);
-        let both = json!([{ "MemberId": "$m", "Assignment": "01" }, { "MemberId": "$n", "Assignment": "02" }]);
+        let assignments = json!([{ "MemberId": "$m", "Assignment": "01" },
+            { "MemberId": "$n", "Assignment": "02" }]);
+
         let mut script =
-            joined(with_coordinator(format!("groups/two-members-v{version}")), version);
+            join_and_sync(with_coordinator(format!("groups/two-members-v{version}")), version);
         if version >= 4 {
             script = script
                 .send(2, "JoinGroup", version, join(version, "", None))
@@ -207,6 +209,7 @@ fn two_members(scripts: &mut Vec<Script>) {
         } else {
             script = script.send(2, "JoinGroup", version, join(version, "", None));
         }
+
         let captures: &[(&str, &str)] = if version >= 4 { &[] } else { &[("n", "/MemberId")] };
         scripts.push(
             script
@@ -215,7 +218,7 @@ fn two_members(scripts: &mut Vec<Script>) {
                 .call("JoinGroup", version, join(version, "$m", None))
                 .receive(2, captures)
                 .send(2, "SyncGroup", sync_version, sync(sync_version, 2, "$n", &json!([])))
-                .call("SyncGroup", sync_version, sync(sync_version, 2, "$m", &both))
+                .call("SyncGroup", sync_version, sync(sync_version, 2, "$m", &assignments))
                 .receive(2, &[])
                 .call("Heartbeat", 4, heartbeat(2, "$n"))
                 .call("DescribeGroups", 5, describe(5))
@@ -235,29 +238,43 @@ fn two_members(scripts: &mut Vec<Script>) {
 fn static_members(scripts: &mut Vec<Script>) {
     for version in 5..=9 {
         let sync_version = version.min(5);
-        let own = json!([{ "MemberId": "$m", "Assignment": "aa" }]);
+        let assignment = json!([{ "MemberId": "$m", "Assignment": "aa" }]);
         let with_instance = |mut body: Value| {
             body["GroupInstanceId"] = json!("i1");
             body
         };
+
         scripts.push(
             with_coordinator(format!("groups/static-v{version}"))
                 .call("JoinGroup", version, join(version, "", Some("i1")))
                 .capture("m", "/MemberId")
-                .call("SyncGroup", sync_version, with_instance(sync(sync_version, 1, "$m", &own)))
+                .call(
+                    "SyncGroup",
+                    sync_version,
+                    with_instance(sync(sync_version, 1, "$m", &assignment)),
+                )
                 .call("Heartbeat", 4, with_instance(heartbeat(1, "$m")))
                 .call("Heartbeat", 4, with_instance(heartbeat(1, "stranger")))
                 // The instance rejoins without its ID. It gets a new ID in the same generation, and
                 // the old one is fenced.
                 .call("JoinGroup", version, join(version, "", Some("i1")))
                 .capture("n", "/MemberId")
-                .call("SyncGroup", sync_version, with_instance(sync(sync_version, 1, "$n", &json!([]))))
+                .call(
+                    "SyncGroup",
+                    sync_version,
+                    with_instance(sync(sync_version, 1, "$n", &json!([]))),
+                )
                 .call("Heartbeat", 4, with_instance(heartbeat(1, "$m")))
                 .call("Heartbeat", 4, with_instance(heartbeat(1, "$n")))
                 .call("JoinGroup", version, join(version, "$m", Some("i1")))
                 .call("DescribeGroups", 5, describe(5))
-                .call("LeaveGroup", 4, json!({ "GroupId": "%T-g", "Members": [
-                    { "MemberId": "", "GroupInstanceId": "i1" }, { "MemberId": "", "GroupInstanceId": "i2" }] }))
+                .call(
+                    "LeaveGroup",
+                    4,
+                    json!({ "GroupId": "%T-g", "Members": [
+                    { "MemberId": "", "GroupInstanceId": "i1" },
+                    { "MemberId": "", "GroupInstanceId": "i2" }] }),
+                )
                 .call("DescribeGroups", 5, describe(5)),
         );
     }
@@ -279,21 +296,24 @@ fn bad_members(scripts: &mut Vec<Script>) {
             changed("ProtocolType", json!("")),
             changed("Protocols", json!([])),
         ];
+
         let mut script = with_coordinator(format!("groups/bad-joins-v{version}"));
         for body in bodies {
             script = script.call("JoinGroup", version, body);
         }
-        let mut script = joined(script, version);
-        let mut other = join(version, "$m", None);
-        other["ProtocolType"] = json!("connect");
-        let mut unshared = join(version, "", None);
-        unshared["Protocols"] = json!([{ "Name": "sticky", "Metadata": "" }]);
+
+        let mut script = join_and_sync(script, version);
+        let mut other_type = join(version, "$m", None);
+        other_type["ProtocolType"] = json!("connect");
+        let mut other_protocol = join(version, "", None);
+        other_protocol["Protocols"] = json!([{ "Name": "sticky", "Metadata": "" }]);
         script = script
-            .call("JoinGroup", version, other)
-            .call("JoinGroup", version, unshared)
+            .call("JoinGroup", version, other_type)
+            .call("JoinGroup", version, other_protocol)
             .call("LeaveGroup", 3, leave(3, "$m"));
         scripts.push(script);
     }
+
     let stranger = sync(5, 1, "x", &json!([]));
     scripts.push(
         with_coordinator("groups/no-such-group".to_owned())
@@ -322,13 +342,15 @@ pub(super) fn commit(
     } else {
         json!({ "Name": topic, "Partitions": partitions })
     };
-    json!({ "GroupId": "%T-g", "GenerationIdOrMemberEpoch": generation, "MemberId": member, "Topics": [topic] })
+    json!({ "GroupId": "%T-g", "GenerationIdOrMemberEpoch": generation, "MemberId": member,
+        "Topics": [topic] })
 }
 
-pub(super) fn fetched(version: i16, partitions: &Value) -> Value {
+pub(super) fn offset_fetch(version: i16, partitions: &Value) -> Value {
     match version {
         0..=7 => {
-            json!({ "GroupId": "%T-g", "Topics": [{ "Name": "%T-a", "PartitionIndexes": partitions }] })
+            json!({ "GroupId": "%T-g",
+                "Topics": [{ "Name": "%T-a", "PartitionIndexes": partitions }] })
         }
         8..=9 => json!({ "Groups": [{ "GroupId": "%T-g", "Topics": [
             { "Name": "%T-a", "PartitionIndexes": partitions }] }] }),
@@ -338,53 +360,65 @@ pub(super) fn fetched(version: i16, partitions: &Value) -> Value {
 }
 
 fn commits(scripts: &mut Vec<Script>) {
-    let at = |partition: i32, offset: i64, metadata: Value| json!({ "PartitionIndex": partition, "CommittedOffset": offset, "CommittedMetadata": metadata });
+    let entry = |partition: i32, offset: i64, metadata: Value| {
+        json!({ "PartitionIndex": partition, "CommittedOffset": offset,
+            "CommittedMetadata": metadata })
+    };
     for version in 2..=10 {
         let api = "OffsetCommit";
-        let one = json!([at(0, 5, json!("note"))]);
-        let put = |partitions: Value| commit(version, "%T-a", "$a", -1, "", &partitions);
+        let offsets = json!([entry(0, 5, json!("note"))]);
+        let commit_as_non_member =
+            |partitions: Value| commit(version, "%T-a", "$a", -1, "", &partitions);
+
         let script = with_coordinator(format!("commits/v{version}"))
             .topic("a", 3, &[])
-            .call(api, version, put(one.clone()))
-            .call("OffsetFetch", 8, fetched(8, &json!([0, 1])))
-            .call(api, version, put(json!([at(1, 0, json!("")), at(2, 7, Value::Null)])))
-            .call(api, version, put(json!([at(9, 1, json!(""))])))
-            .call(api, version, put(json!([at(0, -1, json!(""))])))
-            .call(api, version, put(json!([at(0, 6, json!("x".repeat(4097)))])))
-            .call(api, version, commit(version, "%T-none", UNKNOWN_ID, -1, "", &one))
-            .call(api, version, commit(version, "%T-a", "$a", 1, "", &one))
-            .call(api, version, commit(version, "%T-a", "$a", 1, "stranger", &one))
-            .call(api, version, put(json!([])));
-        let script = joined(script, 3);
+            .call(api, version, commit_as_non_member(offsets.clone()))
+            .call("OffsetFetch", 8, offset_fetch(8, &json!([0, 1])))
+            .call(
+                api,
+                version,
+                commit_as_non_member(json!([entry(1, 0, json!("")), entry(2, 7, Value::Null)])),
+            )
+            .call(api, version, commit_as_non_member(json!([entry(9, 1, json!(""))])))
+            .call(api, version, commit_as_non_member(json!([entry(0, -1, json!(""))])))
+            .call(api, version, commit_as_non_member(json!([entry(0, 6, json!("x".repeat(4097)))])))
+            .call(api, version, commit(version, "%T-none", UNKNOWN_ID, -1, "", &offsets))
+            .call(api, version, commit(version, "%T-a", "$a", 1, "", &offsets))
+            .call(api, version, commit(version, "%T-a", "$a", 1, "stranger", &offsets))
+            .call(api, version, commit_as_non_member(json!([])));
+
+        let script = join_and_sync(script, 3);
         scripts.push(
             script
-                .call(api, version, commit(version, "%T-a", "$a", 1, "$m", &one))
-                .call(api, version, commit(version, "%T-a", "$a", 0, "$m", &one))
-                .call(api, version, commit(version, "%T-a", "$a", 2, "$m", &one))
-                .call(api, version, commit(version, "%T-a", "$a", 1, "stranger", &one))
-                .call(api, version, commit(version, "%T-a", "$a", -1, "", &one))
-                .call("OffsetFetch", 8, fetched(8, &json!([0, 1, 2, 3])))
+                .call(api, version, commit(version, "%T-a", "$a", 1, "$m", &offsets))
+                .call(api, version, commit(version, "%T-a", "$a", 0, "$m", &offsets))
+                .call(api, version, commit(version, "%T-a", "$a", 2, "$m", &offsets))
+                .call(api, version, commit(version, "%T-a", "$a", 1, "stranger", &offsets))
+                .call(api, version, commit(version, "%T-a", "$a", -1, "", &offsets))
+                .call("OffsetFetch", 8, offset_fetch(8, &json!([0, 1, 2, 3])))
                 .call("LeaveGroup", 3, leave(3, "$m"))
-                .call(api, version, commit(version, "%T-a", "$a", 1, "$m", &one)),
+                .call(api, version, commit(version, "%T-a", "$a", 1, "$m", &offsets)),
         );
     }
 }
 
-fn fetches_of_groups(scripts: &mut Vec<Script>) {
+fn offset_fetches(scripts: &mut Vec<Script>) {
     let api = "OffsetFetch";
-    let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "note" }]);
+    let offsets =
+        json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "note" }]);
     for version in 1..=10 {
         let mut script = with_coordinator(format!("commits/fetch-v{version}"))
             .topic("a", 2, &[])
-            .call(api, version, fetched(version, &json!([0])))
-            .quiet("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &one))
-            .call(api, version, fetched(version, &json!([0, 1, 9])))
-            .call(api, version, fetched(version, &json!([])));
+            .call(api, version, offset_fetch(version, &json!([0])))
+            .setup("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &offsets))
+            .call(api, version, offset_fetch(version, &json!([0, 1, 9])))
+            .call(api, version, offset_fetch(version, &json!([])));
+
         if (2..=7).contains(&version) {
             script = script.call(api, version, json!({ "GroupId": "%T-g", "Topics": null }));
         }
         if version >= 7 {
-            let mut stable = fetched(version, &json!([0]));
+            let mut stable = offset_fetch(version, &json!([0]));
             stable["RequireStable"] = json!(true);
             script = script.call(api, version, stable);
         }
@@ -395,7 +429,7 @@ fn fetches_of_groups(scripts: &mut Vec<Script>) {
                 .call(api, version, json!({ "Groups": [] }));
         }
         if version >= 9 {
-            let mut member = fetched(version, &json!([0]));
+            let mut member = offset_fetch(version, &json!([0]));
             member["Groups"][0]["MemberId"] = json!("stranger");
             member["Groups"][0]["MemberEpoch"] = json!(3);
             script = script.call(api, version, member);
@@ -405,22 +439,24 @@ fn fetches_of_groups(scripts: &mut Vec<Script>) {
 }
 
 fn deletions(scripts: &mut Vec<Script>) {
-    let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "note" }]);
+    let offsets =
+        json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "note" }]);
     for version in 0..=3 {
         let names = |groups: Value| json!({ "GroupsNames": groups });
         let script = with_coordinator(format!("groups/delete-v{version}"))
             .topic("a", 2, &[])
             .call("DeleteGroups", version, names(json!(["%T-g"])))
-            .quiet("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &one))
+            .setup("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &offsets))
             .call("DeleteGroups", version, names(json!(["%T-g", "%T-none", ""])))
-            .call("OffsetFetch", 8, fetched(8, &json!([0])));
+            .call("OffsetFetch", 8, offset_fetch(8, &json!([0])));
         scripts.push(
-            joined(script, 3)
+            join_and_sync(script, 3)
                 .call("DeleteGroups", version, names(json!(["%T-g"])))
                 .call("LeaveGroup", 3, leave(3, "$m"))
                 .call("DeleteGroups", version, names(json!(["%T-g"]))),
         );
     }
+
     let remove = |group: &str, topic: &str, partitions: Value| {
         let list: Vec<Value> = partitions
             .as_array()
@@ -430,17 +466,21 @@ fn deletions(scripts: &mut Vec<Script>) {
             .collect();
         json!({ "GroupId": group, "Topics": [{ "Name": topic, "Partitions": list }] })
     };
+
     scripts.push(
         with_coordinator("commits/delete".to_owned())
             .topic("a", 2, &[])
             .call("OffsetDelete", 0, remove("%T-g", "%T-a", json!([0])))
-            .quiet("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &one))
+            .setup("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &offsets))
             .call("OffsetDelete", 0, remove("%T-g", "%T-none", json!([0])))
             .call("OffsetDelete", 0, remove("%T-g", "%T-a", json!([1, 9])))
             .call("OffsetDelete", 0, remove("%T-g", "%T-a", json!([0])))
-            .call("OffsetFetch", 8, fetched(8, &json!([0])))
+            .call("OffsetFetch", 8, offset_fetch(8, &json!([0])))
             .call("OffsetDelete", 0, remove("", "%T-a", json!([0]))),
     );
+}
+
+fn listings(scripts: &mut Vec<Script>) {
     for version in 0..=5 {
         let filter = |states: Value, kinds: Value| {
             let mut body = json!({});
@@ -452,9 +492,10 @@ fn deletions(scripts: &mut Vec<Script>) {
             }
             body
         };
+
         let script = with_coordinator(format!("groups/list-v{version}")).only_own();
         let mut script =
-            joined(script, 3).call("ListGroups", version, filter(json!([]), json!([])));
+            join_and_sync(script, 3).call("ListGroups", version, filter(json!([]), json!([])));
         if version >= 4 {
             script = script.call("ListGroups", version, filter(json!(["Stable"]), json!([]))).call(
                 "ListGroups",
@@ -472,84 +513,50 @@ fn deletions(scripts: &mut Vec<Script>) {
 }
 
 /// Builds a consumer-protocol heartbeat with only the mandatory fields.
-pub(super) fn beat(member: &str, epoch: i32) -> Value {
+pub(super) fn member_heartbeat(member: &str, epoch: i32) -> Value {
     json!({ "GroupId": "%T-g", "MemberId": member, "MemberEpoch": epoch })
 }
 
-pub(super) fn joining(member: &str, topics: &Value) -> Value {
-    let mut body = beat(member, 0);
+pub(super) fn consumer_join(member: &str, topics: &Value) -> Value {
+    let mut body = member_heartbeat(member, 0);
     body["RebalanceTimeoutMs"] = json!(30_000);
     body["SubscribedTopicNames"] = topics.clone();
     body["TopicPartitions"] = json!([]);
     body
 }
 
-pub(super) const API: &str = "ConsumerGroupHeartbeat";
+pub(super) const HEARTBEAT: &str = "ConsumerGroupHeartbeat";
 pub(super) const MEMBER: &str = "AAAAAAAAAAAAAAAAAAAAAQ";
 
 fn consumer_protocol(scripts: &mut Vec<Script>) {
     for version in 0..=1 {
         // From version 1 on, the client generates its own member ID.
-        let first = if version == 0 { "" } else { MEMBER };
-        let mut owned = beat("$m", 1);
+        let initial_id = if version == 0 { "" } else { MEMBER };
+        let mut owned = member_heartbeat("$m", 1);
         owned["TopicPartitions"] = json!([{ "TopicId": "$a", "Partitions": [0, 1, 2] }]);
         let describe = json!({ "GroupIds": ["%T-g"], "IncludeAuthorizedOperations": false });
+        let offsets =
+            json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
+        let commit_in_epoch = |epoch| commit(9, "%T-a", "", epoch, "$m", &offsets);
+
         scripts.push(
             with_coordinator(format!("consumergroups/alone-v{version}"))
                 .topic("a", 3, &[])
-                .call(API, version, joining(first, &json!(["%T-a"])))
+                .call(HEARTBEAT, version, consumer_join(initial_id, &json!(["%T-a"])))
                 .capture("m", "/MemberId")
                 .call("ConsumerGroupDescribe", version, describe.clone())
-                .call(API, version, owned)
-                .call(API, version, beat("$m", 1))
-                .call(API, version, beat("$m", 0))
-                .call(API, version, beat("$m", 7))
-                .call(API, version, beat("stranger", 1))
+                .call(HEARTBEAT, version, owned)
+                .call(HEARTBEAT, version, member_heartbeat("$m", 1))
+                .call(HEARTBEAT, version, member_heartbeat("$m", 0))
+                .call(HEARTBEAT, version, member_heartbeat("$m", 7))
+                .call(HEARTBEAT, version, member_heartbeat("stranger", 1))
                 .call("ConsumerGroupDescribe", version, describe.clone())
                 .call("DescribeGroups", 6, json!({ "Groups": ["%T-g"] }))
-                .call(
-                    "OffsetCommit",
-                    9,
-                    commit(
-                        9,
-                        "%T-a",
-                        "",
-                        1,
-                        "$m",
-                        &json!([
-                    { "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]),
-                    ),
-                )
-                .call(
-                    "OffsetCommit",
-                    9,
-                    commit(
-                        9,
-                        "%T-a",
-                        "",
-                        0,
-                        "$m",
-                        &json!([
-                    { "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]),
-                    ),
-                )
-                .call(
-                    "OffsetCommit",
-                    9,
-                    commit(
-                        9,
-                        "%T-a",
-                        "",
-                        9,
-                        "$m",
-                        &json!([
-                    { "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]),
-                    ),
-                )
+                .call_each("OffsetCommit", 9, [1, 0, 9].map(commit_in_epoch))
                 .call("JoinGroup", 9, join(9, "", None))
                 .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
-                .call(API, version, beat("$m", -1))
-                .call(API, version, beat("$m", 2))
+                .call(HEARTBEAT, version, member_heartbeat("$m", -1))
+                .call(HEARTBEAT, version, member_heartbeat("$m", 2))
                 .call("ConsumerGroupDescribe", version, describe)
                 .call("ConsumerGroupDescribe", version, json!({ "GroupIds": ["%T-none", ""] })),
         );
@@ -558,7 +565,7 @@ fn consumer_protocol(scripts: &mut Vec<Script>) {
 
 fn consumer_protocol_fencing(scripts: &mut Vec<Script>) {
     let changed = |name: &str, value: Value| {
-        let mut body = joining(MEMBER, &json!(["%T-a"]));
+        let mut body = consumer_join(MEMBER, &json!(["%T-a"]));
         body[name] = value;
         body
     };
@@ -580,45 +587,48 @@ fn consumer_protocol_fencing(scripts: &mut Vec<Script>) {
         changed("MemberEpoch", json!(-3)),
         changed("MemberEpoch", json!(5)),
     ];
+
     for (index, body) in bodies.into_iter().enumerate() {
         scripts.push(
             with_coordinator(format!("consumergroups/join-{index:02}")).topic("a", 1, &[]).call(
-                API,
+                HEARTBEAT,
                 1,
                 body.clone(),
             ),
         );
-        // The first version knows no regular expressions.
+        // Version 0 has no regular expressions.
         if body["SubscribedTopicRegex"].is_null() {
             scripts.push(
                 with_coordinator(format!("consumergroups/join-v0-{index:02}"))
                     .topic("a", 1, &[])
-                    .call(API, 0, body),
+                    .call(HEARTBEAT, 0, body),
             );
         }
     }
-    let mut instance = joining(MEMBER, &json!(["%T-a"]));
-    instance["InstanceId"] = json!("i1");
-    let mut second = joining("AAAAAAAAAAAAAAAAAAAAAg", &json!(["%T-a"]));
+
+    let mut first = consumer_join(MEMBER, &json!(["%T-a"]));
+    first["InstanceId"] = json!("i1");
+    let mut second = consumer_join("AAAAAAAAAAAAAAAAAAAAAg", &json!(["%T-a"]));
     second["InstanceId"] = json!("i1");
-    let mut away = beat(MEMBER, -2);
-    away["InstanceId"] = json!("i1");
+    let mut temporary_leave = member_heartbeat(MEMBER, -2);
+    temporary_leave["InstanceId"] = json!("i1");
     scripts.push(
         with_coordinator("consumergroups/static".to_owned())
             .topic("a", 2, &[])
-            .call(API, 1, instance)
-            .call(API, 1, second.clone())
-            .call(API, 1, away)
-            .call(API, 1, second)
-            .call(API, 1, beat(MEMBER, 1))
+            .call(HEARTBEAT, 1, first)
+            .call(HEARTBEAT, 1, second.clone())
+            .call(HEARTBEAT, 1, temporary_leave)
+            .call(HEARTBEAT, 1, second)
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, 1))
             .call("ConsumerGroupDescribe", 1, json!({ "GroupIds": ["%T-g"] })),
     );
+
     scripts.push(
-        joined(
+        join_and_sync(
             with_coordinator("consumergroups/onto-a-classic-group".to_owned()).topic("a", 1, &[]),
             5,
         )
-        .call(API, 1, joining(MEMBER, &json!(["%T-a"])))
+        .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"])))
         .call("ConsumerGroupDescribe", 1, json!({ "GroupIds": ["%T-g"] }))
         .call("LeaveGroup", 3, leave(3, "$m")),
     );

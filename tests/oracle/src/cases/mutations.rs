@@ -13,15 +13,15 @@ use super::quotas::{Entity, alter, component, describe, remove, set};
 use crate::script::{Script, Step};
 
 /// The partition count of the request that overdraws a bucket of 11 tokens.
-const MANY: i32 = 400;
+const OVERDRAFT_PARTITIONS: i32 = 400;
 const CLIENT: &str = "%T-c";
 const ENTITY: Entity<'_> = &[("client-id", Some(CLIENT))];
 const KEY: &str = "controller_mutation_rate";
 /// A delay for Kafka's controller to apply a new quota, and for its broker to learn of a topic.
-const HEARD: Duration = Duration::from_millis(250);
+const PROPAGATION_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
-    scripts.push(stored());
+    scripts.push(stored_values());
     for version in 2..=7 {
         scripts.push(creations(version));
     }
@@ -31,78 +31,90 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 0..=3 {
         scripts.push(more_partitions(version));
     }
-    scripts.push(refused_besides());
-    scripts.push(within());
-    scripts.push(by_requesting());
-    scripts.push(others());
-    scripts.push(lifted());
+    scripts.push(invalid_and_throttled());
+    scripts.push(within_rate());
+    scripts.push(auto_creation());
+    scripts.push(unaffected_requests());
+    scripts.push(raised_rate());
 }
 
 /// Creates a script whose client is limited to `rate`.
-fn held(name: String, rate: f64) -> Script {
-    let script = Script::new(name).reports_waits();
-    alter(script, 1, ENTITY, &json!([set(KEY, rate)])).pause(HEARD)
+fn with_quota(name: String, rate: f64) -> Script {
+    let script = Script::new(name).records_throttling();
+    alter(script, 1, ENTITY, &json!([set(KEY, rate)])).pause(PROPAGATION_DELAY)
 }
 
 /// Removes the quota, so that the case's topics can be deleted.
-fn freed(script: Script) -> Script {
+fn remove_quota(script: Script) -> Script {
     alter(script.step(Step::Reconnect), 1, ENTITY, &json!([remove(KEY)]))
 }
 
 /// Sends a request from the limited client on a fresh, unthrottled connection.
-fn requested(script: Script, api: &str, version: i16, body: Value) -> Script {
-    script.step(Step::Reconnect).call(api, version, body).by(CLIENT).step(Step::Reconnect)
+fn call_limited(script: Script, api: &str, version: i16, body: Value) -> Script {
+    script
+        .step(Step::Reconnect)
+        .call(api, version, body)
+        .with_client_id(CLIENT)
+        .step(Step::Reconnect)
 }
 
-fn new_topics(topics: &[(&str, i32)], only: bool) -> Value {
-    let topic = |(name, partitions): &(&str, i32)| json!({ "Name": name, "NumPartitions": partitions, "ReplicationFactor": 1 });
+fn new_topics(topics: &[(&str, i32)], validate_only: bool) -> Value {
+    let topic = |(name, partitions): &(&str, i32)| {
+        json!({ "Name": name, "NumPartitions": partitions,
+            "ReplicationFactor": 1 })
+    };
     json!({ "Topics": topics.iter().map(topic).collect::<Vec<_>>(), "timeoutMs": 30_000,
-        "validateOnly": only })
+        "validateOnly": validate_only })
 }
 
 /// Records which of these topics exist.
-fn listed(script: Script, names: &[&str]) -> Script {
-    let script = script.pause(HEARD);
+fn list_topics(script: Script, names: &[&str]) -> Script {
+    let script = script.pause(PROPAGATION_DELAY);
     let topics: Vec<Value> = names.iter().map(|name| json!({ "Name": name })).collect();
     script.call("Metadata", 12, json!({ "Topics": topics, "AllowAutoTopicCreation": false }))
 }
 
 /// Puts the client into debt.
-fn overdrawn(script: Script) -> Script {
-    requested(script, "CreateTopics", 7, new_topics(&[("%T-many", MANY)], true))
+fn overdraw(script: Script) -> Script {
+    call_limited(script, "CreateTopics", 7, new_topics(&[("%T-many", OVERDRAFT_PARTITIONS)], true))
 }
 
-fn stored() -> Script {
+fn stored_values() -> Script {
     let mut script = Script::new("mutations/stored");
     for value in [0.0, -1.0, 0.001, 1.5, 1e30] {
         script = alter(script, 1, ENTITY, &json!([set(KEY, value)]));
     }
     let client = component("client-id", 0, Some(CLIENT));
     script = describe(script, 1, std::slice::from_ref(&client), true);
-    for parts in [&[("user", None)][..], &[("user", Some("%T-u")), ("client-id", None)][..]] {
-        script = alter(script, 1, parts, &json!([set(KEY, 2.0)]));
-        script = alter(script, 1, parts, &json!([remove(KEY)]));
+
+    for entity in [&[("user", None)][..], &[("user", Some("%T-u")), ("client-id", None)][..]] {
+        script = alter(script, 1, entity, &json!([set(KEY, 2.0)]));
+        script = alter(script, 1, entity, &json!([remove(KEY)]));
     }
     script = alter(script, 1, &[("ip", Some("203.0.113.7"))], &json!([set(KEY, 2.0)]));
+
     script = alter(script, 1, ENTITY, &json!([remove(KEY)]));
     describe(script, 1, &[client], true)
 }
 
 fn creations(version: i16) -> Script {
     let api = "CreateTopics";
-    let body = new_topics;
-    let script = held(format!("mutations/create-v{version}"), 1.0)
-        .owns("first")
-        .owns("second")
-        .owns("third")
-        .owns("fourth");
+    let script = with_quota(format!("mutations/create-v{version}"), 1.0)
+        .owns_topic("first")
+        .owns_topic("second")
+        .owns_topic("third")
+        .owns_topic("fourth");
+
     // Validate-only requests count against the quota too.
-    let script = requested(script, api, version, body(&[("%T-none", MANY)], true));
-    let script = requested(script, api, version, body(&[("%T-first", 1), ("%T-second", 2)], false));
-    let script = requested(script, api, version, body(&[("%T-third", 1)], true));
-    let script = freed(script).pause(HEARD);
-    let script = requested(script, api, version, body(&[("%T-fourth", 1)], false));
-    listed(script, &["%T-first", "%T-second", "%T-third", "%T-fourth"])
+    let script =
+        call_limited(script, api, version, new_topics(&[("%T-none", OVERDRAFT_PARTITIONS)], true));
+    let script =
+        call_limited(script, api, version, new_topics(&[("%T-first", 1), ("%T-second", 2)], false));
+    let script = call_limited(script, api, version, new_topics(&[("%T-third", 1)], true));
+
+    let script = remove_quota(script).pause(PROPAGATION_DELAY);
+    let script = call_limited(script, api, version, new_topics(&[("%T-fourth", 1)], false));
+    list_topics(script, &["%T-first", "%T-second", "%T-third", "%T-fourth"])
 }
 
 fn deletions(version: i16) -> Script {
@@ -112,42 +124,51 @@ fn deletions(version: i16) -> Script {
             "TimeoutMs": 30_000 }),
         _ => json!({ "TopicNames": [name], "TimeoutMs": 30_000 }),
     };
+
     let script = Script::new(format!("mutations/delete-v{version}"))
-        .reports_waits()
+        .records_throttling()
         .topic("large", 40, &[])
         .topic("small", 1, &[]);
-    let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(HEARD);
-    let script = requested(script, api, version, body("%T-large"));
+    let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(PROPAGATION_DELAY);
+
+    let script = call_limited(script, api, version, body("%T-large"));
     let script = if version == 6 {
         let by_id =
             json!({ "Topics": [{ "Name": null, "TopicId": "$small" }], "TimeoutMs": 30_000 });
-        requested(script, api, version, by_id)
+        call_limited(script, api, version, by_id)
     } else {
         script
     };
-    let script = requested(script, api, version, body("%T-small"));
-    let script = requested(script, api, version, body("%T-none"));
-    let script = freed(script);
-    listed(script, &["%T-large", "%T-small"])
+    let script = call_limited(script, api, version, body("%T-small"));
+    let script = call_limited(script, api, version, body("%T-none"));
+
+    let script = remove_quota(script);
+    list_topics(script, &["%T-large", "%T-small"])
 }
 
 fn more_partitions(version: i16) -> Script {
     let api = "CreatePartitions";
-    let body = |topics: &[(&str, i32)], only: bool| {
-        let topic = |(name, count): &(&str, i32)| json!({ "Name": name, "Count": count, "Assignments": null });
+    let body = |topics: &[(&str, i32)], validate_only: bool| {
+        let topic = |(name, count): &(&str, i32)| {
+            json!({ "Name": name, "Count": count,
+                "Assignments": null })
+        };
         json!({ "Topics": topics.iter().map(topic).collect::<Vec<_>>(), "TimeoutMs": 30_000,
-            "ValidateOnly": only })
+            "ValidateOnly": validate_only })
     };
+
     let script = Script::new(format!("mutations/partitions-v{version}"))
-        .reports_waits()
+        .records_throttling()
         .topic("a", 1, &[])
         .topic("b", 1, &[]);
-    let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(HEARD);
-    let script = requested(script, api, version, body(&[("%T-a", 41)], true));
-    let script = requested(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], false));
-    let script = requested(script, api, version, body(&[("%T-a", 0)], false));
-    let script = requested(script, api, version, body(&[("%T-none", 2)], false));
-    let script = freed(script);
+    let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(PROPAGATION_DELAY);
+
+    let script = call_limited(script, api, version, body(&[("%T-a", 41)], true));
+    let script = call_limited(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], false));
+    let script = call_limited(script, api, version, body(&[("%T-a", 0)], false));
+    let script = call_limited(script, api, version, body(&[("%T-none", 2)], false));
+
+    let script = remove_quota(script);
     // Growing to three partitions succeeds from two, but not from three.
     script.call("CreatePartitions", 3, body(&[("%T-a", 3)], true)).call(
         "CreatePartitions",
@@ -157,10 +178,12 @@ fn more_partitions(version: i16) -> Script {
 }
 
 /// Covers requests from a client in debt that are also invalid for another reason.
-fn refused_besides() -> Script {
+fn invalid_and_throttled() -> Script {
     let api = "CreateTopics";
-    let script = overdrawn(held("mutations/refused-besides".to_owned(), 1.0).topic("a", 1, &[]));
-    let wrong = [
+    let mut script =
+        overdraw(with_quota("mutations/refused-besides".to_owned(), 1.0).topic("a", 1, &[]));
+
+    let invalid_requests = [
         new_topics(&[("%T-a", 1)], false),
         new_topics(&[("bad name", 1)], false),
         new_topics(&[("%T-x", 0)], false),
@@ -172,50 +195,60 @@ fn refused_besides() -> Script {
             "timeoutMs": 30_000, "validateOnly": false }),
         json!({ "Topics": [], "timeoutMs": 30_000, "validateOnly": false }),
     ];
-    freed(wrong.into_iter().fold(script, |script, body| requested(script, api, 7, body)))
+    for body in invalid_requests {
+        script = call_limited(script, api, 7, body);
+    }
+
+    remove_quota(script)
 }
 
 /// Requests within the rate are not throttled, but those after the overdrawing one are.
-fn within() -> Script {
+fn within_rate() -> Script {
     let api = "CreateTopics";
-    let script = held("mutations/within".to_owned(), 1.0).owns("a").owns("b");
-    let script = requested(script, api, 7, new_topics(&[("%T-a", 3)], false));
-    let both = [("%T-b", 100), ("%T-x", 1), ("%T-y", 1)];
-    let script = freed(requested(script, api, 7, new_topics(&both, false)));
-    listed(script, &["%T-a", "%T-x", "%T-y"])
+    let script = with_quota("mutations/within".to_owned(), 1.0).owns_topic("a").owns_topic("b");
+    let script = call_limited(script, api, 7, new_topics(&[("%T-a", 3)], false));
+
+    let topics = [("%T-b", 100), ("%T-x", 1), ("%T-y", 1)];
+    let script = remove_quota(call_limited(script, api, 7, new_topics(&topics, false)));
+    list_topics(script, &["%T-a", "%T-x", "%T-y"])
 }
 
 /// Covers topics that a Metadata request creates automatically.
-fn by_requesting() -> Script {
+fn auto_creation() -> Script {
     let body = json!({ "Topics": [{ "Name": "%T-auto" }], "AllowAutoTopicCreation": true });
-    let script = overdrawn(held("mutations/by-asking".to_owned(), 1.0)).owns("auto");
-    let script = requested(script, "Metadata", 12, body);
-    freed(listed(script, &["%T-auto"]))
+    let script = overdraw(with_quota("mutations/by-asking".to_owned(), 1.0)).owns_topic("auto");
+    let script = call_limited(script, "Metadata", 12, body);
+    remove_quota(list_topics(script, &["%T-auto"]))
 }
 
 /// Other clients, and requests that change no topics, are not affected.
-fn others() -> Script {
+fn unaffected_requests() -> Script {
     let api = "CreateTopics";
-    let script = overdrawn(held("mutations/others".to_owned(), 1.0)).owns("a").owns("b");
+    let script =
+        overdraw(with_quota("mutations/others".to_owned(), 1.0)).owns_topic("a").owns_topic("b");
+
     let script = script.call(api, 7, new_topics(&[("%T-a", 1)], false));
-    let script = requested(
+    let script = call_limited(
         script,
         "IncrementalAlterConfigs",
         1,
         json!({ "Resources": [{ "ResourceType": 2, "ResourceName": "%T-none", "Configs": [] }],
             "ValidateOnly": true }),
     );
-    let find = json!({ "Components": [component("client-id", 0, Some(CLIENT))], "Strict": true });
-    let script = requested(script, "DescribeClientQuotas", 1, find);
-    let script = script.call(api, 7, new_topics(&[("%T-b", 1)], false)).by("%T-d");
-    freed(script)
+    let filter = json!({ "Components": [component("client-id", 0, Some(CLIENT))], "Strict": true });
+    let script = call_limited(script, "DescribeClientQuotas", 1, filter);
+    let script = script.call(api, 7, new_topics(&[("%T-b", 1)], false)).with_client_id("%T-d");
+
+    remove_quota(script)
 }
 
 /// A higher rate pays the debt off sooner.
-fn lifted() -> Script {
+fn raised_rate() -> Script {
     let api = "CreateTopics";
-    let script = overdrawn(held("mutations/lifted".to_owned(), 1.0)).owns("a").owns("b");
-    let script = requested(script, api, 7, new_topics(&[("%T-a", 1)], false));
-    let script = alter(script, 1, ENTITY, &json!([set(KEY, 100_000.0)])).pause(HEARD);
-    freed(requested(script, api, 7, new_topics(&[("%T-b", 1)], false)))
+    let script =
+        overdraw(with_quota("mutations/lifted".to_owned(), 1.0)).owns_topic("a").owns_topic("b");
+    let script = call_limited(script, api, 7, new_topics(&[("%T-a", 1)], false));
+
+    let script = alter(script, 1, ENTITY, &json!([set(KEY, 100_000.0)])).pause(PROPAGATION_DELAY);
+    remove_quota(call_limited(script, api, 7, new_topics(&[("%T-b", 1)], false)))
 }

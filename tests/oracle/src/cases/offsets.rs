@@ -13,7 +13,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     delete(scripts);
 }
 
-fn request(version: i16, topic: &str, partitions: &Value) -> Value {
+fn list_offsets(version: i16, topic: &str, partitions: &Value) -> Value {
     let mut body =
         json!({ "ReplicaId": -1, "Topics": [{ "Name": topic, "Partitions": partitions }] });
     if version >= 2 {
@@ -25,7 +25,7 @@ fn request(version: i16, topic: &str, partitions: &Value) -> Value {
     body
 }
 
-fn at(partition: i32, timestamp: i64) -> Value {
+fn lookup(partition: i32, timestamp: i64) -> Value {
     json!({ "PartitionIndex": partition, "Timestamp": timestamp })
 }
 
@@ -36,7 +36,7 @@ fn filled(name: String) -> Script {
         let records = json!([{ "value": "a" }, { "value": "b", "delta": 10 }]);
         let batch = json!([{ "records": records, "base_timestamp": TIMESTAMP + base,
             "max_timestamp": TIMESTAMP + max }]);
-        script = script.quiet("Produce", 9, produce(9, 0, 1, &batch));
+        script = script.setup("Produce", 9, produce(9, 0, 1, &batch));
     }
     script
 }
@@ -62,26 +62,46 @@ fn list(scripts: &mut Vec<Script>) {
             TIMESTAMP + 111,
             i64::MAX,
         ] {
-            script =
-                script.call(api, version, request(version, "%T-a", &json!([at(0, timestamp)])));
+            script = script.call(
+                api,
+                version,
+                list_offsets(version, "%T-a", &json!([lookup(0, timestamp)])),
+            );
         }
         for timestamp in [-1, -2, -3, 5] {
-            script =
-                script.call(api, version, request(version, "%T-a", &json!([at(1, timestamp)])));
+            script = script.call(
+                api,
+                version,
+                list_offsets(version, "%T-a", &json!([lookup(1, timestamp)])),
+            );
         }
+
         script = script
             .call(
                 api,
                 version,
-                request(version, "%T-a", &json!([at(0, -1), at(1, -1), at(2, -1), at(-1, -1)])),
+                list_offsets(
+                    version,
+                    "%T-a",
+                    &json!([lookup(0, -1), lookup(1, -1), lookup(2, -1), lookup(-1, -1)]),
+                ),
             )
-            .call(api, version, request(version, "%T-a", &json!([at(0, -1), at(0, -2)])))
-            .call(api, version, request(version, "%T-a", &json!([at(0, -1), at(0, -1)])))
-            .call(api, version, request(version, "%T-none", &json!([at(0, -1)])))
-            .call(api, version, request(version, "bad name", &json!([at(0, -1)])))
-            .call(api, version, request(version, "%T-a", &json!([])));
+            .call(
+                api,
+                version,
+                list_offsets(version, "%T-a", &json!([lookup(0, -1), lookup(0, -2)])),
+            )
+            .call(
+                api,
+                version,
+                list_offsets(version, "%T-a", &json!([lookup(0, -1), lookup(0, -1)])),
+            )
+            .call(api, version, list_offsets(version, "%T-none", &json!([lookup(0, -1)])))
+            .call(api, version, list_offsets(version, "bad name", &json!([lookup(0, -1)])))
+            .call(api, version, list_offsets(version, "%T-a", &json!([])));
+
         if version >= 2 {
-            let mut body = request(version, "%T-a", &json!([at(0, -1)]));
+            let mut body = list_offsets(version, "%T-a", &json!([lookup(0, -1)]));
             body["IsolationLevel"] = json!(1);
             script = script.call(api, version, body.clone());
             body["IsolationLevel"] = json!(7);
@@ -89,11 +109,13 @@ fn list(scripts: &mut Vec<Script>) {
         }
         if version >= 4 {
             for epoch in [-1, 0, 1, 5, -3] {
-                let part = with(at(0, -1), &json!({ "CurrentLeaderEpoch": epoch }));
-                script = script.call(api, version, request(version, "%T-a", &json!([part])));
+                let partition = with(lookup(0, -1), &json!({ "CurrentLeaderEpoch": epoch }));
+                script =
+                    script.call(api, version, list_offsets(version, "%T-a", &json!([partition])));
             }
         }
-        let mut replica = request(version, "%T-a", &json!([at(0, -1)]));
+
+        let mut replica = list_offsets(version, "%T-a", &json!([lookup(0, -1)]));
         replica["ReplicaId"] = json!(7);
         script = script.call(api, version, replica);
         scripts.push(script);
@@ -105,58 +127,64 @@ fn by_time(scripts: &mut Vec<Script>) {
     scripts.push(
         Script::new("listoffsets/log-append-time")
             .topic("a", 1, &[("message.timestamp.type", "LogAppendTime")])
-            .quiet("Produce", 9, produce(9, 0, 1, &json!([batch(&["a", "b"])])))
-            .call(api, 7, request(7, "%T-a", &json!([at(0, TIMESTAMP)])).clone())
-            .call(api, 7, request(7, "%T-a", &json!([at(0, 9_000_000_000_000)]))),
+            .setup("Produce", 9, produce(9, 0, 1, &json!([batch(&["a", "b"])])))
+            .call(api, 7, list_offsets(7, "%T-a", &json!([lookup(0, TIMESTAMP)])))
+            .call(api, 7, list_offsets(7, "%T-a", &json!([lookup(0, 9_000_000_000_000)]))),
     );
-    let mut script = filled("listoffsets/after-delete-records".to_owned()).quiet(
+
+    let mut script = filled("listoffsets/after-delete-records".to_owned()).setup(
         "DeleteRecords",
         2,
-        json!({ "Topics": [{ "Name": "%T-a", "Partitions": [{ "PartitionIndex": 0, "Offset": 3 }] }],
+        json!({ "Topics": [{ "Name": "%T-a",
+            "Partitions": [{ "PartitionIndex": 0, "Offset": 3 }] }],
             "TimeoutMs": 10_000 }),
     );
     for timestamp in [-2, -1, -3, TIMESTAMP, TIMESTAMP + 105] {
-        script = script.call(api, 8, request(8, "%T-a", &json!([at(0, timestamp)])));
+        script = script.call(api, 8, list_offsets(8, "%T-a", &json!([lookup(0, timestamp)])));
     }
     scripts.push(script);
+
     let mut script =
-        Script::new("listoffsets/records-without-timestamps").topic("a", 1, &[]).quiet(
+        Script::new("listoffsets/records-without-timestamps").topic("a", 1, &[]).setup(
             "Produce",
             9,
             produce(9, 0, 1, &json!([with(batch(&["a"]), &json!({ "base_timestamp": -1 }))])),
         );
     for timestamp in [-3, -1, 0, 5] {
-        script = script.call(api, 7, request(7, "%T-a", &json!([at(0, timestamp)])));
+        script = script.call(api, 7, list_offsets(7, "%T-a", &json!([lookup(0, timestamp)])));
     }
     scripts.push(script);
 }
 
-/// A body whose only topic, or the only partition of it, is named twice.
-fn twice(body: &Value, what: &str) -> Value {
+/// Repeats the only topic of a request, or its only partition. `field` names the list.
+fn with_duplicate(body: &Value, field: &str) -> Value {
     let mut body = body.clone();
-    let list = if what == "Topics" { &mut body["Topics"] } else { &mut body["Topics"][0][what] };
-    let one = list[0].clone();
-    *list = json!([one, one]);
+    let list = if field == "Topics" { &mut body["Topics"] } else { &mut body["Topics"][0][field] };
+    let entry = list[0].clone();
+    *list = json!([entry, entry]);
     body
 }
 
 fn leader_epochs(scripts: &mut Vec<Script>) {
     let api = "OffsetForLeaderEpoch";
     for version in 2..=4 {
-        let request = |topic: &str, partition: i32, current: i32, epoch: i32| {
+        let request = |topic: &str, partition: i32, current_epoch: i32, epoch: i32| {
             let mut body = json!({ "Topics": [{ "Topic": topic, "Partitions": [
-                { "Partition": partition, "CurrentLeaderEpoch": current, "LeaderEpoch": epoch }] }] });
+                { "Partition": partition, "CurrentLeaderEpoch": current_epoch,
+                    "LeaderEpoch": epoch }] }] });
             if version >= 3 {
                 body["ReplicaId"] = json!(-1);
             }
             body
         };
+
         let mut script = filled(format!("leaderepochs/v{version}"));
-        for (current, epoch) in
+        for (current_epoch, epoch) in
             [(-1, 0), (0, 0), (0, 1), (0, 5), (1, 0), (7, 0), (0, -1), (-1, -1), (-1, -2)]
         {
-            script = script.call(api, version, request("%T-a", 0, current, epoch));
+            script = script.call(api, version, request("%T-a", 0, current_epoch, epoch));
         }
+
         scripts.push(
             script
                 .call(api, version, request("%T-a", 1, -1, 0))
@@ -165,8 +193,8 @@ fn leader_epochs(scripts: &mut Vec<Script>) {
                 .call(api, version, request("bad name", 0, -1, 0))
                 .call(api, version, json!({ "Topics": [] }))
                 .call(api, version, json!({ "Topics": [{ "Topic": "%T-a", "Partitions": [] }] }))
-                .call(api, version, twice(&request("%T-a", 0, -1, 0), "Partitions"))
-                .call(api, version, twice(&request("%T-a", 0, -1, 0), "Topics")),
+                .call(api, version, with_duplicate(&request("%T-a", 0, -1, 0), "Partitions"))
+                .call(api, version, with_duplicate(&request("%T-a", 0, -1, 0), "Topics")),
         );
     }
 }
@@ -178,6 +206,7 @@ fn delete(scripts: &mut Vec<Script>) {
             json!({ "Topics": [{ "Name": topic, "Partitions": [
                 { "PartitionIndex": partition, "Offset": offset }] }], "TimeoutMs": 10_000 })
         };
+
         let mut script = filled(format!("deleterecords/v{version}")).topic(
             "c",
             1,
@@ -186,6 +215,7 @@ fn delete(scripts: &mut Vec<Script>) {
         for offset in [0, 2, 1, 3, 7, -2, -1] {
             script = script.call(api, version, request("%T-a", 0, offset));
         }
+
         scripts.push(
             script
                 .call(api, version, request("%T-a", 1, -1))
@@ -194,11 +224,16 @@ fn delete(scripts: &mut Vec<Script>) {
                 .call(api, version, request("%T-none", 0, 0))
                 .call(api, version, request("%T-c", 0, -1))
                 .call(api, version, request("bad name", 0, -1))
-                .call(api, version, twice(&request("%T-a", 0, 3), "Partitions"))
-                .call(api, version, twice(&request("%T-a", 0, 3), "Topics"))
-                .call(api, version, json!({ "Topics": [{ "Name": "%T-a", "Partitions": [] }], "TimeoutMs": 10_000 }))
+                .call(api, version, with_duplicate(&request("%T-a", 0, 3), "Partitions"))
+                .call(api, version, with_duplicate(&request("%T-a", 0, 3), "Topics"))
+                .call(
+                    api,
+                    version,
+                    json!({ "Topics": [{ "Name": "%T-a", "Partitions": [] }],
+                    "TimeoutMs": 10_000 }),
+                )
                 .call(api, version, json!({ "Topics": [], "TimeoutMs": 10_000 }))
-                .call("ListOffsets", 7, super::offsets::request(7, "%T-a", &json!([at(0, -2)]))),
+                .call("ListOffsets", 7, list_offsets(7, "%T-a", &json!([lookup(0, -2)]))),
         );
     }
 }

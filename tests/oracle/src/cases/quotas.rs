@@ -6,13 +6,13 @@ use crate::script::Script;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 0..=1 {
-        scripts.push(life(version));
+        scripts.push(lifecycle(version));
         scripts.push(refusals(version));
         scripts.push(filters(version));
     }
     scripts.push(values());
     scripts.push(addresses());
-    scripts.push(validated());
+    scripts.push(validate_only());
     scripts.push(repeats());
 }
 
@@ -40,9 +40,9 @@ pub(super) fn alter(script: Script, version: i16, parts: Entity<'_>, ops: &Value
     script.call("AlterClientQuotas", version, body)
 }
 
-/// A component of a filter: type, kind of match, name.
-pub(super) fn component(kind: &str, matches: i8, name: Option<&str>) -> Value {
-    json!({ "EntityType": kind, "MatchType": matches, "Match": name })
+/// Builds one component of a filter. The match types are 0 (by name), 1 (default) and 2 (any).
+pub(super) fn component(kind: &str, match_type: i8, name: Option<&str>) -> Value {
+    json!({ "EntityType": kind, "MatchType": match_type, "Match": name })
 }
 
 pub(super) fn describe(script: Script, version: i16, components: &[Value], strict: bool) -> Script {
@@ -53,12 +53,14 @@ pub(super) fn describe(script: Script, version: i16, components: &[Value], stric
 const USER: (&str, Option<&str>) = ("user", Some("%T-u"));
 const CLIENT: (&str, Option<&str>) = ("client-id", Some("%T-c"));
 
-fn life(version: i16) -> Script {
+fn lifecycle(version: i16) -> Script {
     let user = component("user", 0, Some("%T-u"));
     let client = component("client-id", 0, Some("%T-c"));
     let both = [user.clone(), client.clone()];
+
     let script = Script::new(format!("quotas/life-v{version}"));
     let script = describe(script, version, std::slice::from_ref(&user), false);
+
     let ops = json!([set("producer_byte_rate", 1024.0), set("request_percentage", 12.5)]);
     let script = alter(script, version, &[USER], &ops);
     let script = alter(script, version, &[USER, CLIENT], &json!([set("consumer_byte_rate", 5.0)]));
@@ -69,10 +71,12 @@ fn life(version: i16) -> Script {
         &[("client-id", Some("%T-c"))],
         &json!([set("controller_mutation_rate", 0.5)]),
     );
+
     let script = describe(script, version, std::slice::from_ref(&user), false);
     let script = describe(script, version, std::slice::from_ref(&user), true);
     let script = describe(script, version, &both, true);
     let script = describe(script, version, &[client], true);
+
     // This changes one value, removes another, and removes one that is not set.
     let ops = json!([
         set("producer_byte_rate", 2048.0),
@@ -81,6 +85,7 @@ fn life(version: i16) -> Script {
     ]);
     let script = alter(script, version, &[USER], &ops);
     let script = describe(script, version, std::slice::from_ref(&user), true);
+
     let script = alter(script, version, &[USER], &json!([remove("producer_byte_rate")]));
     let script = alter(
         script,
@@ -94,8 +99,8 @@ fn life(version: i16) -> Script {
 
 fn refusals(version: i16) -> Script {
     let rate = json!([set("producer_byte_rate", 1024.0)]);
-    let script = Script::new(format!("quotas/refusals-v{version}"));
-    let wrong: [Entity<'_>; 7] = [
+    let mut script = Script::new(format!("quotas/refusals-v{version}"));
+    let invalid: [Entity<'_>; 7] = [
         &[],
         &[("user", Some(""))],
         &[("group", Some("%T-g"))],
@@ -104,11 +109,15 @@ fn refusals(version: i16) -> Script {
         &[("ip", Some("not an address"))],
         &[("ip", Some(""))],
     ];
-    let script = wrong.iter().fold(script, |script, parts| alter(script, version, parts, &rate));
+    for parts in invalid {
+        script = alter(script, version, parts, &rate);
+    }
+
     let script = alter(script, version, &[USER], &json!([set("no_such_rate", 1.0)]));
     let script = alter(script, version, &[USER], &json!([remove("no_such_rate")]));
     let script = alter(script, version, &[USER], &json!([set("connection_creation_rate", 1.0)]));
     let script = alter(script, version, &[USER], &json!([]));
+
     let body = json!({ "Entries": [], "ValidateOnly": false });
     script.call("AlterClientQuotas", version, body)
 }
@@ -129,15 +138,17 @@ fn values() -> Script {
     ] {
         script = alter(script, 1, &[USER], &json!([set(key, value)]));
     }
-    // One wrong value among right ones: nothing is stored.
+
+    // One invalid value prevents the valid ones from being stored.
     let mixed = json!([set("consumer_byte_rate", 5.0), set("producer_byte_rate", -5.0)]);
     script = alter(script, 1, &[USER, CLIENT], &mixed);
     script = describe(script, 1, &[component("user", 0, Some("%T-u"))], false);
+
     let ops: Value = ["producer_byte_rate", "request_percentage", "consumer_byte_rate"]
         .iter()
         .map(|key| remove(key))
         .collect();
-    alter(script, 1, &[USER], &ops).quiet(
+    alter(script, 1, &[USER], &ops).setup(
         "AlterClientQuotas",
         1,
         json!({ "Entries": [entry(&[USER, CLIENT], &ops)], "ValidateOnly": false }),
@@ -156,66 +167,72 @@ fn addresses() -> Script {
     ] {
         script = alter(script, 1, &[ip], &json!([set(key, value)]));
     }
+
     let rate = json!([set("connection_creation_rate", 100_000.0)]);
     script = alter(script, 1, &[("ip", None)], &rate);
     script = describe(script, 1, &[component("ip", 0, ip.1)], true);
     script = describe(script, 1, &[component("ip", 1, None)], true);
     script = describe(script, 1, &[component("ip", 2, None)], false);
-    let gone = json!([remove("connection_creation_rate")]);
-    script = alter(script, 1, &[ip], &gone);
-    script = alter(script, 1, &[("ip", None)], &gone);
+
+    let removal = json!([remove("connection_creation_rate")]);
+    script = alter(script, 1, &[ip], &removal);
+    script = alter(script, 1, &[("ip", None)], &removal);
     describe(script, 1, &[component("ip", 2, None)], false)
 }
 
 fn filters(version: i16) -> Script {
     let rate = json!([set("producer_byte_rate", 1e9)]);
-    let gone = json!([remove("producer_byte_rate")]);
-    let sets: [Entity<'_>; 4] =
+    let removal = json!([remove("producer_byte_rate")]);
+    let entities: [Entity<'_>; 4] =
         [&[USER], &[USER, ("client-id", None)], &[("user", None), CLIENT], &[CLIENT]];
     let mut script = Script::new(format!("quotas/filters-v{version}"));
-    for parts in sets {
+    for parts in entities {
         script = alter(script, version, parts, &rate);
     }
-    let user = |matches, name| component("user", matches, name);
-    let client = |matches, name| component("client-id", matches, name);
-    let named = Some("%T-u");
+
+    let user = |match_type, name| component("user", match_type, name);
+    let client = |match_type, name| component("client-id", match_type, name);
+    let user_name = Some("%T-u");
     for components in [
-        vec![user(0, named), client(1, None)],
+        vec![user(0, user_name), client(1, None)],
         vec![user(1, None), client(0, Some("%T-c"))],
-        vec![user(0, named), client(2, None)],
+        vec![user(0, user_name), client(2, None)],
         vec![user(1, None), client(2, None)],
         vec![user(0, Some("%T-none"))],
     ] {
         script = describe(script, version, &components, false);
         script = describe(script, version, &components, true);
     }
+
     for components in [
         vec![user(0, None)],
-        vec![user(1, named)],
-        vec![user(2, named)],
+        vec![user(1, user_name)],
+        vec![user(2, user_name)],
         vec![user(3, None)],
         vec![user(-1, None)],
-        vec![user(0, named), user(0, named)],
-        vec![component("", 0, named)],
-        vec![component("group", 0, named)],
-        vec![user(0, named), component("ip", 2, None)],
+        vec![user(0, user_name), user(0, user_name)],
+        vec![component("", 0, user_name)],
+        vec![component("group", 0, user_name)],
+        vec![user(0, user_name), component("ip", 2, None)],
     ] {
         script = describe(script, version, &components, false);
     }
-    for parts in sets {
-        script = alter(script, version, parts, &gone);
+
+    for parts in entities {
+        script = alter(script, version, parts, &removal);
     }
     script
 }
 
-fn validated() -> Script {
+fn validate_only() -> Script {
     let rate = json!([set("producer_byte_rate", 1024.0)]);
-    let wrong = json!([set("producer_byte_rate", -1.0)]);
+    let invalid = json!([set("producer_byte_rate", -1.0)]);
     let script = Script::new("quotas/validated");
     let body = json!({
-        "Entries": [entry(&[USER], &rate), entry(&[CLIENT], &wrong)],
+        "Entries": [entry(&[USER], &rate), entry(&[CLIENT], &invalid)],
         "ValidateOnly": true,
     });
+
     let script = script.call("AlterClientQuotas", 1, body);
     describe(script, 1, &[component("user", 0, Some("%T-u"))], false)
 }
@@ -224,23 +241,28 @@ fn repeats() -> Script {
     let rate = json!([set("producer_byte_rate", 1024.0)]);
     let other = json!([set("consumer_byte_rate", 1024.0)]);
     let twice = json!([set("producer_byte_rate", 1.0), set("producer_byte_rate", 2.0)]);
+
     let script = Script::new("quotas/repeats");
     let script = alter(script, 1, &[USER], &twice);
     let script = describe(script, 1, &[component("user", 0, Some("%T-u"))], false);
+
     let body = json!({
         "Entries": [entry(&[CLIENT], &rate), entry(&[CLIENT], &other)],
         "ValidateOnly": false,
     });
     let script = script.call("AlterClientQuotas", 1, body);
     let script = describe(script, 1, &[component("client-id", 0, Some("%T-c"))], false);
-    let gone = json!([remove("producer_byte_rate"), remove("consumer_byte_rate")]);
-    let script = script.quiet(
+
+    let removal = json!([remove("producer_byte_rate"), remove("consumer_byte_rate")]);
+    let script = script.setup(
         "AlterClientQuotas",
         1,
-        json!({ "Entries": [entry(&[USER], &gone), entry(&[CLIENT], &gone)], "ValidateOnly": false }),
+        json!({ "Entries": [entry(&[USER], &removal), entry(&[CLIENT], &removal)],
+            "ValidateOnly": false }),
     );
+
     let script = alter(script, 1, &[USER, ("user", Some("%T-v"))], &rate);
     // If an entity type is repeated, the last name applies.
     let script = describe(script, 1, &[component("user", 0, Some("%T-v"))], false);
-    alter(script, 1, &[("user", Some("%T-v"))], &gone)
+    alter(script, 1, &[("user", Some("%T-v"))], &removal)
 }

@@ -2,14 +2,8 @@
 
 use serde_json::{Value, json};
 
+use super::{APPEND, BROKER, CLIENT_METRICS, DELETE, GROUP, SET, config_change};
 use crate::script::Script;
-
-const BROKER: i8 = 4;
-const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-const APPEND: i8 = 2;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     scripts.push(named_broker());
@@ -22,10 +16,6 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     scripts.push(client_metrics_values());
 }
 
-fn change(name: &str, op: i8, value: &Value) -> Value {
-    json!({ "Name": name, "ConfigOperation": op, "Value": value })
-}
-
 fn alter(script: Script, kind: i8, name: &str, changes: &[Value]) -> Script {
     let resource = json!({ "ResourceType": kind, "ResourceName": name, "Configs": changes });
     let body = json!({ "Resources": [resource], "ValidateOnly": false });
@@ -33,11 +23,12 @@ fn alter(script: Script, kind: i8, name: &str, changes: &[Value]) -> Script {
 }
 
 fn set(script: Script, kind: i8, resource: &str, name: &str, value: &str) -> Script {
-    alter(script, kind, resource, &[change(name, SET, &json!(value))])
+    alter(script, kind, resource, &[config_change(name, SET, json!(value))])
 }
 
 fn unset(script: Script, kind: i8, resource: &str, names: &[&str]) -> Script {
-    let changes: Vec<Value> = names.iter().map(|name| change(name, DELETE, &Value::Null)).collect();
+    let changes: Vec<Value> =
+        names.iter().map(|name| config_change(name, DELETE, Value::Null)).collect();
     alter(script, kind, resource, &changes)
 }
 
@@ -47,9 +38,9 @@ fn describe(script: Script, kind: i8, name: &str, keys: &Value) -> Script {
     script.call("DescribeConfigs", 4, body)
 }
 
-/// As [`describe`], repeated until the first configuration has this value: brokers apply what the
-/// controller stored a little later.
-fn describe_once(script: Script, name: &str, keys: &Value, value: &Value) -> Script {
+/// Waits until a broker's first setting has this value, and then describes it. Brokers apply a
+/// change shortly after the controller has stored it.
+fn describe_when_applied(script: Script, name: &str, keys: &Value, value: &Value) -> Script {
     let resource =
         json!({ "ResourceType": BROKER, "ResourceName": name, "ConfigurationKeys": keys });
     let body = json!({ "Resources": [resource], "IncludeSynonyms": true });
@@ -58,8 +49,8 @@ fn describe_once(script: Script, name: &str, keys: &Value, value: &Value) -> Scr
     describe(script, BROKER, name, keys)
 }
 
-/// As [`describe_once`], until the configuration is set for all brokers.
-fn describe_set(script: Script, keys: &Value, name: &str) -> Script {
+/// Waits until the setting `name` has a cluster-wide default, and then describes it.
+fn describe_default(script: Script, keys: &Value, name: &str) -> Script {
     let resource = json!({ "ResourceType": BROKER, "ResourceName": "", "ConfigurationKeys": keys });
     let body = json!({ "Resources": [resource], "IncludeSynonyms": true });
     let script = script.until("DescribeConfigs", 4, body, "/Results/0/Configs/0/Name", json!(name));
@@ -70,15 +61,18 @@ fn named_broker() -> Script {
     let keys = json!(["log.retention.ms"]);
     let script = Script::new("resources/named-broker");
     let script = set(script, BROKER, "1", "log.retention.ms", "7654321");
-    let script = describe_once(script, "1", &keys, &json!("7654321"));
+    let script = describe_when_applied(script, "1", &keys, &json!("7654321"));
+
     let script = set(script, BROKER, "", "log.retention.ms", "1234567");
-    let script = describe_once(script, "", &keys, &json!("1234567"));
-    let script = describe_once(script, "1", &keys, &json!("7654321"));
+    let script = describe_when_applied(script, "", &keys, &json!("1234567"));
+    let script = describe_when_applied(script, "1", &keys, &json!("7654321"));
     let script = describe(script, BROKER, "1", &json!(["log.retention.hours"]));
+
     let script = unset(script, BROKER, "1", &["log.retention.ms"]);
-    let script = describe_once(script, "1", &keys, &json!("1234567"));
+    let script = describe_when_applied(script, "1", &keys, &json!("1234567"));
+
     let script = unset(script, BROKER, "", &["log.retention.ms"]);
-    describe_once(script, "1", &keys, &Value::Null)
+    describe_when_applied(script, "1", &keys, &Value::Null)
 }
 
 fn all_brokers() -> Script {
@@ -97,12 +91,13 @@ fn all_brokers() -> Script {
     ] {
         let keys = json!([name]);
         script = set(script, BROKER, "", name, value);
-        script = describe_set(script, &keys, name);
+        script = describe_default(script, &keys, name);
         script = unset(script, BROKER, "", &[name]);
     }
-    let list = [change("log.cleanup.policy", APPEND, &json!("compact"))];
-    script = alter(script, BROKER, "", &list);
-    script = describe_set(script, &json!(["log.cleanup.policy"]), "log.cleanup.policy");
+
+    let append = config_change("log.cleanup.policy", APPEND, json!("compact"));
+    script = alter(script, BROKER, "", &[append]);
+    script = describe_default(script, &json!(["log.cleanup.policy"]), "log.cleanup.policy");
     unset(script, BROKER, "", &["log.cleanup.policy"])
 }
 
@@ -112,14 +107,16 @@ fn replaced() -> Script {
         script.call("AlterConfigs", 2, json!({ "Resources": [resource], "ValidateOnly": false }))
     };
     let setting = |name: &str, value: &str| json!({ "Name": name, "Value": value });
+
     let script = Script::new("resources/replaced");
     let script = set(script, BROKER, "1", "log.retention.bytes", "5000");
     let script = replace(script, json!([setting("log.flush.interval.ms", "90000")]));
     let keys = json!(["log.flush.interval.ms"]);
-    let script = describe_once(script, "1", &keys, &json!("90000"));
+    let script = describe_when_applied(script, "1", &keys, &json!("90000"));
     let script = describe(script, BROKER, "1", &json!(["log.retention.bytes"]));
+
     let script = replace(script, json!([]));
-    describe_once(script, "1", &keys, &Value::Null)
+    describe_when_applied(script, "1", &keys, &Value::Null)
 }
 
 fn broker_refusals() -> Script {
@@ -140,23 +137,26 @@ fn broker_refusals() -> Script {
         script = set(script, BROKER, "1", name, value);
         script = set(script, BROKER, "", name, value);
     }
+
     script = set(script, BROKER, "77", "log.retention.ms", "1000");
     script = set(script, BROKER, "x", "log.retention.ms", "1000");
-    alter(script, BROKER, "1", &[change("log.retention.ms", 9, &json!("1"))])
+    alter(script, BROKER, "1", &[config_change("log.retention.ms", 9, json!("1"))])
 }
 
 fn groups() -> Script {
-    let all = Value::Null;
+    let all_keys = Value::Null;
     let script = Script::new("resources/groups");
-    let script = describe(script, GROUP, "%T-g", &all);
+    let script = describe(script, GROUP, "%T-g", &all_keys);
+
     let script = set(script, GROUP, "%T-g", "consumer.session.timeout.ms", "50000");
     let script = set(script, GROUP, "%T-g", "consumer.heartbeat.interval.ms", "7000");
-    let script = describe(script, GROUP, "%T-g", &all);
+    let script = describe(script, GROUP, "%T-g", &all_keys);
     let script =
         describe(script, GROUP, "%T-g", &json!(["consumer.session.timeout.ms", "no.such"]));
-    let script = describe(script, GROUP, "", &all);
+    let script = describe(script, GROUP, "", &all_keys);
     let script =
         script.call("ListConfigResources", 1, json!({ "ResourceTypes": [GROUP] })).only_own();
+
     let script = unset(
         script,
         GROUP,
@@ -195,6 +195,7 @@ fn group_values() -> Script {
         script = set(script, GROUP, "%T-g", name, value);
     }
     script = set(script, GROUP, "", "consumer.session.timeout.ms", "50000");
+
     let names = [
         "consumer.session.timeout.ms",
         "consumer.heartbeat.interval.ms",
@@ -204,20 +205,22 @@ fn group_values() -> Script {
 }
 
 fn client_metrics() -> Script {
-    let all = Value::Null;
+    let all_keys = Value::Null;
     let script = Script::new("resources/client-metrics");
-    let script = describe(script, CLIENT_METRICS, "%T-m", &all);
+    let script = describe(script, CLIENT_METRICS, "%T-m", &all_keys);
+
     let script = set(script, CLIENT_METRICS, "%T-m", "interval.ms", "1000");
     let script = set(script, CLIENT_METRICS, "%T-m", "metrics", "org.apache.kafka.,other");
     let script =
         set(script, CLIENT_METRICS, "%T-m", "match", "client_id=abc,client_software_name=x.*");
-    let script = describe(script, CLIENT_METRICS, "%T-m", &all);
+    let script = describe(script, CLIENT_METRICS, "%T-m", &all_keys);
     let script = script
         .call("ListConfigResources", 1, json!({ "ResourceTypes": [CLIENT_METRICS] }))
         .only_own();
+
     let script = unset(script, CLIENT_METRICS, "%T-m", &["interval.ms", "metrics", "match"]);
-    let script = describe(script, CLIENT_METRICS, "%T-m", &all);
-    describe(script, CLIENT_METRICS, "", &all)
+    let script = describe(script, CLIENT_METRICS, "%T-m", &all_keys);
+    describe(script, CLIENT_METRICS, "", &all_keys)
 }
 
 fn client_metrics_values() -> Script {
@@ -240,5 +243,6 @@ fn client_metrics_values() -> Script {
         script = set(script, CLIENT_METRICS, "%T-m", name, value);
     }
     script = set(script, CLIENT_METRICS, "", "interval.ms", "1000");
+
     unset(script, CLIENT_METRICS, "%T-m", &["interval.ms", "match", "metrics"])
 }

@@ -1,6 +1,8 @@
 //! Cases for the data path of share groups: sessions, acquisition, acknowledgements and the share
 //! coordinator. Leaders do not check membership, so the cases initialize the state themselves.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Value, json};
 
 use super::{batch, produce, with};
@@ -34,49 +36,56 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     ]);
 }
 
-fn state_of(partition: &Value) -> Value {
+/// Builds a share coordinator request for partition 0. `partition` adds fields to that entry.
+fn state_request(partition: &Value) -> Value {
     let partition = with(json!({ "Partition": 0 }), partition);
     json!({ "GroupId": GROUP, "Topics": [{ "TopicId": "$a", "Partitions": [partition] }] })
 }
 
-/// A script with a topic whose share coordinators are loaded.
-fn coordinated(name: &str) -> Script {
+/// Creates a script with a topic, and waits until its share coordinator is loaded.
+fn with_share_coordinator(name: &str) -> Script {
     let find = json!({ "KeyType": 2, "CoordinatorKeys": ["g:AAAAAAAAAAAAAAAAAAAAAQ:0"] });
     Script::new(format!("shares/{name}"))
         .topic("a", 2, &[("retention.ms", "-1")])
         .until("FindCoordinator", 6, find, "/Coordinators/0/ErrorCode", json!(0))
-        .until("ReadShareGroupStateSummary", 0, state_of(&json!({})), STATE_ERROR, json!(0))
+        .until("ReadShareGroupStateSummary", 0, state_request(&json!({})), STATE_ERROR, json!(0))
 }
 
 fn topics(partition: i32, acks: &[Ack<'_>]) -> Value {
-    let batch = |(first, last, types): &Ack<'_>| json!({ "FirstOffset": first, "LastOffset": last, "AcknowledgeTypes": types });
+    let batch = |(first, last, types): &Ack<'_>| {
+        json!({ "FirstOffset": first, "LastOffset": last,
+            "AcknowledgeTypes": types })
+    };
     let batches: Vec<_> = acks.iter().map(batch).collect();
-    json!([{ "TopicId": "$a", "Partitions": [{ "PartitionIndex": partition, "AcknowledgementBatches": batches }] }])
+    json!([{ "TopicId": "$a",
+        "Partitions": [{ "PartitionIndex": partition, "AcknowledgementBatches": batches }] }])
 }
 
 /// A script that tracks the session epochs of its members.
-struct Queue {
+struct ShareScript {
     script: Script,
     version: i16,
     epochs: [i32; 2],
 }
 
-impl Queue {
+impl ShareScript {
     /// Starts the group at `start` in a partition with batches of these sizes.
     fn new(name: &str, version: i16, start: i64, sizes: &[usize]) -> Self {
-        let initial = state_of(&json!({ "StateEpoch": 1, "StartOffset": start }));
-        let mut script = coordinated(&format!("{name}-v{version}")).call(
+        let initial = state_request(&json!({ "StateEpoch": 1, "StartOffset": start }));
+        let mut script = with_share_coordinator(&format!("{name}-v{version}")).call(
             "InitializeShareGroupState",
             0,
             initial,
         );
         for size in sizes {
             script =
-                script.quiet("Produce", 9, produce(9, 0, -1, &json!([batch(&vec!["x"; *size])])));
+                script.setup("Produce", 9, produce(9, 0, -1, &json!([batch(&vec!["x"; *size])])));
         }
+
         Self { script, version, epochs: [0; 2] }
     }
 
+    /// Adds steps that belong to no session.
     fn then(self, step: impl FnOnce(Script) -> Script) -> Self {
         Self { script: step(self.script), ..self }
     }
@@ -84,41 +93,46 @@ impl Queue {
     fn configure(self, name: &str, value: &str) -> Self {
         let resource = json!({ "ResourceType": 32, "ResourceName": GROUP });
         let set = with(resource.clone(), &json!({ "Configs": [{ "Name": name, "Value": value }] }));
-        let get = json!({ "Resources": [with(resource, &json!({ "ConfigurationKeys": [name] }))] });
-        self.then(|it| {
-            it.quiet("IncrementalAlterConfigs", 1, json!({ "Resources": [set] })).until(
+        let describe =
+            json!({ "Resources": [with(resource, &json!({ "ConfigurationKeys": [name] }))] });
+
+        self.then(|script| {
+            script.setup("IncrementalAlterConfigs", 1, json!({ "Resources": [set] })).until(
                 "DescribeConfigs",
                 4,
-                get,
+                describe,
                 "/Results/0/Configs/0/Value",
                 json!(value),
             )
         })
     }
 
-    /// The request takes the member's next epoch, unless `more` has one.
-    fn request(mut self, api: &str, member: usize, more: &Value) -> Self {
+    /// The request takes the member's next epoch, unless `overrides` has one.
+    fn request(mut self, api: &str, member: usize, overrides: &Value) -> Self {
         let body = json!({
             "GroupId": GROUP, "MemberId": MEMBERS[member], "ShareSessionEpoch": self.epochs[member],
             "Topics": topics(0, &[]),
         });
-        self.epochs[member] += i32::from(more.get("ShareSessionEpoch").is_none());
-        Self { script: self.script.call(api, self.version, with(body, more)), ..self }
+        if overrides.get("ShareSessionEpoch").is_none() {
+            self.epochs[member] += 1;
+        }
+
+        Self { script: self.script.call(api, self.version, with(body, overrides)), ..self }
     }
 
-    fn fetch_with(self, member: usize, more: Value) -> Self {
+    fn fetch_with(self, member: usize, overrides: Value) -> Self {
         let limits =
             json!({ "MaxWaitMs": 4000, "MinBytes": 1, "MaxRecords": 500, "BatchSize": 500 });
-        self.request("ShareFetch", member, &with(limits, &more))
+        self.request("ShareFetch", member, &with(limits, &overrides))
     }
 
     fn fetch(self, member: usize) -> Self {
         self.fetch_with(member, json!({}))
     }
 
-    /// A fetch that is expected to find no records.
-    fn poll(self, member: usize, more: Value) -> Self {
-        self.fetch_with(member, with(json!({ "MaxWaitMs": 20 }), &more))
+    /// Sends a fetch that is expected to find no records.
+    fn poll(self, member: usize, overrides: Value) -> Self {
+        self.fetch_with(member, with(json!({ "MaxWaitMs": 20 }), &overrides))
     }
 
     fn ack(self, member: usize, acks: &[Ack<'_>]) -> Self {
@@ -128,17 +142,28 @@ impl Queue {
 
 fn sessions(version: i16) -> Script {
     let epoch = |epoch: i32| json!({ "ShareSessionEpoch": epoch });
-    let acking = |at| with(epoch(at), &json!({ "Topics": topics(0, &[(0, 0, &[ACCEPT])]) }));
-    let mut queue = Queue::new("sessions", version, 0, &[3]);
-    for at in [1, -1, 0] {
-        queue = queue.poll(0, acking(at)).request("ShareAcknowledge", 0, &acking(at));
+    let accept_in_epoch = |session_epoch| {
+        with(epoch(session_epoch), &json!({ "Topics": topics(0, &[(0, 0, &[ACCEPT])]) }))
+    };
+
+    let mut shares = ShareScript::new("sessions", version, 0, &[3]);
+    for session_epoch in [1, -1, 0] {
+        shares = shares.poll(0, accept_in_epoch(session_epoch)).request(
+            "ShareAcknowledge",
+            0,
+            &accept_in_epoch(session_epoch),
+        );
     }
     for member in [json!(""), json!("m".repeat(37))] {
-        queue = queue.poll(0, with(epoch(0), &json!({ "MemberId": member })));
+        shares = shares.poll(0, with(epoch(0), &json!({ "MemberId": member })));
     }
+
     let unknown = json!([{ "TopicId": UNKNOWN_TOPIC, "Partitions": [{ "PartitionIndex": 0 }] }]);
-    let forget = |topic, partition: i32| json!({ "Topics": [], "ForgottenTopicsData": [{ "TopicId": topic, "Partitions": [partition] }] });
-    queue
+    let forget = |topic, partition: i32| {
+        json!({ "Topics": [],
+            "ForgottenTopicsData": [{ "TopicId": topic, "Partitions": [partition] }] })
+    };
+    shares
         .poll(0, with(epoch(0), &json!({ "GroupId": null })))
         .fetch(0)
         .poll(0, epoch(5))
@@ -151,7 +176,7 @@ fn sessions(version: i16) -> Script {
         .poll(0, json!({ "Topics": unknown }))
         .poll(0, forget(UNKNOWN_TOPIC, 0))
         .poll(1, json!({}))
-        .poll(0, acking(-1))
+        .poll(0, accept_in_epoch(-1))
         .fetch(1)
         .poll(0, json!({}))
         .request("ShareAcknowledge", 1, &with(epoch(-1), &json!({ "Topics": [] })))
@@ -159,7 +184,7 @@ fn sessions(version: i16) -> Script {
 }
 
 fn acknowledgements(version: i16) -> Script {
-    Queue::new("acknowledgements", version, 0, &[4, 4])
+    ShareScript::new("acknowledgements", version, 0, &[4, 4])
         .fetch(0)
         .poll(1, json!({}))
         .ack(1, &[(0, 7, &[ACCEPT])])
@@ -189,21 +214,24 @@ fn malformed(version: i16) -> Script {
         &[(9, 9, &[ACCEPT])],
         &[],
     ];
-    let queue = Queue::new("malformed", version, 0, &[4]).fetch(0);
-    let mut queue = cases.into_iter().fold(queue, |queue, acks| queue.ack(0, acks));
+
+    let mut shares = ShareScript::new("malformed", version, 0, &[4]).fetch(0);
+    for acks in cases {
+        shares = shares.ack(0, acks);
+    }
     for partition in [1, 7] {
-        queue = queue.request(
+        shares = shares.request(
             "ShareAcknowledge",
             0,
             &json!({ "Topics": topics(partition, &[(0, 0, &[ACCEPT])]) }),
         );
     }
-    queue.poll(0, json!({ "Topics": topics(0, cases[0]) })).ack(0, &[(0, 3, &[ACCEPT])]).script
+    shares.poll(0, json!({ "Topics": topics(0, cases[0]) })).ack(0, &[(0, 3, &[ACCEPT])]).script
 }
 
 fn limits() -> Script {
     let strict = |records: i32| json!({ "MaxRecords": records, "ShareAcquireMode": 1 });
-    Queue::new("limits", 2, 0, &[3; 10])
+    ShareScript::new("limits", 2, 0, &[3; 10])
         .fetch_with(0, json!({ "MaxRecords": 1 }))
         .fetch_with(0, json!({ "MaxRecords": 7, "BatchSize": 4 }))
         .fetch_with(0, json!({ "MaxBytes": 1 }))
@@ -218,14 +246,18 @@ fn limits() -> Script {
         .script
 }
 
+/// Releases records repeatedly, until all have reached the delivery limit.
 fn poison() -> Script {
     let ranges = [(0, 3), (0, 3), (0, 3), (0, 1), (0, 0), (1, 1), (2, 3), (2, 2), (3, 3)];
-    let release = |queue: Queue, (first, last)| queue.fetch(0).ack(0, &[(first, last, &[RELEASE])]);
-    ranges.into_iter().fold(Queue::new("poison", 2, 0, &[4]), release).poll(0, json!({})).script
+    let mut shares = ShareScript::new("poison", 2, 0, &[4]);
+    for (first, last) in ranges {
+        shares = shares.fetch(0).ack(0, &[(first, last, &[RELEASE])]);
+    }
+    shares.poll(0, json!({})).script
 }
 
 fn window() -> Script {
-    Queue::new("window", 2, 0, &[2, 97, 2, 2])
+    ShareScript::new("window", 2, 0, &[2, 97, 2, 2])
         .configure("share.partition.max.record.locks", "100")
         .fetch(0)
         .ack(0, &[(1, 100, &[ACCEPT])])
@@ -240,7 +272,8 @@ fn window() -> Script {
 fn renewal() -> Script {
     let renew = json!({ "IsRenewAck": true, "Topics": topics(0, &[(0, 1, &[RENEW])]) });
     let zeros = json!({ "MaxWaitMs": 0, "MinBytes": 0, "MaxBytes": 0, "MaxRecords": 0 });
-    Queue::new("renewal", 2, 0, &[2])
+
+    ShareScript::new("renewal", 2, 0, &[2])
         .configure("share.record.lock.duration.ms", "45000")
         .fetch(0)
         .request("ShareAcknowledge", 0, &renew)
@@ -252,67 +285,82 @@ fn renewal() -> Script {
 }
 
 fn start_offsets() -> Script {
-    let delete = json!({ "TimeoutMs": 30_000, "Topics": [{ "Name": "%T-a", "Partitions": [{ "Offset": 7 }] }] });
+    let delete = json!({ "TimeoutMs": 30_000,
+        "Topics": [{ "Name": "%T-a", "Partitions": [{ "Offset": 7 }] }] });
     let batches =
         json!([{ "FirstOffset": 2, "LastOffset": 3, "DeliveryState": 2, "DeliveryCount": 1 }]);
-    let stored = state_of(&json!({ "StateEpoch": 1, "StartOffset": 1, "StateBatches": batches }));
-    Queue::new("start", 2, 1, &[3, 3, 3])
-        .then(|it| it.call("WriteShareGroupState", 0, stored))
+    let stored =
+        state_request(&json!({ "StateEpoch": 1, "StartOffset": 1, "StateBatches": batches }));
+
+    ShareScript::new("start", 2, 1, &[3, 3, 3])
+        .then(|script| script.call("WriteShareGroupState", 0, stored))
         .fetch_with(0, json!({ "MaxRecords": 2 }))
-        .then(|it| it.quiet("DeleteRecords", 2, delete))
+        .then(|script| script.setup("DeleteRecords", 2, delete))
         .poll(0, json!({ "MaxRecords": 0 }))
         .ack(0, &[(1, 1, &[ACCEPT])])
         .script
 }
 
 fn state() -> Script {
-    let write = |start: i64, count: i32, batches: &[[i64; 4]]| {
-        let batch = |[first, last, state, count]: &[i64; 4]| json!({ "FirstOffset": first, "LastOffset": last, "DeliveryState": state, "DeliveryCount": count });
-        let batches: Vec<_> = batches.iter().map(batch).collect();
-        state_of(&json!({
+    let batch = |offsets: RangeInclusive<i64>, state: i8, deliveries: i16| {
+        json!({ "FirstOffset": offsets.start(), "LastOffset": offsets.end(),
+            "DeliveryState": state, "DeliveryCount": deliveries })
+    };
+    let write = |start: i64, count: i32, batches: &[Value]| {
+        state_request(&json!({
             "StateEpoch": 3, "LeaderEpoch": 2, "StartOffset": start, "DeliveryCompleteCount": count,
             "StateBatches": batches,
         }))
     };
-    let initialize =
-        |epoch: i32, start: i64| state_of(&json!({ "StateEpoch": epoch, "StartOffset": start }));
+    let initialize = |epoch: i32, start: i64| {
+        state_request(&json!({ "StateEpoch": epoch, "StartOffset": start }))
+    };
+
     let steps = [
         ("WriteShareGroupState", 1, write(0, 0, &[])),
         ("InitializeShareGroupState", 0, initialize(3, -1)),
-        ("WriteShareGroupState", 1, write(5, 3, &[[0, 9, 0, 2], [20, 22, 2, 1]])),
-        ("WriteShareGroupState", 1, write(5, 2, &[[8, 12, 2, 1], [6, 6, 4, 2], [23, 25, 2, 1]])),
-        ("WriteShareGroupState", 1, write(2, 9, &[[2, 5, 2, 2]])),
+        ("WriteShareGroupState", 1, write(5, 3, &[batch(0..=9, 0, 2), batch(20..=22, 2, 1)])),
+        (
+            "WriteShareGroupState",
+            1,
+            write(5, 2, &[batch(8..=12, 2, 1), batch(6..=6, 4, 2), batch(23..=25, 2, 1)]),
+        ),
+        ("WriteShareGroupState", 1, write(2, 9, &[batch(2..=5, 2, 2)])),
         ("WriteShareGroupState", 1, write(11, 1, &[])),
-        ("WriteShareGroupState", 0, state_of(&json!({ "StateEpoch": 2, "LeaderEpoch": 2 }))),
-        ("WriteShareGroupState", 0, state_of(&json!({ "StateEpoch": 3, "LeaderEpoch": 1 }))),
-        ("ReadShareGroupState", 0, state_of(&json!({ "LeaderEpoch": 1 }))),
+        ("WriteShareGroupState", 0, state_request(&json!({ "StateEpoch": 2, "LeaderEpoch": 2 }))),
+        ("WriteShareGroupState", 0, state_request(&json!({ "StateEpoch": 3, "LeaderEpoch": 1 }))),
+        ("ReadShareGroupState", 0, state_request(&json!({ "LeaderEpoch": 1 }))),
         ("InitializeShareGroupState", 0, initialize(2, 0)),
-        ("WriteShareGroupState", 0, state_of(&json!({ "StateEpoch": 4, "LeaderEpoch": 3 }))),
+        ("WriteShareGroupState", 0, state_request(&json!({ "StateEpoch": 4, "LeaderEpoch": 3 }))),
         ("InitializeShareGroupState", 0, initialize(4, 7)),
-        ("DeleteShareGroupState", 0, state_of(&json!({}))),
-        ("DeleteShareGroupState", 0, state_of(&json!({}))),
+        ("DeleteShareGroupState", 0, state_request(&json!({}))),
+        ("DeleteShareGroupState", 0, state_request(&json!({}))),
     ];
-    steps.into_iter().fold(coordinated("state"), |script, (api, version, body)| {
-        script
+
+    let mut script = with_share_coordinator("state");
+    for (api, version, body) in steps {
+        script = script
             .call(api, version, body)
-            .call("ReadShareGroupStateSummary", 1, state_of(&json!({})))
-            .call("ReadShareGroupState", 0, state_of(&json!({ "LeaderEpoch": 2 })))
-    })
+            .call("ReadShareGroupStateSummary", 1, state_request(&json!({})))
+            .call("ReadShareGroupState", 0, state_request(&json!({ "LeaderEpoch": 2 })));
+    }
+    script
 }
 
 fn state_errors() -> Script {
-    let mut script = coordinated("state-errors");
+    let mut script = with_share_coordinator("state-errors");
     for (verb, noun) in
         [("Initialize", ""), ("Read", ""), ("Write", ""), ("Delete", ""), ("Read", "Summary")]
     {
         let api = format!("{verb}ShareGroupState{noun}");
         let empty = json!([{ "TopicId": "$a", "Partitions": [] }]);
-        for more in [json!({ "GroupId": "" }), json!({ "Topics": [] }), json!({ "Topics": empty })]
+        for overrides in
+            [json!({ "GroupId": "" }), json!({ "Topics": [] }), json!({ "Topics": empty })]
         {
-            script = script.call(&api, 0, with(state_of(&json!({})), &more));
+            script = script.call(&api, 0, with(state_request(&json!({})), &overrides));
         }
         for partition in [-1, 7] {
-            script = script.call(&api, 0, state_of(&json!({ "Partition": partition })));
+            script = script.call(&api, 0, state_request(&json!({ "Partition": partition })));
         }
     }
     script

@@ -8,16 +8,18 @@
 use serde_json::{Value, json};
 
 use super::groups::{
-    API, MEMBER, commit, describe, fetched, heartbeat, join, joining, leave, sync, with_coordinator,
+    HEARTBEAT, MEMBER, commit, consumer_join, describe, heartbeat, join, leave, offset_fetch, sync,
+    with_coordinator,
 };
+use super::{UNKNOWN_ID, ZERO_ID};
 use crate::script::Script;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 5..=9 {
-        scripts.push(life(version));
+        scripts.push(lifecycle(version));
     }
     for version in 2..=10 {
-        scripts.push(nobody(version));
+        scripts.push(non_member_commits(version));
     }
     for version in 7..=10 {
         scripts.push(fenced_instances(version));
@@ -32,32 +34,35 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 8..=10 {
         scripts.push(fetches(version));
     }
-    scripts.push(listed());
-    scripts.push(of_the_other_protocol());
+
+    scripts.push(list_filters());
+    scripts.push(classic_requests_to_consumer_group());
 }
 
 /// A consumer's metadata and assignment of the classic protocol, version 1: the topic `%T-a`.
 const SUBSCRIBED: &str = "000100000001$hex16:%T-a$ffffffff00000000";
 const ASSIGNED: &str = "000100000001$hex16:%T-a$0000000100000000ffffffff";
 
-fn joins(version: i16, member: &str) -> Value {
+fn subscribed_join(version: i16, member: &str) -> Value {
     let mut body = join(version, member, None);
     body["Protocols"] = json!([{ "Name": "range", "Metadata": SUBSCRIBED }]);
     body
 }
 
 /// Sends the requests that apply in any state, as member `$m` of this generation.
-fn requested(script: Script, version: i16, generation: i32) -> Script {
-    let one = json!([{ "PartitionIndex": 0, "CommittedOffset": generation + 10, "CommittedMetadata": "" }]);
-    let commits = version.min(9);
-    let put =
-        |generation: i32, member: &str| commit(commits, "%T-a", "$a", generation, member, &one);
+fn probe_state(mut script: Script, version: i16, generation: i32) -> Script {
+    let offsets = json!([{ "PartitionIndex": 0, "CommittedOffset": generation + 10,
+        "CommittedMetadata": "" }]);
+    let commit_version = version.min(9);
+    let commit_as = |generation: i32, member: &str| {
+        commit(commit_version, "%T-a", "$a", generation, member, &offsets)
+    };
     let list = |states: Value| json!({ "StatesFilter": states });
-    let remove = |topic: &str| {
+    let delete_offset = |topic: &str| {
         json!({ "GroupId": "%T-g",
             "Topics": [{ "Name": topic, "Partitions": [{ "PartitionIndex": 0 }] }] })
     };
-    let mut script = script;
+
     for (generation, member) in [
         (generation, "$m"),
         (generation - 1, "$m"),
@@ -68,9 +73,10 @@ fn requested(script: Script, version: i16, generation: i32) -> Script {
         (-1, "stranger"),
         (-1, ""),
     ] {
-        script = script.call("OffsetCommit", commits, put(generation, member));
+        script = script.call("OffsetCommit", commit_version, commit_as(generation, member));
     }
-    script = script.call("OffsetFetch", 8, fetched(8, &json!([0])));
+    script = script.call("OffsetFetch", 8, offset_fetch(8, &json!([0])));
+
     for generation in [generation, generation - 1, generation + 1, -1] {
         script = script.call("Heartbeat", 4, heartbeat(generation, "$m"));
     }
@@ -79,113 +85,128 @@ fn requested(script: Script, version: i16, generation: i32) -> Script {
         .call("SyncGroup", 5, sync(5, generation - 1, "$m", &json!([])))
         .call("SyncGroup", 5, sync(5, generation, "stranger", &json!([])))
         .call("DescribeGroups", 6, describe(6));
+
     for states in ["PreparingRebalance", "CompletingRebalance", "Stable", "Empty", "Dead"] {
         script = script.call("ListGroups", 4, list(json!([states])));
     }
+
     script
-        .call("OffsetDelete", 0, remove("%T-a"))
-        .call("OffsetDelete", 0, remove("%T-b"))
+        .call("OffsetDelete", 0, delete_offset("%T-a"))
+        .call("OffsetDelete", 0, delete_offset("%T-b"))
         .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
         .call("LeaveGroup", 4, leave(4, "stranger"))
 }
 
-fn life(version: i16) -> Script {
-    let both = json!([{ "MemberId": "$m", "Assignment": ASSIGNED }, { "MemberId": "$n", "Assignment": "" }]);
+fn lifecycle(version: i16) -> Script {
+    let assignments = json!([{ "MemberId": "$m", "Assignment": ASSIGNED },
+        { "MemberId": "$n", "Assignment": "" }]);
     let script = with_coordinator(format!("groups/states-v{version}"))
         .only_own()
         .topic("a", 1, &[])
         .topic("b", 1, &[])
-        .call("JoinGroup", version, joins(version, ""))
+        .call("JoinGroup", version, subscribed_join(version, ""))
         .capture("m", "/MemberId");
+
     // The member ID is assigned, but has not been used to join yet.
     let script = script
         .call("Heartbeat", 4, heartbeat(0, "$m"))
         .call("SyncGroup", 5, sync(5, 0, "$m", &json!([])))
         .call("DescribeGroups", 6, describe(6))
-        .call("JoinGroup", version, joins(version, "$m"));
+        .call("JoinGroup", version, subscribed_join(version, "$m"));
+
     // CompletingRebalance: the leader has not sent the assignments yet.
-    let script = requested(script, version, 1);
+    let script = probe_state(script, version, 1);
+
     // PreparingRebalance: a second member joins, and the group waits for the first.
     let script = script
-        .send(2, "JoinGroup", version, joins(version, ""))
+        .send(2, "JoinGroup", version, subscribed_join(version, ""))
         .receive(2, &[("n", "/MemberId")])
-        .send(2, "JoinGroup", version, joins(version, "$n"))
+        .send(2, "JoinGroup", version, subscribed_join(version, "$n"))
         .until("Heartbeat", 4, heartbeat(1, "$m"), "/ErrorCode", json!(27));
-    let script = requested(script, version, 1);
+    let script = probe_state(script, version, 1);
+
     let script = script
-        .call("JoinGroup", version, joins(version, "$m"))
+        .call("JoinGroup", version, subscribed_join(version, "$m"))
         .receive(2, &[])
-        .call("SyncGroup", 5, sync(5, 1, "$m", &both))
+        .call("SyncGroup", 5, sync(5, 1, "$m", &assignments))
         .send(2, "SyncGroup", 5, sync(5, 2, "$n", &json!([])))
-        .call("SyncGroup", 5, sync(5, 2, "$m", &both))
+        .call("SyncGroup", 5, sync(5, 2, "$m", &assignments))
         .receive(2, &[]);
-    // Stable; a late sync gets the same once more.
+
+    // Stable: a late sync gets the same assignment again.
     let script = script.call("SyncGroup", 5, sync(5, 2, "$n", &json!([]))).call(
         "SyncGroup",
         5,
         sync(5, 1, "$n", &json!([])),
     );
-    let script = requested(script, version, 2);
-    // A follower that joins again as it is changes nothing, and learns no members.
+    let script = probe_state(script, version, 2);
+
+    // A follower that rejoins unchanged causes no rebalance and gets no member list.
     let script = script
-        .call("JoinGroup", version, joins(version, "$n"))
+        .call("JoinGroup", version, subscribed_join(version, "$n"))
         .call("Heartbeat", 4, heartbeat(2, "$n"))
         .call("LeaveGroup", 3, leave(3, "$n"))
         .call("LeaveGroup", 3, leave(3, "$m"));
-    // Empty, with a stale member still asking; `requested` ends with the group's deletion.
-    let script = requested(script, version, 3);
-    let script = requested(script, version, 3);
-    script.call("JoinGroup", version, joins(version, "$m"))
+
+    // Empty: a former member still sends requests. The first probe deletes the group.
+    let script = probe_state(script, version, 3);
+    let script = probe_state(script, version, 3);
+    script.call("JoinGroup", version, subscribed_join(version, "$m"))
 }
 
 /// Covers commits without membership: to a missing group, to an offsets-only group, and their
 /// deletion.
-fn nobody(version: i16) -> Script {
-    let at = |offset: i64| json!([{ "PartitionIndex": 0, "CommittedOffset": offset, "CommittedMetadata": "n", "CommittedLeaderEpoch": 7 }]);
-    let put = |generation: i32, member: &str, offset: i64| {
-        let mut body = commit(version, "%T-a", "$a", generation, member, &at(offset));
-        if version < 6 {
-            body["Topics"][0]["Partitions"][0]
-                .as_object_mut()
-                .map(|partition| partition.remove("CommittedLeaderEpoch"));
+fn non_member_commits(version: i16) -> Script {
+    let offsets = |offset: i64| {
+        let mut partition =
+            json!({ "PartitionIndex": 0, "CommittedOffset": offset, "CommittedMetadata": "n" });
+        if version >= 6 {
+            partition["CommittedLeaderEpoch"] = json!(7);
         }
-        body
+        json!([partition])
     };
-    let mut twice = put(-1, "", 3);
-    let topic = twice["Topics"][0].clone();
-    twice["Topics"] = json!([topic, topic]);
-    let mut repeated = put(-1, "", 4);
-    let one = repeated["Topics"][0]["Partitions"][0].clone();
-    repeated["Topics"][0]["Partitions"] = json!([one, one]);
-    let mut nothing = put(-1, "", 4);
-    nothing["Topics"][0]["Partitions"] = json!([]);
-    let mut no_group = put(-1, "", 4);
+    let commit_as = |generation: i32, member: &str, offset: i64| {
+        commit(version, "%T-a", "$a", generation, member, &offsets(offset))
+    };
+
+    let mut repeated_topic = commit_as(-1, "", 3);
+    let topic = repeated_topic["Topics"][0].clone();
+    repeated_topic["Topics"] = json!([topic, topic]);
+    let mut repeated_partition = commit_as(-1, "", 4);
+    let partition = repeated_partition["Topics"][0]["Partitions"][0].clone();
+    repeated_partition["Topics"][0]["Partitions"] = json!([partition, partition]);
+    let mut no_partitions = commit_as(-1, "", 4);
+    no_partitions["Topics"][0]["Partitions"] = json!([]);
+    let mut no_group = commit_as(-1, "", 4);
     no_group["GroupId"] = json!("");
+
     let mut script = with_coordinator(format!("commits/nobody-v{version}"))
         .topic("a", 1, &[])
-        .call("OffsetCommit", version, put(-1, "", 5))
-        .call("OffsetCommit", version, put(-1, "", 4))
-        .call("OffsetFetch", 8, fetched(8, &json!([0])))
-        .call("OffsetCommit", version, put(-1, "x", 6))
-        .call("OffsetCommit", version, put(0, "", 6))
-        .call("OffsetCommit", version, put(-2, "", 6))
-        .call("OffsetCommit", version, put(-1, "", i64::MAX))
-        .call("OffsetCommit", version, put(-1, "", -2))
-        .call("OffsetFetch", 8, fetched(8, &json!([0])))
-        .call("OffsetCommit", version, twice)
-        .call("OffsetCommit", version, repeated)
-        .call("OffsetCommit", version, nothing)
+        .call("OffsetCommit", version, commit_as(-1, "", 5))
+        .call("OffsetCommit", version, commit_as(-1, "", 4))
+        .call("OffsetFetch", 8, offset_fetch(8, &json!([0])))
+        .call("OffsetCommit", version, commit_as(-1, "x", 6))
+        .call("OffsetCommit", version, commit_as(0, "", 6))
+        .call("OffsetCommit", version, commit_as(-2, "", 6))
+        .call("OffsetCommit", version, commit_as(-1, "", i64::MAX))
+        .call("OffsetCommit", version, commit_as(-1, "", -2))
+        .call("OffsetFetch", 8, offset_fetch(8, &json!([0])))
+        .call("OffsetCommit", version, repeated_topic)
+        .call("OffsetCommit", version, repeated_partition)
+        .call("OffsetCommit", version, no_partitions)
         .call("OffsetCommit", version, no_group)
         .call("DescribeGroups", 6, describe(6));
+
     if (2..=4).contains(&version) {
-        let mut kept = put(-1, "", 9);
-        kept["RetentionTimeMs"] = json!(1000);
-        script = script.call("OffsetCommit", version, kept);
+        let mut with_retention = commit_as(-1, "", 9);
+        with_retention["RetentionTimeMs"] = json!(1000);
+        script = script.call("OffsetCommit", version, with_retention);
     }
     if version >= 10 {
-        for id in ["00000000000000000000000000000000", "00112233445566778899aabbccddeeff"] {
-            script =
-                script.call("OffsetCommit", version, commit(version, "", id, -1, "", &at(1))).call(
+        for id in [ZERO_ID, UNKNOWN_ID] {
+            script = script
+                .call("OffsetCommit", version, commit(version, "", id, -1, "", &offsets(1)))
+                .call(
                     "OffsetFetch",
                     version,
                     json!({ "Groups": [{ "GroupId": "%T-g", "Topics": [
@@ -193,42 +214,44 @@ fn nobody(version: i16) -> Script {
                 );
         }
     }
+
     script
         .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g", "%T-g"] }))
-        .call("OffsetFetch", 8, fetched(8, &json!([0])))
-        .call("OffsetCommit", version, put(-1, "", 5))
-        .call("OffsetFetch", 8, fetched(8, &json!([0])))
+        .call("OffsetFetch", 8, offset_fetch(8, &json!([0])))
+        .call("OffsetCommit", version, commit_as(-1, "", 5))
+        .call("OffsetFetch", 8, offset_fetch(8, &json!([0])))
 }
 
 /// Covers requests from a static member that another instance has replaced.
 fn fenced_instances(version: i16) -> Script {
-    let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
-    let own = json!([{ "MemberId": "$m", "Assignment": "aa" }]);
-    let fixed = |mut body: Value, instance: &str| {
+    let offsets = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
+    let assignment = json!([{ "MemberId": "$m", "Assignment": "aa" }]);
+    let with_instance = |mut body: Value, instance: &str| {
         body["GroupInstanceId"] = json!(instance);
         body
     };
-    let put = |member: &str, generation: i32, instance: &str| {
-        fixed(commit(version, "%T-a", "$a", generation, member, &one), instance)
+    let commit_as = |member: &str, generation: i32, instance: &str| {
+        with_instance(commit(version, "%T-a", "$a", generation, member, &offsets), instance)
     };
+
     with_coordinator(format!("commits/instances-v{version}"))
         .topic("a", 1, &[])
         .call("JoinGroup", 5, join(5, "", Some("i1")))
         .capture("m", "/MemberId")
-        .call("SyncGroup", 3, fixed(sync(3, 1, "$m", &own), "i1"))
-        .call("OffsetCommit", version, put("$m", 1, "i1"))
-        .call("OffsetCommit", version, put("$m", 1, "i2"))
-        .call("OffsetCommit", version, put("stranger", 1, "i1"))
-        .call("OffsetCommit", version, put("$m", 0, "i1"))
-        .call("OffsetCommit", version, put("", -1, "i1"))
+        .call("SyncGroup", 3, with_instance(sync(3, 1, "$m", &assignment), "i1"))
+        .call("OffsetCommit", version, commit_as("$m", 1, "i1"))
+        .call("OffsetCommit", version, commit_as("$m", 1, "i2"))
+        .call("OffsetCommit", version, commit_as("stranger", 1, "i1"))
+        .call("OffsetCommit", version, commit_as("$m", 0, "i1"))
+        .call("OffsetCommit", version, commit_as("", -1, "i1"))
         .call("JoinGroup", 5, join(5, "", Some("i1")))
         .capture("n", "/MemberId")
-        .call("OffsetCommit", version, put("$m", 1, "i1"))
-        .call("OffsetCommit", version, put("$n", 1, "i1"))
-        .call("SyncGroup", 3, fixed(sync(3, 1, "$m", &json!([])), "i1"))
-        .call("SyncGroup", 3, fixed(sync(3, 1, "$n", &json!([])), "i2"))
-        .call("Heartbeat", 3, fixed(heartbeat(1, "$m"), "i1"))
-        .call("Heartbeat", 3, fixed(heartbeat(1, "$n"), "i2"))
+        .call("OffsetCommit", version, commit_as("$m", 1, "i1"))
+        .call("OffsetCommit", version, commit_as("$n", 1, "i1"))
+        .call("SyncGroup", 3, with_instance(sync(3, 1, "$m", &json!([])), "i1"))
+        .call("SyncGroup", 3, with_instance(sync(3, 1, "$n", &json!([])), "i2"))
+        .call("Heartbeat", 3, with_instance(heartbeat(1, "$m"), "i1"))
+        .call("Heartbeat", 3, with_instance(heartbeat(1, "$n"), "i2"))
         .call(
             "LeaveGroup",
             3,
@@ -244,24 +267,33 @@ fn fenced_instances(version: i16) -> Script {
 /// ID.
 fn replaced_instances(version: i16) -> Script {
     let sync_version = version.min(5);
-    let fixed = |mut body: Value| {
+    let with_instance = |mut body: Value| {
         body["GroupInstanceId"] = json!("i1");
         body
     };
-    let own = |name: &str| json!([{ "MemberId": name, "Assignment": "aa" }]);
-    let mut other = join(version, "", Some("i1"));
-    other["Protocols"] = json!([{ "Name": "range", "Metadata": "0002" }]);
+    let assignment = |name: &str| json!([{ "MemberId": name, "Assignment": "aa" }]);
+    let mut changed_metadata = join(version, "", Some("i1"));
+    changed_metadata["Protocols"] = json!([{ "Name": "range", "Metadata": "0002" }]);
     let mut stranger = join(version, "stranger", Some("i1"));
     stranger["Protocols"] = json!([{ "Name": "range", "Metadata": "0001" }]);
+
     with_coordinator(format!("groups/replaced-v{version}"))
         .call("JoinGroup", version, join(version, "", Some("i1")))
         .capture("m", "/MemberId")
-        .call("SyncGroup", sync_version, fixed(sync(sync_version, 1, "$m", &own("$m"))))
+        .call(
+            "SyncGroup",
+            sync_version,
+            with_instance(sync(sync_version, 1, "$m", &assignment("$m"))),
+        )
         .call("JoinGroup", version, stranger)
         .call("JoinGroup", version, join(version, "$m", Some("i2")))
-        .call("JoinGroup", version, other)
+        .call("JoinGroup", version, changed_metadata)
         .capture("n", "/MemberId")
-        .call("SyncGroup", sync_version, fixed(sync(sync_version, 2, "$n", &own("$n"))))
+        .call(
+            "SyncGroup",
+            sync_version,
+            with_instance(sync(sync_version, 2, "$n", &assignment("$n"))),
+        )
         .call("JoinGroup", version, join(version, "$n", Some("i1")))
         .capture("n", "/MemberId")
         .call("DescribeGroups", 5, describe(5))
@@ -276,26 +308,27 @@ fn replaced_instances(version: i16) -> Script {
         .call("JoinGroup", version, join(version, "$n", Some("i1")))
 }
 
-/// A sync that names another protocol than the group's, from the version on that names any.
+/// Covers a SyncGroup request that names a different protocol than the group's.
 fn changed_protocols(version: i16) -> Script {
-    let named = |kind: Value, name: Value| {
+    let sync_with = |kind: Value, name: Value| {
         let mut body = sync(5, 1, "$m", &json!([{ "MemberId": "$m", "Assignment": "aa" }]));
         body["ProtocolType"] = kind;
         body["ProtocolName"] = name;
         body
     };
-    let mut two = join(version, "$m", None);
-    two["Protocols"] = json!([
+    let mut two_protocols = join(version, "$m", None);
+    two_protocols["Protocols"] = json!([
         { "Name": "roundrobin", "Metadata": "01" }, { "Name": "range", "Metadata": "02" }]);
+
     with_coordinator(format!("groups/protocols-v{version}"))
         .call("JoinGroup", version, join(version, "", None))
         .capture("m", "/MemberId")
-        .call("JoinGroup", version, two)
-        .call("SyncGroup", 5, named(json!("connect"), json!("roundrobin")))
-        .call("SyncGroup", 5, named(json!("consumer"), json!("range")))
-        .call("SyncGroup", 5, named(json!("consumer"), Value::Null))
-        .call("SyncGroup", 5, named(Value::Null, json!("roundrobin")))
-        .call("SyncGroup", 5, named(Value::Null, Value::Null))
+        .call("JoinGroup", version, two_protocols)
+        .call("SyncGroup", 5, sync_with(json!("connect"), json!("roundrobin")))
+        .call("SyncGroup", 5, sync_with(json!("consumer"), json!("range")))
+        .call("SyncGroup", 5, sync_with(json!("consumer"), Value::Null))
+        .call("SyncGroup", 5, sync_with(Value::Null, json!("roundrobin")))
+        .call("SyncGroup", 5, sync_with(Value::Null, Value::Null))
         .call("DescribeGroups", 5, describe(5))
         .call("LeaveGroup", 3, leave(3, "$m"))
 }
@@ -306,6 +339,7 @@ fn leaving(version: i16) -> Script {
         .call("JoinGroup", 3, join(3, "", None))
         .capture("m", "/MemberId")
         .call("LeaveGroup", version, leave(version, ""));
+
     if version >= 3 {
         let members = |list: Value| json!({ "GroupId": "%T-g", "Members": list });
         for list in [
@@ -319,14 +353,16 @@ fn leaving(version: i16) -> Script {
     } else {
         script = script.call("LeaveGroup", version, leave(version, "$m"));
     }
-    let mut nobody = leave(version, "x");
-    nobody["GroupId"] = json!("");
-    script.call("LeaveGroup", version, nobody).call("DescribeGroups", 5, describe(5))
+
+    let mut no_group = leave(version, "x");
+    no_group["GroupId"] = json!("");
+    script.call("LeaveGroup", version, no_group).call("DescribeGroups", 5, describe(5))
 }
 
-/// Several groups in one request, topics named twice, and those that are gone.
+/// Covers several groups in one request, repeated topics, and deleted topics.
 fn fetches(version: i16) -> Script {
-    let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "note" }]);
+    let offsets =
+        json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "note" }]);
     let topic = |name: &str, id: &str, partitions: Value| {
         if version >= 10 {
             json!({ "TopicId": id, "PartitionIndexes": partitions })
@@ -334,21 +370,29 @@ fn fetches(version: i16) -> Script {
             json!({ "Name": name, "PartitionIndexes": partitions })
         }
     };
-    let a = |partitions: Value| topic("%T-a", "$a", partitions);
+    let topic_a = |partitions: Value| topic("%T-a", "$a", partitions);
     let request = |groups: Value| json!({ "Groups": groups });
     let group = |topics: Value| json!({ "GroupId": "%T-g", "Topics": topics });
     let api = "OffsetFetch";
+
     with_coordinator(format!("commits/fetched-v{version}"))
         .topic("a", 2, &[])
         .topic("b", 1, &[])
-        .quiet("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &one))
-        .quiet("OffsetCommit", 8, commit(8, "%T-b", "", -1, "", &one))
-        .call(api, version, request(json!([group(json!([a(json!([0])), a(json!([1]))]))])))
-        .call(api, version, request(json!([group(json!([a(json!([0, 0]))]))])))
+        .setup("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &offsets))
+        .setup("OffsetCommit", 8, commit(8, "%T-b", "", -1, "", &offsets))
         .call(
             api,
             version,
-            request(json!([group(json!([a(json!([0]))])), group(json!([a(json!([1]))]))])),
+            request(json!([group(json!([topic_a(json!([0])), topic_a(json!([1]))]))])),
+        )
+        .call(api, version, request(json!([group(json!([topic_a(json!([0, 0]))]))])))
+        .call(
+            api,
+            version,
+            request(json!([
+                group(json!([topic_a(json!([0]))])),
+                group(json!([topic_a(json!([1]))]))
+            ])),
         )
         .call(api, version, request(json!([group(Value::Null), group(json!([]))])))
         .call(api, version, request(json!([{ "GroupId": "", "Topics": null }])))
@@ -356,12 +400,12 @@ fn fetches(version: i16) -> Script {
             api,
             version,
             request(json!([group(json!([
-                topic("%T-none", "00112233445566778899aabbccddeeff", json!([0])),
-                a(json!([-1]))
+                topic("%T-none", UNKNOWN_ID, json!([0])),
+                topic_a(json!([-1]))
             ]))])),
         )
         .call(api, version, request(json!([group(Value::Null)])))
-        .quiet("DeleteTopics", 5, json!({ "TopicNames": ["%T-b"], "TimeoutMs": 30_000 }))
+        .setup("DeleteTopics", 5, json!({ "TopicNames": ["%T-b"], "TimeoutMs": 30_000 }))
         .until(
             api,
             8,
@@ -373,14 +417,15 @@ fn fetches(version: i16) -> Script {
         .call(api, version, request(json!([group(Value::Null)])))
 }
 
-fn listed() -> Script {
+fn list_filters() -> Script {
     let request =
         |states: Value, kinds: Value| json!({ "StatesFilter": states, "TypesFilter": kinds });
-    let one = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
+    let offsets = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
     let mut script = with_coordinator("groups/listed".to_owned())
         .only_own()
         .topic("a", 1, &[])
-        .quiet("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &one));
+        .setup("OffsetCommit", 8, commit(8, "%T-a", "", -1, "", &offsets));
+
     for (states, kinds) in [
         (json!(["Empty"]), json!([])),
         (json!(["empty", "EMPTY"]), json!(["Classic", "Consumer"])),
@@ -398,19 +443,21 @@ fn listed() -> Script {
 }
 
 /// Sends classic-protocol requests to a consumer-protocol group.
-fn of_the_other_protocol() -> Script {
-    let at = |partition: i32| json!([{ "PartitionIndex": partition, "CommittedOffset": 5, "CommittedMetadata": "" }]);
-    let put = |version: i16, member: &str, epoch: i32| {
-        commit(version, "%T-a", "$a", epoch, member, &at(0))
+fn classic_requests_to_consumer_group() -> Script {
+    let offsets = json!([{ "PartitionIndex": 0, "CommittedOffset": 5, "CommittedMetadata": "" }]);
+    let commit_as = |version: i16, member: &str, epoch: i32| {
+        commit(version, "%T-a", "$a", epoch, member, &offsets)
     };
+
     let mut script = with_coordinator("consumergroups/classic-requests".to_owned())
         .topic("a", 1, &[])
-        .call(API, 1, joining(MEMBER, &json!(["%T-a"])));
+        .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"])));
     for version in 2..=10 {
         for (member, epoch) in [(MEMBER, 2), (MEMBER, 1), (MEMBER, 5), ("stranger", 2), ("", -1)] {
-            script = script.call("OffsetCommit", version, put(version, member, epoch));
+            script = script.call("OffsetCommit", version, commit_as(version, member, epoch));
         }
     }
+
     script
         .call("Heartbeat", 4, heartbeat(2, MEMBER))
         .call("SyncGroup", 5, sync(5, 2, MEMBER, &json!([])))

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::groups::{fetched, join};
-use super::share_groups::{beat, committing, configured, group, other_types, subscribe};
+use super::groups::{join, member_heartbeat, offset_fetch};
+use super::share_groups::{commit_as, configured, describe_request, other_types, subscribe};
 use super::with;
 use crate::script::Script;
 
@@ -11,13 +11,13 @@ const HEARTBEAT: &str = "StreamsGroupHeartbeat";
 const DESCRIBE: &str = "StreamsGroupDescribe";
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
-    let joined = begun("other-types").call(HEARTBEAT, 1, plain("m"));
+    let joined = new_case("other-types").call(HEARTBEAT, 1, join_request("m"));
     let others = other_types(joined, "streams").call("ShareGroupHeartbeat", 1, subscribe("s", 0));
     scripts.extend([
         members(0),
         members(1),
         standbys(),
-        statics(),
+        static_members(),
         invalid(),
         topologies(),
         delayed(),
@@ -25,7 +25,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     ]);
 }
 
-fn begun(name: &str) -> Script {
+fn new_case(name: &str) -> Script {
     let settings = [
         ("streams.assignment.interval.ms", "0"),
         ("streams.initial.rebalance.delay.ms", "0"),
@@ -34,9 +34,9 @@ fn begun(name: &str) -> Script {
     configured(format!("streamsgroups/{name}"), &settings)
 }
 
-fn owning(member: &str, epoch: i32, active: &Value, standby: &Value) -> Value {
+fn heartbeat_owning(member: &str, epoch: i32, active: &Value, standby: &Value) -> Value {
     with(
-        beat(member, epoch),
+        member_heartbeat(member, epoch),
         &json!({ "ActiveTasks": active, "StandbyTasks": standby, "WarmupTasks": [] }),
     )
 }
@@ -45,84 +45,96 @@ fn task(id: &str, partition: i32) -> Value {
     json!([{ "SubtopologyId": id, "Partitions": [partition] }])
 }
 
-/// A topology whose one subtopology reads `%T-a`, with the fields of `more`.
-fn topology(more: &Value) -> Value {
-    let subtopology = with(json!({ "SubtopologyId": "0", "SourceTopics": ["%T-a"] }), more);
+/// Builds a topology whose only subtopology reads `%T-a` and has the fields of `overrides`.
+fn topology(overrides: &Value) -> Value {
+    let subtopology = with(json!({ "SubtopologyId": "0", "SourceTopics": ["%T-a"] }), overrides);
     json!({ "Topology": { "Epoch": 1, "Subtopologies": [subtopology] } })
 }
 
-fn plain(member: &str) -> Value {
-    let join = with(owning(member, 0, &json!([]), &json!([])), &topology(&json!({})));
+fn join_request(member: &str) -> Value {
+    let join = with(heartbeat_owning(member, 0, &json!([]), &json!([])), &topology(&json!({})));
     with(join, &json!({ "RebalanceTimeoutMs": 60_000, "ProcessId": member }))
 }
 
 fn members(version: i16) -> Script {
-    let mut stale = plain("n");
+    let mut stale = join_request("n");
     stale["Topology"]["Epoch"] = json!(0);
-    begun(&format!("members-v{version}"))
-        .call("OffsetCommit", 9, committing("", -1))
-        .call(HEARTBEAT, version, plain("m"))
-        .call("OffsetFetch", 9, fetched(9, &json!([0])))
-        .call(HEARTBEAT, version, owning("m", 2, &task("0", 0), &json!([])))
-        .call(HEARTBEAT, version, owning("m", 2, &task("0", 1), &json!([])))
-        .call(HEARTBEAT, version, owning("m", 2, &task("9", 0), &json!([])))
-        .call(HEARTBEAT, version, beat("m", 5))
-        .call(HEARTBEAT, version, beat("x", 2))
-        .call(HEARTBEAT, version, with(plain("n"), &topology(&json!({ "SubtopologyId": "1" }))))
+
+    new_case(&format!("members-v{version}"))
+        .call("OffsetCommit", 9, commit_as("", -1))
+        .call(HEARTBEAT, version, join_request("m"))
+        .call("OffsetFetch", 9, offset_fetch(9, &json!([0])))
+        .call(HEARTBEAT, version, heartbeat_owning("m", 2, &task("0", 0), &json!([])))
+        .call(HEARTBEAT, version, heartbeat_owning("m", 2, &task("0", 1), &json!([])))
+        .call(HEARTBEAT, version, heartbeat_owning("m", 2, &task("9", 0), &json!([])))
+        .call(HEARTBEAT, version, member_heartbeat("m", 5))
+        .call(HEARTBEAT, version, member_heartbeat("x", 2))
+        .call(
+            HEARTBEAT,
+            version,
+            with(join_request("n"), &topology(&json!({ "SubtopologyId": "1" }))),
+        )
         .call(HEARTBEAT, version, stale)
-        .call(DESCRIBE, version, group())
-        .call(HEARTBEAT, version, beat("m", 2))
-        .call("OffsetCommit", 9, committing("m", 2))
-        .call("OffsetCommit", 9, committing("m", 1))
-        .call("OffsetCommit", 9, committing("m", 4))
-        .call("OffsetCommit", 9, committing("n", 2))
-        .call("OffsetCommit", 8, committing("m", 3))
-        .call(HEARTBEAT, version, with(beat("n", -1), &json!({ "ShutdownApplication": true })))
-        .call(DESCRIBE, version, group())
-        .call(HEARTBEAT, version, beat("m", 3))
-        .call(HEARTBEAT, version, beat("m", -1))
-        .call(DESCRIBE, version, group())
-        .call(HEARTBEAT, version, plain("m"))
-        .call(HEARTBEAT, version, beat("m", -1))
+        .call(DESCRIBE, version, describe_request())
+        .call(HEARTBEAT, version, member_heartbeat("m", 2))
+        .call("OffsetCommit", 9, commit_as("m", 2))
+        .call("OffsetCommit", 9, commit_as("m", 1))
+        .call("OffsetCommit", 9, commit_as("m", 4))
+        .call("OffsetCommit", 9, commit_as("n", 2))
+        .call("OffsetCommit", 8, commit_as("m", 3))
+        .call(
+            HEARTBEAT,
+            version,
+            with(member_heartbeat("n", -1), &json!({ "ShutdownApplication": true })),
+        )
+        .call(DESCRIBE, version, describe_request())
+        .call(HEARTBEAT, version, member_heartbeat("m", 3))
+        .call(HEARTBEAT, version, member_heartbeat("m", -1))
+        .call(DESCRIBE, version, describe_request())
+        .call(HEARTBEAT, version, join_request("m"))
+        .call(HEARTBEAT, version, member_heartbeat("m", -1))
         .call("JoinGroup", 3, join(3, "", None))
-        .call(HEARTBEAT, version, plain("m"))
-        .call("OffsetFetch", 9, fetched(9, &json!([0])))
+        .call(HEARTBEAT, version, join_request("m"))
+        .call("OffsetFetch", 9, offset_fetch(9, &json!([0])))
 }
 
 fn standbys() -> Script {
-    let changelog = json!({ "Name": "%T-c", "TopicConfigs": [{ "Key": "cleanup.policy", "Value": "compact" }] });
-    let stateful = |id| with(plain(id), &topology(&json!({ "StateChangelogTopics": [changelog] })));
+    let changelog = json!({ "Name": "%T-c",
+        "TopicConfigs": [{ "Key": "cleanup.policy", "Value": "compact" }] });
+    let stateful =
+        |id| with(join_request(id), &topology(&json!({ "StateChangelogTopics": [changelog] })));
     let offsets = json!([{ "SubtopologyId": "0", "Partition": 0, "Offset": 7 }]);
-    let more = json!({ "UserEndpoint": { "Host": "h", "Port": 1 }, "TaskOffsets": offsets,
+    let overrides = json!({ "UserEndpoint": { "Host": "h", "Port": 1 }, "TaskOffsets": offsets,
         "TaskEndOffsets": offsets, "ClientTags": [{ "Key": "zone", "Value": "z" }] });
-    begun("standbys")
-        .owns("c")
+
+    new_case("standbys")
+        .owns_topic("c")
         .call(HEARTBEAT, 1, stateful("m"))
-        .ready("c", 0)
-        .until(HEARTBEAT, 1, beat("m", 2), "/MemberEpoch", json!(3))
-        .call(HEARTBEAT, 1, with(stateful("n"), &more))
-        .call(DESCRIBE, 1, with(group(), &json!({ "IncludeTopologyDescription": true })))
-        .call(HEARTBEAT, 1, beat("m", 3))
-        .call(HEARTBEAT, 1, beat("m", -1))
-        .call(HEARTBEAT, 1, owning("n", 4, &json!([]), &task("0", 0)))
-        .call(HEARTBEAT, 1, owning("n", 5, &task("0", 0), &json!([])))
-        .call(DESCRIBE, 1, group())
+        .wait_for_topic("c", 0)
+        .until(HEARTBEAT, 1, member_heartbeat("m", 2), "/MemberEpoch", json!(3))
+        .call(HEARTBEAT, 1, with(stateful("n"), &overrides))
+        .call(DESCRIBE, 1, with(describe_request(), &json!({ "IncludeTopologyDescription": true })))
+        .call(HEARTBEAT, 1, member_heartbeat("m", 3))
+        .call(HEARTBEAT, 1, member_heartbeat("m", -1))
+        .call(HEARTBEAT, 1, heartbeat_owning("n", 4, &json!([]), &task("0", 0)))
+        .call(HEARTBEAT, 1, heartbeat_owning("n", 5, &task("0", 0), &json!([])))
+        .call(DESCRIBE, 1, describe_request())
 }
 
-fn statics() -> Script {
-    let of_instance = |body| with(body, &json!({ "InstanceId": "i", "ProcessId": "p" }));
-    begun("statics")
-        .call(HEARTBEAT, 1, of_instance(plain("m")))
-        .call(HEARTBEAT, 1, of_instance(plain("n")))
-        .call(HEARTBEAT, 1, of_instance(beat("m", -2)))
-        .call(DESCRIBE, 1, group())
-        .call(HEARTBEAT, 1, of_instance(plain("n")))
-        .call(HEARTBEAT, 1, of_instance(beat("m", 2)))
-        .call(DESCRIBE, 1, group())
-        .call(HEARTBEAT, 1, of_instance(beat("n", -1)))
-        .call(HEARTBEAT, 1, of_instance(beat("n", 2)))
+fn static_members() -> Script {
+    let with_instance = |body| with(body, &json!({ "InstanceId": "i", "ProcessId": "p" }));
+    new_case("statics")
+        .call(HEARTBEAT, 1, with_instance(join_request("m")))
+        .call(HEARTBEAT, 1, with_instance(join_request("n")))
+        .call(HEARTBEAT, 1, with_instance(member_heartbeat("m", -2)))
+        .call(DESCRIBE, 1, describe_request())
+        .call(HEARTBEAT, 1, with_instance(join_request("n")))
+        .call(HEARTBEAT, 1, with_instance(member_heartbeat("m", 2)))
+        .call(DESCRIBE, 1, describe_request())
+        .call(HEARTBEAT, 1, with_instance(member_heartbeat("n", -1)))
+        .call(HEARTBEAT, 1, with_instance(member_heartbeat("n", 2)))
         .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
-        .call(DESCRIBE, 1, group())
+        .call(DESCRIBE, 1, describe_request())
 }
 
 fn invalid() -> Script {
@@ -146,35 +158,35 @@ fn invalid() -> Script {
         topology(&json!({ "SourceTopics": [], "RepartitionSinkTopics": ["%T-r"],
             "RepartitionSourceTopics": [{ "Name": "%T-r" }] })),
     ];
-    let script = changes
-        .iter()
-        .fold(begun("invalid"), |it, change| it.call(HEARTBEAT, 1, with(plain("m"), change)));
-    script.call(DESCRIBE, 1, json!({ "GroupIds": ["", "%T-g"] }))
+
+    new_case("invalid")
+        .call_each(HEARTBEAT, 1, changes.map(|change| with(join_request("m"), &change)))
+        .call(DESCRIBE, 1, json!({ "GroupIds": ["", "%T-g"] }))
 }
 
 fn topologies() -> Script {
-    let joined = json!([{ "SourceTopics": [0], "RepartitionSourceTopics": [0] }]);
-    let all = [
+    let copartitioned = json!([{ "SourceTopics": [0], "RepartitionSourceTopics": [0] }]);
+    let topologies = [
         topology(&json!({ "SourceTopics": ["%T-none"] })),
-        topology(
-            &json!({ "SourceTopics": ["%T-a", "%T-b"], "CopartitionGroups": [{ "SourceTopics": [0, 1] }] }),
-        ),
+        topology(&json!({ "SourceTopics": ["%T-a", "%T-b"],
+                "CopartitionGroups": [{ "SourceTopics": [0, 1] }] })),
         topology(&json!({ "StateChangelogTopics": [{ "Name": "%T-b" }] })),
         topology(&json!({ "RepartitionSourceTopics": [{ "Name": "%T-r", "Partitions": 5 }],
-            "CopartitionGroups": joined })),
+            "CopartitionGroups": copartitioned })),
         json!({ "Topology": { "Epoch": 1, "Subtopologies": [
             { "SubtopologyId": "0", "SourceTopics": ["%T-a"], "RepartitionSinkTopics": ["%T-r"] },
-            { "SubtopologyId": "1", "SourceTopics": ["%T-b"], "CopartitionGroups": joined,
+            { "SubtopologyId": "1", "SourceTopics": ["%T-b"], "CopartitionGroups": copartitioned,
                 "RepartitionSourceTopics": [{ "Name": "%T-r" }] }] } }),
     ];
-    let script =
-        all.iter().fold(begun("topologies").topic("b", 3, &[]).owns("r"), |script, topology| {
-            script
-                .call(HEARTBEAT, 1, with(plain("m"), topology))
-                .quiet(HEARTBEAT, 1, beat("m", -1))
-                .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
-        });
-    script.ready("r", 2).call(HEARTBEAT, 1, with(plain("m"), &all[4]))
+
+    let mut script = new_case("topologies").topic("b", 3, &[]).owns_topic("r");
+    for topology in &topologies {
+        script = script
+            .call(HEARTBEAT, 1, with(join_request("m"), topology))
+            .setup(HEARTBEAT, 1, member_heartbeat("m", -1))
+            .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }));
+    }
+    script.wait_for_topic("r", 2).call(HEARTBEAT, 1, with(join_request("m"), &topologies[4]))
 }
 
 fn delayed() -> Script {
@@ -183,7 +195,11 @@ fn delayed() -> Script {
         ("streams.rack.aware.assignment.tags", "zone"),
     ];
     configured("streamsgroups/delayed".to_owned(), &settings)
-        .call(HEARTBEAT, 1, with(plain("m"), &topology(&json!({ "SourceTopics": ["%T-none"] }))))
-        .call(HEARTBEAT, 0, beat("m", 1))
-        .call(DESCRIBE, 1, group())
+        .call(
+            HEARTBEAT,
+            1,
+            with(join_request("m"), &topology(&json!({ "SourceTopics": ["%T-none"] }))),
+        )
+        .call(HEARTBEAT, 0, member_heartbeat("m", 1))
+        .call(DESCRIBE, 1, describe_request())
 }

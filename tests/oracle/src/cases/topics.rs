@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::{UNKNOWN_ID, ZERO_ID, with};
 use crate::script::Script;
-
-const UNKNOWN_ID: &str = "00112233445566778899aabbccddeeff";
-const ZERO_ID: &str = "00000000000000000000000000000000";
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     create(scripts);
     create_edges(scripts);
+    create_with_assignments(scripts);
+    create_configs(scripts);
     delete(scripts);
     partitions(scripts);
 }
@@ -27,21 +27,24 @@ fn create(scripts: &mut Vec<Script>) {
         let api = "CreateTopics";
         let mut configured = topic("%T-c", 1, 1);
         configured["Configs"] = json!([
-            { "Name": "retention.ms", "Value": "1000" }, { "Name": "cleanup.policy", "Value": "compact" }]);
+            { "Name": "retention.ms", "Value": "1000" },
+            { "Name": "cleanup.policy", "Value": "compact" }]);
         let mut validate = create_body(&json!([topic("%T-d", 1, 1), topic("%T-a", 1, 1)]));
         validate["validateOnly"] = json!(true);
+
         let mut script = Script::new(format!("create/v{version}"))
-            .owns("a")
-            .owns("b")
-            .owns("c")
-            .owns("d")
-            .owns("e")
+            .owns_topic("a")
+            .owns_topic("b")
+            .owns_topic("c")
+            .owns_topic("d")
+            .owns_topic("e")
             .call(api, version, create_body(&json!([topic("%T-a", 3, 1)])))
             .call(api, version, create_body(&json!([topic("%T-a", 3, 1)])))
             .call(api, version, create_body(&json!([topic("%T-b", 1, 1), topic("%T-a", 1, 1)])))
             .call(api, version, create_body(&json!([configured])))
             .call(api, version, validate)
             .call(api, version, create_body(&json!([])));
+
         if version >= 4 {
             script = script.call(api, version, create_body(&json!([topic("%T-e", -1, -1)])));
         } else {
@@ -51,33 +54,26 @@ fn create(scripts: &mut Vec<Script>) {
     }
 }
 
-#[allow(clippy::too_many_lines, reason = "a table of cases")]
 fn create_edges(scripts: &mut Vec<Script>) {
     let api = "CreateTopics";
-    let with = |name: &str, fields: Value| {
-        let mut object = json!({ "Name": name, "NumPartitions": -1, "ReplicationFactor": -1 });
-        if let (Some(base), Value::Object(more)) = (object.as_object_mut(), fields) {
-            base.extend(more);
-        }
-        object
-    };
     let long = "x".repeat(250);
     let names = ["", ".", "..", "a b", "a/b", "é", "a:b", long.as_str(), "a\u{0}b"];
     let mut script = Script::new("create/invalid-names");
     for name in names {
         script = script.call(api, 7, create_body(&json!([topic(name, 1, 1)])));
     }
-    script = script.call(api, 7, create_body(&json!([topic("%T.x", 1, 1)]))).owns("x");
+    script = script.call(api, 7, create_body(&json!([topic("%T.x", 1, 1)]))).owns_topic("x");
     scripts.push(script);
 
     // Names that differ only in '.' and '_' collide in metric names.
     scripts.push(
         Script::new("create/colliding-names")
-            .owns("a.b")
-            .owns("a_b")
+            .owns_topic("a.b")
+            .owns_topic("a_b")
             .call(api, 7, create_body(&json!([topic("%T-a.b", 1, 1)])))
             .call(api, 7, create_body(&json!([topic("%T-a_b", 1, 1)]))),
     );
+
     let counts = [(0, 1), (-2, 1), (1, 0), (1, -2), (1, 2), (1, 3), (10_001, 1), (i32::MAX, 1)];
     let mut script = Script::new("create/counts");
     for (partitions, factor) in counts {
@@ -87,7 +83,7 @@ fn create_edges(scripts: &mut Vec<Script>) {
     }
     scripts.push(script);
 
-    let mut script = Script::new("create/repeated-name").owns("r").owns("s");
+    let mut script = Script::new("create/repeated-name").owns_topic("r").owns_topic("s");
     script =
         script.call(api, 7, create_body(&json!([topic("%T-r", 1, 1), topic("%T-r", 2, 1)]))).call(
             api,
@@ -95,16 +91,21 @@ fn create_edges(scripts: &mut Vec<Script>) {
             create_body(&json!([topic("%T-r", 1, 1), topic("%T-r", 1, 1), topic("%T-s", 1, 1)])),
         );
     scripts.push(script);
+}
 
-    let assign = |partitions: Value| {
+fn create_with_assignments(scripts: &mut Vec<Script>) {
+    let api = "CreateTopics";
+    // Each element of `partitions` holds a partition's index and its brokers.
+    let assigned_topic = |partitions: Value| {
         let list: Vec<Value> = partitions
             .as_array()
             .into_iter()
             .flatten()
             .map(|pair| json!({ "PartitionIndex": pair[0], "BrokerIds": pair[1] }))
             .collect();
-        json!({ "Assignments": list })
+        with(topic("%T-as", -1, -1), &json!({ "Assignments": list }))
     };
+
     let assignments = [
         json!([[0, [1]]]),
         json!([[0, [1]], [1, [1]]]),
@@ -119,18 +120,18 @@ fn create_edges(scripts: &mut Vec<Script>) {
     ];
     let mut script = Script::new("create/assignments");
     for partitions in assignments {
-        let mut body = create_body(&json!([with("%T-as", assign(partitions))]));
+        let mut body = create_body(&json!([assigned_topic(partitions)]));
         body["validateOnly"] = json!(true);
         script = script.call(api, 7, body);
     }
-    let mut both = with("%T-as", assign(json!([[0, [1]]])));
-    both["NumPartitions"] = json!(1);
-    script = script.call(api, 7, create_body(&json!([both])));
-    let mut both = with("%T-as", assign(json!([[0, [1]]])));
-    both["ReplicationFactor"] = json!(1);
-    script = script.call(api, 7, create_body(&json!([both])));
+
+    // An assignment excludes both counts.
+    for count in ["NumPartitions", "ReplicationFactor"] {
+        let mut topic = assigned_topic(json!([[0, [1]]]));
+        topic[count] = json!(1);
+        script = script.call(api, 7, create_body(&json!([topic])));
+    }
     scripts.push(script);
-    create_configs(scripts);
 }
 
 fn create_configs(scripts: &mut Vec<Script>) {
@@ -185,6 +186,7 @@ fn create_configs(scripts: &mut Vec<Script>) {
         ("local.retention.ms", json!("5")),
         ("", json!("x")),
     ];
+
     for version in [5, 7] {
         let mut script = Script::new(format!("create/configs-v{version}"));
         for (name, value) in configs {
@@ -194,6 +196,7 @@ fn create_configs(scripts: &mut Vec<Script>) {
             body["validateOnly"] = json!(true);
             script = script.call("CreateTopics", version, body);
         }
+
         let mut twice = topic("%T-c", 1, 1);
         twice["Configs"] = json!([
             { "Name": "retention.ms", "Value": "1" }, { "Name": "retention.ms", "Value": "2" }]);
@@ -214,6 +217,7 @@ fn delete(scripts: &mut Vec<Script>) {
                 json!({ "TopicNames": names, "TimeoutMs": 30_000 })
             }
         };
+
         let mut script = Script::new(format!("delete/v{version}"))
             .topic("a", 2, &[])
             .topic("b", 1, &[])
@@ -225,8 +229,12 @@ fn delete(scripts: &mut Vec<Script>) {
             .call(api, version, by_name(&[]))
             .call(api, version, by_name(&["bad name!"]))
             .call(api, version, by_name(&[""]));
+
         if version >= 6 {
-            let by_id = |id: &str, name: Value| json!({ "Topics": [{ "TopicId": id, "Name": name }], "TimeoutMs": 30_000 });
+            let by_id = |id: &str, name: Value| {
+                json!({ "Topics": [{ "TopicId": id, "Name": name }],
+                    "TimeoutMs": 30_000 })
+            };
             script = script
                 .topic("d", 1, &[])
                 .call(api, version, by_id("$d", json!("%T-d")))
@@ -242,13 +250,13 @@ fn delete(scripts: &mut Vec<Script>) {
 fn partitions(scripts: &mut Vec<Script>) {
     let api = "CreatePartitions";
     for version in 0..=3 {
-        let to = |name: &str, count: i32| {
+        let grow_to = |name: &str, count: i32| {
             json!({ "Topics": [{ "Name": name, "Count": count, "Assignments": null }],
                 "TimeoutMs": 30_000, "ValidateOnly": false })
         };
-        let mut huge = to("%T-a", 20_000);
+        let mut huge = grow_to("%T-a", 20_000);
         huge["ValidateOnly"] = json!(true);
-        let mut validate = to("%T-a", 9);
+        let mut validate = grow_to("%T-a", 9);
         validate["ValidateOnly"] = json!(true);
         let assigned = |count: i32, lists: Value| {
             let list: Vec<Value> = lists
@@ -260,18 +268,19 @@ fn partitions(scripts: &mut Vec<Script>) {
             json!({ "Topics": [{ "Name": "%T-a", "Count": count, "Assignments": list }],
                 "TimeoutMs": 30_000, "ValidateOnly": true })
         };
+
         scripts.push(
             Script::new(format!("partitions/v{version}"))
                 .topic("a", 2, &[])
-                .call(api, version, to("%T-a", 4))
-                .ready("a", 3)
-                .call(api, version, to("%T-a", 4))
-                .call(api, version, to("%T-a", 3))
-                .call(api, version, to("%T-a", 0))
-                .call(api, version, to("%T-a", -1))
+                .call(api, version, grow_to("%T-a", 4))
+                .wait_for_topic("a", 3)
+                .call(api, version, grow_to("%T-a", 4))
+                .call(api, version, grow_to("%T-a", 3))
+                .call(api, version, grow_to("%T-a", 0))
+                .call(api, version, grow_to("%T-a", -1))
                 .call(api, version, validate)
-                .call(api, version, to("%T-none", 3))
-                .call(api, version, to("bad name", 3))
+                .call(api, version, grow_to("%T-none", 3))
+                .call(api, version, grow_to("bad name", 3))
                 .call(api, version, huge)
                 .call(api, version, assigned(5, json!([[1]])))
                 .call(api, version, assigned(6, json!([[1]])))

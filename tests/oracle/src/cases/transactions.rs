@@ -30,14 +30,14 @@ impl Protocol {
         }
     }
 
-    const fn produce(self) -> i16 {
+    const fn produce_version(self) -> i16 {
         match self {
             Self::V1 => 11,
             Self::V2 => 12,
         }
     }
 
-    const fn end(self) -> i16 {
+    const fn end_version(self) -> i16 {
         match self {
             Self::V1 => 4,
             Self::V2 => 5,
@@ -45,7 +45,7 @@ impl Protocol {
     }
 
     /// Returns the epoch after `ends` transactions have ended.
-    const fn after(self, epoch: i32, ends: i32) -> i32 {
+    const fn epoch_after(self, epoch: i32, ends: i32) -> i32 {
         match self {
             Self::V1 => epoch,
             Self::V2 => epoch + ends,
@@ -55,35 +55,30 @@ impl Protocol {
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     for protocol in Protocol::ALL {
-        whole(scripts, protocol);
-        ends(scripts, protocol);
+        commit_and_abort(scripts, protocol);
+        end_txn_epochs(scripts, protocol);
         fenced(scripts, protocol);
         refused_records(scripts, protocol);
         offsets(scripts, protocol);
     }
-    beginnings(scripts);
+    init_producer_ids(scripts);
     timed_out(scripts);
-    added(scripts);
-    verified(scripts);
+    add_errors(scripts);
+    verification(scripts);
     markers(scripts);
-    listed(scripts);
-    changed_over(scripts);
+    listings(scripts);
+    protocol_switch(scripts);
 }
 
-/// A script with the topic `%T-a` and a producer, whose id is `$pid` and whose epoch is 0.
-fn begun(name: &str, protocol: Protocol) -> Script {
-    begin(
-        Script::new(format!("transactions/{name}-{}", protocol.name())).topic(
-            "a",
-            2,
-            &[("retention.ms", "-1")],
-        ),
-        ID,
-        "pid",
-    )
+/// Creates a script with the topic `%T-a` and a producer, whose id is `$pid` and whose epoch is 0.
+fn with_producer(name: &str, protocol: Protocol) -> Script {
+    let name = format!("transactions/{name}-{}", protocol.name());
+    let script = Script::new(name).topic("a", 2, &[("retention.ms", "-1")]);
+    init_producer(script, ID, "pid")
 }
 
-fn begin(script: Script, id: &str, variable: &str) -> Script {
+/// Initializes the transactional ID `id` and captures its producer ID as `variable`.
+fn init_producer(script: Script, id: &str, variable: &str) -> Script {
     // The first coordinator lookup creates the transaction state topic.
     let find = json!({ "KeyType": 1, "CoordinatorKeys": [id] });
     script
@@ -106,22 +101,18 @@ fn partitions(indexes: &[i32]) -> Value {
     json!([{ "Name": "%T-a", "Partitions": indexes }])
 }
 
-fn write(
-    protocol: Protocol,
-    partition: i32,
-    (producer, epoch, sequence): (&str, i32, i32),
-    values: &[&str],
-) -> Value {
+/// Builds a transactional Produce request of the producer `$pid`.
+fn write(protocol: Protocol, partition: i32, epoch: i32, sequence: i32, values: &[&str]) -> Value {
     let records = with(
         batch(values),
-        &json!({ "attributes": 16, "producer_id": producer, "producer_epoch": epoch,
+        &json!({ "attributes": 16, "producer_id": "$pid", "producer_epoch": epoch,
             "base_sequence": sequence }),
     );
-    let body = produce(protocol.produce(), partition, -1, &json!([records]));
+    let body = produce(protocol.produce_version(), partition, -1, &json!([records]));
     with(body, &json!({ "TransactionalId": ID }))
 }
 
-fn end(producer: &str, epoch: i32, committed: bool) -> Value {
+fn end_txn(producer: &str, epoch: i32, committed: bool) -> Value {
     json!({ "TransactionalId": ID, "ProducerId": producer, "ProducerEpoch": epoch,
         "Committed": committed })
 }
@@ -141,15 +132,15 @@ fn latest(partition: i32, isolation: i8) -> Value {
 
 trait Transactional {
     /// Adds partitions to the transaction, if the protocol has a request for that.
-    fn adds(self, protocol: Protocol, epoch: i32, indexes: &[i32]) -> Self;
+    fn add_partitions(self, protocol: Protocol, epoch: i32, indexes: &[i32]) -> Self;
     /// Waits until the transaction is in a state.
-    fn settled(self, state: &str) -> Self;
+    fn wait_for_state(self, state: &str) -> Self;
     /// Reads both partitions with both isolation levels.
-    fn reads(self) -> Self;
+    fn read_all(self) -> Self;
 }
 
 impl Transactional for Script {
-    fn adds(self, protocol: Protocol, epoch: i32, indexes: &[i32]) -> Self {
+    fn add_partitions(self, protocol: Protocol, epoch: i32, indexes: &[i32]) -> Self {
         match protocol {
             Protocol::V1 => {
                 self.call("AddPartitionsToTxn", 3, add(ID, "$pid", epoch, partitions(indexes)))
@@ -158,12 +149,12 @@ impl Transactional for Script {
         }
     }
 
-    fn settled(self, state: &str) -> Self {
+    fn wait_for_state(self, state: &str) -> Self {
         let pointer = "/TransactionStates/0/TransactionState";
         self.until("DescribeTransactions", 0, describe(ID), pointer, json!(state))
     }
 
-    fn reads(mut self) -> Self {
+    fn read_all(mut self) -> Self {
         for partition in [0, 1] {
             for isolation in [0, 1] {
                 self = self.call("Fetch", 12, read(partition, 0, isolation)).call(
@@ -177,86 +168,105 @@ impl Transactional for Script {
     }
 }
 
-/// Two transactions from their beginning to their end, and what readers see at each step.
-fn whole(scripts: &mut Vec<Script>, protocol: Protocol) {
-    let produce = protocol.produce();
+/// Runs two complete transactions, and records what consumers see at each step.
+fn commit_and_abort(scripts: &mut Vec<Script>, protocol: Protocol) {
+    let produce_version = protocol.produce_version();
     let producers = json!({ "Topics": [{ "Name": "%T-a", "PartitionIndexes": [0, 1] }] });
     for committed in [true, false] {
         let (name, state) =
             if committed { ("commit", "CompleteCommit") } else { ("abort", "CompleteAbort") };
-        let next = protocol.after(0, 1);
-        let sequence = |before: i32| if next == 0 { before } else { 0 };
+        let next_epoch = protocol.epoch_after(0, 1);
+        // A new epoch restarts the sequence numbers.
+        let sequence = |before: i32| if next_epoch == 0 { before } else { 0 };
+
         scripts.push(
-            begun(name, protocol)
+            with_producer(name, protocol)
                 .call("DescribeTransactions", 0, describe(ID))
-                .adds(protocol, 0, &[0, 1])
-                .call("Produce", produce, write(protocol, 0, ("$pid", 0, 0), &["a", "b"]))
-                .call("Produce", produce, write(protocol, 1, ("$pid", 0, 0), &["c"]))
-                .call("Produce", produce, write(protocol, 0, ("$pid", 0, 2), &["d"]))
-                .call("Produce", produce, write(protocol, 0, ("$pid", 0, 2), &["d"]))
-                .call("DescribeTransactions", 0, describe(ID))
-                .call("DescribeProducers", 0, producers.clone())
-                .reads()
-                .call("EndTxn", protocol.end(), end("$pid", 0, committed))
-                .settled(state)
+                .add_partitions(protocol, 0, &[0, 1])
+                .call("Produce", produce_version, write(protocol, 0, 0, 0, &["a", "b"]))
+                .call("Produce", produce_version, write(protocol, 1, 0, 0, &["c"]))
+                .call("Produce", produce_version, write(protocol, 0, 0, 2, &["d"]))
+                .call("Produce", produce_version, write(protocol, 0, 0, 2, &["d"]))
                 .call("DescribeTransactions", 0, describe(ID))
                 .call("DescribeProducers", 0, producers.clone())
-                .reads()
+                .read_all()
+                .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, committed))
+                .wait_for_state(state)
+                .call("DescribeTransactions", 0, describe(ID))
+                .call("DescribeProducers", 0, producers.clone())
+                .read_all()
                 // The next transaction has the opposite outcome.
-                .adds(protocol, next, &[0])
-                .call("Produce", produce, write(protocol, 0, ("$pid", next, sequence(3)), &["e"]))
+                .add_partitions(protocol, next_epoch, &[0])
+                .call(
+                    "Produce",
+                    produce_version,
+                    write(protocol, 0, next_epoch, sequence(3), &["e"]),
+                )
                 .call("Fetch", 12, read(0, 3, 1))
                 .call("Fetch", 12, read(0, 5, 1))
-                .call("EndTxn", protocol.end(), end("$pid", next, !committed))
-                .settled(if committed { "CompleteAbort" } else { "CompleteCommit" })
-                .reads(),
+                .call("EndTxn", protocol.end_version(), end_txn("$pid", next_epoch, !committed))
+                .wait_for_state(if committed { "CompleteAbort" } else { "CompleteCommit" })
+                .read_all(),
         );
     }
 }
 
 /// Sends EndTxn with various epochs in each stable state.
-fn ends(scripts: &mut Vec<Script>, protocol: Protocol) {
-    let (version, produce) = (protocol.end(), protocol.produce());
-    let all = |script: Script, epochs: &[i32]| {
-        epochs.iter().fold(script, |script, &epoch| {
-            script
-                .call("EndTxn", version, end("$pid", epoch, true))
-                .settled_after()
-                .call("EndTxn", version, end("$pid", epoch, false))
-                .settled_after()
-        })
+fn end_txn_epochs(scripts: &mut Vec<Script>, protocol: Protocol) {
+    let version = protocol.end_version();
+    let produce_version = protocol.produce_version();
+    // The pauses let each state transition complete.
+    let pause = Duration::from_millis(50);
+    let commit_then_abort = |script: Script, epoch: i32| {
+        script
+            .call("EndTxn", version, end_txn("$pid", epoch, true))
+            .pause(pause)
+            .call("EndTxn", version, end_txn("$pid", epoch, false))
+            .pause(pause)
     };
+
     scripts.push(
-        begun("end-strangers", protocol)
-            .call("EndTxn", version, end("$pid", 1, true))
-            .call("EndTxn", version, end("$pid", 7, false))
-            .call("EndTxn", version, with(end("$pid", 0, true), &json!({ "ProducerId": 987_654 })))
+        with_producer("end-strangers", protocol)
+            .call("EndTxn", version, end_txn("$pid", 1, true))
+            .call("EndTxn", version, end_txn("$pid", 7, false))
             .call(
                 "EndTxn",
                 version,
-                with(end("$pid", 0, true), &json!({ "TransactionalId": "%T-none" })),
+                with(end_txn("$pid", 0, true), &json!({ "ProducerId": 987_654 })),
             )
-            .call("EndTxn", version, with(end("$pid", 0, true), &json!({ "TransactionalId": "" })))
+            .call(
+                "EndTxn",
+                version,
+                with(end_txn("$pid", 0, true), &json!({ "TransactionalId": "%T-none" })),
+            )
+            .call(
+                "EndTxn",
+                version,
+                with(end_txn("$pid", 0, true), &json!({ "TransactionalId": "" })),
+            )
             .call("DescribeTransactions", 0, describe(ID)),
     );
-    scripts.push(all(begun("end-empty", protocol), &[0]));
+
+    scripts.push(commit_then_abort(with_producer("end-empty", protocol), 0));
+
     for committed in [true, false] {
         let (name, state) = if committed {
             ("end-committed", "CompleteCommit")
         } else {
             ("end-aborted", "CompleteAbort")
         };
-        let done = begun(name, protocol)
-            .adds(protocol, 0, &[0])
-            .call("Produce", produce, write(protocol, 0, ("$pid", 0, 0), &["a"]))
-            .call("EndTxn", version, end("$pid", 0, committed))
-            .settled(state);
+        let ended = with_producer(name, protocol)
+            .add_partitions(protocol, 0, &[0])
+            .call("Produce", produce_version, write(protocol, 0, 0, 0, &["a"]))
+            .call("EndTxn", version, end_txn("$pid", 0, committed))
+            .wait_for_state(state);
+
         // These requests are retries, or come too late or too early.
-        let requested = done
-            .call("EndTxn", version, end("$pid", 0, committed))
-            .call("EndTxn", version, end("$pid", 0, !committed))
-            .call("EndTxn", version, end("$pid", protocol.after(0, 2), committed));
-        scripts.push(all(requested, &[protocol.after(0, 1)]).call(
+        let retried = ended
+            .call("EndTxn", version, end_txn("$pid", 0, committed))
+            .call("EndTxn", version, end_txn("$pid", 0, !committed))
+            .call("EndTxn", version, end_txn("$pid", protocol.epoch_after(0, 2), committed));
+        scripts.push(commit_then_abort(retried, protocol.epoch_after(0, 1)).call(
             "DescribeTransactions",
             0,
             describe(ID),
@@ -264,105 +274,97 @@ fn ends(scripts: &mut Vec<Script>, protocol: Protocol) {
     }
 }
 
-trait Pausing {
-    /// Waits briefly so that a state transition is complete.
-    fn settled_after(self) -> Self;
-}
-
-impl Pausing for Script {
-    fn settled_after(self) -> Self {
-        self.pause(Duration::from_millis(50))
-    }
-}
-
-/// Another process begins with the same id while a transaction is open.
+/// Covers a second producer that initializes the same ID while a transaction is open.
 fn fenced(scripts: &mut Vec<Script>, protocol: Protocol) {
-    let produce = protocol.produce();
+    let produce_version = protocol.produce_version();
     scripts.push(
-        begun("fenced", protocol)
-            .adds(protocol, 0, &[0, 1])
-            .call("Produce", produce, write(protocol, 0, ("$pid", 0, 0), &["a"]))
+        with_producer("fenced", protocol)
+            .add_partitions(protocol, 0, &[0, 1])
+            .call("Produce", produce_version, write(protocol, 0, 0, 0, &["a"]))
             .call("InitProducerId", 4, init(ID, &json!(-1), -1))
-            .settled("CompleteAbort")
+            .wait_for_state("CompleteAbort")
             .call("InitProducerId", 4, init(ID, &json!(-1), -1))
-            .call("Produce", produce, write(protocol, 0, ("$pid", 0, 1), &["b"]))
-            .call("Produce", produce, write(protocol, 1, ("$pid", 0, 0), &["c"]))
+            .call("Produce", produce_version, write(protocol, 0, 0, 1, &["b"]))
+            .call("Produce", produce_version, write(protocol, 1, 0, 0, &["c"]))
             .call("AddPartitionsToTxn", 3, add(ID, "$pid", 0, partitions(&[0])))
             .call("AddOffsetsToTxn", 3, add_group(0))
             .call("TxnOffsetCommit", 3, commit("$pid", 0, 5))
-            .call("EndTxn", protocol.end(), end("$pid", 0, true))
-            .call("EndTxn", protocol.end(), end("$pid", 0, false))
+            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, true))
+            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, false))
             .call("InitProducerId", 4, init(ID, &json!("$pid"), 0))
             .call("DescribeTransactions", 0, describe(ID))
-            .reads(),
+            .read_all(),
     );
 }
 
 /// Covers a producer that continues after its transaction has timed out.
 fn timed_out(scripts: &mut Vec<Script>) {
-    let hasty = with(init(ID, &json!(-1), -1), &json!({ "TransactionTimeoutMs": 500 }));
+    let short_timeout = with(init(ID, &json!(-1), -1), &json!({ "TransactionTimeoutMs": 500 }));
     scripts.push(
-        begun("timed-out", Protocol::V2)
-            .call("InitProducerId", 4, hasty)
-            .call("Produce", 12, write(Protocol::V2, 0, ("$pid", 1, 0), &["a"]))
+        with_producer("timed-out", Protocol::V2)
+            .call("InitProducerId", 4, short_timeout)
+            .call("Produce", 12, write(Protocol::V2, 0, 1, 0, &["a"]))
             // The coordinator checks for expired transactions every ten seconds.
-            .settled("CompleteAbort")
+            .wait_for_state("CompleteAbort")
             .call("DescribeTransactions", 0, describe(ID))
-            .call("EndTxn", 5, end("$pid", 1, true))
-            .call("EndTxn", 5, end("$pid", 1, false))
-            .call("EndTxn", 5, end("$pid", 2, true))
-            .call("Produce", 12, write(Protocol::V2, 0, ("$pid", 1, 1), &["b"]))
+            .call("EndTxn", 5, end_txn("$pid", 1, true))
+            .call("EndTxn", 5, end_txn("$pid", 1, false))
+            .call("EndTxn", 5, end_txn("$pid", 2, true))
+            .call("Produce", 12, write(Protocol::V2, 0, 1, 1, &["b"]))
             .call("InitProducerId", 4, init(ID, &json!("$pid"), 1))
             .call("InitProducerId", 4, init(ID, &json!("$pid"), 1))
-            .reads(),
+            .read_all(),
     );
 }
 
 /// Covers transactional records that are rejected.
 fn refused_records(scripts: &mut Vec<Script>, protocol: Protocol) {
-    let produce = protocol.produce();
-    let write = |partition, stamp, values| write(protocol, partition, stamp, values);
+    let produce_version = protocol.produce_version();
+    let write =
+        |partition, epoch, sequence, values| write(protocol, partition, epoch, sequence, values);
     scripts.push(
-        begun("records-refused", protocol)
+        with_producer("records-refused", protocol)
             // This partition was never added to the transaction.
-            .call("Produce", produce, write(0, ("$pid", 0, 3), &["a"]))
-            .call("Produce", produce, write(0, ("$pid", 3, 0), &["a"]))
+            .call("Produce", produce_version, write(0, 0, 3, &["a"]))
+            .call("Produce", produce_version, write(0, 3, 0, &["a"]))
             .call(
                 "Produce",
-                produce,
-                with(write(0, ("$pid", 0, 0), &["a"]), &json!({ "TransactionalId": null })),
+                produce_version,
+                with(write(0, 0, 0, &["a"]), &json!({ "TransactionalId": null })),
             )
             .call(
                 "Produce",
-                produce,
-                with(write(0, ("$pid", 0, 0), &["a"]), &json!({ "TransactionalId": "%T-none" })),
+                produce_version,
+                with(write(0, 0, 0, &["a"]), &json!({ "TransactionalId": "%T-none" })),
             )
-            .call("Produce", produce, with(write(0, ("$pid", 0, 0), &["a"]), &json!({ "Acks": 1 })))
+            .call("Produce", produce_version, with(write(0, 0, 0, &["a"]), &json!({ "Acks": 1 })))
             .call("DescribeTransactions", 0, describe(ID))
-            .reads(),
+            .read_all(),
     );
+
     let plain = |epoch: i32, sequence: i32| {
         let records = with(
             batch(&["plain"]),
             &json!({ "producer_id": "$pid", "producer_epoch": epoch, "base_sequence": sequence }),
         );
-        super::produce(produce, 0, -1, &json!([records]))
+        produce(produce_version, 0, -1, &json!([records]))
     };
     scripts.push(
-        begun("plain-between", protocol)
-            .adds(protocol, 0, &[0])
-            .call("Produce", produce, write(0, ("$pid", 0, 0), &["a"]))
-            .call("Produce", produce, plain(0, 1))
-            .call("Produce", produce, write(0, ("$pid", 0, 5), &["gap"]))
-            .call("Produce", produce, write(0, ("$pid", 0, 1), &["b"]))
-            .call("EndTxn", protocol.end(), end("$pid", 0, true))
-            .settled("CompleteCommit")
-            .reads(),
+        with_producer("plain-between", protocol)
+            .add_partitions(protocol, 0, &[0])
+            .call("Produce", produce_version, write(0, 0, 0, &["a"]))
+            .call("Produce", produce_version, plain(0, 1))
+            .call("Produce", produce_version, write(0, 0, 5, &["gap"]))
+            .call("Produce", produce_version, write(0, 0, 1, &["b"]))
+            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, true))
+            .wait_for_state("CompleteCommit")
+            .read_all(),
     );
 }
 
 fn add_group(epoch: i32) -> Value {
-    json!({ "TransactionalId": ID, "ProducerId": "$pid", "ProducerEpoch": epoch, "GroupId": "%T-group" })
+    json!({ "TransactionalId": ID, "ProducerId": "$pid", "ProducerEpoch": epoch,
+        "GroupId": "%T-group" })
 }
 
 fn commit(producer: &str, epoch: i32, offset: i64) -> Value {
@@ -377,39 +379,63 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
         Protocol::V1 => 4,
         Protocol::V2 => 5,
     };
-    let look = |is_stable: bool| {
-        json!({ "GroupId": "%T-group", "RequireStable": is_stable,
+    let offset_fetch = |require_stable: bool| {
+        json!({ "GroupId": "%T-group", "RequireStable": require_stable,
             "Topics": [{ "Name": "%T-a", "PartitionIndexes": [0, 1] }] })
     };
-    let looks = |script: Script| {
-        script.call("OffsetFetch", 7, look(true)).call("OffsetFetch", 7, look(false))
+    let fetch_offsets = |script: Script| {
+        script.call("OffsetFetch", 7, offset_fetch(true)).call(
+            "OffsetFetch",
+            7,
+            offset_fetch(false),
+        )
     };
-    let adds = |script: Script, epoch: i32| match protocol {
+    let add_offsets = |script: Script, epoch: i32| match protocol {
         Protocol::V1 => script.call("AddOffsetsToTxn", 3, add_group(epoch)),
         Protocol::V2 => script,
     };
-    let next = protocol.after(0, 1);
+
+    let next_epoch = protocol.epoch_after(0, 1);
     let find = json!({ "KeyType": 0, "CoordinatorKeys": ["%T-group"] });
-    let mut script = begun("offsets", protocol)
+    let mut script = with_producer("offsets", protocol)
         .until("FindCoordinator", 4, find, "/Coordinators/0/ErrorCode", json!(0))
-        .until_not("OffsetFetch", 7, look(false), "/ErrorCode", json!(14))
+        .until_not("OffsetFetch", 7, offset_fetch(false), "/ErrorCode", json!(14))
         // The coordinator does not know of any transaction yet.
         .call("TxnOffsetCommit", 3, commit("$pid", 0, 1));
-    script = adds(script, 0).call("TxnOffsetCommit", version, commit("$pid", 0, 3));
-    script = looks(script)
-        .call("EndTxn", protocol.end(), end("$pid", 0, true))
-        .settled("CompleteCommit")
-        .until_not("OffsetFetch", 7, look(true), "/Topics/0/Partitions/0/ErrorCode", json!(88));
-    script = adds(looks(script), next).call("TxnOffsetCommit", version, commit("$pid", next, 9));
-    script = looks(script)
-        .call("EndTxn", protocol.end(), end("$pid", next, false))
-        .settled("CompleteAbort")
-        .until_not("OffsetFetch", 7, look(true), "/Topics/0/Partitions/0/ErrorCode", json!(88));
+
+    script = add_offsets(script, 0).call("TxnOffsetCommit", version, commit("$pid", 0, 3));
+    script = fetch_offsets(script)
+        .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, true))
+        .wait_for_state("CompleteCommit")
+        .until_not(
+            "OffsetFetch",
+            7,
+            offset_fetch(true),
+            "/Topics/0/Partitions/0/ErrorCode",
+            json!(88),
+        );
+
+    script = add_offsets(fetch_offsets(script), next_epoch).call(
+        "TxnOffsetCommit",
+        version,
+        commit("$pid", next_epoch, 9),
+    );
+    script = fetch_offsets(script)
+        .call("EndTxn", protocol.end_version(), end_txn("$pid", next_epoch, false))
+        .wait_for_state("CompleteAbort")
+        .until_not(
+            "OffsetFetch",
+            7,
+            offset_fetch(true),
+            "/Topics/0/Partitions/0/ErrorCode",
+            json!(88),
+        );
+
     let member = json!({ "MemberId": "nobody", "GenerationIdOrMemberEpoch": 4 });
-    let last = protocol.after(0, 2);
-    for epoch in [last, 0] {
-        let commit = |more: &Value| with(commit("$pid", epoch, 9), more);
-        script = adds(looks(script), epoch)
+    let last_epoch = protocol.epoch_after(0, 2);
+    for epoch in [last_epoch, 0] {
+        let commit = |overrides: &Value| with(commit("$pid", epoch, 9), overrides);
+        script = add_offsets(fetch_offsets(script), epoch)
             .call("TxnOffsetCommit", version, commit(&member))
             .call("TxnOffsetCommit", version, commit(&json!({ "GroupId": "" })))
             .call("TxnOffsetCommit", version, commit(&json!({ "TransactionalId": "" })))
@@ -418,12 +444,15 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
     scripts.push(script);
 }
 
-/// InitProducerId in all the ways in which a producer can go on.
-fn beginnings(scripts: &mut Vec<Script>) {
+/// Covers InitProducerId with current, stale and invalid producer IDs, epochs and timeouts.
+fn init_producer_ids(scripts: &mut Vec<Script>) {
     for version in [4, 5] {
-        let requested = |timeout: i32| json!({ "TransactionalId": "%T-other", "TransactionTimeoutMs": timeout });
+        let with_timeout = |timeout: i32| {
+            json!({ "TransactionalId": "%T-other",
+                "TransactionTimeoutMs": timeout })
+        };
         scripts.push(
-            begun(&format!("begin-{version}"), Protocol::V1)
+            with_producer(&format!("begin-{version}"), Protocol::V1)
                 .call("InitProducerId", version, init(ID, &json!("$pid"), 0))
                 .call("InitProducerId", version, init(ID, &json!("$pid"), 0))
                 .call("InitProducerId", version, init(ID, &json!("$pid"), 1))
@@ -434,9 +463,9 @@ fn beginnings(scripts: &mut Vec<Script>) {
                 .call("InitProducerId", version, init(ID, &json!(-1), 2))
                 .call("InitProducerId", version, init(ID, &json!(-1), -1))
                 .call("InitProducerId", version, init("", &json!(-1), -1))
-                .call("InitProducerId", version, requested(0))
-                .call("InitProducerId", version, requested(-5))
-                .call("InitProducerId", version, requested(900_001))
+                .call("InitProducerId", version, with_timeout(0))
+                .call("InitProducerId", version, with_timeout(-5))
+                .call("InitProducerId", version, with_timeout(900_001))
                 .call("DescribeTransactions", 0, describe("%T-other"))
                 .call("DescribeTransactions", 0, describe(ID)),
         );
@@ -444,13 +473,16 @@ fn beginnings(scripts: &mut Vec<Script>) {
 }
 
 /// Covers the errors of AddPartitionsToTxn and AddOffsetsToTxn.
-fn added(scripts: &mut Vec<Script>) {
+fn add_errors(scripts: &mut Vec<Script>) {
     for version in [0, 3] {
         let add = |id, epoch, topics| add(id, "$pid", epoch, topics);
-        let mixed = json!([{ "Name": "%T-a", "Partitions": [0, 5] }, { "Name": "%T-none", "Partitions": [0] }]);
-        let internal = json!([{ "Name": "%T-a", "Partitions": [0] }, { "Name": "__consumer_offsets", "Partitions": [0] }]);
+        let mixed = json!([{ "Name": "%T-a", "Partitions": [0, 5] },
+            { "Name": "%T-none", "Partitions": [0] }]);
+        let internal = json!([{ "Name": "%T-a", "Partitions": [0] },
+            { "Name": "__consumer_offsets", "Partitions": [0] }]);
+
         scripts.push(
-            begun(&format!("add-{version}"), Protocol::V1)
+            with_producer(&format!("add-{version}"), Protocol::V1)
                 .call("AddPartitionsToTxn", version, add(ID, 0, mixed))
                 .call("AddPartitionsToTxn", version, add(ID, 0, internal))
                 .call("AddPartitionsToTxn", version, add(ID, 0, json!([])))
@@ -474,22 +506,20 @@ fn added(scripts: &mut Vec<Script>) {
                     with(add_group(0), &json!({ "TransactionalId": "" })),
                 )
                 .call("AddOffsetsToTxn", version, with(add_group(0), &json!({ "GroupId": "" })))
-                .call("EndTxn", 3, end("$pid", 0, false)),
+                .call("EndTxn", 3, end_txn("$pid", 0, false)),
         );
     }
 }
 
 /// Covers the batched requests of partition leaders, which add or only verify partitions.
-fn verified(scripts: &mut Vec<Script>) {
-    let request = |id: &str, epoch: i32, is_look: bool, indexes: &[i32]| {
+fn verification(scripts: &mut Vec<Script>) {
+    let request = |id: &str, epoch: i32, verify_only: bool, indexes: &[i32]| {
         json!({ "TransactionalId": id, "ProducerId": "$pid", "ProducerEpoch": epoch,
-            "VerifyOnly": is_look, "Topics": partitions(indexes) })
+            "VerifyOnly": verify_only, "Topics": partitions(indexes) })
     };
+
     for version in [4, 5] {
-        let call = |script: Script, requests: Value| {
-            script.call("AddPartitionsToTxn", version, json!({ "Transactions": requests }))
-        };
-        let mut script = begun(&format!("verify-{version}"), Protocol::V1);
+        let mut script = with_producer(&format!("verify-{version}"), Protocol::V1);
         for requests in [
             json!([request(ID, 0, true, &[0])]),
             json!([request(ID, 0, false, &[0])]),
@@ -498,26 +528,30 @@ fn verified(scripts: &mut Vec<Script>) {
             json!([request(ID, 3, true, &[0])]),
             json!([request("%T-none", 0, true, &[0])]),
         ] {
-            script = call(script, requests);
+            script =
+                script.call("AddPartitionsToTxn", version, json!({ "Transactions": requests }));
         }
-        scripts.push(script.call("EndTxn", 3, end("$pid", 0, false)));
+        scripts.push(script.call("EndTxn", 3, end_txn("$pid", 0, false)));
     }
 }
 
-/// WriteTxnMarkers, as coordinators and `kafka-transactions.sh abort` send it.
+/// Covers WriteTxnMarkers, as coordinators and `kafka-transactions.sh abort` send it.
 fn markers(scripts: &mut Vec<Script>) {
     for version in [1, 2] {
-        let marker = |epoch: i32, result: bool, coordinator: i32| {
+        let marker = |epoch: i32, is_committed: bool, coordinator_epoch: i32| {
             let marker = json!({ "ProducerId": 940_000, "ProducerEpoch": epoch,
-                "TransactionResult": result, "CoordinatorEpoch": coordinator,
+                "TransactionResult": is_committed, "CoordinatorEpoch": coordinator_epoch,
                 "Topics": [{ "Name": "%T-a", "PartitionIndexes": [0] }] });
             // The transaction version is sent from version 2 on.
-            let rule = if version > 1 { json!({ "TransactionVersion": 2 }) } else { json!({}) };
-            json!({ "Markers": [with(marker, &rule)] })
+            let transaction_version =
+                if version > 1 { json!({ "TransactionVersion": 2 }) } else { json!({}) };
+            json!({ "Markers": [with(marker, &transaction_version)] })
         };
         let unknown = json!({ "Markers": [{ "ProducerId": 940_000, "ProducerEpoch": 5,
             "TransactionResult": true, "CoordinatorEpoch": 5,
-            "Topics": [{ "Name": "%T-a", "PartitionIndexes": [7] }, { "Name": "%T-none", "PartitionIndexes": [0] }] }] });
+            "Topics": [{ "Name": "%T-a", "PartitionIndexes": [7] },
+                { "Name": "%T-none", "PartitionIndexes": [0] }] }] });
+
         scripts.push(
             Script::new(format!("transactions/markers-v{version}"))
                 .topic("a", 1, &[])
@@ -534,57 +568,59 @@ fn markers(scripts: &mut Vec<Script>) {
     }
 }
 
-/// ListTransactions and DescribeTransactions with their filters.
-fn listed(scripts: &mut Vec<Script>) {
+/// Covers ListTransactions and DescribeTransactions with their filters.
+fn listings(scripts: &mut Vec<Script>) {
     let all = json!({ "StateFilters": [], "ProducerIdFilters": ["$pid", "$pid2"] });
-    let by = |more: Value| with(all.clone(), &more);
-    let script = begin(begun("list", Protocol::V2), "%T-two", "pid2")
-        .call("Produce", 12, write(Protocol::V2, 0, ("$pid", 0, 0), &["a"]))
+    let filtered = |overrides: Value| with(all.clone(), &overrides);
+
+    let script = init_producer(with_producer("list", Protocol::V2), "%T-two", "pid2")
+        .call("Produce", 12, write(Protocol::V2, 0, 0, 0, &["a"]))
         .call("ListTransactions", 0, all.clone())
-        .call("ListTransactions", 0, by(json!({ "StateFilters": ["Ongoing"] })))
+        .call("ListTransactions", 0, filtered(json!({ "StateFilters": ["Ongoing"] })))
         .call(
             "ListTransactions",
             0,
-            by(json!({ "StateFilters": ["Empty", "Nonsense", "ongoing"] })),
+            filtered(json!({ "StateFilters": ["Empty", "Nonsense", "ongoing"] })),
         )
-        .call("ListTransactions", 0, by(json!({ "ProducerIdFilters": [987_654] })))
-        .call("ListTransactions", 1, by(json!({ "DurationFilter": 3_600_000 })))
-        .call("ListTransactions", 1, by(json!({ "DurationFilter": 0 })))
-        .call("ListTransactions", 2, by(json!({ "TransactionalIdPattern": ".*-two" })))
-        .call("ListTransactions", 2, by(json!({ "TransactionalIdPattern": "two" })))
-        .call("ListTransactions", 2, by(json!({ "TransactionalIdPattern": "" })))
-        .call("ListTransactions", 2, by(json!({ "TransactionalIdPattern": "(" })))
+        .call("ListTransactions", 0, filtered(json!({ "ProducerIdFilters": [987_654] })))
+        .call("ListTransactions", 1, filtered(json!({ "DurationFilter": 3_600_000 })))
+        .call("ListTransactions", 1, filtered(json!({ "DurationFilter": 0 })))
+        .call("ListTransactions", 2, filtered(json!({ "TransactionalIdPattern": ".*-two" })))
+        .call("ListTransactions", 2, filtered(json!({ "TransactionalIdPattern": "two" })))
+        .call("ListTransactions", 2, filtered(json!({ "TransactionalIdPattern": "" })))
+        .call("ListTransactions", 2, filtered(json!({ "TransactionalIdPattern": "(" })))
         .call(
             "DescribeTransactions",
             0,
             json!({ "TransactionalIds": [ID, "%T-two", "%T-none", ""] }),
         )
         .call("DescribeTransactions", 0, json!({ "TransactionalIds": [] }))
-        .call("EndTxn", 5, end("$pid", 0, false));
+        .call("EndTxn", 5, end_txn("$pid", 0, false));
     scripts.push(script);
 }
 
 /// Uses one transactional ID with clients of both protocols in turn.
-fn changed_over(scripts: &mut Vec<Script>) {
-    let (v1, v2) = (Protocol::V1, Protocol::V2);
+fn protocol_switch(scripts: &mut Vec<Script>) {
+    let v1 = Protocol::V1;
+    let v2 = Protocol::V2;
     scripts.push(
-        begun("changed-over", v1)
-            .adds(v1, 0, &[0])
-            .call("Produce", 11, write(v1, 0, ("$pid", 0, 0), &["a"]))
-            .call("EndTxn", 4, end("$pid", 0, true))
-            .settled("CompleteCommit")
-            .call("Produce", 12, write(v2, 0, ("$pid", 0, 1), &["b"]))
-            .call("EndTxn", 5, end("$pid", 0, true))
-            .settled("CompleteCommit")
-            .call("Produce", 12, write(v2, 1, ("$pid", 1, 0), &["c"]))
-            .call("EndTxn", 5, end("$pid", 1, false))
-            .settled("CompleteAbort")
-            .call("EndTxn", 4, end("$pid", 1, false))
-            .adds(v1, 2, &[0])
-            .call("Produce", 11, write(v1, 0, ("$pid", 2, 0), &["d"]))
-            .call("EndTxn", 4, end("$pid", 2, true))
-            .settled("CompleteCommit")
+        with_producer("changed-over", v1)
+            .add_partitions(v1, 0, &[0])
+            .call("Produce", 11, write(v1, 0, 0, 0, &["a"]))
+            .call("EndTxn", 4, end_txn("$pid", 0, true))
+            .wait_for_state("CompleteCommit")
+            .call("Produce", 12, write(v2, 0, 0, 1, &["b"]))
+            .call("EndTxn", 5, end_txn("$pid", 0, true))
+            .wait_for_state("CompleteCommit")
+            .call("Produce", 12, write(v2, 1, 1, 0, &["c"]))
+            .call("EndTxn", 5, end_txn("$pid", 1, false))
+            .wait_for_state("CompleteAbort")
+            .call("EndTxn", 4, end_txn("$pid", 1, false))
+            .add_partitions(v1, 2, &[0])
+            .call("Produce", 11, write(v1, 0, 2, 0, &["d"]))
+            .call("EndTxn", 4, end_txn("$pid", 2, true))
+            .wait_for_state("CompleteCommit")
             .call("DescribeTransactions", 0, describe(ID))
-            .reads(),
+            .read_all(),
     );
 }

@@ -9,10 +9,9 @@ use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
-use millrace_engine::BatchView;
 use millrace_engine::{
-    BatchBuilder, BatchFlags, BatchSpec, Codec, Header, LeaderEpoch, Offset, OpenBatch, Origin,
-    ProducerId, ProducerStamp, Strictness, ValidationRules, validate,
+    BatchBuilder, BatchFlags, BatchSpec, BatchView, Codec, Header, LeaderEpoch, LogRecord, Offset,
+    OpenBatch, Origin, ProducerId, ProducerStamp, Strictness, ValidationRules, validate,
 };
 use millrace_io::WallMs;
 use proptest::prelude::*;
@@ -31,8 +30,9 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
     let bytes = || proptest::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from);
     let nullable = move || proptest::option::of(bytes());
     let headers = proptest::collection::vec(("[a-z]{0,5}", nullable()), 0..4);
-    let one = (nullable(), nullable(), headers, -5000_i64..5000);
-    (proptest::collection::vec(one, 1..30), 0_i64..1 << 40, 0_i16..9).prop_map(
+    let record = (nullable(), nullable(), headers, -5000_i64..5000);
+
+    (proptest::collection::vec(record, 1..30), 0_i64..1 << 40, 0_i16..9).prop_map(
         |(records, producer_id, producer_epoch)| {
             records
                 .into_iter()
@@ -60,47 +60,55 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
     )
 }
 
-/// The key, value, headers and timestamp of a record, as the engine decodes them.
-type Content = (Option<Vec<u8>>, Option<Vec<u8>>, Vec<(Vec<u8>, Option<Vec<u8>>)>, i64, i64);
-
-fn read_here(bytes: &[u8]) -> Vec<Content> {
-    let view = BatchView::first(bytes).expect("a batch");
-    OpenBatch::open(&view, 1 << 20)
-        .expect("opens")
-        .records()
-        .map(|record| {
-            let found = record.expect("readable");
-            let headers = found
-                .record
-                .headers
-                .iter()
-                .map(|header| (header.key.to_vec(), header.value.map(<[u8]>::to_vec)))
-                .collect();
-            let own = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
-            let (key, value) = (own(found.record.key), own(found.record.value));
-            (key, value, headers, found.timestamp, found.offset.0)
-        })
-        .collect()
+/// A record in a form that can be compared between the two implementations.
+#[derive(Debug, PartialEq)]
+struct Content {
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    timestamp: i64,
+    offset: i64,
 }
 
-fn content_of(records: &[Record]) -> Vec<Content> {
-    let own = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| bytes.to_vec());
-    records
-        .iter()
-        .map(|record| {
-            let headers = record
-                .headers
-                .iter()
-                .map(|(key, value)| (key.as_bytes().to_vec(), own(value)))
-                .collect();
-            (own(&record.key), own(&record.value), headers, record.timestamp, record.offset)
-        })
-        .collect()
+impl Content {
+    fn from_engine(stored: &LogRecord<'_>) -> Self {
+        let headers = stored.record.headers.iter();
+        Self {
+            key: owned(stored.record.key),
+            value: owned(stored.record.value),
+            headers: headers.map(|header| (header.key.to_vec(), owned(header.value))).collect(),
+            timestamp: stored.timestamp,
+            offset: stored.offset.0,
+        }
+    }
+
+    fn from_foreign(record: &Record) -> Self {
+        let headers = record.headers.iter();
+        Self {
+            key: owned(record.key.as_deref()),
+            value: owned(record.value.as_deref()),
+            headers: headers
+                .map(|(key, value)| (key.as_bytes().to_vec(), owned(value.as_deref())))
+                .collect(),
+            timestamp: record.timestamp,
+            offset: record.offset,
+        }
+    }
+}
+
+fn owned(bytes: Option<&[u8]>) -> Option<Vec<u8>> {
+    bytes.map(<[u8]>::to_vec)
+}
+
+fn decode_with_engine(bytes: &[u8]) -> Vec<Content> {
+    let view = BatchView::first(bytes).expect("a batch");
+    let batch = OpenBatch::open(&view, 1 << 20).expect("opens");
+    batch.records().map(|record| Content::from_engine(&record.expect("readable"))).collect()
 }
 
 proptest! {
     #[test]
-    fn foreign_batches_pass_the_full_check_and_read_the_same(
+    fn engine_validates_and_decodes_foreign_batches(
         records in records(),
         (_, compression) in codecs(),
     ) {
@@ -108,17 +116,20 @@ proptest! {
         let options = RecordEncodeOptions { version: 2, compression };
         RecordBatchEncoder::encode(&mut bytes, &records, &options).expect("encodes");
         let bytes = bytes.freeze();
+
         let rules = ValidationRules { strictness: Strictness::Full, ..Default::default() };
         let client = Origin::Client { produce_version: 11 };
         let valid = validate(&bytes, client, &rules, WallMs(START)).expect("accepted");
+
         prop_assert_eq!(&valid.bytes, &bytes);
         prop_assert_eq!(valid.header.producer_id, ProducerId(records[0].producer_id));
         prop_assert!(valid.header.is_transactional());
-        prop_assert_eq!(read_here(&bytes), content_of(&records));
+        let expected: Vec<Content> = records.iter().map(Content::from_foreign).collect();
+        prop_assert_eq!(decode_with_engine(&bytes), expected);
     }
 
     #[test]
-    fn batches_built_here_read_the_same_there(
+    fn foreign_decoder_reads_engine_batches(
         records in records(),
         (codec, compression) in codecs(),
         base_offset in 0_i64..1 << 50,
@@ -141,12 +152,14 @@ proptest! {
                 .iter()
                 .map(|(key, value)| Header { key: key.as_bytes(), value: value.as_deref() })
                 .collect();
-            let (key, value) = (record.key.as_deref(), record.value.as_deref());
+            let key = record.key.as_deref();
+            let value = record.value.as_deref();
             builder.append(record.timestamp, key, value, &headers);
         }
         let mut bytes = builder.build().expect("builds");
-        let read = RecordBatchDecoder::decode(&mut bytes).expect("decodes");
-        prop_assert_eq!(read.compression, compression);
+
+        let decoded = RecordBatchDecoder::decode(&mut bytes).expect("decodes");
+        prop_assert_eq!(decoded.compression, compression);
         let expected: Vec<Record> = records
             .into_iter()
             .map(|record| Record {
@@ -155,6 +168,6 @@ proptest! {
                 ..record
             })
             .collect();
-        prop_assert_eq!(read.records, expected);
+        prop_assert_eq!(decoded.records, expected);
     }
 }

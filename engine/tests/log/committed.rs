@@ -3,17 +3,14 @@
 use std::collections::BTreeMap;
 
 use millrace_engine::{
-    BatchBuilder, BatchFlags, BatchIter, BatchSpec, CompactionLimits, LogConfig, MapRules, Offset,
-    Opening, Origin, ProducerId, ProducerStamp, ReadOutcome, TxnOutcome, ValidatedBatch,
-    ValidationRules, validate,
+    BatchIter, CompactionLimits, LogConfig, MapRules, Offset, Opening, ProducerId, ReadOutcome,
+    TxnOutcome, ValidatedBatch,
 };
-use millrace_io::WallMs;
-use millrace_world::{Rng, World, WorldConfig};
+use millrace_world::Rng;
 
-use super::T;
-use super::compaction::{compact, compacted, limits, put};
+use super::compaction::{compact, compacted, limits, overwrite_keys, put};
 use super::rig::Rig;
-use super::transactions::{committed_entries, marker};
+use super::transactions::{committed_entries, marker, transactional_batch};
 
 /// The latest value of each key that has not been deleted.
 type State = BTreeMap<String, String>;
@@ -31,137 +28,132 @@ fn state_of<'a>(records: impl Iterator<Item = (&'a String, &'a Option<String>)>)
 
 fn read_state(rig: &mut Rig) -> State {
     let entries = committed_entries(rig, rig.log.log_start_offset().0, 1000);
-    state_of(entries.iter().map(|(_, key, value, _)| (key, value)))
+    state_of(entries.iter().map(|entry| (&entry.key, &entry.value)))
 }
 
-fn in_transaction(
-    (producer, sequence): (i64, i32),
-    key: &str,
-    value: Option<&str>,
-) -> ValidatedBatch {
-    let mut builder = BatchBuilder::new(BatchSpec {
-        flags: BatchFlags { transactional: true, ..BatchFlags::default() },
-        producer: ProducerStamp { id: ProducerId(producer), epoch: 0, base_sequence: sequence },
-        ..BatchSpec::default()
-    });
-    builder.append(T, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
-    let bytes = builder.build().unwrap();
-    let rules = ValidationRules::default();
-    validate(&bytes, Origin::Client { produce_version: 11 }, &rules, WallMs(T)).unwrap()
+fn in_transaction(producer: i64, sequence: i32, key: &str, value: Option<&str>) -> ValidatedBatch {
+    transactional_batch(producer, sequence, key, value.map(str::as_bytes))
 }
 
 /// Returns the base offset of each batch of a producer, and whether it is a marker.
 fn batches_of(rig: &mut Rig, producer: i64) -> Vec<(i64, bool)> {
-    let (mut next, mut found) = (0, Vec::new());
+    let mut next = 0;
+    let mut batches = Vec::new();
     while let ReadOutcome::Ready(plan) = rig.read_plan(next, 1 << 20) {
         let bytes = rig.fetch(&plan);
         for header in BatchIter::new(&bytes).map(|batch| batch.header) {
             next = header.next_offset().0;
             if header.producer_id == ProducerId(producer) {
-                found.push((header.base_offset.0, header.is_control()));
+                batches.push((header.base_offset.0, header.is_control()));
             }
         }
     }
-    found
-}
-
-fn fill(rig: &mut Rig) {
-    for step in 0..60 {
-        put(rig, &format!("key-{}", step % 3), Some("some value"));
-    }
+    batches
 }
 
 // A transactional record that was never compacted would reappear once the tombstone expired.
 #[test]
-fn a_deleted_key_that_a_transaction_had_written_stays_deleted() {
+fn deleted_key_that_a_transaction_had_written_stays_deleted() {
     let mut rig = Rig::new(compacted());
-    rig.append(&in_transaction((1, 0), "gone", Some("was here"))).unwrap();
+    rig.append(&in_transaction(1, 0, "gone", Some("was here"))).unwrap();
     rig.append(&marker(1, 0, TxnOutcome::Committed)).unwrap();
     put(&mut rig, "gone", None);
+
     for _ in 0..3 {
-        fill(&mut rig);
+        overwrite_keys(&mut rig, 60);
         compact(&mut rig).expect("dirty");
-        rig.pass(2_000);
+        rig.run_for_ms(2_000);
         assert_eq!(read_state(&mut rig).get("gone"), None);
     }
 }
 
 #[test]
-fn aborted_records_go_and_supersede_nothing_and_markers_go_when_nobody_needs_them() {
+fn compaction_removes_aborted_records_and_then_unneeded_markers() {
     let mut rig = Rig::new(compacted());
     put(&mut rig, "mine", Some("committed"));
     for (producer, outcome) in [(1, TxnOutcome::Aborted), (2, TxnOutcome::Committed)] {
         for sequence in 0..2 {
             let key = if producer == 1 { "mine" } else { "key-0" };
             let value = Some("in a transaction");
-            rig.append(&in_transaction((producer, sequence), key, value)).unwrap();
+            rig.append(&in_transaction(producer, sequence, key, value)).unwrap();
             rig.append(&marker(producer, 0, outcome)).unwrap();
         }
     }
-    fill(&mut rig);
+
+    overwrite_keys(&mut rig, 60);
     compact(&mut rig).expect("dirty");
     assert_eq!(read_state(&mut rig)["mine"], "committed");
     // Each producer's last batch is kept as a header, to preserve its sequence number.
     assert_eq!(batches_of(&mut rig, 1), [(2, true), (3, false), (4, true)]);
     assert_eq!(batches_of(&mut rig, 2), [(6, true), (7, false), (8, true)]);
+
     // The first pass that finds no records sets the marker's horizon, and a later one removes it.
     for _ in 0..2 {
-        fill(&mut rig);
+        overwrite_keys(&mut rig, 60);
         compact(&mut rig).expect("dirty");
-        rig.pass(2_000);
+        rig.run_for_ms(2_000);
     }
-    fill(&mut rig);
+    overwrite_keys(&mut rig, 60);
     compact(&mut rig).expect("dirty");
     // Without its marker, an empty batch would open a transaction for ever on a new replica.
     assert_eq!(batches_of(&mut rig, 1), [(3, false), (4, true)]);
     assert_eq!(batches_of(&mut rig, 2), [(7, false), (8, true)]);
     let indexed = rig.log.aborted_transactions().unwrap_or_default();
     assert_eq!(indexed.iter().map(|txn| txn.last_offset.0).collect::<Vec<_>>(), [4]);
+
     // An index entry without its marker would hide this transaction.
-    rig.append(&in_transaction((1, 2), "later", Some("committed"))).unwrap();
+    rig.append(&in_transaction(1, 2, "later", Some("committed"))).unwrap();
     rig.append(&marker(1, 0, TxnOutcome::Committed)).unwrap();
     rig.kill();
     rig.reopen(Opening::default());
-    rig.advance();
+    rig.advance_high_watermark();
+
     assert_eq!(read_state(&mut rig)["later"], "committed");
     assert_eq!(read_state(&mut rig)["mine"], "committed");
 }
 
 #[test]
-fn the_transaction_indexes_of_segments_that_become_one_are_joined() {
+fn compaction_merges_the_transaction_indexes_of_merged_segments() {
     let mut rig = Rig::new(compacted());
     for producer in 1..=3 {
-        rig.append(&in_transaction((producer, 0), "key", Some("aborted"))).unwrap();
+        rig.append(&in_transaction(producer, 0, "key", Some("aborted"))).unwrap();
         rig.append(&marker(producer, 0, TxnOutcome::Aborted)).unwrap();
-        fill(&mut rig);
+        overwrite_keys(&mut rig, 60);
     }
+
     let indexes = |rig: &Rig| -> Vec<Vec<u8>> {
-        let names = rig.names().into_iter().filter(|name| name.contains(".txnindex"));
+        let names = rig.file_names().into_iter().filter(|name| name.contains(".txnindex"));
         names.map(|name| rig.file(&name)).collect()
     };
     let before = indexes(&rig);
     assert_eq!(before.len(), 3);
+
     rig.log.update_config(LogConfig { segment_bytes: 1 << 20, ..compacted() }.into());
     compact(&mut rig).expect("dirty");
-    rig.pass(120_000);
+    rig.run_for_ms(120_000);
     assert_eq!(indexes(&rig), [before.concat()]);
 }
 
-/// The offset, key and value of a written record.
-type Written = (i64, String, Option<String>);
+/// A transactional producer.
+#[derive(Default)]
+struct Producer {
+    /// The key and value of each record since the last marker, by offset.
+    uncommitted: BTreeMap<i64, (String, Option<String>)>,
+    next_sequence: i32,
+}
 
 /// A random workload of three transactional producers and one plain producer.
-struct Incarnation {
+struct Workload {
     rig: Rig,
     rng: Rng,
     limits: CompactionLimits,
     /// All committed records, by offset.
     committed: BTreeMap<i64, (String, Option<String>)>,
-    /// Each producer's records since its last marker, and its next sequence number.
-    open: [(Vec<Written>, i32); 3],
+    /// The producers with the ids 1 to 3.
+    producers: [Producer; 3],
 }
 
-impl Incarnation {
+impl Workload {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x7478_6e73);
         let config = LogConfig {
@@ -172,34 +164,39 @@ impl Incarnation {
         };
         let map = MapRules { bytes_max: [3, 1000][rng.index(2)] * 24, ..limits().map };
         let limits = CompactionLimits { map, read_bytes: [100, 5000][rng.index(2)] };
-        let rig = Rig::with_world(World::new(WorldConfig::new(seed)), config);
-        Self { rig, rng, limits, committed: BTreeMap::new(), open: Default::default() }
+
+        let rig = Rig::with_seed(seed, config);
+        Self { rig, rng, limits, committed: BTreeMap::new(), producers: Default::default() }
     }
 
     fn append(&mut self) {
         let key = format!("k{}", self.rng.below(6));
-        let value = (!self.rng.chance(300)).then(|| format!("v{}", self.rng.word()));
-        let producer = self.rng.index(4);
-        let Some((records, sequence)) = self.open.get_mut(producer) else {
+        let is_tombstone = self.rng.chance(300);
+        let value = if is_tombstone { None } else { Some(format!("v{}", self.rng.word())) };
+
+        let index = self.rng.index(4);
+        let Some(producer) = self.producers.get_mut(index) else {
+            // The fourth producer is not transactional.
             let offset = put(&mut self.rig, &key, value.as_deref());
             self.committed.insert(offset, (key, value));
             return;
         };
-        let stamp = (producer as i64 + 1, *sequence);
-        let batch = in_transaction(stamp, &key, value.as_deref());
+
+        let batch =
+            in_transaction(index as i64 + 1, producer.next_sequence, &key, value.as_deref());
         let offset = self.rig.append(&batch).unwrap();
-        records.push((offset.0, key, value));
-        *sequence += 1;
+        producer.uncommitted.insert(offset.0, (key, value));
+        producer.next_sequence += 1;
     }
 
     fn end_transaction(&mut self) {
-        let producer = self.rng.index(3);
-        let records = std::mem::take(&mut self.open[producer].0);
+        let index = self.rng.index(3);
+        let records = std::mem::take(&mut self.producers[index].uncommitted);
         let is_committed = self.rng.chance(500);
         let outcome = if is_committed { TxnOutcome::Committed } else { TxnOutcome::Aborted };
-        self.rig.append(&marker(producer as i64 + 1, 0, outcome)).unwrap();
+        self.rig.append(&marker(index as i64 + 1, 0, outcome)).unwrap();
+
         if is_committed {
-            let records = records.into_iter().map(|(offset, key, value)| (offset, (key, value)));
             self.committed.extend(records);
         }
     }
@@ -207,13 +204,8 @@ impl Incarnation {
     /// Runs a compaction, either to its end or to a random point.
     fn compact(&mut self) {
         self.rig.begin_compaction(self.limits);
-        for _ in 0..[10_000, self.rng.below(200)][self.rng.index(2)] {
-            if !self.rig.log.is_compacting() {
-                break;
-            }
-            self.rig.advance_compaction();
-            self.rig.nudge();
-        }
+        let turn_limits = [10_000, self.rng.below(200)];
+        self.rig.run_compaction(turn_limits[self.rng.index(2)]);
     }
 
     fn restart(&mut self) {
@@ -225,29 +217,32 @@ impl Incarnation {
         } else {
             opening.recovery_point = self.rig.log.durable_offset();
         }
+
         self.rig.kill();
         self.rig.reopen(opening);
-        self.rig.advance();
+        self.rig.advance_high_watermark();
         self.rig.settle();
-        self.rig.advance();
+        self.rig.advance_high_watermark();
     }
 
     fn check(&mut self, seed: u64) {
         let stable = self.rig.log.last_stable_offset();
-        let first_open = self.open.iter().filter_map(|(records, _)| Some(records.first()?.0)).min();
+        let first_open =
+            self.producers.iter().flat_map(|producer| producer.uncommitted.keys()).min().copied();
         assert_eq!(stable, first_open.map_or(self.rig.log.log_end_offset(), Offset), "seed {seed}");
-        let counted = self.committed.range(..stable.0).map(|(_, (key, value))| (key, value));
-        assert_eq!(read_state(&mut self.rig), state_of(counted), "seed {seed}");
+
+        let visible = self.committed.range(..stable.0).map(|(_, (key, value))| (key, value));
+        assert_eq!(read_state(&mut self.rig), state_of(visible), "seed {seed}");
     }
 
-    fn live(mut self, seed: u64) {
+    fn run(mut self, seed: u64) {
         for _ in 0..self.rng.between(30, 150) {
             match self.rng.below(20) {
                 0..=10 => self.append(),
                 11..=14 => self.end_transaction(),
                 15 => {
                     let ms = self.rng.below(700);
-                    self.rig.pass(ms);
+                    self.rig.run_for_ms(ms);
                 }
                 16..=18 => self.compact(),
                 _ => self.restart(),
@@ -256,13 +251,14 @@ impl Incarnation {
                 self.check(seed);
             }
         }
+
         self.check(seed);
     }
 }
 
 #[test]
-fn random_lives_leave_the_state_that_was_committed() {
+fn random_workloads_preserve_the_committed_state() {
     for seed in 0..400 {
-        Incarnation::new(seed).live(seed);
+        Workload::new(seed).run(seed);
     }
 }

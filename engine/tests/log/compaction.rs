@@ -9,11 +9,17 @@ use millrace_engine::{
 };
 use millrace_world::{Faults, Rng, World, WorldConfig};
 
-use super::T;
-use super::rig::{Rig, valid};
+use super::TIMESTAMP;
+use super::rig::{FIRST_SEGMENT, Rig, validated};
 
-/// The offset, key, value and timestamp of a record.
-pub(crate) type Entry = (i64, String, Option<String>, i64);
+/// A record that was read from the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) offset: i64,
+    pub(crate) key: String,
+    pub(crate) value: Option<String>,
+    pub(crate) timestamp: i64,
+}
 
 pub(crate) fn limits() -> CompactionLimits {
     let map = MapRules { bytes_max: 1 << 20, load_percent: 90, secret: (1, 2) };
@@ -38,25 +44,37 @@ fn keyed(records: &[(&str, Option<&str>)], stamp: ProducerStamp, codec: Codec) -
     let spec = BatchSpec { producer: stamp, codec, ..BatchSpec::default() };
     let mut builder = BatchBuilder::new(spec);
     for (key, value) in records {
-        builder.append(T, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
+        builder.append(TIMESTAMP, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
     }
     let bytes = builder.build().expect("all codecs are in");
-    valid(&bytes, &ValidationRules::default())
+    validated(&bytes, &ValidationRules::default())
 }
 
+/// Appends one record and returns its offset. A value of `None` is a tombstone.
 pub(crate) fn put(rig: &mut Rig, key: &str, value: Option<&str>) -> i64 {
     rig.append(&keyed(&[(key, value)], ProducerStamp::default(), Codec::None)).expect("appended").0
 }
 
-pub(crate) fn entry_of(record: &LogRecord<'_>) -> Entry {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let key = text(record.record.key.expect("a key"));
-    (record.offset.0, key, record.record.value.map(text), record.timestamp)
+/// Appends this many records that share three keys, so that compaction can remove most of them.
+pub(crate) fn overwrite_keys(rig: &mut Rig, count: usize) {
+    for step in 0..count {
+        put(rig, &format!("key-{}", step % 3), Some("some value"));
+    }
 }
 
-/// All records from the log's start on.
+pub(crate) fn entry_of(record: &LogRecord<'_>) -> Entry {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Entry {
+        offset: record.offset.0,
+        key: text(record.record.key.expect("a key")),
+        value: record.record.value.map(text),
+        timestamp: record.timestamp,
+    }
+}
+
+/// Reads all records between the log start and the high watermark.
 pub(crate) fn contents(rig: &mut Rig) -> Vec<Entry> {
-    let mut all = Vec::new();
+    let mut entries = Vec::new();
     let mut next = rig.log.log_start_offset().0;
     while Offset(next) < rig.log.high_watermark() {
         let plan = match rig.read_plan(next, 1 << 20) {
@@ -64,16 +82,17 @@ pub(crate) fn contents(rig: &mut Rig) -> Vec<Entry> {
             ReadOutcome::Empty => break,
             other => panic!("reading {next}: {other:?}"),
         };
+
         let bytes = rig.fetch(&plan);
         for batch in BatchIter::new(&bytes) {
             assert!(batch.is_crc_right());
             assert!(batch.header.next_offset().0 > next, "a read moves on");
             next = batch.header.next_offset().0;
             let open = OpenBatch::open(&batch, 1 << 20).expect("opens");
-            all.extend(open.records().map(|record| entry_of(&record.expect("readable"))));
+            entries.extend(open.records().map(|record| entry_of(&record.expect("readable"))));
         }
     }
-    all
+    entries
 }
 
 /// Compacts what can be compacted now, if anything.
@@ -82,6 +101,7 @@ pub(crate) fn compact(rig: &mut Rig) -> Option<CompactionReport> {
     if !rig.begin_compaction(limits()) {
         return None;
     }
+
     loop {
         rig.settle();
         for event in std::mem::take(&mut rig.events) {
@@ -97,141 +117,152 @@ pub(crate) fn compact(rig: &mut Rig) -> Option<CompactionReport> {
 }
 
 #[test]
-fn the_last_value_of_every_key_stays_at_its_offset() {
+fn last_value_of_every_key_stays_at_its_offset() {
     let mut rig = Rig::new(compacted());
     for step in 0..200 {
         put(&mut rig, &format!("key-{}", step % 7), Some(&format!("value-{step}")));
     }
     let before = contents(&mut rig);
     let bytes = rig.log.size_bytes();
+
     let report = compact(&mut rig).expect("dirty enough");
     assert!(rig.log.size_bytes() < bytes / 2);
+
     let after = contents(&mut rig);
     let end = report.cleaned_to.0;
-    let is_last = |entry: &&Entry| {
-        entry.0 >= end || !before.iter().any(|it| it.1 == entry.1 && it.0 > entry.0 && it.0 < end)
+    let is_superseded = |entry: &Entry| {
+        let later_offsets = entry.offset + 1..end;
+        before.iter().any(|other| other.key == entry.key && later_offsets.contains(&other.offset))
     };
-    let expected: Vec<Entry> = before.iter().filter(is_last).cloned().collect();
+    let expected: Vec<Entry> =
+        before.iter().filter(|entry| !is_superseded(entry)).cloned().collect();
     assert_eq!(after, expected);
     assert_eq!(u64::try_from(before.len() - after.len()).unwrap(), report.removed_records);
+
     assert_eq!(rig.log.first_dirty_offset(), report.cleaned_to);
     assert_eq!(compact(&mut rig), None, "nothing is dirty any more");
-    let names = rig.names();
+    let names = rig.file_names();
     assert!(!names.iter().any(|name| name.ends_with(".cleaned") || name.ends_with(".swap")));
+
     // The files alone must give the same result after a kill.
     rig.kill();
     rig.reopen(Opening::default());
-    rig.advance();
+    rig.advance_high_watermark();
     assert_eq!(contents(&mut rig), expected);
 }
 
 #[test]
-fn small_segments_become_one_and_what_they_were_goes_after_its_delay() {
+fn small_segments_are_merged_and_their_files_deleted_after_the_delay() {
     let mut rig = Rig::new(compacted());
-    let fill = |rig: &mut Rig, count| {
-        for step in 0..count {
-            put(rig, &format!("key-{}", step % 3), Some("some value"));
-        }
-    };
-    fill(&mut rig, 300);
+    overwrite_keys(&mut rig, 300);
     compact(&mut rig).expect("dirty enough");
     let segments = rig.log.segment_count();
-    fill(&mut rig, 30);
+
+    overwrite_keys(&mut rig, 30);
     compact(&mut rig).expect("dirty enough");
     assert!(rig.log.segment_count() < segments / 2, "{segments} segments became fewer");
-    assert!(rig.names().iter().any(|name| name.ends_with(".deleted")));
-    rig.pass(120_000);
-    assert!(!rig.names().iter().any(|name| name.ends_with(".deleted")));
-    let logs = rig.names().iter().filter(|name| name.ends_with(".log")).count();
-    assert_eq!(logs, rig.log.segment_count());
+    assert!(rig.file_names().iter().any(|name| name.ends_with(".deleted")));
+
+    rig.run_for_ms(120_000);
+    assert!(!rig.file_names().iter().any(|name| name.ends_with(".deleted")));
+    assert_eq!(rig.segment_names().len(), rig.log.segment_count());
 }
 
 #[test]
-fn every_offset_can_still_be_asked_for() {
+fn read_of_a_removed_offset_returns_the_next_record() {
     let mut rig = Rig::new(compacted());
-    for step in 0..150 {
-        put(&mut rig, &format!("key-{}", step % 3), Some("some value"));
-    }
+    overwrite_keys(&mut rig, 150);
+
     compact(&mut rig).expect("dirty enough");
-    let left: Vec<i64> = contents(&mut rig).iter().map(|entry| entry.0).collect();
+    let remaining: Vec<i64> = contents(&mut rig).iter().map(|entry| entry.offset).collect();
     for offset in 0..150 {
         let first = rig.read(offset, 1).expect("served");
-        let expected = left.iter().find(|at| **at >= offset).copied();
+        let expected = remaining.iter().find(|kept| **kept >= offset).copied();
         assert_eq!(first.first().copied(), expected, "at {offset}");
     }
 }
 
 #[test]
-fn a_search_by_time_finds_records_that_are_there() {
+fn timestamp_lookup_finds_only_remaining_records() {
     let mut rig = Rig::new(compacted());
     let rules = ValidationRules { timestamp_after_max_ms: i64::MAX, ..Default::default() };
     for kind in [TimestampType::CreateTime, TimestampType::LogAppendTime] {
         let rules = ValidationRules { timestamp_type: kind, ..rules };
         for step in 0..60_i64 {
-            rig.pass(10);
+            rig.run_for_ms(10);
             let mut builder = BatchBuilder::new(BatchSpec::default());
             for key in ["often", &format!("key-{}", step % 3)] {
-                let time = T + rig.log.log_end_offset().0;
+                let time = TIMESTAMP + rig.log.log_end_offset().0;
                 builder.append(time, Some(key.as_bytes()), Some(b"some value"), &[]);
             }
-            rig.append(&valid(&builder.build().expect("plain"), &rules)).expect("appended");
+            rig.append(&validated(&builder.build().expect("plain"), &rules)).expect("appended");
         }
     }
+
     compact(&mut rig).expect("dirty enough");
-    let left = contents(&mut rig);
-    for target in left.iter().flat_map(|entry| [entry.3 - 1, entry.3, entry.3 + 1]) {
-        let first = left.iter().find(|entry| entry.3 >= target);
-        let expected = first.map(|entry| (entry.0, entry.3));
-        assert_eq!(rig.timestamp(target), expected, "for {target}");
+    let remaining = contents(&mut rig);
+    for target in remaining
+        .iter()
+        .flat_map(|entry| [entry.timestamp - 1, entry.timestamp, entry.timestamp + 1])
+    {
+        let first = remaining.iter().find(|entry| entry.timestamp >= target);
+        let expected = first.map(|entry| (entry.offset, entry.timestamp));
+        assert_eq!(rig.find_timestamp(target), expected, "for {target}");
     }
-    let largest = left.iter().map(|entry| entry.3).max().expect("records");
-    let expected = left.iter().find(|entry| entry.3 == largest).map(|entry| (entry.0, entry.3));
-    assert_eq!(rig.max_timestamp(), expected);
+
+    let largest = remaining.iter().map(|entry| entry.timestamp).max().expect("records");
+    let expected = remaining
+        .iter()
+        .find(|entry| entry.timestamp == largest)
+        .map(|entry| (entry.offset, entry.timestamp));
+    assert_eq!(rig.find_max_timestamp(), expected);
 }
 
 #[test]
-fn a_tombstone_lives_its_time_and_then_goes_with_the_next_compaction() {
+fn tombstone_is_removed_by_the_first_compaction_after_its_retention() {
     let mut rig = Rig::new(compacted());
     put(&mut rig, "gone", Some("was here"));
     let tombstone = put(&mut rig, "gone", None);
-    let fill = |rig: &mut Rig| {
-        for step in 0..40 {
-            put(rig, &format!("key-{}", step % 3), Some("some value"));
-        }
-    };
-    fill(&mut rig);
+
+    overwrite_keys(&mut rig, 40);
     compact(&mut rig).expect("dirty");
-    let has = |rig: &mut Rig, offset| contents(rig).iter().any(|entry| entry.0 == offset);
-    assert!(!has(&mut rig, 0) && has(&mut rig, tombstone), "the value goes, the tombstone stays");
-    rig.pass(900);
-    fill(&mut rig);
+    let contains = |rig: &mut Rig, offset| contents(rig).iter().any(|entry| entry.offset == offset);
+    assert!(
+        !contains(&mut rig, 0) && contains(&mut rig, tombstone),
+        "the value goes, the tombstone stays"
+    );
+
+    rig.run_for_ms(900);
+    overwrite_keys(&mut rig, 40);
     compact(&mut rig).expect("dirty");
-    assert!(has(&mut rig, tombstone), "its time is not over");
-    rig.pass(200);
-    fill(&mut rig);
+    assert!(contains(&mut rig, tombstone), "its time is not over");
+
+    rig.run_for_ms(200);
+    overwrite_keys(&mut rig, 40);
     compact(&mut rig).expect("dirty");
-    assert!(!has(&mut rig, tombstone));
+    assert!(!contains(&mut rig, tombstone));
 }
 
 #[test]
-fn a_producers_last_batch_leaves_its_sequence_and_a_retry_stays_a_duplicate() {
+fn compaction_keeps_the_header_of_a_producers_last_batch() {
     let mut rig = Rig::new(compacted());
     let stamp = |sequence| ProducerStamp { id: ProducerId(9), epoch: 1, base_sequence: sequence };
-    let mine = |sequence| keyed(&[("key-0", Some("mine"))], stamp(sequence), Codec::Zstd);
-    assert_eq!(rig.append(&mine(0)), Ok(Offset(0)));
-    assert_eq!(rig.append(&mine(1)), Ok(Offset(1)));
-    for step in 0..60 {
-        put(&mut rig, &format!("key-{}", step % 3), Some("some value"));
-    }
+    let idempotent_batch =
+        |sequence| keyed(&[("key-0", Some("mine"))], stamp(sequence), Codec::Zstd);
+    assert_eq!(rig.append(&idempotent_batch(0)), Ok(Offset(0)));
+    assert_eq!(rig.append(&idempotent_batch(1)), Ok(Offset(1)));
+    overwrite_keys(&mut rig, 60);
+
     compact(&mut rig).expect("dirty");
-    assert!(contents(&mut rig).iter().all(|entry| entry.0 > 1));
+    assert!(contents(&mut rig).iter().all(|entry| entry.offset > 1));
+
     // Without snapshots, the producer state must be rebuilt from the segments.
     rig.kill();
-    for name in rig.names().iter().filter(|name| name.ends_with(".snapshot")) {
+    for name in rig.file_names().iter().filter(|name| name.ends_with(".snapshot")) {
         rig.remove(name);
     }
     rig.reopen(Opening { recovery_point: Offset(0), ..Opening::default() });
-    rig.advance();
+    rig.advance_high_watermark();
     assert_eq!(rig.read(0, 1), Ok(vec![1]), "the batch is there, without records");
 }
 
@@ -239,6 +270,7 @@ fn a_producers_last_batch_leaves_its_sequence_and_a_retry_stays_a_duplicate() {
 fn failed_compaction(rig: &mut Rig) -> Option<bool> {
     rig.events.clear();
     assert!(rig.begin_compaction(limits()));
+
     loop {
         rig.settle();
         for event in std::mem::take(&mut rig.events) {
@@ -254,18 +286,19 @@ fn failed_compaction(rig: &mut Rig) -> Option<bool> {
 }
 
 #[test]
-fn a_compaction_whose_worker_dies_loses_nothing_and_may_be_begun_again() {
+fn compaction_loses_nothing_and_can_be_retried_after_a_worker_panic() {
     assert!((0..20).any(compact_with_dying_workers), "no worker died in each of the two passes");
 }
 
 /// Returns whether workers died both before and after the first swap.
 fn compact_with_dying_workers(seed: u64) -> bool {
-    let mut rig = Rig::with_world(World::new(WorldConfig::new(seed)), compacted());
+    let mut rig = Rig::with_seed(seed, compacted());
     for step in 0..100 {
         put(&mut rig, &format!("key-{}", step % 3), Some(&format!("value-{step}")));
     }
     let before = contents(&mut rig);
-    let mut left = Vec::new();
+
+    let mut sizes_after_failure = Vec::new();
     rig.world.set_faults(Faults { work_dies: 200, ..Faults::none() });
     // The worker may panic at any chunk of either pass. Completed swaps persist across retries.
     while let Some(has_worker_died) = failed_compaction(&mut rig) {
@@ -273,36 +306,37 @@ fn compact_with_dying_workers(seed: u64) -> bool {
         let after = contents(&mut rig);
         assert_eq!(after.last_chunk::<3>(), before.last_chunk(), "the last of each key");
         assert!(after.iter().all(|entry| before.contains(entry)), "and nothing new");
-        assert!(!rig.names().iter().any(|name| name.ends_with(".cleaned")));
-        left.push(after.len());
+        assert!(!rig.file_names().iter().any(|name| name.ends_with(".cleaned")));
+        sizes_after_failure.push(after.len());
     }
-    let in_second = left.iter().filter(|count| **count < before.len()).count();
-    assert!(contents(&mut rig).len() < left.last().copied().unwrap_or(before.len()));
+
+    let failures_after_swap =
+        sizes_after_failure.iter().filter(|count| **count < before.len()).count();
+    assert!(contents(&mut rig).len() < sizes_after_failure.last().copied().unwrap_or(before.len()));
     assert_eq!(compact(&mut rig), None, "nothing is dirty any more");
-    in_second > 0 && left.len() > in_second
+    failures_after_swap > 0 && sizes_after_failure.len() > failures_after_swap
 }
 
 #[test]
-fn a_damaged_batch_is_not_compacted_and_not_lost() {
+fn damaged_batch_is_not_compacted_and_not_lost() {
     let mut rig = Rig::new(compacted());
-    for step in 0..60 {
-        put(&mut rig, &format!("key-{}", step % 3), Some("some value"));
-    }
-    let name = "00000000000000000000.log";
-    let mut bytes = rig.file(name);
-    let at = bytes.len() / 2;
-    bytes[at] ^= 1;
-    rig.world.disk_mut().put(Rig::path(name), bytes.clone());
+    overwrite_keys(&mut rig, 60);
+
+    let mut bytes = rig.file(FIRST_SEGMENT);
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    rig.put_file(FIRST_SEGMENT, bytes.clone());
     rig.kill();
     rig.reopen(Opening { recovery_point: Offset(59), ..Opening::default() });
-    rig.advance();
+    rig.advance_high_watermark();
+
     assert_eq!(failed_compaction(&mut rig), Some(false));
-    assert_eq!(rig.file(name), bytes, "the segment stands as it was");
-    assert!(!rig.names().iter().any(|name| name.ends_with(".cleaned")));
+    assert_eq!(rig.file(FIRST_SEGMENT), bytes, "the segment stands as it was");
+    assert!(!rig.file_names().iter().any(|name| name.ends_with(".cleaned")));
 }
 
 #[test]
-fn records_younger_than_the_lag_stay_and_overdue_ones_are_told() {
+fn records_are_compacted_only_after_the_minimum_lag() {
     let config = LogConfig { min_compaction_lag_ms: 5_000, ..compacted() };
     let mut rig = Rig::new(config);
     let wall = rig.world.now().wall.0;
@@ -310,10 +344,12 @@ fn records_younger_than_the_lag_stay_and_overdue_ones_are_told() {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(wall, Some(format!("key-{}", step % 3).as_bytes()), Some(b"a value"), &[]);
         let rules = ValidationRules { timestamp_after_max_ms: i64::MAX, ..Default::default() };
-        rig.append(&valid(&builder.build().expect("plain"), &rules)).expect("appended");
+        rig.append(&validated(&builder.build().expect("plain"), &rules)).expect("appended");
     }
+
     assert_eq!(compact(&mut rig), None, "all of it is younger than five seconds");
-    rig.pass(6_000);
+
+    rig.run_for_ms(6_000);
     let cleanable = rig.log.cleanable(rig.world.now()).expect("old enough");
     assert!(!cleanable.is_overdue && cleanable.is_dirty_enough);
     compact(&mut rig).expect("compacted");
@@ -332,15 +368,18 @@ struct Model {
 impl Model {
     /// Checks the log's content against the model.
     fn check(&self, rig: &mut Rig, seed: u64) {
-        let left = contents(rig);
+        let remaining = contents(rig);
         let now = rig.world.now().wall.0;
-        assert!(left.is_sorted_by(|a, b| a.0 < b.0), "seed {seed}: offsets grow");
-        for (offset, key, value, time) in &left {
-            let known = self.appended.get(offset);
-            assert_eq!(known, Some(&(key.clone(), value.clone())), "seed {seed}: at {offset}");
-            assert_eq!(*time, T, "seed {seed}: the timestamp stays");
+        assert!(remaining.is_sorted_by(|a, b| a.offset < b.offset), "seed {seed}: offsets grow");
+        for Entry { offset, key, value, timestamp } in &remaining {
+            let appended = self.appended.get(offset);
+            assert_eq!(appended, Some(&(key.clone(), value.clone())), "seed {seed}: at {offset}");
+            assert_eq!(*timestamp, TIMESTAMP, "seed {seed}: the timestamp stays");
         }
-        let has = |offset: i64| left.binary_search_by_key(&offset, |entry| entry.0).is_ok();
+
+        // The latest record of each key remains, unless it is an expired tombstone.
+        let contains =
+            |offset: i64| remaining.binary_search_by_key(&offset, |entry| entry.offset).is_ok();
         let mut last: BTreeMap<&str, i64> = BTreeMap::new();
         for (offset, (key, _)) in &self.appended {
             last.insert(key, *offset);
@@ -348,16 +387,17 @@ impl Model {
         for (key, offset) in last {
             let is_tombstone = self.appended[&offset].1.is_none();
             let may_be_gone = is_tombstone && now >= self.appended_at[&offset] + self.retention_ms;
-            assert!(has(offset) || may_be_gone, "seed {seed}: {key} at {offset} is lost");
+            assert!(contains(offset) || may_be_gone, "seed {seed}: {key} at {offset} is lost");
         }
+
         for offset in self.appended.range(self.cleaned_to..).map(|(offset, _)| *offset) {
-            assert!(has(offset), "seed {seed}: {offset} was not to be compacted");
+            assert!(contains(offset), "seed {seed}: {offset} was not to be compacted");
         }
     }
 }
 
 /// A random workload of appends and compactions, interrupted by kills, power losses and shutdowns.
-struct Incarnation {
+struct Workload {
     rig: Rig,
     rng: Rng,
     model: Model,
@@ -367,7 +407,7 @@ struct Incarnation {
     sequence: i32,
 }
 
-impl Incarnation {
+impl Workload {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x636C_6561);
         let retention_ms = [0, 500, 100_000][rng.index(3)];
@@ -379,11 +419,13 @@ impl Incarnation {
             file_delete_delay_ms: rng.below(2000),
             ..compacted()
         };
+
         let faults = Faults { torn_page: [0, 500][rng.index(2)], ..Faults::none() };
         let world = World::new(WorldConfig { faults, ..WorldConfig::new(seed) });
         let map_keys = [3, 10, 1000][rng.index(3)];
         let map = MapRules { bytes_max: map_keys * 24, load_percent: 90, secret: (seed, 7) };
         let limits = CompactionLimits { map, read_bytes: [100, 700, 100_000][rng.index(3)] };
+
         let model = Model {
             appended: BTreeMap::new(),
             acked_end: 0,
@@ -391,6 +433,7 @@ impl Incarnation {
             retention_ms: i64::try_from(retention_ms).expect("small"),
             appended_at: BTreeMap::new(),
         };
+
         let rig = Rig::with_world(world, config);
         let keys = rng.between(1, 12);
         Self { rig, rng, model, seed, keys, limits, sequence: 0 }
@@ -402,16 +445,19 @@ impl Incarnation {
         let records: Vec<(String, Option<String>)> = (0..count)
             .map(|_| {
                 let key = format!("k{}", rng.below(*keys));
-                let value = (!rng.chance(200)).then(|| format!("v{}", rng.word()));
+                let is_tombstone = rng.chance(200);
+                let value = if is_tombstone { None } else { Some(format!("v{}", rng.word())) };
                 (key, value)
             })
             .collect();
+
         let pairs: Vec<(&str, Option<&str>)> =
             records.iter().map(|(key, value)| (key.as_str(), value.as_deref())).collect();
         let codec = [Codec::None, Codec::Lz4, Codec::Zstd][rng.index(3)];
         let stamp = ProducerStamp { id: ProducerId(5), epoch: 0, base_sequence: self.sequence };
         let base = self.rig.append(&keyed(&pairs, stamp, codec));
         let base = base.unwrap_or_else(|error| panic!("seed {}: {error:?}", self.seed)).0;
+
         self.sequence += i32::try_from(count).expect("few");
         let now = self.rig.world.now().wall.0;
         for (offset, record) in (base..).zip(records) {
@@ -427,18 +473,15 @@ impl Incarnation {
         if self.rig.begin_compaction(self.limits) {
             self.model.cleaned_to = self.model.acked_end;
         }
-        for _ in 0..[10_000, self.rng.below(400)][self.rng.index(2)] {
-            if !self.rig.log.is_compacting() {
-                break;
-            }
-            self.rig.advance_compaction();
-            self.rig.nudge();
-        }
+        let turn_limits = [10_000, self.rng.below(400)];
+        self.rig.run_compaction(turn_limits[self.rng.index(2)]);
+
         for event in std::mem::take(&mut self.rig.events) {
             if let LogEvent::Compaction(CompactionEvent::Done(report)) = event {
                 self.model.cleaned_to = report.cleaned_to.0;
             }
         }
+
         if self.rng.chance(500) {
             self.model.check(&mut self.rig, self.seed);
         }
@@ -458,38 +501,41 @@ impl Incarnation {
                 self.rig.kill();
             }
         }
+
         self.reopen(opening);
     }
 
     fn reopen(&mut self, opening: Opening) {
         let report = self.rig.reopen(opening);
         assert_eq!(report.log_end.0, self.model.acked_end, "seed {}", self.seed);
-        self.rig.advance();
+
+        self.rig.advance_high_watermark();
         self.rig.settle();
-        self.rig.advance();
+        self.rig.advance_high_watermark();
         self.model.check(&mut self.rig, self.seed);
     }
 
-    fn live(&mut self) {
+    fn run(&mut self) {
         for _ in 0..self.rng.between(20, 120) {
             match self.rng.below(10) {
                 0..=5 => self.append(),
                 6 => {
                     let ms = self.rng.below(400);
-                    self.rig.pass(ms);
+                    self.rig.run_for_ms(ms);
                 }
                 7 | 8 => self.compact(),
                 _ => self.restart(),
             }
         }
+
         self.rig.kill();
         self.reopen(Opening::default());
     }
 }
 
 #[test]
-fn random_lives_keep_the_last_value_of_every_key() {
+fn random_workloads_keep_the_last_value_of_every_key() {
     for seed in 0..400 {
-        Incarnation::new(seed).live();
+        Workload::new(seed).run();
     }
 }

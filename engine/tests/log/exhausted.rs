@@ -9,12 +9,12 @@ use millrace_engine::{
 };
 use millrace_world::{Faults, World, WorldConfig};
 
-use super::T;
+use super::TIMESTAMP;
 use super::compaction::{compacted, contents, limits, put};
-use super::rig::{Rig, batch, produced, small};
+use super::rig::{FIRST_SEGMENT, QueuedAppend, Rig, batch, producer_batch, small_segments};
 
 /// Makes this many of every 1,000 operations that open a file fail.
-fn exhaust(rig: &mut Rig, per_mille: u32) {
+fn fail_opens(rig: &mut Rig, per_mille: u32) {
     rig.world.set_faults(Faults { open_exhausted: per_mille, ..Faults::none() });
 }
 
@@ -24,52 +24,56 @@ fn is_fatal(event: &LogEvent) -> bool {
 
 /// Appends a batch and waits for the result, running timers meanwhile.
 fn append(rig: &mut Rig) -> Result<Offset, AppendError> {
-    let (ticket, outcome) = rig.queue(&batch(2, 100, T));
+    let QueuedAppend { ticket, outcome } = rig.queue(&batch(2, 100, TIMESTAMP));
     outcome?;
+
     for _ in 0..200 {
         rig.settle();
-        let is_of = |event: &LogEvent| match event {
+        let is_result = |event: &LogEvent| match event {
             LogEvent::Appended { ticket: reported, .. }
             | LogEvent::AppendFailed { ticket: reported, .. } => *reported == ticket,
             _ => false,
         };
-        if rig.has_event(is_of) {
-            rig.advance();
-            return rig.outcome(ticket);
+        if rig.has_event(is_result) {
+            rig.advance_high_watermark();
+            return rig.append_result(ticket);
         }
-        rig.pass(500);
+        rig.run_for_ms(500);
     }
     panic!("nothing becomes of an append: {:?}", rig.events);
 }
 
 #[test]
-fn a_log_whose_files_cannot_be_opened_waits_and_opens_once_they_can() {
+fn log_whose_files_cannot_be_opened_waits_and_opens_once_they_can() {
     for durability in [Durability::PageCache, Durability::GroupCommit] {
-        let mut rig = Rig::new(LogConfig { durability, ..small() });
+        let mut rig = Rig::new(LogConfig { durability, ..small_segments() });
         for _ in 0..40 {
-            rig.append(&batch(2, 100, T)).unwrap();
+            rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
         }
         rig.kill();
-        exhaust(&mut rig, 1000);
+
+        fail_opens(&mut rig, 1000);
         rig.open(Opening::default());
-        rig.pass(10_000);
+        rig.run_for_ms(10_000);
         assert!(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
         assert!(!rig.has_event(is_fatal) && !rig.log.is_running(), "{:?}", rig.events);
-        assert_eq!(rig.queue(&batch(1, 1, T)).1, Err(AppendError::NotReady));
+        assert_eq!(rig.queue(&batch(1, 1, TIMESTAMP)).outcome, Err(AppendError::NotReady));
         assert_eq!(rig.log.open_file_count(), 0, "what waits holds nothing");
-        exhaust(&mut rig, 0);
-        rig.pass_until(3_000, |rig| rig.log.is_running());
-        assert_eq!(rig.report().log_end, Offset(80));
+
+        fail_opens(&mut rig, 0);
+        rig.run_until(3_000, |rig| rig.log.is_running());
+        assert_eq!(rig.take_report().log_end, Offset(80));
         rig.settle();
-        rig.advance();
+        rig.advance_high_watermark();
         assert_eq!(rig.read_all(0, 4096), (0..40).map(|index| index * 2).collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn a_segment_that_cannot_be_made_fails_appends_until_it_can() {
-    let mut rig = Rig::new(LogConfig { preallocate: false, ..small() });
-    exhaust(&mut rig, 1000);
+fn appends_fail_until_the_next_segment_can_be_created() {
+    let mut rig = Rig::new(LogConfig { preallocate: false, ..small_segments() });
+    fail_opens(&mut rig, 1000);
+
     let mut acknowledged = 0;
     let error = loop {
         match append(&mut rig) {
@@ -77,13 +81,15 @@ fn a_segment_that_cannot_be_made_fails_appends_until_it_can() {
             Err(error) => break error,
         }
     };
+
     assert_eq!(error, AppendError::NoSpace);
     assert!(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
     assert!(!rig.has_event(|event| matches!(event, LogEvent::SpaceGone)), "the disk is not full");
-    rig.pass(30_000);
+    rig.run_for_ms(30_000);
     assert!(!rig.has_event(is_fatal), "{:?}", rig.events);
-    exhaust(&mut rig, 0);
-    rig.pass(2_000);
+
+    fail_opens(&mut rig, 0);
+    rig.run_for_ms(2_000);
     for index in 0..40 {
         assert_eq!(append(&mut rig), Ok(Offset(acknowledged + 2 * index)));
     }
@@ -92,69 +98,73 @@ fn a_segment_that_cannot_be_made_fails_appends_until_it_can() {
 
 /// Failing to open a directory for its sync must not count as a failed fsync.
 #[test]
-fn a_strict_log_loses_nothing_that_it_acknowledged_while_descriptors_come_and_go() {
+fn synced_log_loses_no_acknowledged_record_when_descriptors_run_out() {
     for seed in 0..60 {
         let durability =
             if seed % 2 == 0 { Durability::GroupCommit } else { Durability::EveryBatch };
-        let world = World::new(WorldConfig::new(seed));
-        let mut rig = Rig::with_world(world, LogConfig { durability, ..small() });
+        let mut rig = Rig::with_seed(seed, LogConfig { durability, ..small_segments() });
         let mut acknowledged: Vec<i64> = Vec::new();
         for round in 0..3 {
-            exhaust(&mut rig, 300);
+            fail_opens(&mut rig, 300);
             for _ in 0..30 {
                 match append(&mut rig) {
                     Ok(offset) => acknowledged.push(offset.0),
-                    Err(AppendError::NoSpace) => rig.pass(1_100),
+                    Err(AppendError::NoSpace) => rig.run_for_ms(1_100),
                     Err(error) => panic!("seed {seed}: {error:?}: {:?}", rig.events),
                 }
             }
             assert!(!rig.has_event(is_fatal), "seed {seed}: {:?}", rig.events);
+
             if round % 2 == 0 {
                 rig.lose_power();
             } else {
                 rig.kill();
             }
             // Recovery restarts after each failure, and has to open every file in one attempt.
-            exhaust(&mut rig, 50);
+            fail_opens(&mut rig, 50);
             rig.open(Opening::default());
-            rig.pass_until(600_000, |rig| rig.log.is_running());
-            exhaust(&mut rig, 0);
-            rig.pass(3_000);
-            rig.advance();
-            let there = rig.read_all(0, 4096);
-            let lost = acknowledged.iter().find(|offset| !there.contains(offset));
-            assert_eq!(lost, None, "seed {seed}: {there:?}");
+            rig.run_until(600_000, |rig| rig.log.is_running());
+            fail_opens(&mut rig, 0);
+            rig.run_for_ms(3_000);
+            rig.advance_high_watermark();
+
+            let stored = rig.read_all(0, 4096);
+            let lost = acknowledged.iter().find(|offset| !stored.contains(offset));
+            assert_eq!(lost, None, "seed {seed}: {stored:?}");
         }
     }
 }
 
 #[test]
-fn a_folder_that_cannot_be_made_is_made_with_the_next_append() {
-    let mut rig = Rig::new(small());
-    rig.append(&batch(1, 10, T)).unwrap();
+fn directory_creation_is_retried_when_descriptors_are_available() {
+    let mut rig = Rig::new(small_segments());
+    rig.append(&batch(1, 10, TIMESTAMP)).unwrap();
     rig.kill();
-    rig.remove("");
-    exhaust(&mut rig, 1000);
+    rig.remove_directory();
+
+    fail_opens(&mut rig, 1000);
     rig.open(Opening::default());
-    rig.pass(5_000);
-    exhaust(&mut rig, 0);
-    rig.pass(2_000);
+    rig.run_for_ms(5_000);
+
+    fail_opens(&mut rig, 0);
+    rig.run_for_ms(2_000);
     assert!(rig.log.is_running());
     assert_eq!(append(&mut rig), Ok(Offset(0)));
 }
 
 #[test]
-fn a_compaction_that_runs_out_of_descriptors_comes_again_and_loses_nothing() {
+fn compaction_without_descriptors_is_retried_and_loses_nothing() {
     for seed in 0..40 {
-        let mut rig = Rig::with_world(World::new(WorldConfig::new(seed)), compacted());
-        let mut last = BTreeMap::new();
+        let mut rig = Rig::with_seed(seed, compacted());
+        let mut expected = BTreeMap::new();
         for index in 0..120 {
             let key = format!("k{}", index % 7);
             let value = format!("{index}-{}", "x".repeat(40));
             put(&mut rig, &key, Some(&value));
-            last.insert(key, value);
+            expected.insert(key, value);
         }
-        exhaust(&mut rig, 250);
+
+        fail_opens(&mut rig, 250);
         for _ in 0..30 {
             rig.begin_compaction(limits());
             for _ in 0..400 {
@@ -170,49 +180,54 @@ fn a_compaction_that_runs_out_of_descriptors_comes_again_and_loses_nothing() {
                     break;
                 }
                 rig.advance_compaction();
-                rig.pass(100);
+                rig.run_for_ms(100);
             }
             assert!(!rig.has_event(is_fatal), "seed {seed}: {:?}", rig.events);
             rig.events.clear();
         }
-        exhaust(&mut rig, 0);
-        rig.pass(3_000);
-        let left: BTreeMap<_, _> = contents(&mut rig)
+
+        fail_opens(&mut rig, 0);
+        rig.run_for_ms(3_000);
+        let values: BTreeMap<_, _> = contents(&mut rig)
             .into_iter()
-            .filter_map(|(_, key, value, _)| Some((key, value?)))
+            .filter_map(|entry| Some((entry.key, entry.value?)))
             .collect();
-        assert_eq!(left, last, "seed {seed}");
+        assert_eq!(values, expected, "seed {seed}");
     }
 }
 
 #[test]
-fn a_folder_that_cannot_be_looked_into_is_not_taken_for_a_free_one() {
+fn unreadable_directory_is_not_assumed_to_be_unused() {
     let mut world = World::new(WorldConfig::new(1));
     let foreign = b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ".to_vec();
     world.disk_mut().put(Rig::path("partition.metadata"), foreign.clone());
-    world.disk_mut().put(Rig::path("00000000000000000000.log"), vec![1; 939]);
+    world.disk_mut().put(Rig::path(FIRST_SEGMENT), vec![1; 939]);
+
     world.set_faults(Faults { open_exhausted: 1000, ..Faults::none() });
-    let mut rig = Rig::with_world(world, small());
+    let mut rig = Rig::with_world(world, small_segments());
     assert_eq!(append(&mut rig), Err(AppendError::NoSpace));
-    exhaust(&mut rig, 0);
-    rig.pass(2_000);
+
+    fail_opens(&mut rig, 0);
+    rig.run_for_ms(2_000);
     assert_eq!(append(&mut rig), Err(AppendError::NoSpace));
-    assert_eq!(rig.file("00000000000000000000.log"), vec![1; 939], "left alone");
+    assert_eq!(rig.file(FIRST_SEGMENT), vec![1; 939], "left alone");
     assert_eq!(rig.file("partition.metadata"), foreign);
-    rig.remove("");
-    rig.pass(2_000);
+
+    rig.remove_directory();
+    rig.run_for_ms(2_000);
     assert_eq!(append(&mut rig), Ok(Offset(0)));
 }
 
 // Without appends the directory is never created, so the checkpoint must not list a segment.
 #[test]
-fn a_log_whose_folder_could_not_be_made_before_a_clean_stop_takes_appends_after_it() {
+fn log_that_was_closed_without_a_directory_accepts_appends_after_a_restart() {
     let faults = Faults { open_exhausted: 1000, ..Faults::none() };
     let world = World::new(WorldConfig { faults, ..WorldConfig::new(1) });
-    let mut rig = Rig::with_world(world, small());
+    let mut rig = Rig::with_world(world, small_segments());
     let checkpoint = rig.close();
     rig.kill();
-    exhaust(&mut rig, 0);
+
+    fail_opens(&mut rig, 0);
     rig.reopen(Opening { is_clean: true, checkpoint: Some(checkpoint), ..Opening::default() });
     assert_eq!(append(&mut rig), Ok(Offset(0)));
     assert!(!rig.has_event(|event| matches!(event, LogEvent::Corrupt { .. })), "{:?}", rig.events);
@@ -221,80 +236,101 @@ fn a_log_whose_folder_could_not_be_made_before_a_clean_stop_takes_appends_after_
 // An index that cannot be opened keeps entries of batches that a power loss removed. They must be
 // truncated, or they would point into the middle of later batches.
 #[test]
-fn entries_of_batches_that_are_gone_are_cut_before_a_log_is_open() {
-    let mut again = 0;
+fn stale_index_entries_are_truncated_before_the_log_opens() {
+    let mut retried_recoveries = 0;
     for seed in 0..100 {
-        let world = World::new(WorldConfig::new(seed));
         let config = LogConfig { index_interval_bytes: 256, ..LogConfig::default() };
-        let mut rig = Rig::with_world(world, config);
+        let mut rig = Rig::with_seed(seed, config);
         for _ in 0..40 {
-            rig.append(&batch(2, 100, T)).unwrap();
+            rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
         }
         rig.close();
         rig.kill();
-        let name = "00000000000000000000.log";
-        let content = rig.file(name);
-        rig.world.disk_mut().put(Rig::path(name), content[..content.len() / 40].to_vec());
-        exhaust(&mut rig, 200);
+
+        let content = rig.file(FIRST_SEGMENT);
+        rig.put_file(FIRST_SEGMENT, content[..content.len() / 40].to_vec());
+
+        fail_opens(&mut rig, 200);
         rig.open(Opening::default());
-        rig.pass_until(60_000, |rig| rig.log.is_running());
-        again += u32::from(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
+        rig.run_until(60_000, |rig| rig.log.is_running());
+        if rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })) {
+            retried_recoveries += 1;
+        }
+
         // The log has one batch, so each index has at most one entry.
         for (suffix, entry_bytes) in [("index", 8), ("timeindex", 12)] {
             let bytes = rig.file(&format!("00000000000000000000.{suffix}")).len();
             assert!(bytes <= entry_bytes, "seed {seed}: {bytes} bytes of {suffix}");
         }
     }
-    assert!(again > 20, "descriptors were short in {again} recoveries");
+
+    assert!(retried_recoveries > 20, "descriptors were short in {retried_recoveries} recoveries");
 }
 
 // A clean shutdown syncs all files but cannot open the directory. The next process must sync it
 // before it acknowledges data in files whose names a power loss could remove.
 #[test]
-fn a_folder_that_a_clean_stop_could_not_sync_is_synced_after_it() {
-    let mut rig = Rig::new(LogConfig { durability: Durability::GroupCommit, ..small() });
+fn directory_sync_that_failed_at_shutdown_is_retried_after_startup() {
+    let mut rig = Rig::new(LogConfig { durability: Durability::GroupCommit, ..small_segments() });
     for _ in 0..30 {
-        rig.append(&batch(2, 100, T)).unwrap();
+        rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
     }
+
     // The checkpoint shows every segment as synced, but not the whole log as durable.
     let checkpoint = PartitionCheckpoint { recovery_point: 10, ..rig.close() };
     rig.kill();
     rig.open(Opening { is_clean: true, checkpoint: Some(checkpoint), ..Opening::default() });
-    rig.pass_until(1_000, |rig| rig.log.is_running());
-    exhaust(&mut rig, 1000);
-    rig.pass(5_000);
+    rig.run_until(1_000, |rig| rig.log.is_running());
+
+    fail_opens(&mut rig, 1000);
+    rig.run_for_ms(5_000);
     assert_eq!(rig.log.committed_offset(), Offset(10), "its folder cannot be opened");
-    exhaust(&mut rig, 0);
-    rig.pass(2_000);
+
+    fail_opens(&mut rig, 0);
+    rig.run_for_ms(2_000);
     assert_eq!(rig.log.committed_offset(), Offset(60));
 }
 
 // A snapshot that failed for lack of space or descriptors must be retried before segments are
 // deleted. Otherwise a restart forgets their producers and accepts retries as new records.
 #[test]
-fn a_snapshot_that_could_not_be_written_is_tried_again_before_segments_go() {
-    let mut rig = Rig::new(small());
+fn failed_snapshot_is_retried_before_segments_are_deleted() {
+    let mut rig = Rig::new(small_segments());
     let stamp = |base_sequence| ProducerStamp { id: ProducerId(9), epoch: 0, base_sequence };
+
     // These batches fill the first segment. The next one rolls and finds the disk full.
-    for sent in 0..11 {
-        assert_eq!(rig.append(&produced(1, 300, T, stamp(sent))), Ok(Offset(sent.into())));
+    for sequence in 0..11 {
+        assert_eq!(
+            rig.append(&producer_batch(1, 300, TIMESTAMP, stamp(sequence))),
+            Ok(Offset(sequence.into()))
+        );
     }
+
     let base = 11;
-    let disk_bytes_max = rig.world.disk().used_bytes();
-    rig.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
-    assert_eq!(rig.append(&produced(1, 300, T, stamp(base))), Err(AppendError::NoSpace));
+    rig.limit_free_space(0);
+    assert_eq!(
+        rig.append(&producer_batch(1, 300, TIMESTAMP, stamp(base))),
+        Err(AppendError::NoSpace)
+    );
     assert_eq!(rig.log.segment_count(), 2);
-    assert!(rig.names().iter().all(|name| !name.ends_with(".snapshot")), "{:?}", rig.names());
+    assert!(
+        rig.file_names().iter().all(|name| !name.ends_with(".snapshot")),
+        "{:?}",
+        rig.file_names()
+    );
+
     rig.world.set_faults(Faults::none());
-    rig.pass(2_000);
+    rig.run_for_ms(2_000);
     rig.advance_log_start(base.into()).unwrap();
     assert_eq!(rig.log.segment_count(), 1, "it went in the end");
+
     let log_start = rig.log.log_start_offset();
-    let name = rig.names().into_iter().find(|name| name.ends_with(".log")).unwrap();
+    let name = rig.segment_names().remove(0);
     rig.kill();
     // The rest of the log is lost too, so only the snapshot knows the producer.
-    rig.world.disk_mut().put(Rig::path(&name), Vec::new());
+    rig.put_file(&name, Vec::new());
+
     rig.reopen(Opening { log_start, ..Opening::default() });
-    let old = rig.queue(&produced(1, 300, T, stamp(base - 1))).1;
-    assert!(matches!(old, Ok(AppendOutcome::Duplicate { .. })), "{old:?}");
+    let retry = rig.queue(&producer_batch(1, 300, TIMESTAMP, stamp(base - 1))).outcome;
+    assert!(matches!(retry, Ok(AppendOutcome::Duplicate { .. })), "{retry:?}");
 }

@@ -7,7 +7,7 @@ use millrace_engine::{
     TruncationReason,
 };
 
-use super::T;
+use super::TIMESTAMP;
 use super::rig::{Rig, batch};
 
 const MESSAGES: [(&str, &str); 6] = [
@@ -37,17 +37,20 @@ const MESSAGES: [(&str, &str); 6] = [
     ),
 ];
 
-fn bytes(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+fn from_hex(hex: &str) -> Vec<u8> {
+    (0..hex.len())
+        .step_by(2)
+        .map(|index| u8::from_str_radix(&hex[index..index + 2], 16).unwrap())
+        .collect()
 }
 
 #[test]
-fn what_kafka_wrote_is_read_record_by_record() {
+fn legacy_messages_decode_to_their_records() {
     for (name, hex) in MESSAGES {
-        let bytes = bytes(hex);
-        let mut walk = BatchIter::new(&bytes);
-        let mut seen = Vec::new();
-        for view in walk.by_ref() {
+        let bytes = from_hex(hex);
+        let mut batches = BatchIter::new(&bytes);
+        let mut records = Vec::new();
+        for view in batches.by_ref() {
             assert!(view.is_crc_right(), "{name}");
             let open =
                 OpenBatch::open(&view, 1 << 20).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -56,11 +59,13 @@ fn what_kafka_wrote_is_read_record_by_record() {
                 let text = |bytes: Option<&[u8]>| {
                     bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned())
                 };
-                let (key, value) = (text(record.record.key), text(record.record.value));
-                seen.push((record.offset.0, record.timestamp, key, value));
+                let key = text(record.record.key);
+                let value = text(record.record.value);
+                records.push((record.offset.0, record.timestamp, key, value));
             }
         }
-        assert_eq!(walk.end(), Some(BatchEnd::Clean), "{name}");
+        assert_eq!(batches.end(), Some(BatchEnd::Clean), "{name}");
+
         let times = if name.starts_with("format 0") {
             [-1; 3]
         } else {
@@ -72,22 +77,24 @@ fn what_kafka_wrote_is_read_record_by_record() {
             (101, times[1], None, text("value 1")),
             (102, times[2], text("k2"), None),
         ];
-        assert_eq!(seen, expected, "{name}");
+        assert_eq!(records, expected, "{name}");
     }
 }
 
 /// Creates a directory with legacy messages in an old segment and at the start of the last one.
+/// Also returns the content of the last segment.
 fn old_log(hex: &str) -> (Rig, Vec<u8>) {
     let mut rig = Rig::new(LogConfig::default());
     rig.close();
     rig.kill();
-    for name in rig.names() {
+    for name in rig.file_names() {
         rig.remove(&name);
     }
-    let old = bytes(hex);
+
+    let old = from_hex(hex);
     let shifted = shifted(&old, 3);
-    rig.world.disk_mut().put(Rig::path("00000000000000000100.log"), old);
-    rig.world.disk_mut().put(Rig::path("00000000000000000103.log"), shifted.clone());
+    rig.put_file("00000000000000000100.log", old);
+    rig.put_file("00000000000000000103.log", shifted.clone());
     (rig, shifted)
 }
 
@@ -95,8 +102,8 @@ fn old_log(hex: &str) -> (Rig, Vec<u8>) {
 fn shifted(messages: &[u8], by: i64) -> Vec<u8> {
     let mut shifted = messages.to_vec();
     let views: Vec<_> = BatchIter::new(messages).map(|view| (view.position, view.header)).collect();
-    for (at, header) in views {
-        shifted[at..at + 8].copy_from_slice(&(header.base_offset.0 + by).to_be_bytes());
+    for (position, header) in views {
+        shifted[position..position + 8].copy_from_slice(&(header.base_offset.0 + by).to_be_bytes());
     }
     shifted
 }
@@ -107,15 +114,17 @@ fn old_messages_are_kept_and_served_and_new_batches_follow_them() {
     for (name, hex) in MESSAGES {
         for durability in [Durability::PageCache, Durability::GroupCommit] {
             for recovery_point in [0, 103, 106] {
-                let (mut rig, last) = old_log(hex);
+                let (mut rig, last_segment) = old_log(hex);
                 rig.config = LogConfig { durability, ..LogConfig::default() }.into();
+
                 let recovery_point = Offset(recovery_point);
                 let report = rig.reopen(Opening { recovery_point, ..Opening::default() });
                 assert_eq!((report.log_end, report.truncation), (Offset(106), None), "{name}");
-                assert_eq!(rig.file("00000000000000000103.log"), last, "{name}");
-                assert_eq!(rig.append(&batch(2, 10, T)), Ok(Offset(106)), "{name}");
+                assert_eq!(rig.file("00000000000000000103.log"), last_segment, "{name}");
+                assert_eq!(rig.append(&batch(2, 10, TIMESTAMP)), Ok(Offset(106)), "{name}");
+
                 let mut next = 100;
-                let mut seen = Vec::new();
+                let mut batch_ends = Vec::new();
                 while Offset(next) < rig.log.high_watermark() {
                     let ReadOutcome::Ready(plan) = rig.read_plan(next, 1) else {
                         panic!("{name}: {next} cannot be read")
@@ -124,16 +133,19 @@ fn old_messages_are_kept_and_served_and_new_batches_follow_them() {
                     let view = BatchIter::new(&bytes).next().unwrap();
                     assert!(view.is_crc_right() && view.header.last_offset().0 >= next, "{name}");
                     next = view.header.next_offset().0;
-                    seen.push(next);
+                    batch_ends.push(next);
                 }
-                assert_eq!(seen.last(), Some(&108), "{name}: {seen:?}");
-                let target = if name.starts_with("format 0") {
+                assert_eq!(batch_ends.last(), Some(&108), "{name}: {batch_ends:?}");
+
+                let expected = if name.starts_with("format 0") {
                     None
                 } else {
                     Some((101, 1_500_000_000_020))
                 };
-                let found = rig.timestamp(1_500_000_000_015).filter(|(_, time)| *time < T);
-                assert_eq!(found, target, "{name}");
+                let legacy_record =
+                    rig.find_timestamp(1_500_000_000_015).filter(|(_, time)| *time < TIMESTAMP);
+                assert_eq!(legacy_record, expected, "{name}");
+
                 rig.kill();
                 assert_eq!(rig.reopen(Opening::default()).log_end, Offset(108), "{name}");
                 assert!(
@@ -146,21 +158,20 @@ fn old_messages_are_kept_and_served_and_new_batches_follow_them() {
 }
 
 #[test]
-fn a_torn_old_message_is_cut_and_no_other() {
+fn only_a_torn_legacy_message_is_truncated() {
     for (name, hex) in MESSAGES {
-        let (mut rig, last) = old_log(hex);
+        let (mut rig, last_segment) = old_log(hex);
         let views: Vec<_> =
-            BatchIter::new(&last).map(|view| (view.position, view.header)).collect();
-        let (at, header) = *views.last().unwrap();
-        rig.world
-            .disk_mut()
-            .put(Rig::path("00000000000000000103.log"), last[..last.len() - 1].to_vec());
+            BatchIter::new(&last_segment).map(|view| (view.position, view.header)).collect();
+        let (position, header) = *views.last().unwrap();
+        rig.put_file("00000000000000000103.log", last_segment[..last_segment.len() - 1].to_vec());
+
         let report = rig.reopen(Opening::default());
         let end = if views.len() == 1 { Offset(103) } else { header.base_offset };
         assert_eq!(report.log_end, end, "{name}");
         assert_eq!(
             report.truncation.map(|truncation| (truncation.position, truncation.reason)),
-            Some((at as u64, TruncationReason::Torn))
+            Some((position as u64, TruncationReason::Torn))
         );
     }
 }

@@ -2,45 +2,47 @@
 
 use millrace_engine::{LogConfig, Offset, Opening, ReadError, TimestampOutcome};
 
-use super::T;
-use super::changed::{ENDS, End, base_of, end_of, logs, unreplicated};
-use super::rig::{Rig, batch, small};
+use super::TIMESTAMP;
+use super::external_changes::{PROCESS_ENDS, ProcessEnd, end_process, unreplicated};
+use super::rig::{Rig, base_offset_of, batch, small_segments};
 
 fn fill(rig: &mut Rig) {
     for index in 0..60 {
-        rig.append(&batch(2, 100, T + index)).unwrap();
+        rig.append(&batch(2, 100, TIMESTAMP + index)).unwrap();
     }
 }
 
-fn filled(cleanup_compact: bool) -> Rig {
-    let mut rig = Rig::new(LogConfig { cleanup_compact, ..small() });
+fn filled_log(cleanup_compact: bool) -> Rig {
+    let mut rig = Rig::new(LogConfig { cleanup_compact, ..small_segments() });
     fill(&mut rig);
     rig
 }
 
 fn batch_bytes() -> usize {
-    batch(2, 100, T).bytes.len()
+    batch(2, 100, TIMESTAMP).bytes.len()
 }
 
-/// The lengths to which a file is cut. `None` removes it.
+/// Returns the lengths to which the tests truncate a file. `None` removes it.
 fn lengths() -> [Option<usize>; 4] {
     [None, Some(0), Some(3 * batch_bytes() + 100), Some(3 * batch_bytes())]
 }
 
-/// Cuts a segment, and returns the base offsets of the batches that are gone.
-fn cut(rig: &mut Rig, index: usize, length: Option<usize>) -> Vec<i64> {
-    let names = logs(rig);
+/// Truncates or removes a segment, and returns the base offsets of the lost batches.
+fn damage_segment(rig: &mut Rig, index: usize, length: Option<usize>) -> Vec<i64> {
+    let names = rig.segment_names();
     match length {
         Some(length) => rig.write_whole(&names[index], rig.file(&names[index])[..length].to_vec()),
         None => rig.remove(&names[index]),
     }
-    let end = names.get(index + 1).map_or(120, |next| base_of(next));
-    (base_of(&names[index])..end).step_by(2).skip(length.unwrap_or(0) / batch_bytes()).collect()
+
+    let end = names.get(index + 1).map_or(120, |next| base_offset_of(next));
+    let kept_batches = length.unwrap_or(0) / batch_bytes();
+    (base_offset_of(&names[index])..end).step_by(2).skip(kept_batches).collect()
 }
 
 /// Reads each batch, and returns the offsets that fail. No read may skip an offset.
-fn unreadable(rig: &mut Rig) -> Vec<i64> {
-    rig.advance();
+fn unreadable_offsets(rig: &mut Rig) -> Vec<i64> {
+    rig.advance_high_watermark();
     let fails = |offset: &i64| {
         let result = rig.read(*offset, 1);
         let is_corrupt = result == Err(ReadError::Corrupt);
@@ -52,109 +54,112 @@ fn unreadable(rig: &mut Rig) -> Vec<i64> {
 
 #[test]
 fn reads_of_lost_records_fail_across_restarts_until_the_file_is_restored() {
-    for (end, is_compacted) in ENDS.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+    for (end, is_compacted) in PROCESS_ENDS.into_iter().flat_map(|end| [(end, false), (end, true)])
+    {
         // After a crash, a compaction may be the reason for a shorter file.
-        let count = if is_compacted && end == End::Killed { 2 } else { 4 };
-        for (index, length) in lengths()[..count].iter().flat_map(|it| [(0, *it), (2, *it)]) {
+        let count = if is_compacted && end == ProcessEnd::Killed { 2 } else { 4 };
+        for (index, length) in
+            lengths()[..count].iter().flat_map(|&length| [(0, length), (2, length)])
+        {
             let case = format!("{end:?}, compacted {is_compacted}, {index} cut to {length:?}");
-            let mut rig = filled(is_compacted);
-            let name = logs(&rig).remove(index);
+            let mut rig = filled_log(is_compacted);
+            let name = rig.segment_names().remove(index);
             let intact = rig.file(&name);
-            let mut opening = end_of(&mut rig, end);
-            let lost = cut(&mut rig, index, length);
+            let mut opening = end_process(&mut rig, end);
+            let lost = damage_segment(&mut rig, index, length);
 
-            for next_end in [End::Killed, End::Stopped, end] {
+            for next_end in [ProcessEnd::Killed, ProcessEnd::Stopped, end] {
                 let report = rig.reopen(Opening { guards_start: true, ..opening });
                 assert_eq!(report.losses.len(), 1, "{case}");
-                assert_eq!(unreadable(&mut rig), lost, "{case}");
+                assert_eq!(unreadable_offsets(&mut rig), lost, "{case}");
                 assert_eq!(rig.log.cleanable(rig.world.now()), None, "{case}");
-                opening = end_of(&mut rig, next_end);
+                opening = end_process(&mut rig, next_end);
             }
 
             rig.write_whole(&name, intact);
             rig.reopen(opening);
-            assert!(unreadable(&mut rig).is_empty(), "{case}");
-            assert!(!rig.names().iter().any(|name| name.ends_with(".lost")), "{case}");
+            assert!(unreadable_offsets(&mut rig).is_empty(), "{case}");
+            assert!(!rig.file_names().iter().any(|name| name.ends_with(".lost")), "{case}");
         }
     }
 }
 
 #[test]
-fn an_unfinished_compaction_does_not_hide_the_loss_of_a_later_segment() {
-    let mut rig = filled(true);
-    let first = logs(&rig).remove(0);
-    let opening = end_of(&mut rig, End::Killed);
+fn unfinished_compaction_does_not_hide_the_loss_of_a_later_segment() {
+    let mut rig = filled_log(true);
+    let first = rig.segment_names().remove(0);
+    let opening = end_process(&mut rig, ProcessEnd::Killed);
     rig.write_whole(&format!("{first}.swap"), rig.file(&first));
-    let lost = cut(&mut rig, 2, None);
+    let lost = damage_segment(&mut rig, 2, None);
 
     rig.reopen(opening);
-    assert_eq!(unreadable(&mut rig), lost);
+    assert_eq!(unreadable_offsets(&mut rig), lost);
 }
 
 #[test]
-fn a_running_log_neither_skips_nor_reuses_the_offsets_of_a_lost_file() {
+fn running_log_neither_skips_nor_reuses_the_offsets_of_a_lost_file() {
     for length in lengths() {
         for is_active in [false, true] {
-            let mut rig = filled(false);
-            rig.pass(200_000);
-            let index = if is_active { logs(&rig).len() - 1 } else { 1 };
-            let lost = cut(&mut rig, index, length);
+            let mut rig = filled_log(false);
+            rig.run_for_ms(200_000);
+            let index = if is_active { rig.segment_names().len() - 1 } else { 1 };
+            let lost = damage_segment(&mut rig, index, length);
 
-            assert_eq!(unreadable(&mut rig), lost, "{index} cut to {length:?}");
-            assert_eq!(rig.append(&batch(2, 100, T)), Ok(Offset(120)));
+            assert_eq!(unreadable_offsets(&mut rig), lost, "{index} cut to {length:?}");
+            assert_eq!(rig.append(&batch(2, 100, TIMESTAMP)), Ok(Offset(120)));
             assert_eq!(rig.read(120, 1), Ok(vec![120]));
         }
     }
 }
 
 #[test]
-fn a_loss_after_the_last_checkpoint_does_not_truncate_the_only_copy() {
+fn loss_after_the_last_checkpoint_does_not_truncate_the_only_copy() {
     for length in lengths() {
-        let mut rig = Rig::new(small());
+        let mut rig = Rig::new(small_segments());
         let checkpoint = Some(rig.log.checkpoint());
         fill(&mut rig);
         rig.kill();
-        let lost = cut(&mut rig, 1, length);
+        let lost = damage_segment(&mut rig, 1, length);
 
         rig.open(unreplicated(Opening { checkpoint, is_same_boot: true, ..Opening::default() }));
-        rig.pass(5_000);
-        assert_eq!(unreadable(&mut rig), lost, "{length:?}");
+        rig.run_for_ms(5_000);
+        assert_eq!(unreadable_offsets(&mut rig), lost, "{length:?}");
     }
 }
 
 #[test]
-fn a_truncation_keeps_an_earlier_loss_and_ends_a_later_one() {
-    let mut rig = filled(false);
-    let lost = cut(&mut rig, 1, None);
+fn truncation_keeps_an_earlier_loss_and_ends_a_later_one() {
+    let mut rig = filled_log(false);
+    let lost = damage_segment(&mut rig, 1, None);
     rig.truncate_to(110);
     assert_eq!(rig.read(lost[0], 1), Err(ReadError::Corrupt));
 
     rig.truncate_to(lost[2]);
     assert_eq!(rig.log.log_end_offset(), Offset(lost[0]));
-    assert!(!rig.names().iter().any(|name| name.ends_with(".lost")));
+    assert!(!rig.file_names().iter().any(|name| name.ends_with(".lost")));
 }
 
 #[test]
-fn the_operator_can_give_up_a_segment() {
-    let mut rig = filled(true);
-    let names = logs(&rig);
-    let opening = end_of(&mut rig, End::Stopped);
+fn operator_can_give_up_a_segment() {
+    let mut rig = filled_log(true);
+    let names = rig.segment_names();
+    let opening = end_process(&mut rig, ProcessEnd::Stopped);
     rig.remove(&names[1]);
     rig.reopen(opening);
 
-    let opening = end_of(&mut rig, End::Stopped);
+    let opening = end_process(&mut rig, ProcessEnd::Stopped);
     rig.remove(&names[1]);
     rig.write_whole(&names[1].replace(".log", ".skip"), Vec::new());
     rig.reopen(opening);
-    rig.advance();
-    assert_eq!(rig.read(base_of(&names[1]), 1), Ok(vec![base_of(&names[2])]));
+    rig.advance_high_watermark();
+    assert_eq!(rig.read(base_offset_of(&names[1]), 1), Ok(vec![base_offset_of(&names[2])]));
 }
 
 #[test]
-fn the_batches_after_a_corrupt_header_are_served() {
-    let mut rig = filled(false);
-    let opening = end_of(&mut rig, End::Stopped);
-    let name = logs(&rig).remove(0);
+fn batches_after_a_corrupt_header_are_served() {
+    let mut rig = filled_log(false);
+    let opening = end_process(&mut rig, ProcessEnd::Stopped);
+    let name = rig.segment_names().remove(0);
     let mut content = rig.file(&name);
     for index in [0, 5] {
         content[index * batch_bytes() + 8..][..4].fill(0);
@@ -162,20 +167,21 @@ fn the_batches_after_a_corrupt_header_are_served() {
     rig.write_whole(&name, content);
 
     rig.reopen(opening);
-    assert_eq!(unreadable(&mut rig), [0, 10]);
+    assert_eq!(unreadable_offsets(&mut rig), [0, 10]);
 }
 
 #[test]
-fn a_search_by_timestamp_fails_in_a_segment_that_was_lost_with_its_indexes() {
-    let mut rig = filled(false);
-    let opening = end_of(&mut rig, End::Stopped);
-    let name = logs(&rig).remove(1);
+fn search_by_timestamp_fails_in_a_segment_that_was_lost_with_its_indexes() {
+    let mut rig = filled_log(false);
+    let opening = end_process(&mut rig, ProcessEnd::Stopped);
+    let name = rig.segment_names().remove(1);
     for suffix in [".log", ".index", ".timeindex"] {
         rig.remove(&name.replace(".log", suffix));
     }
     rig.reopen(opening);
-    let lost = unreadable(&mut rig);
+    let lost = unreadable_offsets(&mut rig);
 
-    let outcome = rig.log.offset_for_timestamp(rig.world.now(), T + lost[5] / 2, 0, &mut rig.ops);
+    let outcome =
+        rig.log.offset_for_timestamp(rig.world.now(), TIMESTAMP + lost[5] / 2, 0, &mut rig.ops);
     assert_eq!(outcome, TimestampOutcome::Failed(ReadError::Corrupt));
 }

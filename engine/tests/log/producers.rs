@@ -5,26 +5,26 @@ use millrace_engine::{
     ValidatedBatch,
 };
 
-use super::T;
-use super::changed::{base_of, logs};
-use super::rig::{Rig, batch, produced, small};
+use super::TIMESTAMP;
+use super::rig::{Rig, base_offset_of, batch, producer_batch, small_segments};
 
-fn of(id: i64, base_sequence: i32) -> ValidatedBatch {
-    produced(1, 1, T, ProducerStamp { id: ProducerId(id), epoch: 0, base_sequence })
+fn idempotent_batch(id: i64, base_sequence: i32) -> ValidatedBatch {
+    producer_batch(1, 1, TIMESTAMP, ProducerStamp { id: ProducerId(id), epoch: 0, base_sequence })
 }
 
 #[test]
-fn a_retry_is_a_duplicate_after_many_other_producers_and_after_a_restart() {
+fn retry_is_a_duplicate_after_many_other_producers_and_after_a_restart() {
     let mut rig = Rig::new(LogConfig::default());
     for id in 0..12_000 {
-        rig.log.append(rig.world.now(), &of(id, 0), 0).unwrap();
+        rig.log.append(rig.world.now(), &idempotent_batch(id, 0), 0).unwrap();
     }
     rig.settle();
-    assert_eq!(rig.append(&of(0, 0)), Ok(Offset(0)));
+    assert_eq!(rig.append(&idempotent_batch(0, 0)), Ok(Offset(0)));
+
     let checkpoint = Some(rig.close());
     rig.kill();
     rig.reopen(Opening { is_clean: true, checkpoint, ..Opening::default() });
-    assert_eq!(rig.append(&of(1, 0)), Ok(Offset(1)));
+    assert_eq!(rig.append(&idempotent_batch(1, 0)), Ok(Offset(1)));
     assert_eq!(rig.log.log_end_offset(), Offset(12_000));
 }
 
@@ -34,36 +34,38 @@ fn at_the_limit_only_new_producers_are_refused_until_others_expire() {
         LogConfig { producers_max: 2, producer_id_expiration_ms: 1, ..LogConfig::default() };
     let mut rig = Rig::new(config);
     for id in [1, 2] {
-        rig.append(&of(id, 0)).unwrap();
+        rig.append(&idempotent_batch(id, 0)).unwrap();
     }
+
     let refused = AppendError::Producer(ProducerError::TooManyProducers { count: 2 });
-    assert_eq!(rig.append(&of(3, 0)), Err(refused));
-    assert_eq!(rig.append(&of(1, 0)), Ok(Offset(0)));
-    assert_eq!(rig.append(&of(1, 1)), Ok(Offset(2)));
-    assert_eq!(rig.append(&batch(1, 1, T)), Ok(Offset(3)));
+    assert_eq!(rig.append(&idempotent_batch(3, 0)), Err(refused));
+    assert_eq!(rig.append(&idempotent_batch(1, 0)), Ok(Offset(0)));
+    assert_eq!(rig.append(&idempotent_batch(1, 1)), Ok(Offset(2)));
+    assert_eq!(rig.append(&batch(1, 1, TIMESTAMP)), Ok(Offset(3)));
+
     assert_eq!(rig.log.expire_producers(rig.world.now()), 2);
-    assert!(rig.append(&of(3, 1)).is_err(), "the refused batch must come first");
-    assert_eq!(rig.append(&of(3, 0)), Ok(Offset(4)));
+    assert!(rig.append(&idempotent_batch(3, 1)).is_err(), "the refused batch must come first");
+    assert_eq!(rig.append(&idempotent_batch(3, 0)), Ok(Offset(4)));
 }
 
 #[test]
-fn a_retry_is_a_duplicate_after_a_failed_snapshot_and_a_truncation_below_all_others() {
-    let mut rig = Rig::new(small());
-    rig.append(&of(1, 0)).unwrap();
+fn retry_is_a_duplicate_after_a_failed_snapshot_and_a_truncation_below_all_others() {
+    let mut rig = Rig::new(small_segments());
+    rig.append(&idempotent_batch(1, 0)).unwrap();
     for _ in 0..60 {
-        rig.append(&batch(1, 200, T)).unwrap();
+        rig.append(&batch(1, 200, TIMESTAMP)).unwrap();
     }
-    rig.append(&of(1, 1)).unwrap();
+    rig.append(&idempotent_batch(1, 1)).unwrap();
 
-    let second = logs(&rig).remove(1);
+    let second = rig.segment_names().remove(1);
     rig.remove(&second.replace(".log", ".snapshot"));
-    rig.advance_log_start(base_of(&second)).unwrap();
-    let end = base_of(&second) + 2;
+    rig.advance_log_start(base_offset_of(&second)).unwrap();
+    let end = base_offset_of(&second) + 2;
     rig.truncate_to(end);
-    assert_eq!(rig.append(&of(1, 0)), Ok(Offset(0)));
+    assert_eq!(rig.append(&idempotent_batch(1, 0)), Ok(Offset(0)));
 
     rig.kill();
     rig.reopen(Opening::default());
-    assert_eq!(rig.append(&of(1, 0)), Ok(Offset(0)));
-    assert_eq!(rig.append(&of(1, 1)), Ok(Offset(end)), "the truncated batch is new");
+    assert_eq!(rig.append(&idempotent_batch(1, 0)), Ok(Offset(0)));
+    assert_eq!(rig.append(&idempotent_batch(1, 1)), Ok(Offset(end)), "the truncated batch is new");
 }

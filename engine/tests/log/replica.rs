@@ -5,12 +5,11 @@ use millrace_engine::{
     BatchBuilder, BatchSpec, LeaderEpoch, LogConfig, Offset, Opening, ProducerRules, ValidatedBatch,
 };
 use millrace_io::WallMs;
-use millrace_world::Faults;
 
-use crate::rig::{Rig, batch, small};
+use crate::rig::{Rig, batch, small_segments};
 
 /// Builds a batch as it is stored in a leader's log.
-fn stored(base: i64, records: i64, epoch: i32) -> ValidatedBatch {
+fn leader_batch(base: i64, records: i64, epoch: i32) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(BatchSpec {
         base_offset: Offset(base),
         leader_epoch: LeaderEpoch(epoch),
@@ -25,20 +24,21 @@ fn stored(base: i64, records: i64, epoch: i32) -> ValidatedBatch {
 /// Appends two-record batches, with a new leader epoch every ten batches.
 fn fill(rig: &mut Rig, count: i64) {
     for index in 0..count {
-        rig.replicate(&stored(index * 2, 2, i32::try_from(index / 10).unwrap())).unwrap();
+        rig.replicate(&leader_batch(index * 2, 2, i32::try_from(index / 10).unwrap())).unwrap();
     }
     rig.settle();
-    rig.advance();
+    rig.advance_high_watermark();
 }
 
 #[test]
-fn a_replica_keeps_offsets_and_epochs_and_may_have_gaps() {
-    let mut rig = Rig::new(small());
+fn replica_keeps_offsets_and_epochs_and_may_have_gaps() {
+    let mut rig = Rig::new(small_segments());
     for (base, epoch) in [(0, 2), (7, 2), (9, 5), (40, 5)] {
-        rig.replicate(&stored(base, 2, epoch)).unwrap();
+        rig.replicate(&leader_batch(base, 2, epoch)).unwrap();
     }
     rig.settle();
-    rig.advance();
+    rig.advance_high_watermark();
+
     assert_eq!(rig.read_all(0, 1 << 20), [0, 7, 9, 40]);
     assert_eq!(rig.read(2, 1), Ok(vec![7]), "a read in a gap returns the next batch");
     assert_eq!(rig.log.log_end_offset(), Offset(42));
@@ -47,68 +47,76 @@ fn a_replica_keeps_offsets_and_epochs_and_may_have_gaps() {
 }
 
 #[test]
-fn a_log_cut_anywhere_ends_at_the_last_whole_batch_before_and_goes_on() {
+fn truncation_rounds_down_to_a_batch_boundary_and_appends_resume() {
     // Segments hold about 15 batches, so truncations fall inside the first, at a boundary, and at
     // both ends.
     for truncation in [0, 1, 2, 19, 20, 21, 30, 57, 98, 100] {
-        let mut rig = Rig::new(small());
+        let mut rig = Rig::new(small_segments());
         fill(&mut rig, 50);
+
         rig.truncate_to(truncation);
-        let report = rig.report();
+        let report = rig.take_report();
         let end = truncation / 2 * 2;
         assert_eq!(report.log_end, Offset(end), "cut at {truncation}");
         assert!(rig.log.high_watermark() <= Offset(end));
-        let epochs = rig.log.epochs().latest().map(|latest| latest.start_offset);
+        let epoch_start = rig.log.epochs().latest().map(|latest| latest.start_offset);
         assert!(
-            epochs.is_none_or(|start| start < Offset(end)),
-            "an epoch that is gone: {epochs:?}"
+            epoch_start.is_none_or(|start| start < Offset(end)),
+            "an epoch that is gone: {epoch_start:?}"
         );
-        rig.replicate(&stored(end, 1, 9)).unwrap();
+
+        rig.replicate(&leader_batch(end, 1, 9)).unwrap();
         rig.settle();
-        rig.advance();
-        let mut all: Vec<i64> = (0..end / 2).map(|index| index * 2).collect();
-        all.push(end);
-        assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {truncation}");
+        rig.advance_high_watermark();
+        let mut expected: Vec<i64> = (0..end / 2).map(|index| index * 2).collect();
+        expected.push(end);
+        assert_eq!(rig.read_all(0, 1 << 20), expected, "cut at {truncation}");
+
         // The next process must find the same content.
         rig.kill();
         rig.reopen(Opening::default());
-        rig.advance();
-        assert_eq!(rig.read_all(0, 1 << 20), all, "cut at {truncation}, after a kill");
+        rig.advance_high_watermark();
+        assert_eq!(rig.read_all(0, 1 << 20), expected, "cut at {truncation}, after a kill");
     }
 }
 
 #[test]
-fn a_kill_while_a_log_is_cut_leaves_the_old_end_or_the_new_one() {
+fn kill_during_truncation_leaves_a_readable_log_between_the_old_and_new_end() {
     for steps in 0..40 {
-        let mut rig = Rig::new(small());
+        let mut rig = Rig::new(small_segments());
         fill(&mut rig, 50);
         rig.begin_truncation(31);
         for _ in 0..steps {
-            rig.nudge();
+            rig.run_turn();
         }
+
         rig.kill();
         let end = rig.reopen(Opening::default()).log_end.0;
         assert!((30..=100).contains(&end) && end % 2 == 0, "{end} after {steps} steps");
-        rig.advance();
+
+        rig.advance_high_watermark();
         assert_eq!(rig.read_all(0, 1 << 20).len(), usize::try_from(end / 2).unwrap());
     }
 }
 
 #[test]
-fn a_log_that_begins_again_elsewhere_is_empty_there() {
-    let mut rig = Rig::new(small());
+fn restarted_log_is_empty_at_its_new_offset() {
+    let mut rig = Rig::new(small_segments());
     fill(&mut rig, 50);
+
     rig.restart_at(1000);
-    rig.report();
+    rig.take_report();
     assert_eq!(rig.log.epochs().latest(), None, "it is asked for an epoch that it has not got");
     assert_eq!(
         (rig.log.log_start_offset(), rig.log.log_end_offset()),
         (Offset(1000), Offset(1000))
     );
-    rig.replicate(&stored(1000, 3, 9)).unwrap();
+
+    rig.replicate(&leader_batch(1000, 3, 9)).unwrap();
     rig.settle();
-    rig.advance();
+    rig.advance_high_watermark();
     assert_eq!(rig.read_all(1000, 1 << 20), [1000]);
+
     // The log can now be appended to as a leader.
     assert_eq!(rig.append(&batch(1, 10, 1_767_225_000_000)), Ok(Offset(1003)));
 }
@@ -116,56 +124,62 @@ fn a_log_that_begins_again_elsewhere_is_empty_there() {
 /// The leader's log starts at offset 1000, inside a batch that begins at 990. A replica that
 /// restarts its log there must accept that batch.
 #[test]
-fn an_empty_log_begins_with_a_batch_that_its_start_lies_in() {
-    let mut rig = Rig::new(small());
+fn empty_log_accepts_a_batch_that_contains_its_start_offset() {
+    let mut rig = Rig::new(small_segments());
     fill(&mut rig, 50);
     rig.restart_at(1000);
-    rig.report();
-    assert!(!rig.log.takes(&stored(980, 20, 9).header), "all of it lies below");
-    rig.replicate(&stored(990, 20, 9)).unwrap();
+    rig.take_report();
+
+    assert!(!rig.log.takes(&leader_batch(980, 20, 9).header), "all of it lies below");
+    rig.replicate(&leader_batch(990, 20, 9)).unwrap();
     rig.settle();
-    rig.advance();
+    rig.advance_high_watermark();
     let bounds = |rig: &Rig| (rig.log.log_start_offset().0, rig.log.log_end_offset().0);
     assert_eq!(bounds(&rig), (1000, 1010));
     assert_eq!(rig.read_all(1000, 1 << 20), [990]);
-    assert!(!rig.log.takes(&stored(1005, 20, 9).header), "it is not empty any more");
-    rig.replicate(&stored(1010, 2, 9)).unwrap();
+
+    assert!(!rig.log.takes(&leader_batch(1005, 20, 9).header), "it is not empty any more");
+    rig.replicate(&leader_batch(1010, 2, 9)).unwrap();
     rig.settle();
+
     rig.kill();
     rig.reopen(Opening { log_start: Offset(1000), ..Opening::default() });
-    rig.advance();
+    rig.advance_high_watermark();
     assert_eq!(bounds(&rig), (1000, 1012));
     assert_eq!(rig.read_all(1000, 1 << 20), [990, 1010]);
 }
 
 #[test]
-fn a_leader_whose_disk_refuses_what_it_was_copying_begins_its_epoch_at_the_written_end() {
+fn new_leader_starts_its_epoch_at_the_written_end_if_a_replica_write_fails() {
     for is_elected in [true, false] {
         let mut rig = Rig::new(LogConfig { preallocate: false, ..LogConfig::default() });
         fill(&mut rig, 2);
-        let disk_bytes_max = rig.world.disk().used_bytes();
-        rig.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
+        rig.limit_free_space(0);
+
         rig.log.become_leader(LeaderEpoch(2));
-        rig.replicate(&stored(4, 3, 2)).unwrap();
+        rig.replicate(&leader_batch(4, 3, 2)).unwrap();
         if is_elected {
             rig.log.begin_epoch(LeaderEpoch(3), &mut rig.ops);
         }
         rig.settle();
+
         assert_eq!(rig.log.log_end_offset(), Offset(4));
-        let latest = rig.log.epochs().latest().map(|it| (it.epoch.0, it.start_offset.0));
+        let latest = rig.log.epochs().latest().map(|entry| (entry.epoch.0, entry.start_offset.0));
         assert_eq!(latest, Some(if is_elected { (3, 4) } else { (0, 0) }));
     }
 }
 
 #[test]
-fn a_compacted_copy_refuses_a_gap_only_after_falling_behind_the_delete_retention() {
-    let config = LogConfig { cleanup_compact: true, delete_retention_ms: 60_000, ..small() };
+fn compacted_copy_refuses_a_gap_only_after_falling_behind_the_delete_retention() {
+    let config =
+        LogConfig { cleanup_compact: true, delete_retention_ms: 60_000, ..small_segments() };
     let mut rig = Rig::new(config);
     let start = rig.world.now().wall.0;
     let admits = |catch_up: &mut CatchUp, rig: &Rig, seconds: i64, base: i64| {
         let now = WallMs(start + seconds * 1_000);
-        catch_up.admits(now, &rig.log, &stored(base, 2, 0).bytes, Offset(100))
+        catch_up.admits(now, &rig.log, &leader_batch(base, 2, 0).bytes, Offset(100))
     };
+
     let mut first_copy = CatchUp::default();
     assert!(admits(&mut first_copy, &rig, 0, 0));
     fill(&mut rig, 1);

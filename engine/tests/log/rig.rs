@@ -12,12 +12,15 @@ use millrace_engine::{
 };
 use millrace_io::{Completion, Mono, Op, ShardId, Token};
 use millrace_wire::Uuid;
-use millrace_world::{World, WorldConfig};
+use millrace_world::{Faults, World, WorldConfig};
 
 pub(crate) const DIR: &str = "/data/logs-0";
+pub(crate) const FIRST_SEGMENT: &str = "00000000000000000000.log";
+/// The token owner of the log's operations.
 const OWNER: u32 = 7;
 /// The token owner of the rig's own operations.
 const RIG: u32 = 8;
+const RIG_TOKEN: Token = Token { owner: RIG, seq: 0 };
 
 pub(crate) struct Rig {
     pub(crate) world: World<()>,
@@ -25,6 +28,7 @@ pub(crate) struct Rig {
     pub(crate) config: Arc<LogConfig>,
     pub(crate) events: Vec<LogEvent>,
     pub(crate) ops: Vec<Op<()>>,
+    /// The ticket of the latest append, read or lookup.
     ticket: u64,
     last_read: Option<Bytes>,
     /// Whether [`Log::read_recent`] could also serve the last read.
@@ -38,6 +42,12 @@ pub(crate) struct Rig {
     pub(crate) prefetches: usize,
 }
 
+/// The immediate outcome of an append, and the ticket under which its result will be reported.
+pub(crate) struct QueuedAppend {
+    pub(crate) ticket: u64,
+    pub(crate) outcome: Result<AppendOutcome, AppendError>,
+}
+
 pub(crate) fn spec(config: &Arc<LogConfig>) -> LogSpec {
     LogSpec {
         owner: OWNER,
@@ -49,13 +59,17 @@ pub(crate) fn spec(config: &Arc<LogConfig>) -> LogSpec {
 }
 
 /// Returns a configuration with small segments and frequent index entries.
-pub(crate) fn small() -> LogConfig {
+pub(crate) fn small_segments() -> LogConfig {
     LogConfig { segment_bytes: 4096, index_interval_bytes: 256, ..LogConfig::default() }
 }
 
 impl Rig {
     pub(crate) fn new(config: LogConfig) -> Self {
-        Self::with_world(World::new(WorldConfig::new(1)), config)
+        Self::with_seed(1, config)
+    }
+
+    pub(crate) fn with_seed(seed: u64, config: LogConfig) -> Self {
+        Self::with_world(World::new(WorldConfig::new(seed)), config)
     }
 
     pub(crate) fn with_world(world: World<()>, config: LogConfig) -> Self {
@@ -76,21 +90,18 @@ impl Rig {
             syncs: 0,
             prefetches: 0,
         };
+
         rig.settle();
-        rig.report();
+        rig.take_report();
         rig
     }
 
     /// Runs the simulation until no operation is in flight, without firing timers.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
-            let now = self.world.now();
-            self.log.end_turn(now, &mut self.ops);
-            self.log.take_events(&mut self.events);
-            if self.ops.is_empty() && self.world.in_flight() == 0 {
+            if !self.run_turn() {
                 return;
             }
-            self.step(None);
         }
         panic!("the log does not come to rest");
     }
@@ -107,6 +118,7 @@ impl Rig {
                 _ => {}
             }
         }
+
         let mut completions: Vec<Completion<()>> = Vec::new();
         let now = self.world.turn(ShardId(0), &mut self.ops, deadline, &mut completions);
         for completion in completions {
@@ -121,7 +133,7 @@ impl Rig {
     }
 
     /// Advances time by `ms` milliseconds and fires the timers that are due.
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn run_for_ms(&mut self, ms: u64) {
         let end = self.world.now().mono.plus_ms(ms);
         for _ in 0..100_000 {
             let now = self.world.now();
@@ -129,61 +141,63 @@ impl Rig {
                 self.settle();
                 return;
             }
-            let deadline = self.log.next_deadline().map_or(end, |deadline| deadline.min(end));
-            self.step(Some(deadline));
-            let now = self.world.now();
-            self.log.on_timer(now, &mut self.ops);
-            self.log.end_turn(now, &mut self.ops);
+
+            self.step_and_fire_timers(end);
+
             self.log.take_events(&mut self.events);
             self.log.verify();
         }
         panic!("a timer that never ends");
     }
 
-    /// Advances time and fires timers until `holds` is true. It panics after `ms` milliseconds.
-    pub(crate) fn pass_until(&mut self, ms: u64, holds: impl Fn(&Self) -> bool) {
+    /// Advances time and fires timers until `condition` holds. It panics after `ms` milliseconds.
+    pub(crate) fn run_until(&mut self, ms: u64, condition: impl Fn(&Self) -> bool) {
         let end = self.world.now().mono.plus_ms(ms);
-        while !holds(self) {
+        while !condition(self) {
             assert!(self.world.now().mono < end, "it does not come to that");
-            let deadline = self.log.next_deadline().map_or(end, |deadline| deadline.min(end));
-            self.step(Some(deadline));
-            let now = self.world.now();
-            self.log.on_timer(now, &mut self.ops);
-            self.log.end_turn(now, &mut self.ops);
+
+            self.step_and_fire_timers(end);
         }
     }
 
+    /// Runs one turn of the driver, until `end` at the latest, and fires the timers that are due.
+    fn step_and_fire_timers(&mut self, end: Mono) {
+        let deadline = self.log.next_deadline().map_or(end, |deadline| deadline.min(end));
+        self.step(Some(deadline));
+
+        let now = self.world.now();
+        self.log.on_timer(now, &mut self.ops);
+        self.log.end_turn(now, &mut self.ops);
+    }
+
     /// Removes the `Ready` event and returns its report.
-    pub(crate) fn report(&mut self) -> RecoveryReport {
-        let at = self.events.iter().position(|event| matches!(event, LogEvent::Ready(_)));
-        let at = at.unwrap_or_else(|| panic!("not ready: {:?}", self.events));
-        match self.events.remove(at) {
+    pub(crate) fn take_report(&mut self) -> RecoveryReport {
+        let index = self.events.iter().position(|event| matches!(event, LogEvent::Ready(_)));
+        let index = index.unwrap_or_else(|| panic!("not ready: {:?}", self.events));
+        match self.events.remove(index) {
             LogEvent::Ready(report) => *report,
             other => panic!("{other:?}"),
         }
     }
 
     /// Queues a batch and does not wait.
-    pub(crate) fn queue(
-        &mut self,
-        batch: &ValidatedBatch,
-    ) -> (u64, Result<AppendOutcome, AppendError>) {
+    pub(crate) fn queue(&mut self, batch: &ValidatedBatch) -> QueuedAppend {
         self.ticket += 1;
         let outcome = self.log.append(self.world.now(), batch, self.ticket);
         self.log.verify();
-        (self.ticket, outcome)
+        QueuedAppend { ticket: self.ticket, outcome }
     }
 
     /// Appends a batch, waits, moves the high watermark, and returns its base offset.
     pub(crate) fn append(&mut self, batch: &ValidatedBatch) -> Result<Offset, AppendError> {
-        let (ticket, outcome) = self.queue(batch);
+        let QueuedAppend { ticket, outcome } = self.queue(batch);
         match outcome? {
             AppendOutcome::Duplicate { base_offset, .. } => Ok(base_offset),
             AppendOutcome::Queued { base_offset, .. } => {
                 self.settle();
-                let offset = self.outcome(ticket)?;
+                let offset = self.append_result(ticket)?;
                 assert_eq!(offset, base_offset, "the event says what the append said");
-                self.advance();
+                self.advance_high_watermark();
                 Ok(offset)
             }
         }
@@ -216,12 +230,12 @@ impl Rig {
         self.settle();
     }
 
-    pub(crate) fn advance(&mut self) {
+    pub(crate) fn advance_high_watermark(&mut self) {
         self.log.set_high_watermark(self.log.committed_offset());
     }
 
     /// Returns the result of an append from the recorded events.
-    pub(crate) fn outcome(&mut self, ticket: u64) -> Result<Offset, AppendError> {
+    pub(crate) fn append_result(&mut self, ticket: u64) -> Result<Offset, AppendError> {
         for event in &self.events {
             match event {
                 LogEvent::Appended { ticket: reported, base_offset, .. } if *reported == ticket => {
@@ -252,6 +266,7 @@ impl Rig {
         }
     }
 
+    /// Plans a read below `limit`, and waits for the plan if it needs I/O.
     pub(crate) fn read_plan_below(
         &mut self,
         offset: i64,
@@ -267,6 +282,7 @@ impl Rig {
             skips_aborted: self.skips_aborted,
             ticket: self.ticket,
         };
+
         let now = self.world.now();
         let recent = self.log.read_recent(now, request);
         self.is_recent = recent.is_some();
@@ -277,27 +293,28 @@ impl Rig {
         if outcome != ReadOutcome::Pending {
             return outcome;
         }
+
         self.settle();
-        let ticket = self.ticket;
         let reported = self.events.iter().find_map(|event| match event {
-            LogEvent::ReadReady { ticket: reported, outcome } if *reported == ticket => {
+            LogEvent::ReadReady { ticket, outcome } if *ticket == self.ticket => {
                 Some(outcome.clone())
             }
             _ => None,
         });
-        reported.unwrap_or_else(|| panic!("read {ticket} has no outcome: {:?}", self.events))
+        reported.unwrap_or_else(|| panic!("read {} has no outcome: {:?}", self.ticket, self.events))
     }
 
     /// Reads the file range of a read plan.
     pub(crate) fn fetch(&mut self, plan: &ReadPlan) -> Bytes {
         self.ops.push(Op::Read {
-            token: Token { owner: RIG, seq: 0 },
+            token: RIG_TOKEN,
             file: plan.file.clone(),
             position: plan.position,
             length: plan.length,
         });
         self.last_read = None;
         self.settle();
+
         let bytes = self.last_read.take().expect("the read completed");
         assert_eq!(bytes.len(), plan.length as usize, "the plan's bytes are there");
         bytes
@@ -322,74 +339,66 @@ impl Rig {
         }
     }
 
-    /// Base offsets of all batches from `offset` to the high watermark, by reads of `bytes_max`.
+    /// Reads from `offset` to the high watermark, and returns the base offsets of all batches.
     pub(crate) fn read_all(&mut self, offset: i64, bytes_max: u32) -> Vec<i64> {
-        let mut all = Vec::new();
+        let mut base_offsets = Vec::new();
         let mut next = offset;
         while Offset(next) < self.log.high_watermark() {
             let plan = match self.read_plan(next, bytes_max) {
                 ReadOutcome::Ready(plan) => plan,
-                ReadOutcome::Empty => return all,
+                ReadOutcome::Empty => return base_offsets,
                 other => panic!("reading {next}: {other:?}"),
             };
+
             let bytes = self.fetch(&plan);
             let before = next;
             for batch in BatchIter::new(&bytes) {
                 assert!(batch.is_crc_right());
-                all.push(batch.header.base_offset.0);
+                base_offsets.push(batch.header.base_offset.0);
                 next = batch.header.next_offset().0;
             }
             assert!(next > before, "a read brings at least one whole batch");
         }
-        all
+        base_offsets
     }
 
-    pub(crate) fn timestamp(&mut self, target: i64) -> Option<(i64, i64)> {
+    /// Returns the offset and timestamp of the first record at or after the time `target`.
+    pub(crate) fn find_timestamp(&mut self, target: i64) -> Option<(i64, i64)> {
         self.ticket += 1;
         let now = self.world.now();
-        let mut outcome = self.log.offset_for_timestamp(now, target, self.ticket, &mut self.ops);
+        let outcome = self.log.offset_for_timestamp(now, target, self.ticket, &mut self.ops);
+        self.finish_lookup(outcome)
+    }
+
+    /// Returns the offset and timestamp of the record with the largest timestamp.
+    pub(crate) fn find_max_timestamp(&mut self) -> Option<(i64, i64)> {
+        self.ticket += 1;
+        let now = self.world.now();
+        let outcome = self.log.offset_of_max_timestamp(now, self.ticket, &mut self.ops);
+        self.finish_lookup(outcome)
+    }
+
+    /// Waits for the latest timestamp lookup, and returns the record's offset and timestamp.
+    fn finish_lookup(&mut self, mut outcome: TimestampOutcome) -> Option<(i64, i64)> {
         if outcome == TimestampOutcome::Pending {
             self.settle();
-            let ticket = self.ticket;
-            outcome = self
-                .events
-                .iter()
-                .find_map(|event| match event {
-                    LogEvent::TimestampReady { ticket: reported, outcome }
-                        if *reported == ticket =>
-                    {
-                        Some(*outcome)
-                    }
-                    _ => None,
-                })
-                .expect("the lookup has an outcome");
+            let reported = self.events.iter().find_map(|event| match event {
+                LogEvent::TimestampReady { ticket, outcome } if *ticket == self.ticket => {
+                    Some(*outcome)
+                }
+                _ => None,
+            });
+            outcome = reported.expect("the lookup has an outcome");
         }
+
         match outcome {
-            TimestampOutcome::Found(found) => Some((found.offset.0, found.timestamp)),
+            TimestampOutcome::Found(record) => Some((record.offset.0, record.timestamp)),
             TimestampOutcome::None => None,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn max_timestamp(&mut self) -> Option<(i64, i64)> {
-        self.ticket += 1;
-        let now = self.world.now();
-        let mut outcome = self.log.offset_of_max_timestamp(now, self.ticket, &mut self.ops);
-        if outcome == TimestampOutcome::Pending {
-            self.settle();
-            outcome = match self.events.last() {
-                Some(LogEvent::TimestampReady { outcome, .. }) => *outcome,
-                other => panic!("{other:?}"),
-            };
-        }
-        match outcome {
-            TimestampOutcome::Found(found) => Some((found.offset.0, found.timestamp)),
-            TimestampOutcome::None => None,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    pub(crate) fn retention(&mut self) {
+    pub(crate) fn enforce_retention(&mut self) {
         let now = self.world.now();
         self.log.enforce_retention(now, &mut self.ops);
         self.settle();
@@ -419,6 +428,17 @@ impl Rig {
         self.log.verify();
     }
 
+    /// Advances a compaction until it ends, for at most this many turns.
+    pub(crate) fn run_compaction(&mut self, turns_max: u64) {
+        for _ in 0..turns_max {
+            if !self.log.is_compacting() {
+                break;
+            }
+            self.advance_compaction();
+            self.run_turn();
+        }
+    }
+
     pub(crate) fn delete(&mut self) {
         self.log.delete(0xabcd, &mut self.ops);
         self.settle();
@@ -429,6 +449,7 @@ impl Rig {
         let now = self.world.now();
         self.log.close(now, &mut self.ops);
         self.settle();
+
         assert!(
             self.events.iter().any(|event| matches!(event, LogEvent::Closed)),
             "closed: {:?}",
@@ -441,13 +462,14 @@ impl Rig {
     pub(crate) fn reopen(&mut self, opening: Opening) -> RecoveryReport {
         self.open(opening);
         self.settle();
-        self.report()
+        self.take_report()
     }
 
     /// Opens the log in a new process.
     pub(crate) fn open(&mut self, opening: Opening) {
         self.ops.clear();
         self.events.clear();
+
         let now = self.world.now();
         self.log = Log::open(spec(&self.config), opening, now, &mut self.ops);
         self.log.take_events(&mut self.events);
@@ -468,30 +490,46 @@ impl Rig {
     }
 
     /// Ends the turn and runs one more. Returns false once no operation is in flight.
-    pub(crate) fn nudge(&mut self) -> bool {
+    pub(crate) fn run_turn(&mut self) -> bool {
         let now = self.world.now();
         self.log.end_turn(now, &mut self.ops);
         self.log.take_events(&mut self.events);
         if self.ops.is_empty() && self.world.in_flight() == 0 {
             return false;
         }
+
         self.step(None);
         true
     }
 
-    /// Removes a file of the log, or its directory if `name` is empty.
+    /// Shrinks the disk so that only this many bytes are free, and clears all other faults.
+    pub(crate) fn limit_free_space(&mut self, free_bytes: u64) {
+        let disk_bytes_max = self.world.disk().used_bytes() + free_bytes;
+        self.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
+    }
+
+    /// Removes a file of the log.
     pub(crate) fn remove(&mut self, name: &str) {
-        let path = if name.is_empty() { PathBuf::from(DIR) } else { Self::path(name) };
-        self.do_aside(Op::Remove { token: Token { owner: RIG, seq: 0 }, path });
+        self.run_external(Op::Remove { token: RIG_TOKEN, path: Self::path(name) });
+    }
+
+    pub(crate) fn remove_directory(&mut self) {
+        self.run_external(Op::Remove { token: RIG_TOKEN, path: PathBuf::from(DIR) });
+    }
+
+    /// Sets the content of a file directly on the simulated disk, without an operation.
+    pub(crate) fn put_file(&mut self, name: &str, content: Vec<u8>) {
+        self.world.disk_mut().put(Self::path(name), content);
     }
 
     /// Writes a file into the log's directory, as an external program would.
     pub(crate) fn write_whole(&mut self, name: &str, content: Vec<u8>) {
-        let (token, path) = (Token { owner: RIG, seq: 0 }, Self::path(name));
-        self.do_aside(Op::WriteWhole { token, path, content: Bytes::from(content) });
+        let content = Bytes::from(content);
+        self.run_external(Op::WriteWhole { token: RIG_TOKEN, path: Self::path(name), content });
     }
 
-    fn do_aside(&mut self, op: Op<()>) {
+    /// Runs an operation to its end. The log sees no completions meanwhile.
+    fn run_external(&mut self, op: Op<()>) {
         self.ops.push(op);
         while !self.ops.is_empty() || self.world.in_flight() > 0 {
             let mut completions: Vec<Completion<()>> = Vec::new();
@@ -503,27 +541,41 @@ impl Rig {
         Path::new(DIR).join(name)
     }
 
-    /// The content of a file of the log.
+    /// Returns the content of a file of the log. A missing file reads as empty.
     pub(crate) fn file(&self, name: &str) -> Vec<u8> {
         self.world.disk().content(Self::path(name)).unwrap_or_default().to_vec()
     }
 
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub(crate) fn file_names(&self) -> Vec<String> {
         let entries = self.world.disk().list(DIR).unwrap_or_default();
         entries.into_iter().map(|entry| entry.name).collect()
     }
 
-    pub(crate) fn has_event(&self, is_it: impl Fn(&LogEvent) -> bool) -> bool {
-        self.events.iter().any(is_it)
+    pub(crate) fn names_ending_with(&self, suffix: &str) -> Vec<String> {
+        self.file_names().into_iter().filter(|name| name.ends_with(suffix)).collect()
+    }
+
+    pub(crate) fn segment_names(&self) -> Vec<String> {
+        self.names_ending_with(".log")
+    }
+
+    pub(crate) fn has_event(&self, predicate: impl Fn(&LogEvent) -> bool) -> bool {
+        self.events.iter().any(predicate)
     }
 }
 
-/// A batch as a producer sends it.
-pub(crate) fn batch(records: usize, value_bytes: usize, timestamp: i64) -> ValidatedBatch {
-    produced(records, value_bytes, timestamp, ProducerStamp::default())
+/// Returns the base offset in the name of a segment's file.
+pub(crate) fn base_offset_of(file_name: &str) -> i64 {
+    file_name[..20].parse().unwrap()
 }
 
-pub(crate) fn produced(
+/// Builds a batch of a producer without idempotence.
+pub(crate) fn batch(records: usize, value_bytes: usize, timestamp: i64) -> ValidatedBatch {
+    producer_batch(records, value_bytes, timestamp, ProducerStamp::default())
+}
+
+/// Builds a batch whose records are one millisecond apart, starting at `timestamp`.
+pub(crate) fn producer_batch(
     records: usize,
     value_bytes: usize,
     timestamp: i64,
@@ -533,10 +585,10 @@ pub(crate) fn produced(
     for index in 0..records {
         builder.append(timestamp + index as i64, None, Some(&vec![b'x'; value_bytes]), &[]);
     }
-    valid(&builder.build().expect("no codec, no failure"), &ValidationRules::default())
+    validated(&builder.build().expect("no codec, no failure"), &ValidationRules::default())
 }
 
-pub(crate) fn valid(bytes: &Bytes, rules: &ValidationRules) -> ValidatedBatch {
+pub(crate) fn validated(bytes: &Bytes, rules: &ValidationRules) -> ValidatedBatch {
     let rules = ValidationRules { message_bytes_max: 1 << 30, ..*rules };
     let origin = Origin::Client { produce_version: 9 };
     validate(bytes, origin, &rules, millrace_io::WallMs(1_767_225_600_000)).expect("a good batch")

@@ -188,10 +188,9 @@ fn abort_of_an_open_transaction_unblocks_readers_across_restarts() {
     assert_eq!(rig.log.last_stable_offset(), Offset(61));
 
     let mut expected = read_by_kafka();
-    expected.extend([(57, "behind-8".to_owned()), (58, "last-8".to_owned())]);
-    expected.sort();
+    expected.extend([(57, "behind-8".to_owned()), (59, "last-8".to_owned())]);
     let committed: Vec<_> = committed_from(&mut rig, 0, 1 << 20);
-    assert_eq!(committed.len(), 26);
+    assert_eq!(committed, expected);
 
     // Kafka's entry holds a version, the producer, and the first, last and last stable offset.
     let entry = |fields: [i64; 4]| {

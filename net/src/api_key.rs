@@ -435,7 +435,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_stands_at_its_number() {
+    fn each_key_is_listed_at_the_index_of_its_code() {
         for (index, key) in ApiKey::ALL.iter().enumerate() {
             assert_eq!(usize::try_from(key.code()), Ok(index));
             assert_eq!(ApiKey::from_code(key.code()), Some(*key));

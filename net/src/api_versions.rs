@@ -47,8 +47,9 @@ pub fn advertised(key: ApiKey) -> Option<&'static Advertised> {
 
 /// The list for an ApiVersions response: the rows whose API `handles` accepts, in order of key.
 pub fn list(handles: impl Fn(&Advertised) -> bool) -> Vec<ApiVersion> {
-    let reported = TABLE.iter().filter(|row| handles(row));
-    reported
+    TABLE
+        .iter()
+        .filter(|row| handles(row))
         .map(|row| ApiVersion {
             api_key: row.key.code(),
             min_version: row.min,
@@ -163,7 +164,7 @@ mod tests {
     use crate::messages::CATALOGUE;
 
     #[test]
-    fn the_table_tells_what_the_codec_has() {
+    fn table_matches_the_versions_of_the_codec() {
         assert_eq!(TABLE.len(), CATALOGUE.len());
         assert!(TABLE.is_sorted_by_key(|row| row.key));
         for entry in CATALOGUE {
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn produce_is_told_from_zero_and_served_from_three() {
+    fn produce_is_advertised_from_version_0() {
         let rows = list(|row| row.key == ApiKey::Produce);
         assert_eq!((rows[0].min_version, rows[0].max_version), (0, 13));
         assert_eq!(rows.len(), 1);

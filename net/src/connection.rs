@@ -195,26 +195,28 @@ impl Connection {
         let partial = match &mut self.receiving {
             Receiving::Pooled(partial) => partial.take(),
             Receiving::Announced { frame_bytes, head } => {
+                // The frame has not been admitted, so its data is put together and parsed again.
                 let prefix = u32::try_from(*frame_bytes).expect("it was parsed from four bytes");
                 let joined = [&prefix.to_be_bytes()[..], head, &data].concat();
                 self.receiving = Receiving::Pooled(None);
-                return self.cut(joined.into(), pool, frames, ops);
+                return self.split_frames(joined.into(), pool, frames, ops);
             }
             Receiving::Bulk { .. } => unreachable!("pooled bytes arrive during a bulk receive"),
         };
+
         let rest = match partial {
             None => data,
-            Some(partial) => match self.join(partial, data, pool, frames, ops)? {
+            Some(partial) => match self.complete_partial(partial, data, pool, frames, ops)? {
                 Some(rest) => rest,
                 None => return Ok(()),
             },
         };
-        self.cut(rest, pool, frames, ops)
+        self.split_frames(rest, pool, frames, ops)
     }
 
     /// Completes a partial frame from the start of `data`. Returns the remaining data, or `None` if
     /// the frame is still incomplete.
-    fn join<M>(
+    fn complete_partial<M>(
         &mut self,
         mut partial: PooledBuffer,
         mut data: Bytes,
@@ -226,8 +228,9 @@ impl Connection {
             let missing = (PREFIX_BYTES - partial.len()).min(data.len());
             partial.as_mut_vec().extend_from_slice(&data.split_to(missing));
         }
+
         if let Some(length) = self.frame_length(&partial)? {
-            let whole = PREFIX_BYTES + length;
+            let total_bytes = PREFIX_BYTES + length;
             if partial.len() == PREFIX_BYTES && length > BULK_BYTES_MIN {
                 // The prefix is now complete, but the length that it claims is not trusted yet.
                 if data.len() >= length {
@@ -237,25 +240,28 @@ impl Connection {
                 self.announce(data, length, pool, ops);
                 return Ok(None);
             }
-            if partial.as_mut_vec().capacity() < whole {
-                let mut larger = pool.take(whole);
+
+            if partial.as_mut_vec().capacity() < total_bytes {
+                let mut larger = pool.take(total_bytes);
                 larger.as_mut_vec().extend_from_slice(&partial);
                 partial = larger;
             }
-            let missing = (whole - partial.len()).min(data.len());
+
+            let missing = (total_bytes - partial.len()).min(data.len());
             partial.as_mut_vec().extend_from_slice(&data.split_to(missing));
-            if partial.len() == whole {
+            if partial.len() == total_bytes {
                 frames.push(partial.freeze().slice(PREFIX_BYTES..));
                 return Ok(Some(data));
             }
         }
+
         debug_assert!(data.is_empty(), "a partial frame takes all there is");
         self.receiving = Receiving::Pooled(Some(partial));
         Ok(None)
     }
 
     /// Splits complete frames off `data`. The remainder is buffered or starts a bulk receive.
-    fn cut<M>(
+    fn split_frames<M>(
         &mut self,
         mut data: Bytes,
         pool: &BufferPool,
@@ -272,12 +278,16 @@ impl Connection {
         if data.is_empty() {
             return Ok(());
         }
+
         let length = self.frame_length(&data)?;
-        if let Some(length) = length.filter(|length| *length > BULK_BYTES_MIN) {
+        if let Some(length) = length
+            && length > BULK_BYTES_MIN
+        {
             data.advance(PREFIX_BYTES);
             self.announce(data, length, pool, ops);
             return Ok(());
         }
+
         // Allocate for the whole frame if its size is known, so that the rest needs no
         // reallocation.
         let mut partial = pool.take(length.map_or(data.len(), |length| PREFIX_BYTES + length));
@@ -307,22 +317,24 @@ impl Connection {
             self.receive_piece(buffer, frame_bytes, piece_bytes, ops);
             return Ok(());
         }
+
         self.is_proven = true;
-        let whole = match self.reservation.take() {
+        let received = match self.reservation.take() {
             Some(reservation) => reservation.attach(buffer),
             None => buffer.freeze(),
         };
-        let next = whole.slice(frame_bytes..);
-        frames.push(whole.slice(..frame_bytes));
+        let next_prefix = received.slice(frame_bytes..);
+        frames.push(received.slice(..frame_bytes));
+
         self.receiving = Receiving::Pooled(None);
-        match self.frame_length(&next)? {
+        match self.frame_length(&next_prefix)? {
             Some(length) if length > BULK_BYTES_MIN => {
                 self.announce(Bytes::new(), length, pool, ops);
             }
             _ => {
-                if !next.is_empty() {
+                if !next_prefix.is_empty() {
                     let mut partial = pool.take(PREFIX_BYTES);
-                    partial.as_mut_vec().extend_from_slice(&next);
+                    partial.as_mut_vec().extend_from_slice(&next_prefix);
                     self.receiving = Receiving::Pooled(Some(partial));
                 }
                 self.rearm(ops);
@@ -354,7 +366,10 @@ impl Connection {
     pub fn wanted_bytes(&self) -> Option<usize> {
         let Receiving::Announced { frame_bytes, head } = &self.receiving else { return None };
         let is_credible = self.is_proven || head.len() >= BULK_BYTES_MIN;
-        is_credible.then(|| (frame_bytes + PREFIX_BYTES).next_power_of_two())
+        if !is_credible {
+            return None;
+        }
+        Some((frame_bytes + PREFIX_BYTES).next_power_of_two())
     }
 
     /// Returns the reservation of the frame that is being received.
@@ -416,12 +431,14 @@ impl Connection {
     /// Pauses receiving. Data that is already in flight may still arrive, and an admitted frame is
     /// received to its end.
     pub fn pause<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if !self.paused {
-            self.paused = true;
-            if self.armed {
-                self.armed = false;
-                ops.push(Op::ReceiveStop { socket: self.socket });
-            }
+        if self.paused {
+            return;
+        }
+
+        self.paused = true;
+        if self.armed {
+            self.armed = false;
+            ops.push(Op::ReceiveStop { socket: self.socket });
         }
     }
 
@@ -430,6 +447,7 @@ impl Connection {
         if !self.paused {
             return;
         }
+
         self.paused = false;
         match self.receiving {
             Receiving::Announced { .. } if !self.is_metered => {
@@ -480,6 +498,7 @@ impl Connection {
             return false;
         }
         let Some((chunks, bytes)) = self.replies.take_ready() else { return false };
+
         self.sending_bytes = bytes;
         self.sending = true;
         ops.push(Op::Send { socket: self.socket, chunks });
@@ -491,6 +510,18 @@ impl Connection {
         assert!(self.sending, "a send ends that never began");
         self.sending = false;
         self.sending_bytes = 0;
+    }
+
+    /// Asserts, in debug builds, what must hold between any two calls.
+    pub fn check_invariants(&self) {
+        let is_bulk = matches!(self.receiving, Receiving::Bulk { .. });
+        debug_assert!(!(is_bulk && self.armed), "pooled and bulk receives overlap");
+        debug_assert!(is_bulk || self.reservation.is_none(), "a reservation has no frame");
+        debug_assert!(self.sending || self.sending_bytes == 0, "bytes are counted without a send");
+        if let Receiving::Announced { frame_bytes, head } = &self.receiving {
+            debug_assert!(head.len() < *frame_bytes, "a complete frame waits for admission");
+        }
+        self.replies.check_invariants();
     }
 }
 
@@ -513,35 +544,38 @@ mod tests {
         let mut connection = Connection::new(SOCKET, 100 << 20);
         let mut ops: Vec<Op<()>> = Vec::new();
         let mut frames = Vec::new();
-        let mut at = 0;
+        let mut position = 0;
+
         connection.start(&mut ops);
-        while at < stream.len() {
+        while position < stream.len() {
             match ops.pop() {
                 Some(Op::ReceiveInto { mut buffer, bytes_min, bytes_max, .. }) => {
                     let target = buffer.len() + bytes_min;
-                    let take = bytes_max.min(stream.len() - at);
+                    let take = bytes_max.min(stream.len() - position);
                     assert!(take >= bytes_min, "the stream ends inside a frame");
-                    buffer.as_mut_vec().extend_from_slice(&stream[at..at + take]);
-                    at += take;
+                    buffer.as_mut_vec().extend_from_slice(&stream[position..position + take]);
+                    position += take;
                     assert!(buffer.len() >= target);
                     connection.on_filled(buffer, &pool, &mut frames, &mut ops).unwrap();
                 }
                 _ => {
-                    let end = stream.len().min(at + piece);
-                    let data = Bytes::copy_from_slice(&stream[at..end]);
-                    at = end;
+                    let end = stream.len().min(position + piece);
+                    let data = Bytes::copy_from_slice(&stream[position..end]);
+                    position = end;
                     connection.on_received(data, &pool, &mut frames, &mut ops).unwrap();
                 }
             }
+            connection.check_invariants();
         }
         frames
     }
 
     #[test]
-    fn frames_come_out_whole_and_in_order_however_the_bytes_are_cut() {
+    fn frames_arrive_complete_and_in_order_however_the_stream_is_split() {
         let lengths = [0, 1, 3, 200, 70_000, 5, 17_000, 20_000, 9_000_000, 100_000, 100_000, 4];
         let stream: Vec<u8> =
             lengths.iter().zip(0..).flat_map(|(length, fill)| frame(*length, fill)).collect();
+
         for piece in [1, 2, 3, 5, 7, 100, 4096, 16_384, 65_536, 1 << 20, 20 << 20] {
             let frames = receive_all(&stream, piece);
             assert_eq!(frames.iter().map(Bytes::len).collect::<Vec<_>>(), lengths, "piece {piece}");
@@ -557,12 +591,13 @@ mod tests {
         let mut connection = Connection::new(SOCKET, 1 << 20);
         let mut frames = Vec::new();
         let data = Bytes::from(frame(100, 7));
+
         connection.on_received::<()>(data.clone(), &pool, &mut frames, &mut Vec::new()).unwrap();
         assert_eq!(frames[0].as_ptr(), data[PREFIX_BYTES..].as_ptr());
     }
 
     #[test]
-    fn lengths_outside_the_bounds_are_refused_before_any_memory_is_taken() {
+    fn invalid_frame_lengths_are_rejected() {
         let pool = BufferPool::new(1 << 20);
         for (prefix, expected) in [
             (-1, FrameError::Negative(-1)),
@@ -577,17 +612,19 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_reserves_little_however_its_bytes_are_cut() {
+    fn length_prefix_alone_allocates_only_a_small_buffer() {
         for pieces in [&[4][..], &[1, 3], &[3, 1], &[2, 10], &[20]] {
             let pool = BufferPool::new(1 << 20);
             let mut connection = Connection::new(SOCKET, 100 << 20);
             let mut ops: Vec<Op<()>> = Vec::new();
             let mut claim = i32::to_be_bytes(100 << 20).to_vec();
             claim.resize(20, 0);
+
             for piece in pieces {
                 let data = Bytes::from(claim.drain(..*piece).collect::<Vec<u8>>());
                 connection.on_received(data, &pool, &mut Vec::new(), &mut ops).unwrap();
             }
+
             let Some(Op::ReceiveInto { mut buffer, .. }) = ops.pop() else {
                 panic!("no bulk receive after {pieces:?}")
             };
@@ -607,6 +644,7 @@ mod tests {
 
         for wanted in [None, Some(131_072), Some(131_072)] {
             connection.on_received(stream.split_to(10_000), &pool, &mut frames, &mut ops).unwrap();
+            connection.check_invariants();
             assert_eq!(connection.wanted_bytes(), wanted);
             assert!(ops.is_empty());
         }
@@ -619,6 +657,7 @@ mod tests {
             assert_eq!(bytes_min, expected);
             buffer.as_mut_vec().extend_from_slice(&stream.split_to(delivered));
             connection.on_filled(buffer, &pool, &mut frames, &mut ops).unwrap();
+            connection.check_invariants();
         }
         assert_eq!(frames, [vec![1; 100_000]]);
         assert_eq!((connection.wanted_bytes(), budget.used()), (Some(65_536), 131_072));
@@ -649,13 +688,15 @@ mod tests {
         let mut connection = Connection::new(SOCKET, 1000);
         let mut ops: Vec<Op<()>> = Vec::new();
         let slots: Vec<_> = (0..4).map(|_| connection.expect_reply()).collect();
+
         connection.reply(slots[1], text("b"));
         assert!(!connection.flush(&mut ops), "the first is still waiting");
         connection.reply(slots[0], text("a"));
         assert!(connection.flush(&mut ops));
         assert_eq!(sent(&mut ops), b"ab");
+
         connection.reply(slots[2], text("c"));
-        assert!(!connection.flush(&mut ops), "a send is under way");
+        assert!(!connection.flush(&mut ops), "a send is in flight");
         connection.on_sent();
         connection.reply(slots[3], Vec::new());
         assert!(connection.flush(&mut ops));
@@ -664,15 +705,17 @@ mod tests {
     }
 
     #[test]
-    fn whole_frames_keep_their_places_among_chunks_and_only_small_ones_are_joined() {
+    fn encoded_replies_stay_in_order_and_only_small_ones_are_coalesced() {
         let mut connection = Connection::new(SOCKET, 1000);
         let mut ops: Vec<Op<()>> = Vec::new();
         let slots: Vec<_> = (0..6).map(|_| connection.expect_reply()).collect();
         let large = vec![b'e'; replies::COALESCE_BYTES_MAX];
+
         connection.reply(slots[2], text("c"));
         for (index, frame) in [(4, &large[..]), (3, b"d"), (1, b"b"), (0, b"a")] {
             connection.reply_with(slots[index], |writer| writer.raw(frame));
         }
+
         assert!(connection.flush(&mut ops));
         let Some(Op::Send { chunks, .. }) = ops.last() else { panic!("no send") };
         assert_eq!(chunks.iter().map(Chunk::len).collect::<Vec<_>>(), [2, 1, 1, large.len()]);
@@ -682,18 +725,21 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_connection_asks_for_nothing_until_it_is_resumed() {
+    fn paused_connection_defers_its_receive_until_resumed() {
         let pool = BufferPool::new(1 << 24);
         let mut connection = Connection::new(SOCKET, 1 << 20);
         let mut ops: Vec<Op<()>> = Vec::new();
+
         connection.start(&mut ops);
         connection.pause(&mut ops);
         assert!(matches!(ops.pop(), Some(Op::ReceiveStop { .. })));
+
         // Data that was already in flight starts a bulk frame, whose receive is deferred.
         ops.clear();
         let head = Bytes::copy_from_slice(&frame(100_000, 1)[..1000]);
         connection.on_received(head, &pool, &mut Vec::new(), &mut ops).unwrap();
         assert!(ops.is_empty());
+
         connection.resume(&pool, &mut ops);
         assert!(matches!(ops.pop(), Some(Op::ReceiveInto { bytes_min: 99_004, .. })));
     }

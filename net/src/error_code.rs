@@ -619,7 +619,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_stands_at_its_number() {
+    fn each_error_is_listed_in_the_order_of_its_code() {
         for (index, code) in ErrorCode::ALL.iter().enumerate() {
             assert_eq!(usize::try_from(i32::from(code.code()) + 1), Ok(index));
             assert_eq!(ErrorCode::from_code(code.code()), Some(*code));

@@ -29,8 +29,10 @@ pub struct FetchResponseWriter {
     head: Option<Vec<u8>>,
     /// The chunks between `head` and `writer`.
     chunks: Vec<Chunk>,
-    topics_due: usize,
-    partitions_due: usize,
+    /// The announced topics that have not been started.
+    topics_left: usize,
+    /// The announced partitions of the current topic that have not been written.
+    partitions_left: usize,
 }
 
 /// The top-level fields at the start of a Fetch response.
@@ -56,6 +58,7 @@ impl FetchResponseWriter {
             (FetchResponse::VERSION_MIN..=FetchResponse::VERSION_MAX).contains(&version),
             "FetchResponse has no version {version}"
         );
+
         let form = field::form(version, FetchResponse::FLEXIBLE_FROM);
         let mut writer = Writer::over(recycle::take());
         append_response_header(&mut writer, ApiKey::Fetch, version, correlation_id);
@@ -65,31 +68,34 @@ impl FetchResponseWriter {
             writer.i32(head.session_id);
         }
         field::write_count(&mut writer, form, Some(topic_count));
+
         Self {
             writer,
             version,
             form,
             head: None,
             chunks: recycle::take(),
-            topics_due: topic_count,
-            partitions_due: 0,
+            topics_left: topic_count,
+            partitions_left: 0,
         }
     }
 
     /// Starts a topic with `partition_count` partitions. It encodes the name before version 13, and
     /// the ID from then on.
     pub fn topic(&mut self, name: &str, topic_id: Uuid, partition_count: usize) {
-        assert!(self.topics_due > 0, "more topics than announced");
-        let due = self.partitions_due;
-        assert!(due == 0, "{due} partitions of the topic before are missing");
+        assert!(self.topics_left > 0, "more topics than announced");
+        let left = self.partitions_left;
+        assert!(left == 0, "{left} partitions of the topic before are missing");
+
         if self.version >= 13 {
             self.writer.uuid(topic_id);
         } else {
             field::write_string(&mut self.writer, self.form, name);
         }
         field::write_count(&mut self.writer, self.form, Some(partition_count));
-        self.topics_due -= 1;
-        self.partitions_due = partition_count;
+
+        self.topics_left -= 1;
+        self.partitions_left = partition_count;
         if partition_count == 0 {
             self.end_struct();
         }
@@ -115,8 +121,11 @@ impl FetchResponseWriter {
     /// Writes the fields before a partition's records.
     #[inline]
     fn begin_partition(&mut self, partition: &PartitionData, records_bytes: usize) {
-        assert!(self.partitions_due > 0, "more partitions than announced");
-        let (version, form, writer) = (self.version, self.form, &mut self.writer);
+        assert!(self.partitions_left > 0, "more partitions than announced");
+
+        let version = self.version;
+        let form = self.form;
+        let writer = &mut self.writer;
         writer.i32(partition.partition_index);
         writer.i16(partition.error_code);
         writer.i64(partition.high_watermark);
@@ -138,19 +147,22 @@ impl FetchResponseWriter {
     #[inline]
     fn end_partition(&mut self, partition: &PartitionData) {
         if self.form == Form::Compact {
-            partition_tags(&mut self.writer, partition, self.version);
+            write_partition_tags(&mut self.writer, partition, self.version);
         }
-        self.partitions_due -= 1;
-        if self.partitions_due == 0 {
+
+        self.partitions_left -= 1;
+        if self.partitions_left == 0 {
             self.end_struct();
         }
     }
 
     /// Returns the frame's chunks in wire order. `node_endpoints` is encoded from version 16 on.
     pub fn finish(mut self, node_endpoints: &[NodeEndpoint]) -> Vec<Chunk> {
-        let (topics, partitions) = (self.topics_due, self.partitions_due);
+        let topics = self.topics_left;
+        let partitions = self.partitions_left;
         assert!(topics == 0, "{topics} announced topics are missing");
         assert!(partitions == 0, "{partitions} announced partitions are missing");
+
         if self.version >= 16 && !node_endpoints.is_empty() {
             let mut tagged = TaggedFields::new();
             tagged.add(0, |writer| {
@@ -162,12 +174,13 @@ impl FetchResponseWriter {
         } else {
             self.end_struct();
         }
+
         self.end_fields(Vec::new());
-        let mut head = self.head.unwrap_or_default();
+        let mut head = self.head.expect("the first run of fields has ended");
         let length = head.len() - LENGTH_BYTES + self.chunks.iter().map(Chunk::len).sum::<usize>();
-        let length = i32::try_from(length);
-        assert!(length.is_ok(), "a Fetch response of 2 GiB or more");
-        head[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
+        let length = i32::try_from(length).expect("a Fetch response is smaller than 2 GiB");
+        head[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+
         self.chunks.insert(0, Chunk::Bytes(recycle::share(head)));
         self.chunks
     }
@@ -192,7 +205,7 @@ impl FetchResponseWriter {
 }
 
 /// Writes the tagged fields at the end of a partition.
-fn partition_tags(writer: &mut Writer, partition: &PartitionData, version: i16) {
+fn write_partition_tags(writer: &mut Writer, partition: &PartitionData, version: i16) {
     let mut tagged = TaggedFields::new();
     if partition.diverging_epoch != EpochEndOffset::default() {
         tagged.add(0, |writer| partition.diverging_epoch.encode(writer, version));
@@ -224,10 +237,11 @@ mod tests {
                 epoch: if version >= 12 { index } else { -1 },
                 end_offset: -1,
             },
-            aborted_transactions: (index == 1).then(|| {
-                let (producer_id, first_offset) = (3, 4);
-                vec![AbortedTransaction { producer_id, first_offset }]
-            }),
+            aborted_transactions: if index == 1 {
+                Some(vec![AbortedTransaction { producer_id: 3, first_offset: 4 }])
+            } else {
+                None
+            },
             records: Some(Bytes::from_static(records)),
             ..PartitionData::default()
         };
@@ -236,6 +250,7 @@ mod tests {
             topic_id: if version < 13 { Uuid::ZERO } else { Uuid(9) },
             partitions,
         };
+
         FetchResponse {
             throttle_time_ms: 1,
             session_id: if version >= 7 { 5 } else { 0 },
@@ -250,34 +265,36 @@ mod tests {
     }
 
     #[test]
-    fn the_chunks_are_the_bytes_of_the_plain_struct_in_every_version() {
+    fn chunks_match_the_generated_encoder_in_every_version() {
         for version in FetchResponse::VERSION_MIN..=FetchResponse::VERSION_MAX {
-            let plain = response(version);
+            let expected = response(version);
             let head = FetchResponseHead {
-                throttle_time_ms: plain.throttle_time_ms,
-                error_code: plain.error_code,
-                session_id: plain.session_id,
+                throttle_time_ms: expected.throttle_time_ms,
+                error_code: expected.error_code,
+                session_id: expected.session_id,
             };
-            let mut writer = FetchResponseWriter::new(11, version, head, plain.responses.len());
-            for topic in &plain.responses {
+
+            let mut writer = FetchResponseWriter::new(11, version, head, expected.responses.len());
+            for topic in &expected.responses {
                 writer.topic(&topic.topic, topic.topic_id, topic.partitions.len());
                 for partition in &topic.partitions {
                     writer.partition(partition, partition.records.clone().map(Chunk::Bytes));
                 }
             }
+
             let mut sent = Vec::new();
-            for chunk in writer.finish(&plain.node_endpoints) {
+            for chunk in writer.finish(&expected.node_endpoints) {
                 let Chunk::Bytes(bytes) = chunk else { unreachable!() };
                 assert!(!bytes.is_empty());
                 sent.extend_from_slice(&bytes);
             }
-            assert_eq!(sent, response_frame(&plain, version, 11), "version {version}");
+            assert_eq!(sent, response_frame(&expected, version, 11), "version {version}");
         }
     }
 
     #[test]
     #[should_panic(expected = "1 announced partitions are missing")]
-    fn a_partition_that_was_announced_and_not_written_is_our_fault() {
+    fn finishing_with_a_missing_partition_panics() {
         let mut writer = FetchResponseWriter::new(1, 4, FetchResponseHead::default(), 1);
         writer.topic("a", Uuid::ZERO, 1);
         drop(writer.finish(&[]));

@@ -3,7 +3,9 @@
 //! [`FetchRequestView::decode`] validates the whole request once, so iterating over the view cannot
 //! fail.
 
-use crate::messages::fetch::{FetchPartition, FetchRequest, ReplicaState};
+use crate::messages::fetch::{
+    FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState,
+};
 use millrace_wire::field::{self, Form};
 use millrace_wire::{Reader, Uuid, WireError};
 
@@ -86,9 +88,10 @@ impl<'a> FetchRequestView<'a> {
         if !(FetchRequest::VERSION_MIN..=FetchRequest::VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("FetchRequest has no such version"));
         }
+
         let form = field::form(version, FetchRequest::FLEXIBLE_FROM);
         let replica_id = if version <= REPLICA_ID_UNTIL { reader.i32()? } else { -1 };
-        let mut it = Self {
+        let mut view = Self {
             replica: ReplicaState { replica_id, ..ReplicaState::default() },
             cluster_id: None,
             max_wait_ms: reader.i32()?,
@@ -106,45 +109,51 @@ impl<'a> FetchRequestView<'a> {
             forgotten: Reader::new(&[]),
         };
         if version >= SESSION_FROM {
-            it.session_id = reader.i32()?;
-            it.session_epoch = reader.i32()?;
+            view.session_id = reader.i32()?;
+            view.session_epoch = reader.i32()?;
         }
-        it.topic_count = field::not_null(field::read_count(reader, form, TOPIC_BYTES_MIN)?)?;
-        it.topics = reader.clone();
-        for _ in 0..it.topic_count {
-            it.partition_count += topic(reader, version)?.partition_count;
+
+        view.topic_count = field::not_null(field::read_count(reader, form, TOPIC_BYTES_MIN)?)?;
+        view.topics = reader.clone();
+        for _ in 0..view.topic_count {
+            view.partition_count += read_topic(reader, version)?.partition_count;
         }
+
         if version >= SESSION_FROM {
             let count = field::read_count(reader, form, TOPIC_BYTES_MIN)?;
-            it.forgotten_topic_count = field::not_null(count)?;
-            it.forgotten = reader.clone();
-            for _ in 0..it.forgotten_topic_count {
-                forgotten(reader, version)?;
+            view.forgotten_topic_count = field::not_null(count)?;
+            view.forgotten = reader.clone();
+            for _ in 0..view.forgotten_topic_count {
+                read_forgotten_topic(reader, version)?;
             }
         }
+
         if version >= RACK_FROM {
-            it.rack_id = field::not_null(field::read_nullable_str(reader, form)?)?;
+            view.rack_id = field::not_null(field::read_nullable_str(reader, form)?)?;
         }
         if form == Form::Compact {
-            it.tagged(reader)?;
+            view.read_tagged_fields(reader)?;
         }
-        Ok(it)
+        Ok(view)
     }
 
     /// The topics in the order of the request.
     pub fn topics(&self) -> impl Iterator<Item = FetchTopicView<'a>> + use<'a> {
-        let (mut reader, version) = (self.topics.clone(), self.version);
+        let mut reader = self.topics.clone();
+        let version = self.version;
         // The request was already validated, so decoding a topic cannot fail.
-        (0..self.topic_count).map_while(move |_| topic(&mut reader, version).ok())
+        (0..self.topic_count).map_while(move |_| read_topic(&mut reader, version).ok())
     }
 
     /// Iterates over the topics to remove from the session, in request order.
     pub fn forgotten_topics(&self) -> impl Iterator<Item = ForgottenTopicView<'a>> + use<'a> {
-        let (mut reader, version) = (self.forgotten.clone(), self.version);
-        (0..self.forgotten_topic_count).map_while(move |_| forgotten(&mut reader, version).ok())
+        let mut reader = self.forgotten.clone();
+        let version = self.version;
+        (0..self.forgotten_topic_count)
+            .map_while(move |_| read_forgotten_topic(&mut reader, version).ok())
     }
 
-    fn tagged(&mut self, reader: &mut Reader<'a>) -> Result<(), WireError> {
+    fn read_tagged_fields(&mut self, reader: &mut Reader<'a>) -> Result<(), WireError> {
         let version = self.version;
         reader.tagged_fields(|tag, reader| {
             if tag == 0 {
@@ -160,8 +169,10 @@ impl<'a> FetchRequestView<'a> {
 impl FetchTopicView<'_> {
     /// The partitions in the order of the request.
     pub fn partitions(&self) -> impl Iterator<Item = FetchPartition> + use<'_> {
-        let (mut reader, version) = (self.partitions.clone(), self.version);
-        (0..self.partition_count).map_while(move |_| partition(&mut reader, version).ok())
+        let mut reader = self.partitions.clone();
+        let version = self.version;
+        (0..self.partition_count)
+            .map_while(move |_| FetchPartition::decode(&mut reader, version).ok())
     }
 }
 
@@ -174,12 +185,14 @@ impl ForgottenTopicView<'_> {
 }
 
 /// Reads a topic and all its partitions.
-fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicView<'a>, WireError> {
+fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicView<'a>, WireError> {
     let form = field::form(version, FetchRequest::FLEXIBLE_FROM);
-    let (name, topic_id) = name_or_id(reader, version)?;
+    let (name, topic_id) = read_name_or_id(reader, version)?;
     let count = field::read_count(reader, form, PARTITION_BYTES_MIN)?;
     let partition_count = field::not_null(count)?;
     let partitions = reader.clone();
+
+    // This is the size of a partition without its tagged fields.
     let fixed_bytes = match version {
         ..=4 => PARTITION_BYTES_MIN,
         5..=8 => 24,
@@ -193,31 +206,32 @@ fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicView<'a>
         } else if reader.rest().get(fixed_bytes) == Some(&0) {
             reader.raw(fixed_bytes + 1)?;
         } else {
-            partition(reader, version)?;
+            FetchPartition::decode(reader, version)?;
         }
     }
-    end(reader, form)?;
+
+    end_struct(reader, form)?;
     Ok(FetchTopicView { name, topic_id, partition_count, version, partitions })
 }
 
-fn partition(reader: &mut Reader<'_>, version: i16) -> Result<FetchPartition, WireError> {
-    FetchPartition::decode(reader, version)
-}
-
-fn forgotten<'a>(
+fn read_forgotten_topic<'a>(
     reader: &mut Reader<'a>,
     version: i16,
 ) -> Result<ForgottenTopicView<'a>, WireError> {
     let form = field::form(version, FetchRequest::FLEXIBLE_FROM);
-    let (name, topic_id) = name_or_id(reader, version)?;
+    let (name, topic_id) = read_name_or_id(reader, version)?;
     let partition_count = field::not_null(field::read_count(reader, form, size_of::<i32>())?)?;
     let partitions = reader.clone();
+
     reader.raw(partition_count * size_of::<i32>())?;
-    end(reader, form)?;
+    end_struct(reader, form)?;
     Ok(ForgottenTopicView { name, topic_id, partition_count, partitions })
 }
 
-fn name_or_id<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(&'a str, Uuid), WireError> {
+fn read_name_or_id<'a>(
+    reader: &mut Reader<'a>,
+    version: i16,
+) -> Result<(&'a str, Uuid), WireError> {
     if version >= TOPIC_ID_FROM {
         return Ok(("", reader.uuid()?));
     }
@@ -227,7 +241,7 @@ fn name_or_id<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(&'a str, Uui
 }
 
 /// Skips the tagged fields at the end of a flexible struct.
-fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
+fn end_struct(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
     match form {
         Form::Classic => Ok(()),
         Form::Compact => reader.skip_tagged_fields(),
@@ -236,9 +250,19 @@ fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
 
 impl FetchRequestView<'_> {
     /// Copies the view into an owned request struct.
-    pub fn to_plain(&self) -> FetchRequest {
-        use crate::messages::fetch::{FetchTopic, ForgottenTopic};
+    pub fn to_request(&self) -> FetchRequest {
         let tagged_replica = self.version > REPLICA_ID_UNTIL;
+        let topics = self.topics().map(|topic| FetchTopic {
+            topic: topic.name.to_owned(),
+            topic_id: topic.topic_id,
+            partitions: topic.partitions().collect(),
+        });
+        let forgotten = self.forgotten_topics().map(|topic| ForgottenTopic {
+            topic: topic.name.to_owned(),
+            topic_id: topic.topic_id,
+            partitions: topic.partitions().collect(),
+        });
+
         FetchRequest {
             cluster_id: self.cluster_id.map(str::to_owned),
             replica_id: if tagged_replica { -1 } else { self.replica.replica_id },
@@ -253,22 +277,8 @@ impl FetchRequestView<'_> {
             isolation_level: self.isolation_level,
             session_id: self.session_id,
             session_epoch: self.session_epoch,
-            topics: self
-                .topics()
-                .map(|topic| FetchTopic {
-                    topic: topic.name.to_owned(),
-                    topic_id: topic.topic_id,
-                    partitions: topic.partitions().collect(),
-                })
-                .collect(),
-            forgotten_topics_data: self
-                .forgotten_topics()
-                .map(|topic| ForgottenTopic {
-                    topic: topic.name.to_owned(),
-                    topic_id: topic.topic_id,
-                    partitions: topic.partitions().collect(),
-                })
-                .collect(),
+            topics: topics.collect(),
+            forgotten_topics_data: forgotten.collect(),
             rack_id: self.rack_id.to_owned(),
         }
     }
@@ -281,24 +291,28 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_view_says_what_the_plain_struct_says_in_every_version() {
+    fn view_matches_the_generated_decoder_in_every_version() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
         let schemas = millrace_codegen::load(&directory).unwrap();
         let schema = &schemas["fetch"];
+
         for version in FetchRequest::VERSION_MIN..=FetchRequest::VERSION_MAX {
             for seed in 0..100 {
                 let sampler = Sampler::new(schema, version, seed);
                 let body = sampler.with_unknown_tags().body(&schema.messages[0]);
-                let plain = FetchRequest::decode(&mut Reader::new(&body), version).unwrap();
+                let expected = FetchRequest::decode(&mut Reader::new(&body), version).unwrap();
+
                 let mut reader = Reader::new(&body);
                 let view = FetchRequestView::decode(&mut reader, version).unwrap();
                 assert_eq!(reader.remaining(), 0);
-                assert_eq!(view.to_plain(), plain, "version {version} seed {seed}");
-                let partitions: usize = plain.topics.iter().map(|t| t.partitions.len()).sum();
+                assert_eq!(view.to_request(), expected, "version {version} seed {seed}");
+                let partitions: usize =
+                    expected.topics.iter().map(|topic| topic.partitions.len()).sum();
                 assert_eq!(view.partition_count, partitions);
+
                 for length in 0..body.len() {
-                    let mut cut = Reader::new(&body[..length]);
-                    assert!(FetchRequestView::decode(&mut cut, version).is_err());
+                    let mut truncated = Reader::new(&body[..length]);
+                    assert!(FetchRequestView::decode(&mut truncated, version).is_err());
                 }
             }
         }

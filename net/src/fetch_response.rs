@@ -8,7 +8,7 @@ use millrace_wire::{Reader, Uuid, WireError};
 
 use crate::ApiKey;
 use crate::header::decode_response_header;
-use crate::messages::fetch::FetchResponse;
+use crate::messages::fetch::{EpochEndOffset, FetchResponse};
 
 /// The first version with topic ids.
 pub const TOPIC_IDS_FROM: i16 = 13;
@@ -49,6 +49,7 @@ pub struct ReplicaData {
 /// The minimum encoded size of a topic entry.
 const TOPIC_BYTES_MIN: usize = 18;
 const PARTITION_BYTES_MIN: usize = 34;
+/// The size of an aborted transaction: two 64-bit numbers and the count of tagged fields.
 const ABORTED_BYTES: usize = 17;
 
 impl ReplicaResponse {
@@ -64,16 +65,16 @@ impl ReplicaResponse {
         let FetchResponse { throttle_time_ms, error_code, session_id, responses, .. } = response;
         let mut partitions = Vec::new();
         for topic in responses {
-            partitions.extend(topic.partitions.into_iter().filter_map(|it| {
-                let diverging = (it.diverging_epoch.epoch, it.diverging_epoch.end_offset);
+            partitions.extend(topic.partitions.into_iter().filter_map(|data| {
+                let EpochEndOffset { epoch, end_offset } = data.diverging_epoch;
                 Some(ReplicaData {
-                    topic_id: id_of(&topic.topic, it.partition_index)?,
-                    index: it.partition_index,
-                    error_code: it.error_code,
-                    high_watermark: it.high_watermark,
-                    log_start_offset: it.log_start_offset,
-                    diverging: (diverging.1 >= 0).then_some(diverging),
-                    records: it.records.unwrap_or_default(),
+                    topic_id: id_of(&topic.topic, data.partition_index)?,
+                    index: data.partition_index,
+                    error_code: data.error_code,
+                    high_watermark: data.high_watermark,
+                    log_start_offset: data.log_start_offset,
+                    diverging: if end_offset >= 0 { Some((epoch, end_offset)) } else { None },
+                    records: data.records.unwrap_or_default(),
                 })
             }));
         }
@@ -89,11 +90,14 @@ impl ReplicaResponse {
         if !(TOPIC_IDS_FROM..=FetchResponse::VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("FetchResponse has no such version"));
         }
+
         let mut reader = Reader::new(frame);
         let reader = &mut reader;
         decode_response_header(reader, ApiKey::Fetch, version)?;
         let throttle_time_ms = reader.i32()?;
-        let (error_code, session_id) = (reader.i16()?, reader.i32()?);
+        let error_code = reader.i16()?;
+        let session_id = reader.i32()?;
+
         let mut response = Self { throttle_time_ms, error_code, session_id, partitions };
         for _ in 0..reader.compact_array_count(TOPIC_BYTES_MIN)?.unwrap_or(0) {
             let topic_id = reader.uuid()?;
@@ -114,13 +118,17 @@ impl ReplicaData {
         let high_watermark = reader.i64()?;
         let _last_stable_offset = reader.i64()?;
         let log_start_offset = reader.i64()?;
+
+        // A follower does not need the aborted transactions.
         for _ in 0..reader.compact_array_count(ABORTED_BYTES)?.unwrap_or(0) {
             reader.raw(ABORTED_BYTES - 1)?;
             reader.skip_tagged_fields()?;
         }
         let _preferred_read_replica = reader.i32()?;
+
         let records = reader.compact_nullable_bytes()?.unwrap_or_default();
         let records = if records.is_empty() { Bytes::new() } else { frame.slice_ref(records) };
+
         let mut diverging = None;
         reader.tagged_fields(|tag, reader| {
             if tag == 0 {
@@ -129,6 +137,7 @@ impl ReplicaData {
             }
             Ok(())
         })?;
+
         Ok(Self {
             topic_id,
             index,
@@ -145,12 +154,10 @@ impl ReplicaData {
 mod tests {
     use super::*;
     use crate::header::response_frame;
-    use crate::messages::fetch::{
-        AbortedTransaction, EpochEndOffset, FetchableTopicResponse, PartitionData,
-    };
+    use crate::messages::fetch::{AbortedTransaction, FetchableTopicResponse, PartitionData};
 
     #[test]
-    fn it_reads_what_the_codec_writes_and_copies_nothing() {
+    fn encoded_response_is_decoded_without_copying_records() {
         let data = |partition_index: i32, records: &'static [u8]| PartitionData {
             partition_index,
             error_code: 6,
@@ -175,23 +182,26 @@ mod tests {
             ],
             ..FetchResponse::default()
         };
+
         for version in TOPIC_IDS_FROM..=FetchResponse::VERSION_MAX {
             let frame = Bytes::from(response_frame(&response, version, 1)).slice(4..);
             let reply = ReplicaResponse::read(&frame, version).expect("it was just written");
+
             assert_eq!((reply.error_code, reply.session_id), (2, 9));
-            let reported: Vec<_> = reply
+            let actual: Vec<_> = reply
                 .partitions
                 .iter()
-                .map(|it| (it.topic_id.0, it.index, it.diverging, &it.records[..]))
+                .map(|data| (data.topic_id.0, data.index, data.diverging, &data.records[..]))
                 .collect();
             let expected = [
                 (7, 0, Some((3, 0)), &b"first"[..]),
                 (7, 1, Some((3, 1)), b""),
                 (8, 5, Some((3, 5)), b"other"),
             ];
-            assert_eq!(reported, expected);
+            assert_eq!(actual, expected);
             let range = frame.as_ptr_range();
             assert!(range.contains(&reply.partitions[0].records.as_ptr()), "it was copied");
+
             for length in 0..frame.len() {
                 assert!(ReplicaResponse::read(&frame.slice(..length), version).is_err());
             }

@@ -160,7 +160,7 @@ mod tests {
     use crate::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 
     #[test]
-    fn api_versions_answers_with_the_oldest_header_in_every_version() {
+    fn api_versions_response_always_has_header_version_0() {
         for version in 0..=4 {
             assert_eq!(response_header_version(ApiKey::ApiVersions, version), 0);
         }
@@ -179,6 +179,7 @@ mod tests {
             ..ApiVersionsRequest::default()
         };
         let frame = request_frame(&request, 3, 7, Some("me"));
+
         let mut reader = Reader::new(&frame);
         assert_eq!(reader.i32(), Ok(i32::try_from(frame.len() - 4).unwrap()));
         let header = RequestHeader::decode(&mut reader).unwrap();
@@ -194,12 +195,12 @@ mod tests {
         let response =
             ApiVersionsResponse { throttle_time_ms: 9, ..ApiVersionsResponse::default() };
         let frame = response_frame(&response, 4, 7);
-        let read = read_response::<ApiVersionsRequest>(&frame[4..], 4);
-        assert_eq!(read, Ok((7, response)));
+        let decoded = read_response::<ApiVersionsRequest>(&frame[4..], 4);
+        assert_eq!(decoded, Ok((7, response)));
     }
 
     #[test]
-    fn a_key_that_was_never_assigned_is_refused() {
+    fn unassigned_api_key_is_rejected() {
         let mut reader = Reader::new(&[0x7f, 0xff, 0, 0, 0, 0, 0, 0, 0xff, 0xff]);
         assert_eq!(RequestHeader::decode(&mut reader), Err(WireError::Invalid("unknown API key")));
     }

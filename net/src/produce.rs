@@ -78,19 +78,22 @@ impl<'a> ProduceRequestView<'a> {
         if !(VERSION_MIN..=VERSION_MAX).contains(&version) {
             return Err(WireError::Invalid("ProduceRequest has no such version"));
         }
+
         let form = field::form(version, FLEXIBLE_FROM);
         let transactional_id = field::read_nullable_str(reader, form)?;
         let acks = reader.i16()?;
         let timeout_ms = reader.i32()?;
+
         let topic_count = field::not_null(field::read_count(reader, form, TOPIC_BYTES_MIN)?)?;
         let topics = reader.clone();
         let mut partition_count = 0;
         for _ in 0..topic_count {
-            let count = topic(reader, version)?.partition_count;
+            let count = read_topic(reader, version)?.partition_count;
             skip_partitions(reader, form, count)?;
             partition_count += count;
         }
-        end(reader, form)?;
+        end_struct(reader, form)?;
+
         Ok(Self {
             transactional_id,
             acks,
@@ -104,12 +107,14 @@ impl<'a> ProduceRequestView<'a> {
 
     /// The topics in the order of the request.
     pub fn topics(&self) -> impl Iterator<Item = ProduceTopicView<'a>> + use<'a> {
-        let (mut reader, version) = (self.topics.clone(), self.version);
+        let mut reader = self.topics.clone();
+        let version = self.version;
         // The request was already validated, so decoding a topic cannot fail.
         (0..self.topic_count).rev().map_while(
             #[inline(always)]
             move |following| {
-                let topic = topic(&mut reader, version).ok()?;
+                let topic = read_topic(&mut reader, version).ok()?;
+                // The last topic's partitions need not be skipped, because nothing follows.
                 if following > 0 {
                     skip_partitions(&mut reader, topic.form, topic.partition_count).ok()?;
                 }
@@ -122,17 +127,21 @@ impl<'a> ProduceRequestView<'a> {
 impl ProduceTopicView<'_> {
     /// The partitions in the order of the request.
     pub fn partitions(&self) -> impl Iterator<Item = ProducePartitionView> + use<'_> {
-        let (mut reader, form) = (self.partitions.clone(), self.form);
+        let mut reader = self.partitions.clone();
+        let form = self.form;
         (0..self.partition_count).map_while(
             #[inline(always)]
-            move |_| partition(&mut reader, form).ok(),
+            move |_| read_partition(&mut reader, form).ok(),
         )
     }
 }
 
 /// Reads a topic up to its first partition.
 #[inline(always)]
-fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<ProduceTopicView<'a>, WireError> {
+fn read_topic<'a>(
+    reader: &mut Reader<'a>,
+    version: i16,
+) -> Result<ProduceTopicView<'a>, WireError> {
     let form = field::form(version, FLEXIBLE_FROM);
     let rest = reader.rest();
     let (name, topic_id) = if version >= TOPIC_ID_FROM {
@@ -141,6 +150,7 @@ fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<ProduceTopicView<'
         let name = field::not_null(field::read_utf8(reader, form)?)?;
         (name, Uuid::ZERO)
     };
+
     let count = field::read_count(reader, form, PARTITION_BYTES_MIN)?;
     let partition_count = field::not_null(count)?;
     let head = &rest[..rest.len() - reader.remaining()];
@@ -151,26 +161,26 @@ fn topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<ProduceTopicView<'
 #[inline(always)]
 fn skip_partitions(reader: &mut Reader<'_>, form: Form, count: usize) -> Result<(), WireError> {
     for _ in 0..count {
-        partition(reader, form)?;
+        read_partition(reader, form)?;
     }
-    end(reader, form)
+    end_struct(reader, form)
 }
 
 #[inline(always)]
-fn partition(reader: &mut Reader<'_>, form: Form) -> Result<ProducePartitionView, WireError> {
+fn read_partition(reader: &mut Reader<'_>, form: Form) -> Result<ProducePartitionView, WireError> {
     let index = reader.i32()?;
     let records = match form {
         Form::Classic => reader.nullable_bytes()?,
         Form::Compact => reader.compact_nullable_bytes()?,
     };
     let records = records.map(|records| reader.position() - records.len()..reader.position());
-    end(reader, form)?;
+    end_struct(reader, form)?;
     Ok(ProducePartitionView { index, records })
 }
 
 /// Skips the tagged fields at the end of a flexible struct.
 #[inline(always)]
-fn end(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
+fn end_struct(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
     match form {
         Form::Classic => Ok(()),
         Form::Compact => reader.skip_tagged_fields(),
@@ -194,6 +204,7 @@ mod tests {
             topic_id: if version < 13 { Uuid::ZERO } else { Uuid(id) },
             partition_data,
         };
+
         ProduceRequest {
             transactional_id: Some("tx".to_owned()),
             acks: -1,
@@ -232,15 +243,17 @@ mod tests {
     }
 
     #[test]
-    fn the_view_says_what_the_plain_struct_says_in_every_version() {
+    fn view_matches_the_encoded_request_in_every_version() {
         for version in VERSION_MIN..=VERSION_MAX {
             let mut writer = Writer::new();
             writer.raw(b"header");
             request(version).encode(&mut writer, version);
             let frame = writer.into_vec();
+
             let mut reader = Reader::new(&frame);
             reader.raw(6).unwrap();
             let view = ProduceRequestView::decode(&mut reader, version).unwrap();
+
             assert_eq!(reader.remaining(), 0);
             assert_eq!((view.topic_count, view.partition_count), (3, 3));
             assert_eq!(copied(&frame, &view), request(version), "version {version}");
@@ -248,11 +261,12 @@ mod tests {
     }
 
     #[test]
-    fn a_request_cut_anywhere_is_refused_whole() {
+    fn truncated_request_is_rejected() {
         for version in VERSION_MIN..=VERSION_MAX {
             let mut writer = Writer::new();
             request(version).encode(&mut writer, version);
             let body = writer.into_vec();
+
             for length in 0..body.len() {
                 let mut reader = Reader::new(&body[..length]);
                 assert!(ProduceRequestView::decode(&mut reader, version).is_err());

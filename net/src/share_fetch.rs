@@ -65,7 +65,8 @@ pub fn response_chunks(
     field::write_nullable_message(&mut writer, Form::Compact, response.error_message.as_deref());
     writer.i32(response.acquisition_lock_timeout_ms);
     writer.compact_array_count(Some(response.responses.len()));
-    // The positions in `writer` at which the records belong.
+
+    // These are the positions in `writer` at which the records belong.
     let mut positions = Vec::with_capacity(records.len());
     for topic in &response.responses {
         writer.uuid(topic.topic_id);
@@ -85,26 +86,36 @@ pub fn response_chunks(
                 partition.acknowledge_error_message.as_deref(),
             );
             partition.current_leader.encode(&mut writer, version);
+
             let acquired = &partition.acquired_records;
-            let chunk = records.get(positions.len()).filter(|_| !acquired.is_empty());
-            writer.compact_array_count(Some(chunk.map_or(0, Chunk::len)));
-            positions.extend(chunk.map(|_| writer.len()));
-            field::write_array(&mut writer, Form::Compact, acquired, |to, it| {
-                it.encode(to, version);
+            if !acquired.is_empty()
+                && let Some(chunk) = records.get(positions.len())
+            {
+                writer.compact_array_count(Some(chunk.len()));
+                positions.push(writer.len());
+            } else {
+                writer.compact_array_count(Some(0));
+            }
+            field::write_array(&mut writer, Form::Compact, acquired, |writer, range| {
+                range.encode(writer, version);
             });
             writer.no_tagged_fields();
         }
         writer.no_tagged_fields();
     }
     let nodes = &response.node_endpoints;
-    field::write_array(&mut writer, Form::Compact, nodes, |to, it| it.encode(to, version));
+    field::write_array(&mut writer, Form::Compact, nodes, |writer, node| {
+        node.encode(writer, version);
+    });
     writer.no_tagged_fields();
 
     let length = writer.len() - LENGTH_BYTES + records.iter().map(Chunk::len).sum::<usize>();
     let length = i32::try_from(length).expect("the size of a response is limited");
     writer.as_mut_slice()[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+
     let fields: Bytes = recycle::share(writer.into_vec());
-    let (mut chunks, mut from) = (recycle::take(), 0);
+    let mut chunks = recycle::take();
+    let mut from = 0;
     for (position, chunk) in positions.into_iter().zip(records) {
         chunks.extend([Chunk::Bytes(fields.slice(from..position)), chunk]);
         from = position;
@@ -115,19 +126,24 @@ pub fn response_chunks(
 
 impl From<ShareAcknowledgeRequest> for ShareFetchRequest {
     fn from(request: ShareAcknowledgeRequest) -> Self {
-        let batch = |it: acknowledge::AcknowledgementBatch| AcknowledgementBatch {
-            first_offset: it.first_offset,
-            last_offset: it.last_offset,
-            acknowledge_types: it.acknowledge_types,
+        let convert_batch = |batch: acknowledge::AcknowledgementBatch| AcknowledgementBatch {
+            first_offset: batch.first_offset,
+            last_offset: batch.last_offset,
+            acknowledge_types: batch.acknowledge_types,
         };
-        let partition = |it: acknowledge::AcknowledgePartition| FetchPartition {
-            partition_index: it.partition_index,
-            acknowledgement_batches: it.acknowledgement_batches.into_iter().map(batch).collect(),
+        let convert_partition = |partition: acknowledge::AcknowledgePartition| FetchPartition {
+            partition_index: partition.partition_index,
+            acknowledgement_batches: partition
+                .acknowledgement_batches
+                .into_iter()
+                .map(convert_batch)
+                .collect(),
         };
-        let topics = request.topics.into_iter().map(|it| FetchTopic {
-            topic_id: it.topic_id,
-            partitions: it.partitions.into_iter().map(partition).collect(),
+        let topics = request.topics.into_iter().map(|topic| FetchTopic {
+            topic_id: topic.topic_id,
+            partitions: topic.partitions.into_iter().map(convert_partition).collect(),
         });
+
         Self {
             group_id: request.group_id,
             member_id: request.member_id,
@@ -143,24 +159,27 @@ impl From<ShareAcknowledgeRequest> for ShareFetchRequest {
 impl From<ShareFetchResponse> for ShareAcknowledgeResponse {
     fn from(response: ShareFetchResponse) -> Self {
         let topics = response.responses.into_iter().map(|topic| {
-            let partitions = topic.partitions.into_iter().map(|it| acknowledge::PartitionData {
-                partition_index: it.partition_index,
-                error_code: it.acknowledge_error_code,
-                error_message: it.acknowledge_error_message,
+            let partitions = topic.partitions.into_iter().map(|data| acknowledge::PartitionData {
+                partition_index: data.partition_index,
+                error_code: data.acknowledge_error_code,
+                error_message: data.acknowledge_error_message,
                 current_leader: acknowledge::LeaderIdAndEpoch {
-                    leader_id: it.current_leader.leader_id,
-                    leader_epoch: it.current_leader.leader_epoch,
+                    leader_id: data.current_leader.leader_id,
+                    leader_epoch: data.current_leader.leader_epoch,
                 },
             });
-            let (topic_id, partitions) = (topic.topic_id, partitions.collect());
+            let topic_id = topic.topic_id;
+            let partitions = partitions.collect();
             acknowledge::ShareAcknowledgeTopicResponse { topic_id, partitions }
         });
-        let nodes = response.node_endpoints.into_iter().map(|it| acknowledge::NodeEndpoint {
-            node_id: it.node_id,
-            host: it.host,
-            port: it.port,
-            rack: it.rack,
+
+        let nodes = response.node_endpoints.into_iter().map(|node| acknowledge::NodeEndpoint {
+            node_id: node.node_id,
+            host: node.host,
+            port: node.port,
+            rack: node.rack,
         });
+
         Self {
             throttle_time_ms: response.throttle_time_ms,
             error_code: response.error_code,

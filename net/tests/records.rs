@@ -16,7 +16,8 @@ use std::path::Path;
 macro_rules! rewrites {
     ($($module:ident $name:ident;)*) => {
         fn rewrite(module: &str, body: &[u8], version: i16) -> Result<Vec<u8>, WireError> {
-            let (mut reader, mut writer) = (Reader::new(body), Writer::new());
+            let mut reader = Reader::new(body);
+            let mut writer = Writer::new();
             match module {
                 $(stringify!($module) => {
                     let record = records::$module::$name::decode(&mut reader, version)?;
@@ -66,7 +67,7 @@ fn schemas() -> BTreeMap<String, Schema> {
 }
 
 #[test]
-fn every_record_is_read_whole_and_written_alike() {
+fn every_record_round_trips() {
     for (module, schema) in schemas() {
         for version in schema.versions.min..=schema.versions.max {
             for seed in 0..40 {
@@ -83,7 +84,7 @@ fn every_record_is_read_whole_and_written_alike() {
 
 #[test]
 fn a_committed_offset_has_kafkas_layout() {
-    // Offset 5, epoch 1, metadata "m", committed at 9, in version 3: by hand from the format.
+    // The expected bytes are derived from the format, not from the encoder.
     let value = records::offset_commit_value::OffsetCommitValue {
         offset: 5,
         leader_epoch: 1,
@@ -91,6 +92,7 @@ fn a_committed_offset_has_kafkas_layout() {
         commit_timestamp: 9,
         ..records::offset_commit_value::OffsetCommitValue::default()
     };
+
     let mut writer = Writer::new();
     value.encode(&mut writer, 3);
     let expected: [u8; 23] =

@@ -33,8 +33,11 @@ pub struct Versions {
 impl Versions {
     /// Returns the newest version of `R`, up to `limit`, that both sides support.
     pub fn of<R: Request>(&self, limit: i16) -> Result<i16, Error> {
-        let (address, name) = (&self.address, R::KEY.name());
-        let (own_min, own_max) = (R::VERSION_MIN, R::VERSION_MAX.min(limit));
+        let address = &self.address;
+        let name = R::KEY.name();
+        let own_min = R::VERSION_MIN;
+        let own_max = R::VERSION_MAX.min(limit);
+
         let message = match self.ranges.get(&R::KEY.code()).copied() {
             Some((min, max)) if max.min(own_max) >= min.max(own_min) => return Ok(max.min(own_max)),
             Some((min, max)) => format!(
@@ -74,14 +77,15 @@ impl Client {
         client_id: &'static str,
     ) -> Result<Self, Error> {
         let kind = ErrorKind::Connect(io::ErrorKind::InvalidInput);
-        let mut last = Error::new(kind, "no broker address was given".to_owned());
+        let mut last_error = Error::new(kind, "no broker address was given".to_owned());
         for address in addresses {
             match Self::connect(address, security, client_id) {
                 Ok(client) => return Ok(client),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+
+        Err(last_error)
     }
 
     /// Like [`Self::connect_any`], but retries a refused connection for a few seconds, because the
@@ -93,6 +97,7 @@ impl Client {
     ) -> Result<Self, Error> {
         let refused = ErrorKind::Connect(io::ErrorKind::ConnectionRefused);
         let started = Instant::now();
+
         loop {
             match Self::connect_any(addresses, security, client_id) {
                 Err(error) if error.kind == refused && started.elapsed() < STARTUP_TIMEOUT => {
@@ -107,12 +112,14 @@ impl Client {
     pub fn new(mut connection: Connection, security: &Security) -> Result<Self, Error> {
         connection.finish_handshake()?;
         let versions = negotiate(&mut connection)?;
+
         if let Some(credentials) = &security.credentials {
             let version = versions.of::<SaslAuthenticateRequest>(i16::MAX)?;
             let response = connection.authenticate(credentials, version)?;
             let subject = format!("user {} at {}", credentials.user, connection.address());
             Error::check(subject, response.error_code, response.error_message.as_deref())?;
         }
+
         Ok(Self { connection, versions, is_lost: false })
     }
 
@@ -205,6 +212,7 @@ impl Client {
         if response.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
             return Err(Error::broker(self.address(), response.error_code, None));
         }
+
         let topic = response.topics.into_iter().next();
         Ok(topic.and_then(|topic| topic.partitions.into_iter().next()))
     }
@@ -223,6 +231,7 @@ fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
     };
     let sent = connection.send(&request, 3)?;
     let frame = connection.read_frame()?;
+
     // A broker that does not support the version responds in version 0. The error code has the same
     // position in every version (KIP-511).
     let response = if frame.get(4..6) == Some(&ErrorCode::UnsupportedVersion.code().to_be_bytes()) {
@@ -231,7 +240,9 @@ fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
         connection.decode::<ApiVersionsRequest>(&frame, sent)?
     };
     Error::check(connection.address(), response.error_code, None)?;
-    let ranges = response.api_keys.iter().map(|it| (it.api_key, (it.min_version, it.max_version)));
+
+    let ranges =
+        response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
     Ok(Versions { address: connection.address().to_owned(), ranges: ranges.collect() })
 }
 
@@ -253,6 +264,7 @@ mod tests {
     fn connect(responses: Vec<(i32, &'static [u8])>) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
+
         std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().unwrap();
             for (id, body) in responses {
@@ -263,12 +275,14 @@ mod tests {
                 socket.write_all(&[&length, &id.to_be_bytes(), body].concat()).unwrap();
             }
         });
+
         Client::connect(&address, &Security::default(), "test").unwrap()
     }
 
     #[test]
     fn negotiation_falls_back_to_version_0() {
         let mut client = connect(vec![(1, UNSUPPORTED), (2, ONLY_V0)]);
+
         assert_eq!(client.versions().of::<ApiVersionsRequest>(i16::MAX).unwrap(), 0);
         let error = client.call(&MetadataRequest::default()).unwrap_err();
         assert_eq!(error.kind, ErrorKind::Unsupported);

@@ -152,6 +152,7 @@ impl Connection {
         if length > RESPONSE_BYTES_MAX {
             return Err(self.protocol_error("the reply is not a Kafka response"));
         }
+
         let mut frame = Vec::with_capacity(length.min(PREALLOCATED_BYTES_MAX) as usize);
         match (&mut self.stream).take(length.into()).read_to_end(&mut frame) {
             Ok(bytes) if bytes == length as usize => Ok(frame),
@@ -166,12 +167,13 @@ impl Connection {
         sent: Sent,
     ) -> Result<R::Response, Error> {
         let Sent { correlation_id: expected, version } = sent;
-        let (found, response) = read_response::<R>(frame, version).map_err(|error| {
+        let (actual, response) = read_response::<R>(frame, version).map_err(|error| {
             let name = R::KEY.name();
             self.protocol_error(&format!("cannot decode the {name} v{version} response: {error}"))
         })?;
-        if found != expected {
-            let detail = format!("the response has correlation id {found}, expected {expected}");
+
+        if actual != expected {
+            let detail = format!("the response has correlation id {actual}, expected {expected}");
             return Err(self.protocol_error(&detail));
         }
         Ok(response)
@@ -187,14 +189,16 @@ impl Connection {
         let Credentials { mechanism, user, password } = credentials;
         let name = mechanism.name();
         let handshake = self.call(&SaslHandshakeRequest { mechanism: name.to_owned() }, 1)?;
-        let is_disabled = handshake.error_code == ErrorCode::UnsupportedSaslMechanism.code();
-        let advice = is_disabled.then(|| {
+        if handshake.error_code == ErrorCode::UnsupportedSaslMechanism.code() {
             let enabled = handshake.mechanisms.join(", ");
-            format!("{name} is not enabled; set sasl.mechanism to one of: {enabled}")
-        });
-        Error::check(&self.address, handshake.error_code, advice.as_deref())?;
+            let advice = format!("{name} is not enabled; set sasl.mechanism to one of: {enabled}");
+            return Err(Error::broker(&self.address, handshake.error_code, Some(&advice)));
+        }
+        Error::check(&self.address, handshake.error_code, None)?;
+
         let nonce = random_text(NONCE_LENGTH).map_err(|error| self.io_error(&error))?;
         let (mut message, mut login) = Login::begin(*mechanism, user, password.clone(), &nonce);
+
         loop {
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
             let response = self.call(&request, version)?;
@@ -215,7 +219,9 @@ impl Connection {
 
     pub(crate) fn io_error(&self, error: &io::Error) -> Error {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
-        let (address, kind) = (&self.address, error.kind());
+        let address = &self.address;
+        let kind = error.kind();
+
         if matches!(kind, UnexpectedEof | ConnectionReset | BrokenPipe) {
             return Error::new(ErrorKind::Closed(kind), format!("{address} closed the connection"));
         }

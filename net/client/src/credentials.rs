@@ -2,6 +2,7 @@
 
 use millrace_sasl::{Mechanism, Secret, jaas};
 
+use crate::config_error::ConfigError;
 use crate::properties::Properties;
 
 /// The mechanism and the secret with which a client authenticates.
@@ -17,26 +18,22 @@ pub struct Credentials {
 
 impl Credentials {
     /// Reads the credentials. An error never contains the password.
-    pub(crate) fn read(properties: &Properties) -> Result<Self, String> {
+    pub(crate) fn read(properties: &Properties) -> Result<Self, ConfigError> {
         let text = |name: &str| properties.text(name);
         let name = text("sasl.mechanism").or_else(|| text("sasl.mechanisms")).unwrap_or("GSSAPI");
-        let mechanism = Mechanism::from_name(&name.to_ascii_uppercase()).ok_or_else(|| {
-            let known = Mechanism::ALL.map(Mechanism::name).join(", ");
-            format!("sasl.mechanism must be one of {known}, not '{name}'")
-        })?;
+        let mechanism = Mechanism::from_name(&name.to_ascii_uppercase())
+            .ok_or_else(|| ConfigError::UnknownMechanism(name.to_owned()))?;
+
         let entries = text("sasl.jaas.config").map(jaas::parse).transpose();
-        let entries = entries.map_err(|error| format!("sasl.jaas.config: {error}"))?;
+        let entries = entries.map_err(ConfigError::Jaas)?;
         let option = |name: &str| entries.iter().flatten().find_map(|entry| entry.option(name));
+
         let user = text("sasl.username").or_else(|| option("username").map(Secret::reveal));
         let password = properties.password("sasl.password").map(Secret::new);
         let password = password.or_else(|| option("password").cloned());
         match (user, password) {
             (Some(user), Some(password)) => Ok(Self { mechanism, user: user.to_owned(), password }),
-            _ => {
-                Err("SASL needs a user and a password: set sasl.jaas.config=... username=\"NAME\" \
-                      password=\"PASSWORD\";"
-                    .to_owned())
-            }
+            _ => Err(ConfigError::MissingCredentials),
         }
     }
 }
@@ -45,22 +42,24 @@ impl Credentials {
 mod tests {
     use super::*;
 
-    fn read(properties: &[(&str, &str)]) -> Result<Credentials, String> {
+    fn read(properties: &[(&str, &str)]) -> Result<Credentials, ConfigError> {
         Credentials::read(&Properties::of(properties))
     }
 
     #[test]
-    fn settings_are_those_of_kafkas_clients_and_of_librdkafka() {
+    fn java_and_librdkafka_properties_give_the_same_credentials() {
         let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
         let jaas = format!("{module} required username=\"a\" password=\"b;c\";");
         let java = read(&[("sasl.mechanism", "SCRAM-SHA-512"), ("sasl.jaas.config", &jaas)]);
-        let other = read(&[
+        let librdkafka = read(&[
             ("sasl.mechanisms", "SCRAM-SHA-512"),
             ("sasl.username", "a"),
             ("sasl.password", "b;c"),
         ]);
-        assert_eq!(java.clone().unwrap().password.reveal(), "b;c");
-        assert_eq!(java, other);
+
+        let java = java.unwrap();
+        assert_eq!(java.password.reveal(), "b;c");
+        assert_eq!(java, librdkafka.unwrap());
     }
 
     #[test]
@@ -70,8 +69,8 @@ mod tests {
             (&[("sasl.mechanism", "PLAIN"), ("sasl.username", "a")], "needs a user and a password"),
             (&[("sasl.mechanism", "PLAIN"), ("sasl.jaas.config", "x y=\"hunter2\"")], "required"),
         ] {
-            let refused = read(properties).unwrap_err();
-            assert!(refused.contains(part) && !refused.contains("hunter2"), "{refused}");
+            let message = read(properties).unwrap_err().to_string();
+            assert!(message.contains(part) && !message.contains("hunter2"), "{message}");
         }
     }
 }

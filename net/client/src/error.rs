@@ -67,5 +67,6 @@ impl std::error::Error for Error {}
 
 /// Returns the name of a Kafka error code, or its number if the code is unknown.
 pub fn error_name(code: i16) -> String {
-    ErrorCode::from_code(code).map_or_else(|| format!("error {code}"), |it| it.name().to_owned())
+    ErrorCode::from_code(code)
+        .map_or_else(|| format!("error {code}"), |code| code.name().to_owned())
 }

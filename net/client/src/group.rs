@@ -68,6 +68,7 @@ impl GroupMember {
         self.generation
     }
 
+    /// Turns an error code into an error, and forgets a member id that the coordinator has dropped.
     fn check(&mut self, code: i16) -> Result<(), Error> {
         if code == ErrorCode::UnknownMemberId.code() {
             self.id.clear();
@@ -82,18 +83,8 @@ impl GroupMember {
         coordinator: &mut Client,
         topics: &PartitionCounts,
     ) -> Result<Named, Error> {
-        let mut metadata = Writer::new();
-        // Version 0 has no list of owned partitions, and crashes a librdkafka consumer that leads a cooperative group.
-        metadata.i16(3);
-        metadata.array_count(Some(topics.len()));
-        for topic in topics.keys() {
-            metadata.nullable_string(Some(topic));
-        }
-        metadata.nullable_bytes(None); // user_data
-        metadata.array_count(Some(0)); // owned_partitions
-        metadata.i32(-1); // generation_id
-        metadata.nullable_string(None); // rack_id
-        let metadata = Bytes::from(metadata.into_vec());
+        let metadata = encode_subscription(topics);
+
         let protocol = |name: &str| JoinGroupRequestProtocol {
             name: name.to_owned(),
             metadata: metadata.clone(),
@@ -107,11 +98,13 @@ impl GroupMember {
             protocols: assignor::NAMES.map(protocol).to_vec(),
             ..Default::default()
         };
+
         let joined = coordinator.call_up_to(&request, 7)?;
         if !joined.member_id.is_empty() {
             self.id.clone_from(&joined.member_id);
         }
         self.check(joined.error_code)?;
+
         let request = SyncGroupRequest {
             assignments: self.assign(coordinator, &joined, topics)?,
             group_id: request.group_id,
@@ -121,8 +114,10 @@ impl GroupMember {
             protocol_type: Some(request.protocol_type),
             protocol_name: joined.protocol_name,
         };
+
         let synced = coordinator.call_up_to(&request, 5)?;
         self.check(synced.error_code)?;
+
         self.generation = joined.generation_id;
         assigned_partitions(&synced.assignment).ok_or_else(|| {
             Error::new(
@@ -137,7 +132,7 @@ impl GroupMember {
         &mut self,
         client: &mut Client,
         joined: &JoinGroupResponse,
-        known: &PartitionCounts,
+        minimum_counts: &PartitionCounts,
     ) -> Result<Vec<SyncGroupRequestAssignment>, Error> {
         // Some clients declare a version whose later fields they do not write.
         let parse = |bytes: &[u8]| {
@@ -146,13 +141,18 @@ impl GroupMember {
                 ..Subscription::default()
             })
         };
-        let members: BTreeMap<_, _> =
-            joined.members.iter().map(|it| (it.member_id.as_str(), parse(&it.metadata))).collect();
+        let members: BTreeMap<_, _> = joined
+            .members
+            .iter()
+            .map(|member| (member.member_id.as_str(), parse(&member.metadata)))
+            .collect();
+
         self.assigned_counts =
-            partition_counts(client, members.values().flat_map(|it| &it.topics).collect())?;
+            partition_counts(client, members.values().flat_map(|member| &member.topics).collect())?;
         for (topic, count) in &mut self.assigned_counts {
-            *count = known.get(topic).copied().unwrap_or(0).max(*count);
+            *count = minimum_counts.get(topic).copied().unwrap_or(0).max(*count);
         }
+
         let name = joined.protocol_name.as_deref().unwrap_or_default();
         let assigned = assignor::assign(name, &members, &self.assigned_counts);
         let encoded = assigned.iter().map(|(id, topics)| SyncGroupRequestAssignment {
@@ -194,13 +194,19 @@ impl GroupMember {
             require_stable: true,
             ..Default::default()
         };
+
         let response = coordinator.call_up_to(&request, 7)?;
         self.check(response.error_code)?;
+
         let mut offsets = Offsets::new();
         for topic in response.topics {
-            topic.partitions.iter().try_for_each(|it| self.check(it.error_code))?;
-            let found = topic.partitions.iter().map(|it| (it.partition_index, it.committed_offset));
-            offsets.entry(topic.name).or_default().extend(found.filter(|it| it.1 >= 0));
+            let topic_offsets = offsets.entry(topic.name).or_default();
+            for partition in topic.partitions {
+                self.check(partition.error_code)?;
+                if partition.committed_offset >= 0 {
+                    topic_offsets.insert(partition.partition_index, partition.committed_offset);
+                }
+            }
         }
         Ok(offsets)
     }
@@ -218,6 +224,7 @@ impl GroupMember {
             partitions: partitions.iter().map(partition).collect(),
             ..Default::default()
         });
+
         let request = OffsetCommitRequest {
             group_id: self.group.clone(),
             generation_id_or_member_epoch: self.generation,
@@ -225,25 +232,47 @@ impl GroupMember {
             topics: topics.collect(),
             ..Default::default()
         };
+
         let response = coordinator.call_up_to(&request, 9)?;
         response
             .topics
             .iter()
             .flat_map(|topic| &topic.partitions)
-            .try_for_each(|it| self.check(it.error_code))
+            .try_for_each(|partition| self.check(partition.error_code))
     }
 
     /// Leaves the group, so that the others need not wait for the session to expire.
     pub fn leave(&mut self, coordinator: &mut Client) -> Result<(), Error> {
-        let (group_id, member_id) = (self.group.clone(), self.id.clone());
+        let group_id = self.group.clone();
+        let member_id = self.id.clone();
         let request = LeaveGroupRequest { group_id, member_id, members: Vec::new() };
         self.check(coordinator.call_up_to(&request, 2)?.error_code)?;
+
         self.id.clear();
         Ok(())
     }
 }
 
-/// A topic that does not exist has no partitions.
+/// Encodes the consumer protocol's subscription to `topics`.
+fn encode_subscription(topics: &PartitionCounts) -> Bytes {
+    // Version 0 has no list of owned partitions, and crashes a librdkafka consumer that leads a
+    // cooperative group.
+    const VERSION: i16 = 3;
+
+    let mut writer = Writer::new();
+    writer.i16(VERSION);
+    writer.array_count(Some(topics.len()));
+    for topic in topics.keys() {
+        writer.nullable_string(Some(topic));
+    }
+    writer.nullable_bytes(None); // user_data
+    writer.array_count(Some(0)); // owned_partitions
+    writer.i32(-1); // generation_id
+    writer.nullable_string(None); // rack_id
+    writer.into_vec().into()
+}
+
+/// Fetches the partition count of each topic, which is 0 for a topic that does not exist.
 fn partition_counts(
     client: &mut Client,
     topics: BTreeSet<&String>,
@@ -252,11 +281,13 @@ fn partition_counts(
     if topics.is_empty() {
         return Ok(counts);
     }
+
     let topic =
         |name: &String| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
     let topics = Some(topics.into_iter().map(topic).collect());
     let request =
         MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
+
     for topic in client.call(&request)?.topics {
         let name = topic.name.unwrap_or_default();
         // Assigning none of its partitions would silently stop the members that may read the topic.

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod config_error;
 mod connection;
 mod credentials;
 mod error;

@@ -3,7 +3,7 @@
 /// Returns the partition of `key` in a topic with `count` partitions.
 pub fn partition_of(key: &[u8], count: usize) -> usize {
     let positive = murmur2(key) & 0x7fff_ffff;
-    usize::try_from(positive).unwrap_or(0) % count.max(1)
+    positive as usize % count.max(1)
 }
 
 const MULTIPLIER: u32 = 0x5bd1_e995;
@@ -16,10 +16,10 @@ fn murmur2(bytes: &[u8]) -> u32 {
     // The hash begins with the length modulo 2^32.
     let length = u32::try_from(bytes.len() & 0xffff_ffff).unwrap_or(0);
     let mut hash = SEED ^ length;
-    let words = bytes.chunks_exact(4);
-    let rest = words.remainder();
+
+    let (words, rest) = bytes.as_chunks::<4>();
     for word in words {
-        let mut k = u32::from_le_bytes([word[0], word[1], word[2], word[3]]);
+        let mut k = u32::from_le_bytes(*word);
         k = k.wrapping_mul(MULTIPLIER);
         k ^= k >> SHIFT;
         k = k.wrapping_mul(MULTIPLIER);
@@ -31,6 +31,7 @@ fn murmur2(bytes: &[u8]) -> u32 {
         }
         hash = hash.wrapping_mul(MULTIPLIER);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(MULTIPLIER);
     hash ^ (hash >> 15)
@@ -43,12 +44,12 @@ mod tests {
     #[test]
     fn keys_hash_as_in_kafkas_java_client() {
         // The values were printed by org.apache.kafka.common.utils.Utils.murmur2 of Kafka 4.3.1.
-        for (key, hash) in KNOWN {
+        for (key, hash) in JAVA_HASHES {
             assert_eq!(i32::from_ne_bytes(murmur2(key).to_ne_bytes()), *hash, "{key:?}");
         }
     }
 
-    const KNOWN: &[(&[u8], i32)] = &[
+    const JAVA_HASHES: &[(&[u8], i32)] = &[
         (b"21", -973_932_308),
         (b"foobar", -790_332_482),
         (b"a-little-bit-long-string", -985_981_536),

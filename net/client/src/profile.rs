@@ -9,7 +9,8 @@ pub const SUFFIX: &str = ".properties";
 
 /// Returns the directory of the profiles, or `None` if neither `XDG_CONFIG_HOME` nor `HOME` is set.
 pub fn directory() -> Option<PathBuf> {
-    let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    let variable =
+        |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let configured = variable("XDG_CONFIG_HOME").filter(|path| path.is_absolute());
     let base = configured.or_else(|| Some(variable("HOME")?.join(".config")))?;
     Some(base.join("millrace/profiles"))
@@ -17,7 +18,7 @@ pub fn directory() -> Option<PathBuf> {
 
 /// Returns the file name of a profile, or `None` if `name` is not a valid profile name.
 pub fn file_name(name: &str) -> Option<String> {
-    let is_legal = |it: char| it.is_alphanumeric() || "._-".contains(it);
+    let is_legal = |character: char| character.is_alphanumeric() || "._-".contains(character);
     let is_valid = name.starts_with(char::is_alphanumeric) && name.chars().all(is_legal);
     is_valid.then(|| format!("{name}{SUFFIX}"))
 }

@@ -10,6 +10,8 @@ use std::path::Path;
 use millrace_properties::decode::decode;
 use millrace_text::nearest;
 
+use crate::config_error::{ConfigError, FileError};
+
 /// The properties that this crate or one of its users reads.
 const SUPPORTED: [&str; 21] = [
     "isolation.level",
@@ -50,34 +52,46 @@ pub struct Properties(BTreeMap<String, Property>);
 impl Properties {
     /// Reads `file`, then applies the properties in `given` over it.
     pub fn read(file: Option<&Path>, given: &[(String, String)]) -> Result<Self, String> {
-        let mut all = Self::default();
+        let mut properties = Self::default();
         if let Some(path) = file {
-            let name = path.display();
-            let refused = |why: String| format!("{name}: {why}");
-            let bytes = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-            let text = decode(&bytes).map_err(|why| refused(why.to_owned()))?;
-            let lines = millrace_properties::parse(&text)
-                .map_err(|bad| refused(format!("line {}: \\u needs four hex digits", bad.line)))?;
-            for it in lines {
-                all.set(it.key, it.value, format!("line {} of {name}", it.line));
-            }
+            properties
+                .read_file(path)
+                .map_err(|error| ConfigError::PropertiesFile { path: path.to_owned(), error })?;
         }
+
         for (name, value) in given {
-            all.set(name.clone(), value.clone(), "--property".to_owned());
+            properties.set(name.clone(), value.clone(), "--property".to_owned());
         }
-        all.read_secrets()?;
-        Ok(all)
+
+        properties.read_secrets()?;
+        Ok(properties)
+    }
+
+    fn read_file(&mut self, path: &Path) -> Result<(), FileError> {
+        let properties = millrace_properties::parse(&read_text(path)?)
+            .map_err(|error| FileError::BadEscape { line: error.line })?;
+        for property in properties {
+            let origin = format!("line {} of {}", property.line, path.display());
+            self.set(property.key, property.value, origin);
+        }
+        Ok(())
     }
 
     /// Replaces each `NAME.file` by `NAME` with that file's text, unless `NAME` is set.
-    fn read_secrets(&mut self) -> Result<(), String> {
+    fn read_secrets(&mut self) -> Result<(), ConfigError> {
         for name in ["sasl.password", "ssl.keystore.certificate.chain", "ssl.keystore.key"] {
-            let file = self.0.remove(&format!("{name}.file"));
-            let Some(file) = file.filter(|_| !self.0.contains_key(name)) else { continue };
+            let Some(file) = self.0.remove(&format!("{name}.file")) else { continue };
+            if self.0.contains_key(name) {
+                continue;
+            }
+
             let path = file.value.trim();
-            let refused = |why: &str| format!("{name}.file ({}): {path}: {why}", file.origin);
-            let bytes = std::fs::read(path).map_err(|error| refused(&error.to_string()))?;
-            let text = decode(&bytes).map_err(refused)?;
+            let text = read_text(Path::new(path)).map_err(|error| ConfigError::SecretFile {
+                property: name,
+                origin: file.origin.clone(),
+                path: path.to_owned(),
+                error,
+            })?;
             self.set(name.to_owned(), text.trim_end_matches(['\r', '\n']).to_owned(), file.origin);
         }
         Ok(())
@@ -85,11 +99,11 @@ impl Properties {
 
     /// Returns properties as if each were given by `--property`.
     pub fn of(given: &[(&str, &str)]) -> Self {
-        let mut all = Self::default();
+        let mut properties = Self::default();
         for (name, value) in given {
-            all.set((*name).to_owned(), (*value).to_owned(), "--property".to_owned());
+            properties.set((*name).to_owned(), (*value).to_owned(), "--property".to_owned());
         }
-        all
+        properties
     }
 
     /// Returns all names and values, without marking them as used.
@@ -106,6 +120,7 @@ impl Properties {
         if other.0.contains_key("sasl.mechanisms") {
             self.0.remove("sasl.mechanism");
         }
+
         self.0.extend(other.0);
     }
 
@@ -147,7 +162,9 @@ impl Properties {
     /// the option or property to use instead.
     pub fn unsupported(&self, replaced: &[(&str, &str)]) -> Vec<String> {
         let others = self.0.iter().filter(|(name, _)| !SUPPORTED.contains(&name.as_str()));
-        others.map(|(name, property)| unsupported(name, &property.origin, replaced)).collect()
+        others
+            .map(|(name, property)| unsupported_warning(name, &property.origin, replaced))
+            .collect()
     }
 
     /// Returns a warning for each supported property that has not been looked up.
@@ -155,31 +172,38 @@ impl Properties {
         let protocol = self.text("security.protocol").map(str::to_ascii_uppercase);
         let protocol = protocol.as_deref().unwrap_or("not set");
         let warning = |(name, property): (&String, &Property)| {
-            let why = if name.starts_with("sasl.") && !protocol.starts_with("SASL_") {
+            let reason = if name.starts_with("sasl.") && !protocol.starts_with("SASL_") {
                 format!("security.protocol is {protocol}; SASL needs SASL_SSL or SASL_PLAINTEXT")
             } else if name.starts_with("ssl.") && !protocol.ends_with("SSL") {
                 format!("security.protocol is {protocol}, so the connection is not encrypted")
             } else {
                 "it has no effect on this command with the other settings given".to_owned()
             };
-            format!("{name} ({}) is ignored: {why}", property.origin)
+            format!("{name} ({}) is ignored: {reason}", property.origin)
         };
+
         let unused = self.0.iter().filter(|(_, property)| !property.is_used.get());
         unused.filter(|(name, _)| SUPPORTED.contains(&name.as_str())).map(warning).collect()
     }
 }
 
-fn unsupported(name: &str, origin: &str, replaced: &[(&str, &str)]) -> String {
+fn read_text(path: &Path) -> Result<String, FileError> {
+    decode(&std::fs::read(path)?).map_err(FileError::Encoding)
+}
+
+fn unsupported_warning(name: &str, origin: &str, replaced: &[(&str, &str)]) -> String {
     if let Some((_, replacement)) = replaced.iter().find(|(other, _)| *other == name) {
         return format!("{name} ({origin}) is ignored: use {replacement} instead");
     }
-    let known = SUPPORTED.into_iter().chain(replaced.iter().map(|(name, _)| *name));
+
+    let candidates = SUPPORTED.into_iter().chain(replaced.iter().map(|(name, _)| *name));
     let normalized = name.to_ascii_lowercase().replace(['_', '-'], ".");
-    if let Some(meant) = nearest(&normalized, known) {
-        return format!("{name} ({origin}) is unknown and ignored; did you mean {meant}?");
+    if let Some(suggestion) = nearest(&normalized, candidates) {
+        return format!("{name} ({origin}) is unknown and ignored; did you mean {suggestion}?");
     }
+
     // A line of a PEM key that lacks the continuation backslash is parsed as a name.
-    if !name.contains('.') && name.contains(|it: char| it.is_ascii_uppercase()) {
+    if !name.contains('.') && name.contains(|character: char| character.is_ascii_uppercase()) {
         return format!("{origin} is not a property and is ignored; is a \\ missing before it?");
     }
     format!("{name} ({origin}) is ignored: this client does not support it")
@@ -213,7 +237,9 @@ mod tests {
             ("sasl.username", "a"),
             ("ssl.truststore.location", "/t"),
         ]);
+
         properties.text("sasl.username");
+
         let [warning] = &properties.unused()[..] else { panic!("one warning") };
         assert!(
             warning.starts_with("ssl.truststore.location") && warning.contains("not encrypted")

@@ -21,7 +21,8 @@ mod tests {
 
     #[test]
     fn no_two_texts_are_the_same() {
-        let (one, other) = (random_text(26).unwrap(), random_text(26).unwrap());
+        let one = random_text(26).unwrap();
+        let other = random_text(26).unwrap();
         assert_eq!(one.len(), 26);
         assert_ne!(one, other);
     }

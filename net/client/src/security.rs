@@ -8,6 +8,7 @@ use millrace_replication::config_key::split_list;
 use millrace_tls::keystore::{KeyMaterial, Passwords, read_key, read_trusted};
 use millrace_tls::{ClientConnection, Clock, Connector, HostCheck, Settings, StreamOwned};
 
+use crate::config_error::ConfigError;
 use crate::credentials::Credentials;
 use crate::properties::Properties;
 
@@ -43,15 +44,17 @@ impl Security {
         clock: &Clock,
     ) -> Result<Self, String> {
         let name = properties.text("security.protocol").unwrap_or("PLAINTEXT");
-        let protocol = SecurityProtocol::from_name(name).ok_or_else(|| {
-            format!(
-                "security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, not '{name}'"
-            )
-        })?;
-        Ok(Self {
-            tls: protocol.has_tls().then(|| connector(properties, load, clock)).transpose()?,
-            credentials: protocol.has_sasl().then(|| Credentials::read(properties)).transpose()?,
-        })
+        let protocol = SecurityProtocol::from_name(name)
+            .ok_or_else(|| ConfigError::UnknownProtocol(name.to_owned()))?;
+
+        let mut security = Self::default();
+        if protocol.has_tls() {
+            security.tls = Some(connector(properties, load, clock)?);
+        }
+        if protocol.has_sasl() {
+            security.credentials = Some(Credentials::read(properties)?);
+        }
+        Ok(security)
     }
 
     /// Wraps a socket that is connected to `host`. With TLS, this sends the first handshake message.
@@ -63,60 +66,78 @@ impl Security {
     }
 }
 
-/// Returns the contents of a store: the file that `location` names, or the PEM text in the properties `texts`.
-fn store(
+/// Returns the contents of a store: the file that the property `location` names, or else the text
+/// of `pem_properties`.
+fn load_store(
     properties: &Properties,
     load: Load<'_>,
-    location: &str,
-    texts: &[&str],
-) -> Result<Option<Vec<u8>>, String> {
+    location: &'static str,
+    pem_properties: &[&str],
+) -> Result<Option<Vec<u8>>, ConfigError> {
     if let Some(path) = properties.text(location) {
-        return load(path).map(Some).map_err(|error| format!("{location}: {path}: {error}"));
+        return load(path).map(Some).map_err(|error| ConfigError::UnreadableStore {
+            property: location,
+            path: path.to_owned(),
+            error,
+        });
     }
-    let texts: Vec<&str> = texts.iter().filter_map(|name| properties.text(name)).collect();
-    Ok((!texts.is_empty()).then(|| texts.join("\n").into_bytes()))
+
+    let texts: Vec<&str> = pem_properties.iter().filter_map(|name| properties.text(name)).collect();
+    if texts.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(texts.join("\n").into_bytes()))
 }
 
-fn connector(properties: &Properties, load: Load<'_>, clock: &Clock) -> Result<Connector, String> {
+/// Returns the client's certificate chain and key, if it has a keystore.
+fn client_key(properties: &Properties, load: Load<'_>) -> Result<Option<KeyMaterial>, ConfigError> {
+    let pem_properties = ["ssl.keystore.certificate.chain", "ssl.keystore.key"];
+    let Some(keystore) = load_store(properties, load, "ssl.keystore.location", &pem_properties)?
+    else {
+        return Ok(None);
+    };
+
+    let passwords = Passwords {
+        store: properties.password("ssl.keystore.password"),
+        key: properties.password("ssl.key.password"),
+    };
+    read_key(&keystore, passwords).map(Some).map_err(ConfigError::Keystore)
+}
+
+/// Builds the TLS configuration from the `ssl.*` properties.
+fn connector(
+    properties: &Properties,
+    load: Load<'_>,
+    clock: &Clock,
+) -> Result<Connector, ConfigError> {
     // The contents of a store determine its type, so these two need no warning.
     for name in ["ssl.keystore.type", "ssl.truststore.type"] {
         properties.get(name);
     }
-    let own = store(
-        properties,
-        load,
-        "ssl.keystore.location",
-        &["ssl.keystore.certificate.chain", "ssl.keystore.key"],
-    )?
-    .map(|bytes| -> Result<KeyMaterial, String> {
-        let store = properties.password("ssl.keystore.password");
-        let passwords = Passwords { store, key: properties.password("ssl.key.password") };
-        read_key(&bytes, passwords).map_err(|error| format!("ssl.keystore.location: {error}"))
-    })
-    .transpose()?;
-    let mut trusted =
-        store(properties, load, "ssl.truststore.location", &["ssl.truststore.certificates"])?;
-    if trusted.is_none() {
-        trusted = SYSTEM_STORES.iter().find_map(|path| load(path).ok());
-    }
-    let trusted = trusted.ok_or("no system CA bundle was found; set ssl.truststore.location")?;
-    let store = properties.password("ssl.truststore.password");
-    let trusted = read_trusted(&trusted, Passwords { store, key: None })
-        .map_err(|error| format!("ssl.truststore.location: {error}"))?;
+    let key = client_key(properties, load)?;
+
+    let truststore =
+        load_store(properties, load, "ssl.truststore.location", &["ssl.truststore.certificates"])?
+            .or_else(|| SYSTEM_STORES.iter().find_map(|path| load(path).ok()))
+            .ok_or(ConfigError::NoSystemTruststore)?;
+    let passwords = Passwords { store: properties.password("ssl.truststore.password"), key: None };
+    let trusted = read_trusted(&truststore, passwords).map_err(ConfigError::Truststore)?;
     if trusted.is_empty() {
-        return Err("ssl.truststore.location: the truststore contains no certificate".to_owned());
+        return Err(ConfigError::EmptyTruststore);
     }
+
     let protocols = properties.text("ssl.enabled.protocols").unwrap_or("TLSv1.2,TLSv1.3");
     let suites = properties.text("ssl.cipher.suites").unwrap_or_default();
     let settings = Settings::new(&split_list(protocols), &split_list(suites))
-        .map_err(|error| format!("ssl.enabled.protocols, ssl.cipher.suites: {error}"))?;
+        .map_err(ConfigError::TlsSettings)?;
+
     // Only the empty value disables the check. Any other value is `https` or a typo, which must not weaken it.
     let host_check = match properties.get("ssl.endpoint.identification.algorithm") {
         Some(name) if name.trim().is_empty() => HostCheck::Off,
         _ => HostCheck::Https,
     };
-    Connector::new(&trusted, own.as_ref(), host_check, &settings, clock)
-        .map_err(|error| error.to_string())
+    Connector::new(&trusted, key.as_ref(), host_check, &settings, clock)
+        .map_err(ConfigError::Connector)
 }
 
 /// The byte stream of a connection.

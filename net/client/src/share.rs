@@ -25,7 +25,10 @@ use millrace_wire::Uuid;
 pub type Partition = (Uuid, i32);
 
 fn error_of(code: i16) -> Option<ErrorCode> {
-    (code != 0).then(|| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
+    if code == ErrorCode::None.code() {
+        return None;
+    }
+    Some(ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
 }
 
 /// A member of a share group, as its coordinator sees it.
@@ -45,8 +48,8 @@ pub struct ShareMember {
 impl ShareMember {
     /// Creates a member that joins with its first heartbeat.
     pub fn new(group: &str, topics: Vec<String>) -> Self {
-        let [high, low] = [0, 1].map(|it| u128::from(RandomState::new().hash_one(it)));
-        let id = Uuid(high << 64 | low).to_string();
+        let random_half = || u128::from(RandomState::new().hash_one(0));
+        let id = Uuid(random_half() << 64 | random_half()).to_string();
         Self {
             id,
             assignment: Vec::new(),
@@ -70,7 +73,8 @@ impl ShareMember {
 
     /// Returns the heartbeat that leaves the group.
     pub fn leave_request(&self) -> ShareGroupHeartbeatRequest {
-        let (group_id, member_id) = (self.group.clone(), self.id.clone());
+        let group_id = self.group.clone();
+        let member_id = self.id.clone();
         ShareGroupHeartbeatRequest { group_id, member_id, member_epoch: -1, ..Default::default() }
     }
 
@@ -83,14 +87,16 @@ impl ShareMember {
                     Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into());
             }
             Some(ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch) => {
-                (self.epoch, self.interval) = (0, Duration::ZERO);
+                self.epoch = 0;
+                self.interval = Duration::ZERO;
             }
             Some(error) => return Err(error),
         }
+
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();
             self.assignment = topics
-                .flat_map(|it| it.partitions.iter().map(|index| (it.topic_id, *index)))
+                .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
                 .collect();
         }
         Ok(())
@@ -135,7 +141,7 @@ pub struct ShareSession {
     epoch: i32,
     assigned: BTreeSet<Partition>,
     /// The partitions that the broker has in the session.
-    known: BTreeSet<Partition>,
+    in_session: BTreeSet<Partition>,
     queued: BTreeMap<Partition, Vec<share_acknowledge::AcknowledgementBatch>>,
     /// The number of offsets that the request in flight acknowledges in each partition.
     unconfirmed: BTreeMap<Partition, u64>,
@@ -153,7 +159,7 @@ impl ShareSession {
             member_id: member_id.to_owned(),
             epoch: OPENING_EPOCH,
             assigned: BTreeSet::new(),
-            known: BTreeSet::new(),
+            in_session: BTreeSet::new(),
             queued: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
         }
@@ -174,13 +180,15 @@ impl ShareSession {
         if self.epoch == OPENING_EPOCH || offsets.is_empty() {
             return;
         }
-        let (batches, (first_offset, last_offset)) =
-            (self.queued.entry(partition).or_default(), offsets.into_inner());
+
+        let batches = self.queued.entry(partition).or_default();
+        let (first_offset, last_offset) = offsets.into_inner();
         match batches.last_mut() {
-            Some(it)
-                if it.last_offset + 1 == first_offset && it.acknowledge_types == [kind as i8] =>
+            Some(last)
+                if last.last_offset + 1 == first_offset
+                    && last.acknowledge_types == [kind as i8] =>
             {
-                it.last_offset = last_offset;
+                last.last_offset = last_offset;
             }
             _ => batches.push(share_acknowledge::AcknowledgementBatch {
                 first_offset,
@@ -198,14 +206,20 @@ impl ShareSession {
             share_session_epoch: if close { CLOSING_EPOCH } else { self.epoch },
             ..Default::default()
         };
+
         for (key @ (topic_id, partition_index), mut batches) in std::mem::take(&mut self.queued) {
-            batches.sort_by_key(|it| it.first_offset);
+            batches.sort_by_key(|batch| batch.first_offset);
             self.unconfirmed.insert(
                 key,
-                batches.iter().map(|it| it.last_offset.abs_diff(it.first_offset) + 1).sum(),
+                batches
+                    .iter()
+                    .map(|batch| batch.last_offset.abs_diff(batch.first_offset) + 1)
+                    .sum(),
             );
-            request.is_renew_ack |=
-                batches.iter().any(|it| it.acknowledge_types == [Acknowledgement::Renew as i8]);
+            request.is_renew_ack |= batches
+                .iter()
+                .any(|batch| batch.acknowledge_types == [Acknowledgement::Renew as i8]);
+
             let partition =
                 AcknowledgePartition { partition_index, acknowledgement_batches: batches };
             match request.topics.last_mut() {
@@ -215,6 +229,7 @@ impl ShareSession {
                 }
             }
         }
+
         self.epoch = next_epoch(request.share_session_epoch);
         request
     }
@@ -222,17 +237,22 @@ impl ShareSession {
     /// Returns a fetch with the queued acknowledgements. If one is a renewal, it fetches nothing.
     pub fn fetch_request(&mut self) -> ShareFetchRequest {
         if self.epoch == OPENING_EPOCH {
-            self.known.clear();
+            self.in_session.clear();
         }
-        for added in self.assigned.difference(&self.known) {
+
+        // A partition joins the session by being named, even without acknowledgements.
+        for added in self.assigned.difference(&self.in_session) {
             self.queued.entry(*added).or_default();
         }
-        self.known.extend(self.queued.keys());
+        self.in_session.extend(self.queued.keys());
         let mut request = ShareFetchRequest::from(self.acknowledge_request(false));
-        let forgotten = self.known.extract_if(.., |it| !self.assigned.contains(it));
+
+        let forgotten =
+            self.in_session.extract_if(.., |partition| !self.assigned.contains(partition));
         let forgotten =
             forgotten.map(|(topic_id, index)| ForgottenTopic { topic_id, partitions: vec![index] });
         request.forgotten_topics_data = forgotten.collect();
+
         if request.is_renew_ack {
             return request;
         }
@@ -249,7 +269,8 @@ impl ShareSession {
 
     /// Takes the response to [`Self::fetch_request`].
     pub fn on_fetch(&mut self, mut response: ShareFetchResponse) -> ShareOutcome {
-        let (mut deliveries, mut errors) = (Vec::new(), Vec::new());
+        let mut deliveries = Vec::new();
+        let mut errors = Vec::new();
         for topic in &mut response.responses {
             for data in &mut topic.partitions {
                 errors.extend(error_of(data.error_code));
@@ -262,6 +283,7 @@ impl ShareSession {
                 }
             }
         }
+
         let mut outcome = ShareOutcome { deliveries, ..self.on_acknowledge(response.into()) };
         outcome.errors.append(&mut errors);
         outcome
@@ -269,12 +291,13 @@ impl ShareSession {
 
     /// Takes the response to [`Self::acknowledge_request`].
     pub fn on_acknowledge(&mut self, response: ShareAcknowledgeResponse) -> ShareOutcome {
-        let (mut outcome, unconfirmed) =
-            (ShareOutcome::default(), std::mem::take(&mut self.unconfirmed));
+        let mut outcome = ShareOutcome::default();
+        let unconfirmed = std::mem::take(&mut self.unconfirmed);
         if let Some(error) = error_of(response.error_code) {
             outcome.errors.push(error);
             self.reset();
         }
+
         for topic in &response.responses {
             for data in &topic.partitions {
                 match error_of(data.error_code) {

@@ -5,18 +5,21 @@
 //! easy.
 
 use crate::schema::{FIXED, Field, Kind, Schema, Struct, Type, Versions};
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
+
+/// The indentation of a statement in a generated method.
+const BODY_INDENT: &str = "        ";
 
 /// Generates the code for `schema`. `source` is the schema's path from the repository root, which
 /// goes into the file header.
 pub(crate) fn rust(schema: &Schema, source: &str) -> String {
     let mut body = String::new();
     for message in &schema.messages {
-        structure(&mut body, schema, message);
+        struct_definition(&mut body, schema, message);
         message_impl(&mut body, schema, message);
     }
     for inner in &schema.structs {
-        structure(&mut body, schema, inner);
+        struct_definition(&mut body, schema, inner);
         struct_impl(&mut body, schema, inner);
     }
     if let Kind::Api(_) = schema.kind {
@@ -24,9 +27,11 @@ pub(crate) fn rust(schema: &Schema, source: &str) -> String {
             trait_impls(&mut body, schema, message);
         }
     }
+
     header(schema, source, &body) + &body
 }
 
+/// Returns the module's documentation, its lint exceptions and the imports that `body` needs.
 fn header(schema: &Schema, source: &str, body: &str) -> String {
     let Versions { min, max } = schema.versions;
     let mut out = format!("//! {}, versions {min} to {max}.\n//!\n", schema.name);
@@ -37,36 +42,36 @@ fn header(schema: &Schema, source: &str, body: &str) -> String {
 //! `{source}`.
 "
     );
+
     out.push_str("#![allow(\n");
-    let records: &[&str] = match schema.kind {
-        // A crate may keep its records private and use only some of their items.
-        Kind::Record(_) => &["dead_code", "unreachable_pub"],
-        Kind::Api(_) => &[],
-    };
-    let always = ["derivable_impls", "field_reassign_with_default", "single_match"];
-    for lint in records {
-        let _ = writeln!(out, "    {lint},");
+    // A crate may keep its records private and use only some of their items.
+    if matches!(schema.kind, Kind::Record(_)) {
+        out.push_str("    dead_code,\n    unreachable_pub,\n");
     }
-    for lint in always.into_iter().chain(["single_match_else", "too_many_lines"]) {
+    for lint in [
+        "derivable_impls",
+        "field_reassign_with_default",
+        "single_match",
+        "single_match_else",
+        "too_many_lines",
+    ] {
         let _ = writeln!(out, "    clippy::{lint},");
     }
     out.push_str("    reason = \"all generated messages share one structure\"\n)]\n\n");
+
     if matches!(schema.kind, Kind::Api(_)) {
         out.push_str("use crate::api_key::ApiKey;\nuse crate::message::{Message, Request};\n");
     }
     if body.contains("Bytes>") || body.contains(": Bytes") {
         out.push_str("use bytes::Bytes;\n");
     }
-    let mut names = Vec::new();
-    for (needle, name) in [("Reader", "Reader"), ("Uuid", "Uuid"), ("WireError", "WireError")] {
-        if body.contains(needle) {
-            names.push(name);
-        }
-    }
-    names.push("Writer");
     if body.contains("Form::") {
         out.push_str("use millrace_wire::field::Form;\n");
     }
+
+    let mut names = vec!["Reader", "Uuid", "WireError"];
+    names.retain(|name| body.contains(name));
+    names.push("Writer");
     if body.contains("field::") {
         names.push("field");
     }
@@ -75,24 +80,26 @@ fn header(schema: &Schema, source: &str, body: &str) -> String {
 }
 
 /// Emits the struct definition and its `Default` implementation.
-fn structure(out: &mut String, schema: &Schema, item: &Struct) {
-    let message = schema.messages.iter().any(|message| message.name == item.name);
-    let what = match (&schema.kind, message) {
-        (Kind::Api(_), true) => schema.about.clone(),
-        (Kind::Record(_), true) => schema.about.clone(),
-        (_, false) => format!("Part of {}{}.", schema.name, range(item.versions, schema.versions)),
+fn struct_definition(out: &mut String, schema: &Schema, item: &Struct) {
+    let is_message = schema.messages.iter().any(|message| message.name == item.name);
+    let doc = if is_message {
+        schema.about.clone()
+    } else {
+        format!("Part of {}{}.", schema.name, versions_suffix(item.versions, schema.versions))
     };
-    let _ = write!(out, "\n/// {what}\n#[derive(Clone, Debug, PartialEq)]\n");
+
+    let _ = write!(out, "\n/// {doc}\n#[derive(Clone, Debug, PartialEq)]\n");
     if item.fields.is_empty() {
         let _ = writeln!(out, "pub struct {} {{}}", item.name);
     } else {
         let _ = writeln!(out, "pub struct {} {{", item.name);
         for field in &item.fields {
-            let _ = writeln!(out, "    /// {}", describe(field, item));
+            let _ = writeln!(out, "    /// {}", field_doc(field, item));
             let _ = writeln!(out, "    pub {}: {},", ident(field), rust_type(field));
         }
         out.push_str("}\n");
     }
+
     let _ = writeln!(out, "\nimpl Default for {} {{\n    fn default() -> Self {{", item.name);
     if item.fields.is_empty() {
         out.push_str("        Self {}\n    }\n}\n");
@@ -100,16 +107,17 @@ fn structure(out: &mut String, schema: &Schema, item: &Struct) {
     }
     out.push_str("        Self {\n");
     for field in &item.fields {
-        let _ = writeln!(out, "            {}: {},", ident(field), default(field));
+        let _ = writeln!(out, "            {}: {},", ident(field), default_value(field));
     }
     out.push_str("        }\n    }\n}\n");
 }
 
-fn describe(field: &Field, item: &Struct) -> String {
+fn field_doc(field: &Field, item: &Struct) -> String {
     let mut text = field.note.clone().unwrap_or_default();
     if !text.is_empty() {
         text.push(' ');
     }
+
     let Versions { min, max } = field.versions;
     if field.versions == item.versions {
         text.push_str("All versions");
@@ -118,6 +126,7 @@ fn describe(field: &Field, item: &Struct) -> String {
     } else {
         let _ = write!(text, "Versions {min} to {max}");
     }
+
     match field.null {
         Some(null) if null == field.versions => text.push_str("; may be null"),
         Some(null) => {
@@ -134,7 +143,8 @@ fn describe(field: &Field, item: &Struct) -> String {
     text + "."
 }
 
-fn range(versions: Versions, outer: Versions) -> String {
+/// Names `versions` at the end of a doc comment, unless they are all of `outer`.
+fn versions_suffix(versions: Versions, outer: Versions) -> String {
     if versions == outer {
         String::new()
     } else if versions.min == versions.max {
@@ -170,13 +180,13 @@ fn rust_type(field: &Field) -> String {
     }
 }
 
-fn default(field: &Field) -> String {
+fn default_value(field: &Field) -> String {
     let value = match (&field.kind, field.default.as_deref()) {
         (_, Some("null")) => return "None".to_owned(),
         (Type::Fixed("bool"), text) => text.unwrap_or("false").to_owned(),
         (Type::Fixed("f64"), text) => text.unwrap_or("0.0").to_owned(),
         (Type::Fixed("uuid"), _) => "Uuid::ZERO".to_owned(),
-        (Type::Fixed(width), text) => number(width, text.unwrap_or("0")),
+        (Type::Fixed(width), text) => integer_literal(width, text.unwrap_or("0")),
         (Type::Text, None) => "String::new()".to_owned(),
         (Type::Text, Some(text)) => format!("\"{text}\".to_owned()"),
         (Type::Bytes, _) => "Bytes::new()".to_owned(),
@@ -190,15 +200,16 @@ fn default(field: &Field) -> String {
 }
 
 /// Formats an integer literal with digit separators, or as its type's `MIN` or `MAX`.
-fn number(width: &str, text: &str) -> String {
-    for (value, name) in
-        [(i64::from(i32::MAX), "MAX"), (i64::from(i32::MIN), "MIN"), (i64::MAX, "MAX")]
-    {
-        let bound = (width == "i64") == (value == i64::MAX);
-        if bound && text == value.to_string() {
-            return format!("{width}::{name}");
-        }
+fn integer_literal(width: &str, text: &str) -> String {
+    let limits: &[(i64, &str)] = match width {
+        "i64" => &[(i64::MAX, "MAX")],
+        "i32" => &[(i32::MAX as i64, "MAX"), (i32::MIN as i64, "MIN")],
+        _ => &[],
+    };
+    if let Some((_, name)) = limits.iter().find(|(limit, _)| text == limit.to_string()) {
+        return format!("{width}::{name}");
     }
+
     let digits = text.trim_start_matches('-');
     let mut out = text[..text.len() - digits.len()].to_owned();
     for (index, digit) in digits.chars().enumerate() {
@@ -210,19 +221,56 @@ fn number(width: &str, text: &str) -> String {
     out
 }
 
-/// Returns the expression for the length encoding that a struct uses in its versions.
-fn form(schema: &Schema, item: &Struct) -> &'static str {
-    match schema.flexible {
-        Some(first) if first <= item.versions.min => "Form::Compact",
-        Some(first) if first <= item.versions.max => "form",
-        _ => "Form::Classic",
+/// The length encoding that a struct uses. It displays as the expression that selects it.
+#[derive(Clone, Copy)]
+enum Form {
+    Classic,
+    Compact,
+    /// The struct has both kinds of versions, so a local variable holds the form.
+    CompactFrom(i16),
+}
+
+impl Form {
+    fn of(schema: &Schema, item: &Struct) -> Self {
+        match schema.flexible {
+            Some(first) if first <= item.versions.min => Self::Compact,
+            Some(first) if first <= item.versions.max => Self::CompactFrom(first),
+            _ => Self::Classic,
+        }
+    }
+
+    /// Emits the local variable, if the form depends on the version.
+    fn declare(self, out: &mut String) {
+        if let Self::CompactFrom(first) = self {
+            statement(out, None, &format!("let form = field::form(version, {first});"));
+        }
+    }
+
+    /// Emits `code` so that it runs only in flexible versions.
+    fn if_compact(self, out: &mut String, code: &str) {
+        match self {
+            Self::Classic => {}
+            Self::Compact => statement(out, None, code),
+            Self::CompactFrom(_) => statement(out, Some("form == Form::Compact".to_owned()), code),
+        }
+    }
+}
+
+impl fmt::Display for Form {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Classic => "Form::Classic",
+            Self::Compact => "Form::Compact",
+            Self::CompactFrom(_) => "form",
+        })
     }
 }
 
 /// Returns the version check for `inner`, given that `outer` holds, or `None` if none is needed.
 fn condition(inner: Versions, outer: Versions) -> Option<String> {
-    let (low, high) = (inner.min > outer.min, inner.max < outer.max);
-    match (low, high) {
+    let starts_later = inner.min > outer.min;
+    let ends_earlier = inner.max < outer.max;
+    match (starts_later, ends_earlier) {
         (false, false) => None,
         _ if inner.min == inner.max => Some(format!("version == {}", inner.min)),
         (true, false) => Some(format!("version >= {}", inner.min)),
@@ -235,11 +283,12 @@ fn condition(inner: Versions, outer: Versions) -> Option<String> {
 fn message_impl(out: &mut String, schema: &Schema, item: &Struct) {
     let Versions { min, max } = schema.versions;
     let flexible = schema.flexible.unwrap_or(i16::MAX);
-    let flexible = number("i16", &flexible.to_string());
+    let flexible = integer_literal("i16", &flexible.to_string());
     let _ = write!(out, "\nimpl {} {{\n", item.name);
     if let Kind::Record(Some(id)) = schema.kind {
         let _ = writeln!(out, "    /// The record's type number.\n    pub const TYPE: i16 = {id};");
     }
+
     let _ = write!(
         out,
         "    /// The first version that can be read and written.
@@ -261,6 +310,7 @@ fn message_impl(out: &mut String, schema: &Schema, item: &Struct) {
         item.name
     );
     decode_body(out, schema, item);
+
     let _ = write!(
         out,
         "    }}
@@ -281,16 +331,19 @@ fn message_impl(out: &mut String, schema: &Schema, item: &Struct) {
     out.push_str("    }\n}\n");
 }
 
+/// Emits the decode and encode functions of a struct inside a message.
 fn struct_impl(out: &mut String, schema: &Schema, item: &Struct) {
     let mut decode = String::new();
     decode_body(&mut decode, schema, item);
     let mut encode = String::new();
     encode_body(&mut encode, schema, item);
-    let name = |body: &str| {
+
+    let version_parameter = |body: &str| {
         let mut words = body.split(|c: char| !c.is_alphanumeric() && c != '_');
         let used = words.any(|word| word == "version");
         if used { "version" } else { "_version" }
     };
+
     let _ = write!(
         out,
         "\nimpl {} {{
@@ -302,89 +355,72 @@ fn struct_impl(out: &mut String, schema: &Schema, item: &Struct) {
 }}
 ",
         item.name,
-        name(&decode),
-        name(&encode)
+        version_parameter(&decode),
+        version_parameter(&encode)
     );
 }
 
-/// Returns the `let form = …` line, if the form depends on the version and `body` uses it.
-fn form_line(schema: &Schema, item: &Struct, body: &str) -> String {
-    match schema.flexible {
-        Some(first) if form(schema, item) == "form" && body.contains("form") => {
-            format!("        let form = field::form(version, {first});\n")
-        }
-        _ => String::new(),
-    }
-}
-
+/// Emits the statements of a decode function.
 fn decode_body(out: &mut String, schema: &Schema, item: &Struct) {
+    let form = Form::of(schema, item);
+    let (tagged, untagged): (Vec<_>, Vec<_>) =
+        item.fields.iter().partition(|field| field.tag.is_some());
+
     let mut body = String::new();
-    for field in item.fields.iter().filter(|field| field.tag.is_none()) {
-        let value = format!("it.{} = {};", ident(field), read(schema, item, field));
-        conditional(&mut body, 2, condition(field.versions, item.versions), &value);
+    for field in untagged {
+        let assignment = format!("it.{} = {};", ident(field), read_field(schema, item, field));
+        statement(&mut body, condition(field.versions, item.versions), &assignment);
     }
-    let tagged: Vec<&Field> = item.fields.iter().filter(|field| field.tag.is_some()).collect();
-    let form_name = form(schema, item);
-    let section = if tagged.is_empty() {
-        "reader.skip_tagged_fields()?;".to_owned()
-    } else {
-        tagged_read(schema, item, &tagged)
-    };
-    match form_name {
-        "Form::Compact" => conditional(&mut body, 2, None, &section),
-        "form" => conditional(&mut body, 2, Some("form == Form::Compact".to_owned()), &section),
-        _ => {}
-    }
-    out.push_str(&form_line(schema, item, &body));
+    form.if_compact(&mut body, &read_tagged_fields(schema, item, &tagged));
     if body.is_empty() {
-        out.push_str("        let _ = (reader, version);\n        Ok(Self::default())\n");
+        statement(out, None, "let _ = (reader, version);\nOk(Self::default())");
         return;
     }
-    let mutable = if body.contains("it.") { "mut " } else { "" };
-    let _ = writeln!(out, "        let {mutable}it = Self::default();");
+
+    form.declare(out);
+    let mutable = if item.fields.is_empty() { "" } else { "mut " };
+    statement(out, None, &format!("let {mutable}it = Self::default();"));
     out.push_str(&body);
-    out.push_str("        Ok(it)\n");
+    statement(out, None, "Ok(it)");
 }
 
-fn tagged_read(schema: &Schema, item: &Struct, tagged: &[&Field]) -> String {
+/// Returns the code that reads a struct's tagged fields, and skips unknown ones.
+fn read_tagged_fields(schema: &Schema, item: &Struct, tagged: &[&Field]) -> String {
+    if tagged.is_empty() {
+        return "reader.skip_tagged_fields()?;".to_owned();
+    }
+
     let mut out = "reader.tagged_fields(|tag, reader| {\n    match tag {\n".to_owned();
     for field in tagged {
-        let guard = condition(field.versions, flexible_part(schema, item))
+        let guard = condition(field.versions, flexible_versions(schema, item))
             .map_or(String::new(), |test| format!(" if {test}"));
         let tag = field.tag.unwrap_or_default();
-        let value = read(schema, item, field).replace('\n', "\n        ");
+        let value = read_field(schema, item, field).replace('\n', "\n        ");
         let _ = writeln!(out, "        {tag}{guard} => it.{} = {value},", ident(field));
     }
     out.push_str("        _ => {}\n    }\n    Ok(())\n})?;");
     out
 }
 
-/// The struct's flexible versions.
-fn flexible_part(schema: &Schema, item: &Struct) -> Versions {
+fn flexible_versions(schema: &Schema, item: &Struct) -> Versions {
     let first = schema.flexible.unwrap_or(i16::MAX);
     Versions { min: item.versions.min.max(first), max: item.versions.max }
 }
 
-/// Appends `text`, indented by `depth` levels and wrapped in an `if` when `test` is given.
-fn conditional(out: &mut String, depth: usize, test: Option<String>, text: &str) {
-    let (depth, close) = match test {
-        Some(test) => {
-            let _ = writeln!(out, "{}if {test} {{", "    ".repeat(depth));
-            (depth + 1, true)
-        }
-        None => (depth, false),
+/// Appends `code` to a method's body, wrapped in an `if` when `condition` is given.
+fn statement(out: &mut String, condition: Option<String>, code: &str) {
+    let code = match condition {
+        Some(condition) => format!("if {condition} {{\n    {}\n}}", code.replace('\n', "\n    ")),
+        None => code.to_owned(),
     };
-    for line in text.lines() {
-        let _ = writeln!(out, "{}{line}", "    ".repeat(depth));
-    }
-    if close {
-        let _ = writeln!(out, "{}}}", "    ".repeat(depth - 1));
+    for line in code.lines() {
+        let _ = writeln!(out, "{BODY_INDENT}{line}");
     }
 }
 
 /// Returns the expression that reads `field`, including the `?` operator.
-fn read(schema: &Schema, item: &Struct, field: &Field) -> String {
-    let form = form(schema, item);
+fn read_field(schema: &Schema, item: &Struct, field: &Field) -> String {
+    let form = Form::of(schema, item);
     let nullable = if field.null.is_some() { "nullable_" } else { "" };
     let value = match &field.kind {
         Type::Fixed(name) => format!("reader.{name}()?"),
@@ -397,7 +433,7 @@ fn read(schema: &Schema, item: &Struct, field: &Field) -> String {
         }
         Type::Struct(name) => format!("{name}::decode(reader, version)?"),
         Type::Array(inner) => {
-            let least = least(schema, inner, field.versions).max(1);
+            let min_size = min_size(schema, inner, field.versions).max(1);
             let element = match &**inner {
                 Type::Fixed(name) => format!("Reader::{name}"),
                 Type::Text => format!("|reader| {{\n    field::read_string(reader, {form})\n}}"),
@@ -408,9 +444,10 @@ fn read(schema: &Schema, item: &Struct, field: &Field) -> String {
                     format!("|reader| {{\n    field::read_bytes(reader, {form})\n}}")
                 }
             };
-            format!("field::read_{nullable}array(reader, {form}, {least}, {element})?")
+            format!("field::read_{nullable}array(reader, {form}, {min_size}, {element})?")
         }
     };
+
     match field.null.and_then(|null| condition(null, field.versions)) {
         Some(test) => format!("field::null_only_if({value}, {test})?"),
         None => value,
@@ -418,12 +455,13 @@ fn read(schema: &Schema, item: &Struct, field: &Field) -> String {
 }
 
 /// Returns the minimum encoded size of a value across `versions`.
-fn least(schema: &Schema, kind: &Type, versions: Versions) -> usize {
+fn min_size(schema: &Schema, kind: &Type, versions: Versions) -> usize {
     let all = versions.min..=versions.max;
-    all.map(|version| least_in(schema, kind, version, None)).min().unwrap_or(1)
+    all.map(|version| min_size_in(schema, kind, version, None)).min().unwrap_or(1)
 }
 
-fn least_in(schema: &Schema, kind: &Type, version: i16, null: Option<Versions>) -> usize {
+/// Returns the minimum encoded size of a value in one version.
+fn min_size_in(schema: &Schema, kind: &Type, version: i16, null: Option<Versions>) -> usize {
     let compact = schema.flexible.is_some_and(|first| version >= first);
     match kind {
         Type::Fixed(name) => {
@@ -439,64 +477,71 @@ fn least_in(schema: &Schema, kind: &Type, version: i16, null: Option<Versions>) 
             let present =
                 fields.iter().filter(|field| field.tag.is_none() && field.versions.holds(version));
             let sum: usize =
-                present.map(|field| least_in(schema, &field.kind, version, field.null)).sum();
+                present.map(|field| min_size_in(schema, &field.kind, version, field.null)).sum();
             sum + usize::from(compact)
         }
     }
 }
 
+/// Emits the statements of an encode function.
 fn encode_body(out: &mut String, schema: &Schema, item: &Struct) {
+    let form = Form::of(schema, item);
+    let (tagged, untagged): (Vec<_>, Vec<_>) =
+        item.fields.iter().partition(|field| field.tag.is_some());
+
     let mut body = String::new();
-    for field in item.fields.iter().filter(|field| field.tag.is_none()) {
-        let value = format!("{};", write(schema, item, field));
-        conditional(&mut body, 2, condition(field.versions, item.versions), &value);
+    for field in untagged {
+        let call = format!("{};", write_field(schema, item, field));
+        statement(&mut body, condition(field.versions, item.versions), &call);
     }
-    let tagged: Vec<&Field> = item.fields.iter().filter(|field| field.tag.is_some()).collect();
-    let section = if tagged.is_empty() {
-        "writer.no_tagged_fields();".to_owned()
-    } else {
-        tagged_write(schema, item, &tagged)
-    };
-    match form(schema, item) {
-        "Form::Compact" => conditional(&mut body, 2, None, &section),
-        "form" => conditional(&mut body, 2, Some("form == Form::Compact".to_owned()), &section),
-        _ => {}
-    }
-    out.push_str(&form_line(schema, item, &body));
+    form.if_compact(&mut body, &write_tagged_fields(schema, item, &tagged));
     if body.is_empty() {
-        body.push_str("        let _ = (writer, version);\n");
+        statement(out, None, "let _ = (writer, version);");
+        return;
     }
+
+    form.declare(out);
     out.push_str(&body);
 }
 
-fn tagged_write(schema: &Schema, item: &Struct, tagged: &[&Field]) -> String {
+/// Returns the code that writes those of a struct's tagged fields that differ from their defaults.
+fn write_tagged_fields(schema: &Schema, item: &Struct, tagged: &[&Field]) -> String {
+    if tagged.is_empty() {
+        return "writer.no_tagged_fields();".to_owned();
+    }
+
     let mut out = "let mut tagged = field::TaggedFields::new();\n".to_owned();
     let mut tagged = tagged.to_vec();
     tagged.sort_by_key(|field| field.tag);
     for field in tagged {
-        let version = condition(field.versions, flexible_part(schema, item))
+        let version_check = condition(field.versions, flexible_versions(schema, item))
             .map_or(String::new(), |test| format!("{test} && "));
         let name = ident(field);
-        let differs = match (&field.kind, field.default.as_deref()) {
+        let is_not_default = match (&field.kind, field.default.as_deref()) {
             (_, Some("null")) => format!("self.{name}.is_some()"),
             (Type::Array(_) | Type::Text | Type::Bytes, None) if field.null.is_none() => {
                 format!("!self.{name}.is_empty()")
             }
             (Type::Fixed("bool"), None | Some("false")) => format!("self.{name}"),
-            _ => format!("self.{name} != {}", default(field)),
+            _ => format!("self.{name} != {}", default_value(field)),
         };
+
         let tag = field.tag.unwrap_or_default();
-        let value = write(schema, item, field).replace('\n', "\n        ");
-        let _ = write!(out, "if {version}{differs} {{\n    tagged.add({tag}, |writer| {{\n");
+        let value = write_field(schema, item, field).replace('\n', "\n        ");
+        let _ = write!(
+            out,
+            "if {version_check}{is_not_default} {{\n    tagged.add({tag}, |writer| {{\n"
+        );
         let _ = write!(out, "        {value};\n    }});\n}}\n");
     }
+
     out.push_str("tagged.finish(writer);");
     out
 }
 
-/// The expression that writes `field`, without its semicolon.
-fn write(schema: &Schema, item: &Struct, field: &Field) -> String {
-    let form = form(schema, item);
+/// Returns the expression that writes `field`, without its semicolon.
+fn write_field(schema: &Schema, item: &Struct, field: &Field) -> String {
+    let form = Form::of(schema, item);
     let name = format!("self.{}", ident(field));
     let (nullable, borrowed) = match field.null {
         None => ("", format!("&{name}")),
@@ -514,6 +559,7 @@ fn write(schema: &Schema, item: &Struct, field: &Field) -> String {
             ("nullable_", value)
         }
     };
+
     match &field.kind {
         Type::Fixed(kind) => format!("writer.{kind}({name})"),
         Type::Text if field.is_message() => {
@@ -561,6 +607,7 @@ impl Message for {name} {{
         name = item.name,
         api = schema.name
     );
+
     if item.name.ends_with("Request") {
         let _ = write!(
             out,

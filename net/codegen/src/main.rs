@@ -5,9 +5,11 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use millrace_codegen::Error;
+
 fn main() -> ExitCode {
-    let top = std::env::args().nth(1).unwrap_or_else(|| ".".to_owned());
-    match run(Path::new(&top)) {
+    let root = std::env::args().nth(1).unwrap_or_else(|| ".".to_owned());
+    match run(Path::new(&root)) {
         Ok(count) => {
             println!("{count} files written");
             ExitCode::SUCCESS
@@ -20,17 +22,19 @@ fn main() -> ExitCode {
 }
 
 /// Writes the files that changed and returns their number. It never removes a file.
-fn run(top: &Path) -> Result<usize, String> {
+fn run(root: &Path) -> Result<usize, Error> {
     let mut count = 0;
-    for (path, text) in millrace_codegen::generate(top)? {
-        let path = top.join(path);
+    for (path, text) in millrace_codegen::generate(root)? {
+        let path = root.join(path);
         if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
             continue;
         }
+
         if let Some(directory) = path.parent() {
-            std::fs::create_dir_all(directory).map_err(|error| error.to_string())?;
+            std::fs::create_dir_all(directory)
+                .map_err(|error| Error::Io(directory.to_owned(), error))?;
         }
-        std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
+        std::fs::write(&path, text).map_err(|error| Error::Io(path, error))?;
         count += 1;
     }
     Ok(count)

@@ -22,7 +22,7 @@ impl Random {
     /// Returns a random number below `bound`. A bound of 0 is treated as 1.
     pub fn below(&mut self, bound: usize) -> usize {
         let bound = bound.max(1) as u64;
-        usize::try_from(self.bits() % bound).unwrap_or(0)
+        usize::try_from(self.bits() % bound).expect("the remainder is below a usize")
     }
 
     /// Returns true with a probability of one in `times`.
@@ -63,7 +63,7 @@ impl<'a> Sampler<'a> {
         std::mem::take(&mut self.out)
     }
 
-    fn compact(&self) -> bool {
+    fn is_compact(&self) -> bool {
         self.schema.flexible.is_some_and(|first| self.version >= first)
     }
 
@@ -73,9 +73,10 @@ impl<'a> Sampler<'a> {
         for field in item.fields.iter().filter(|field| field.tag.is_none()).filter(present) {
             self.field(field, depth);
         }
-        if !self.compact() {
+        if !self.is_compact() {
             return;
         }
+
         let mut tagged: Vec<&Field> =
             item.fields.iter().filter(|field| field.tag.is_some()).filter(present).collect();
         // No other implementation knows Millrace's own tags, so there is nothing to compare them
@@ -84,6 +85,7 @@ impl<'a> Sampler<'a> {
         tagged.sort_by_key(|field| field.tag);
         tagged.retain(|_| self.random.one_in(2));
         let unknown = self.unknown_tags && self.random.one_in(3);
+
         self.uvarint(tagged.len() + usize::from(unknown));
         for field in tagged {
             let outer = std::mem::take(&mut self.out);
@@ -101,18 +103,19 @@ impl<'a> Sampler<'a> {
     }
 
     fn field(&mut self, field: &Field, depth: usize) {
-        let null = field.null.is_some_and(|null| null.holds(self.version)) && self.random.one_in(4);
+        let is_nullable = field.null.is_some_and(|versions| versions.holds(self.version));
+        let is_null = is_nullable && self.random.one_in(4);
         match &field.kind {
             Type::Fixed(name) => self.fixed(name),
-            Type::Text | Type::Bytes | Type::Array(_) if null => self.length(&field.kind, None),
+            Type::Text | Type::Bytes | Type::Array(_) if is_null => self.length(&field.kind, None),
             Type::Text => self.text(),
             Type::Bytes => self.bytes(),
-            Type::Struct(_) if null => self.out.push(0xff),
+            Type::Struct(_) if is_null => self.out.push(0xff),
             Type::Struct(name) => {
                 if field.null.is_some() {
                     self.out.push(1);
                 }
-                self.named(name, depth);
+                self.named_struct(name, depth);
             }
             Type::Array(inner) => {
                 let count_max = if depth > 2 { 2 } else { 4 };
@@ -130,11 +133,11 @@ impl<'a> Sampler<'a> {
             Type::Fixed(name) => self.fixed(name),
             Type::Text => self.text(),
             Type::Bytes | Type::Array(_) => self.bytes(),
-            Type::Struct(name) => self.named(name, depth),
+            Type::Struct(name) => self.named_struct(name, depth),
         }
     }
 
-    fn named(&mut self, name: &str, depth: usize) {
+    fn named_struct(&mut self, name: &str, depth: usize) {
         let schema = self.schema;
         if let Some(item) = schema.find(name) {
             self.structure(item, depth);
@@ -146,9 +149,10 @@ impl<'a> Sampler<'a> {
         let value = match self.random.below(4) {
             0 => i64::MAX,
             1 => -1,
-            2 => i64::try_from(self.random.below(5)).unwrap_or(0),
+            2 => self.random.below(5) as i64,
             _ => self.random.bits().cast_signed(),
         };
+
         let wide = value.to_be_bytes();
         match name {
             "bool" => self.out.push(wide[7] & 1),
@@ -160,6 +164,7 @@ impl<'a> Sampler<'a> {
                 let halves = f64::from(i16::from_be_bytes([wide[6], wide[7]])) / 2.0;
                 self.out.extend(halves.to_be_bytes());
             }
+            // The remaining type is `uuid`.
             _ => {
                 self.out.extend(&wide);
                 let low = self.random.bits();
@@ -185,13 +190,14 @@ impl<'a> Sampler<'a> {
     }
 
     fn length(&mut self, kind: &Type, length: Option<usize>) {
-        if self.compact() {
+        if self.is_compact() {
             self.uvarint(length.map_or(0, |length| length + 1));
             return;
         }
-        let wide = length.map_or(-1, |length| i64::try_from(length).unwrap_or(0)).to_be_bytes();
-        let skipped = if *kind == Type::Text { 6 } else { 4 };
-        self.out.extend(&wide[skipped..]);
+
+        let wide = length.map_or(-1, |length| length as i64).to_be_bytes();
+        let width = if *kind == Type::Text { 2 } else { 4 };
+        self.out.extend(&wide[wide.len() - width..]);
     }
 
     fn uvarint(&mut self, mut value: usize) {

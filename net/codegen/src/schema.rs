@@ -24,6 +24,8 @@
 
 use std::collections::BTreeMap;
 
+use ParseError::{MissingLine, Syntax};
+
 /// A closed range of versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
@@ -39,17 +41,18 @@ impl Versions {
         (self.min..=self.max).contains(&version)
     }
 
+    /// Returns the smallest range that contains both.
     fn hull(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 
-    fn cut(self, other: Self) -> Self {
+    fn intersection(self, other: Self) -> Self {
         Self { min: self.min.max(other.min), max: self.max.min(other.max) }
     }
 }
 
 /// The empty range, which stands for versions that are not resolved yet.
-const NOWHERE: Versions = Versions { min: i16::MAX, max: i16::MIN };
+const UNRESOLVED: Versions = Versions { min: i16::MAX, max: i16::MIN };
 
 /// The type of a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,19 +151,46 @@ impl Schema {
         self.structs.iter().chain(&self.messages).find(|item| item.name == name)
     }
 
-    /// Parses one schema file. An error message includes the line number.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// Parses one schema file.
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut parser = Parser::default();
         for (index, line) in text.lines().enumerate() {
-            parser.line(line).map_err(|error| format!("line {}: {error}", index + 1))?;
+            parser.line(line).map_err(|error| ParseError::AtLine(index + 1, Box::new(error)))?;
         }
         parser.finish()
     }
 }
 
+/// The reason that a text is not a valid schema.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    /// The line with this one-based number has an error.
+    #[error("line {0}: {1}")]
+    AtLine(usize, Box<Self>),
+    /// The header lacks the line with this keyword.
+    #[error("the {0} line is missing")]
+    MissingLine(&'static str),
+    /// The text violates the grammar.
+    #[error("{0}")]
+    Syntax(&'static str),
+    /// A version is not a number.
+    #[error("invalid version range {0}")]
+    InvalidVersions(String),
+    /// A type is neither built in nor the name of a struct.
+    #[error("unknown type {0}")]
+    UnknownType(String),
+    /// A struct is used without a definition.
+    #[error("struct {0} is not defined")]
+    UndefinedStruct(String),
+    /// A struct that is not a message has no fields.
+    #[error("{0} has no fields")]
+    EmptyStruct(String),
+}
+
 #[derive(Default)]
 struct Parser {
-    head: BTreeMap<String, String>,
+    /// The rest of each header line, by its first word.
+    header: BTreeMap<String, String>,
     structs: Vec<Struct>,
     messages: Vec<Struct>,
     /// The structs whose fields are being read, outermost first.
@@ -170,41 +200,54 @@ struct Parser {
 }
 
 impl Parser {
-    fn line(&mut self, line: &str) -> Result<(), String> {
+    fn line(&mut self, line: &str) -> Result<(), ParseError> {
         let text = line.trim_end();
         if text.is_empty() || text.starts_with('#') {
             return Ok(());
         }
+
         let body = text.trim_start();
         let depth = (text.len() - body.len()) / 2;
         if depth == 0 {
-            return self.head_line(body);
+            return self.header_line(body);
         }
         if self.messages.is_empty() {
-            return Err("a field precedes the first section".to_owned());
+            return Err(Syntax("a field precedes the first section"));
         }
+
         if depth > self.open.len() {
-            let introduced = self.introduced.take().filter(|_| depth == self.open.len() + 1);
-            let name =
-                introduced.ok_or("nested fields are allowed only below a struct's first use")?;
-            self.structs.push(Struct { name: name.clone(), versions: NOWHERE, fields: Vec::new() });
+            let name = match self.introduced.take() {
+                Some(name) if depth == self.open.len() + 1 => name,
+                _ => {
+                    return Err(Syntax(
+                        "nested fields are allowed only below a struct's first use",
+                    ));
+                }
+            };
+            self.structs.push(Struct {
+                name: name.clone(),
+                versions: UNRESOLVED,
+                fields: Vec::new(),
+            });
             self.open.push(name);
         }
         self.open.truncate(depth);
         self.field(body)
     }
 
-    fn head_line(&mut self, body: &str) -> Result<(), String> {
+    /// Handles a line without indentation, which is a header line or starts a message.
+    fn header_line(&mut self, body: &str) -> Result<(), ParseError> {
         let (word, rest) = body.split_once(' ').unwrap_or((body, ""));
         let suffix = match word {
             "request" => "Request",
             "response" => "Response",
             "fields" => "",
             _ => {
-                self.head.insert(word.to_owned(), rest.trim().to_owned());
+                self.header.insert(word.to_owned(), rest.trim().to_owned());
                 return Ok(());
             }
         };
+
         let name = format!("{}{suffix}", self.name()?);
         let versions = self.versions()?;
         self.messages.push(Struct { name: name.clone(), versions, fields: Vec::new() });
@@ -212,87 +255,62 @@ impl Parser {
         Ok(())
     }
 
-    fn name(&self) -> Result<&str, String> {
-        let head = self.head.get("api").or_else(|| self.head.get("record"));
-        head.and_then(|head| head.split(' ').next_back())
-            .ok_or_else(|| "the api or record line is missing".to_owned())
+    fn name(&self) -> Result<&str, ParseError> {
+        let header = self.header.get("api").or_else(|| self.header.get("record"));
+        header.and_then(|header| header.split(' ').next_back()).ok_or(MissingLine("api or record"))
     }
 
-    fn versions(&self) -> Result<Versions, String> {
-        let text = self.head.get("versions").ok_or("the versions line is missing")?;
+    fn versions(&self) -> Result<Versions, ParseError> {
+        let text = self.header.get("versions").ok_or(MissingLine("versions"))?;
         parse_versions(text, Versions { min: 0, max: 0 })
     }
 
-    fn field(&mut self, body: &str) -> Result<(), String> {
-        let owner = self.open.last().ok_or("the field is outside a section")?.clone();
-        let outer = self.versions()?;
-        let (body, note) = match body.split_once(" # ") {
-            Some((body, note)) => (body.trim_end(), Some(note.trim().to_owned())),
-            None => (body, None),
-        };
-        let (body, default) = match body.split_once(" = ") {
-            Some((body, default)) => (body, Some(default.trim().to_owned())),
-            None => (body, None),
-        };
-        let mut words = body.split_whitespace();
-        let name = words.next().ok_or("the field has no name")?.to_owned();
-        let kind = words.next().ok_or("the field has no type")?;
-        let (mut versions, mut tag) = (NOWHERE, None);
-        for word in words {
-            match word.strip_prefix('@') {
-                Some(number) => tag = Some(number.parse().map_err(|_| "the tag is not a number")?),
-                None => versions = parse_versions(word, outer)?,
-            }
-        }
-        let (kind, null) = match kind.split_once('?') {
-            None => (kind, None),
-            Some((kind, "")) => (kind, Some(outer)),
-            Some((kind, range)) => (kind, Some(parse_versions(range, outer)?)),
-        };
-        let kind = parse_type(kind)?;
-        self.introduced = self.introduces(&kind);
-        let list = self.structs.iter_mut().chain(&mut self.messages);
-        let item = list.rev().find(|item| item.name == owner);
-        item.ok_or("the enclosing struct is unknown")?.fields.push(Field {
-            name,
-            kind,
-            versions,
-            null,
-            tag,
-            default,
-            note,
-        });
+    /// Adds the field that `line` defines to the innermost open struct.
+    fn field(&mut self, line: &str) -> Result<(), ParseError> {
+        let owner = self.open.last().ok_or(Syntax("the field is outside a section"))?;
+        let field = parse_field(line, self.versions()?)?;
+        self.introduced = self.introduces(&field.kind);
+
+        let mut items = self.structs.iter_mut().chain(&mut self.messages);
+        let item = items.rfind(|item| item.name == *owner);
+        item.ok_or(Syntax("the enclosing struct is unknown"))?.fields.push(field);
         Ok(())
     }
 
     /// Returns the struct that must be defined below this field, if this is its first use.
     fn introduces(&self, kind: &Type) -> Option<String> {
         let name = kind.structure()?;
-        let known = self.structs.iter().any(|item| item.name == name);
-        (!known).then(|| name.to_owned())
+        if self.structs.iter().any(|item| item.name == name) {
+            return None;
+        }
+        Some(name.to_owned())
     }
 
-    fn finish(self) -> Result<Schema, String> {
-        let flexible = match self.head.get("flexible").map(String::as_str) {
+    fn finish(self) -> Result<Schema, ParseError> {
+        let flexible = match self.header.get("flexible").map(String::as_str) {
             Some("none") => None,
             Some(text) => Some(
-                text.trim_end_matches('+').parse().map_err(|_| "the flexible line is invalid")?,
+                text.trim_end_matches('+')
+                    .parse()
+                    .map_err(|_| Syntax("the flexible line is invalid"))?,
             ),
-            None => return Err("the flexible line is missing".to_owned()),
+            None => return Err(MissingLine("flexible")),
         };
+
         let number = |key: &str| {
-            let head = self.head.get(key)?;
-            head.split_once(' ').and_then(|(number, _)| number.parse().ok())
+            let header = self.header.get(key)?;
+            header.split_once(' ').and_then(|(number, _)| number.parse().ok())
         };
-        let kind = if self.head.contains_key("api") {
-            Kind::Api(number("api").ok_or("the api line has no key")?)
+        let kind = if self.header.contains_key("api") {
+            Kind::Api(number("api").ok_or(Syntax("the api line has no key"))?)
         } else {
             Kind::Record(number("record"))
         };
+
         let mut schema = Schema {
             name: self.name()?.to_owned(),
             kind,
-            about: self.head.get("about").ok_or("the about line is missing")?.clone(),
+            about: self.header.get("about").ok_or(MissingLine("about"))?.clone(),
             versions: self.versions()?,
             flexible,
             messages: self.messages,
@@ -308,47 +326,49 @@ impl Schema {
     /// Propagates versions from messages to structs, so that each struct covers all its uses.
     /// Fields without explicit versions then inherit their struct's.
     fn resolve(&mut self) {
-        let mut open: Vec<(String, Versions)> = Vec::new();
+        let mut pending: Vec<(String, Versions)> = Vec::new();
         for message in &self.messages {
-            open.push((message.name.clone(), message.versions));
+            pending.push((message.name.clone(), message.versions));
         }
-        while let Some((name, versions)) = open.pop() {
-            let mut list = self.structs.iter_mut().chain(&mut self.messages);
-            let Some(item) = list.find(|item| item.name == name) else {
-                continue;
-            };
+        while let Some((name, versions)) = pending.pop() {
+            let mut items = self.structs.iter_mut().chain(&mut self.messages);
+            let item = items.find(|item| item.name == name).expect("`check` found every struct");
             item.versions = item.versions.hull(versions);
             for field in &item.fields {
                 if let Some(inner) = field.kind.structure() {
                     let narrowed = match field.versions {
-                        NOWHERE => versions,
-                        own => own.cut(versions),
+                        UNRESOLVED => versions,
+                        own => own.intersection(versions),
                     };
-                    open.push((inner.to_owned(), narrowed));
+                    pending.push((inner.to_owned(), narrowed));
                 }
             }
         }
+
         for item in self.structs.iter_mut().chain(&mut self.messages) {
             for field in &mut item.fields {
-                if field.versions == NOWHERE {
+                if field.versions == UNRESOLVED {
                     field.versions = item.versions;
                 }
-                field.versions = field.versions.cut(item.versions);
-                field.null = field.null.map(|null| null.cut(field.versions));
+                field.versions = field.versions.intersection(item.versions);
+                field.null = field.null.map(|null| null.intersection(field.versions));
             }
         }
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), ParseError> {
         for item in self.structs.iter().chain(&self.messages) {
-            if item.fields.is_empty() && !self.messages.iter().any(|m| m.name == item.name) {
-                return Err(format!("{} has no fields", item.name));
+            if item.fields.is_empty()
+                && !self.messages.iter().any(|message| message.name == item.name)
+            {
+                return Err(ParseError::EmptyStruct(item.name.clone()));
             }
+
             for field in &item.fields {
                 if let Some(name) = field.kind.structure()
                     && self.find(name).is_none()
                 {
-                    return Err(format!("struct {name} is not defined"));
+                    return Err(ParseError::UndefinedStruct(name.to_owned()));
                 }
             }
         }
@@ -356,13 +376,47 @@ impl Schema {
     }
 }
 
+/// Parses `name TYPE [VERSIONS] [@TAG] [= DEFAULT] [# note]` in a file with the versions `outer`.
+fn parse_field(line: &str, outer: Versions) -> Result<Field, ParseError> {
+    let (line, note) = split_optional(line, " # ");
+    let (line, default) = split_optional(line, " = ");
+    let mut words = line.split_whitespace();
+    let name = words.next().ok_or(Syntax("the field has no name"))?.to_owned();
+    let kind = words.next().ok_or(Syntax("the field has no type"))?;
+
+    let mut versions = UNRESOLVED;
+    let mut tag = None;
+    for word in words {
+        match word.strip_prefix('@') {
+            Some(number) => {
+                tag = Some(number.parse().map_err(|_| Syntax("the tag is not a number"))?);
+            }
+            None => versions = parse_versions(word, outer)?,
+        }
+    }
+
+    let (kind, null) = match kind.split_once('?') {
+        None => (kind, None),
+        Some((kind, "")) => (kind, Some(outer)),
+        Some((kind, range)) => (kind, Some(parse_versions(range, outer)?)),
+    };
+    Ok(Field { name, kind: parse_type(kind)?, versions, null, tag, default, note })
+}
+
+/// Returns the text before `separator`, and the text after it if it occurs.
+fn split_optional<'a>(text: &'a str, separator: &str) -> (&'a str, Option<String>) {
+    match text.split_once(separator) {
+        Some((before, after)) => (before.trim_end(), Some(after.trim().to_owned())),
+        None => (text, None),
+    }
+}
+
 /// Parses `5+`, `0-8` or `3`. An open range ends at the maximum of `outer`.
-fn parse_versions(text: &str, outer: Versions) -> Result<Versions, String> {
+fn parse_versions(text: &str, outer: Versions) -> Result<Versions, ParseError> {
     let number =
-        |text: &str| text.parse::<i16>().map_err(|_| format!("invalid version range {text}"));
+        |text: &str| text.parse::<i16>().map_err(|_| ParseError::InvalidVersions(text.to_owned()));
     if let Some(min) = text.strip_suffix('+') {
-        let (min, max) = (number(min)?, outer.max);
-        return Ok(Versions { min, max });
+        return Ok(Versions { min: number(min)?, max: outer.max });
     }
     match text.split_once('-') {
         Some((min, max)) => Ok(Versions { min: number(min)?, max: number(max)? }),
@@ -383,20 +437,21 @@ pub const FIXED: [(&str, usize); 9] = [
     ("uuid", 16),
 ];
 
-fn parse_type(text: &str) -> Result<Type, String> {
+fn parse_type(text: &str) -> Result<Type, ParseError> {
     if let Some(inner) = text.strip_prefix('[') {
-        let inner = inner.strip_suffix(']').ok_or("the closing bracket is missing")?;
+        let inner = inner.strip_suffix(']').ok_or(Syntax("the closing bracket is missing"))?;
         return Ok(Type::Array(Box::new(parse_type(inner)?)));
     }
     if let Some((name, _)) = FIXED.iter().find(|(name, _)| *name == text) {
         return Ok(Type::Fixed(name));
     }
+
     match text {
         "string" => Ok(Type::Text),
         "bytes" | "records" => Ok(Type::Bytes),
         name if name.starts_with(|c: char| c.is_ascii_uppercase()) => {
             Ok(Type::Struct(name.to_owned()))
         }
-        other => Err(format!("unknown type {other}")),
+        other => Err(ParseError::UnknownType(other.to_owned())),
     }
 }

@@ -17,6 +17,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8_or_latin1(bytes),
     };
+
     if text.contains('\0') { Err("not a text file: it contains NUL bytes") } else { Ok(text) }
 }
 
@@ -32,6 +33,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, &'static str>
     if !rest.is_empty() {
         return Err("truncated: it is UTF-16 and ends with half a character");
     }
+
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     String::from_utf16(&units).map_err(|_| "neither UTF-8 nor UTF-16")
 }
@@ -43,11 +45,13 @@ mod tests {
     const TEXT: &str = "a=Müller\r\nb=2\n";
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn every_encoding_decodes_to_the_same_text() {
         let utf16 =
             |unit: fn(u16) -> [u8; 2]| -> Vec<u8> { TEXT.encode_utf16().flat_map(unit).collect() };
         let marked = |mark: &[u8], text: &[u8]| [mark, text].concat();
-        let latin1: Vec<u8> = TEXT.chars().map(|it| u8::try_from(u32::from(it)).unwrap()).collect();
+        let latin1: Vec<u8> =
+            TEXT.chars().map(|character| u8::try_from(u32::from(character)).unwrap()).collect();
+
         for bytes in [
             TEXT.as_bytes().to_vec(),
             marked(&[0xEF, 0xBB, 0xBF], TEXT.as_bytes()),
@@ -64,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused() {
+    fn binary_and_truncated_files_are_rejected() {
         assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("NUL bytes"));
         assert!(decode(b"\xFF\xFEa\0b").unwrap_err().contains("truncated"));
         assert!(decode(b"\xFF\xFE\0\xD8a\0").is_err(), "half a surrogate pair");

@@ -30,21 +30,25 @@ pub struct BadEscape {
 /// Parses all properties in file order. If a key is repeated, the caller should use the last value.
 pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
     let mut properties = Vec::new();
-    let normal = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut lines = normal.split('\n').zip(1..);
+    let normalized = text.replace("\r\n", "\n").replace('\r', "\n");
+    let mut lines = normalized.split('\n').zip(1..);
     while let Some((first, line)) = lines.next() {
         let first = first.trim_start_matches(is_blank);
         if first.is_empty() || first.starts_with(['#', '!']) {
             continue;
         }
+
         let mut logical = first.to_owned();
         while ends_in_open_backslash(&logical) {
             logical.pop();
             match lines.next() {
-                Some((more, _)) => logical.push_str(more.trim_start_matches(is_blank)),
+                Some((continuation, _)) => {
+                    logical.push_str(continuation.trim_start_matches(is_blank));
+                }
                 None => break,
             }
         }
+
         let (key, value) = split_key(&logical);
         properties.push(Property {
             key: unescape(key).ok_or(BadEscape { line })?,
@@ -67,27 +71,28 @@ fn ends_in_open_backslash(line: &str) -> bool {
 /// Splits a line at its first unescaped separator, which is dropped.
 fn split_key(line: &str) -> (&str, &str) {
     let mut escaped = false;
-    for (at, character) in line.char_indices() {
+    for (position, character) in line.char_indices() {
         if escaped {
             escaped = false;
         } else if character == '\\' {
             escaped = true;
         } else if is_blank(character) || matches!(character, '=' | ':') {
-            let rest = line[at..].trim_start_matches(is_blank);
+            let rest = line[position..].trim_start_matches(is_blank);
             let rest = rest.strip_prefix(['=', ':']).unwrap_or(rest);
-            return (&line[..at], rest.trim_start_matches(is_blank));
+            return (&line[..position], rest.trim_start_matches(is_blank));
         }
     }
     (line, "")
 }
 
+/// Decodes backslash escapes. Returns `None` for a malformed `\u` escape.
 fn unescape(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     let mut characters = text.chars();
     let mut units: Vec<u16> = Vec::new();
     while let Some(character) = characters.next() {
-        let next = if character == '\\' { characters.next() } else { None };
-        if next == Some('u') {
+        let escaped = if character == '\\' { characters.next() } else { None };
+        if escaped == Some('u') {
             let digits: String = characters.by_ref().take(4).collect();
             if digits.len() != 4 {
                 return None;
@@ -95,8 +100,9 @@ fn unescape(text: &str) -> Option<String> {
             units.push(u16::from_str_radix(&digits, 16).ok()?);
             continue;
         }
+
         flush_units(&mut units, &mut out);
-        match (character, next) {
+        match (character, escaped) {
             ('\\', None) => {}
             ('\\', Some('t')) => out.push('\t'),
             ('\\', Some('n')) => out.push('\n'),
@@ -106,6 +112,7 @@ fn unescape(text: &str) -> Option<String> {
             (plain, _) => out.push(plain),
         }
     }
+
     flush_units(&mut units, &mut out);
     Some(out)
 }
@@ -124,46 +131,47 @@ mod tests {
 
     fn pairs(text: &str) -> Vec<(String, String)> {
         let properties = parse(text).unwrap();
-        properties.into_iter().map(|one| (one.key, one.value)).collect()
+        properties.into_iter().map(|property| (property.key, property.value)).collect()
     }
 
-    fn one(text: &str) -> (String, String) {
+    fn first_pair(text: &str) -> (String, String) {
         pairs(text).remove(0)
     }
 
     #[test]
-    fn each_separator_and_the_white_space_around_it_parts_key_from_value() {
+    fn each_separator_splits_key_from_value() {
         for line in ["a=b", "a:b", "a b", "  a = b", "a\t:\tb", "a  b", "a =b"] {
-            assert_eq!(one(line), ("a".into(), "b".into()), "{line:?}");
+            assert_eq!(first_pair(line), ("a".into(), "b".into()), "{line:?}");
         }
-        assert_eq!(one("a = = b"), ("a".into(), "= b".into()));
-        assert_eq!(one("a"), ("a".into(), String::new()));
-        assert_eq!(one("a= b "), ("a".into(), "b ".into()));
+        assert_eq!(first_pair("a = = b"), ("a".into(), "= b".into()));
+        assert_eq!(first_pair("a"), ("a".into(), String::new()));
+        assert_eq!(first_pair("a= b "), ("a".into(), "b ".into()));
     }
 
     #[test]
-    fn comments_and_empty_lines_say_nothing() {
+    fn comments_and_empty_lines_are_skipped() {
         assert_eq!(pairs("# a=b\n\n  ! c=d\r\n\t\ne=f"), [("e".into(), "f".into())]);
-        assert_eq!(one("a=b # c"), ("a".into(), "b # c".into()));
+        assert_eq!(first_pair("a=b # c"), ("a".into(), "b # c".into()));
     }
 
     #[test]
     fn a_backslash_at_the_end_continues_the_line_and_two_do_not() {
-        assert_eq!(one("a=b,\\\n   c,\\\r\n\td"), ("a".into(), "b,c,d".into()));
+        assert_eq!(first_pair("a=b,\\\n   c,\\\r\n\td"), ("a".into(), "b,c,d".into()));
         assert_eq!(pairs("a=b\\\\\nc=d").len(), 2);
-        assert_eq!(one("a=b\\"), ("a".into(), "b".into()));
+        assert_eq!(first_pair("a=b\\"), ("a".into(), "b".into()));
     }
 
     #[test]
-    fn escapes_resolve_on_both_sides() {
-        assert_eq!(one(r"a\=b\:c\ d=e"), ("a=b:c d".into(), "e".into()));
-        assert_eq!(one(r"a=\t\u00e4\ud83d\ude00\q"), ("a".into(), "\tä😀q".into()));
+    fn escapes_are_decoded_in_keys_and_values() {
+        assert_eq!(first_pair(r"a\=b\:c\ d=e"), ("a=b:c d".into(), "e".into()));
+        assert_eq!(first_pair(r"a=\t\u00e4\ud83d\ude00\q"), ("a".into(), "\tä😀q".into()));
         assert_eq!(parse("a=1\nb=\\u00g0"), Err(BadEscape { line: 2 }));
     }
 
     #[test]
-    fn a_property_knows_its_line() {
-        let lines: Vec<_> = parse("a=1\\\n2\n\nb=3").unwrap().iter().map(|one| one.line).collect();
+    fn properties_record_their_line_numbers() {
+        let lines: Vec<_> =
+            parse("a=1\\\n2\n\nb=3").unwrap().iter().map(|property| property.line).collect();
         assert_eq!(lines, [1, 4]);
     }
 }

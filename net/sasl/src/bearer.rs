@@ -21,41 +21,46 @@ pub const REFUSAL: &str = "{\"status\":\"invalid_token\"}";
 pub struct Bearer<'a> {
     /// The bearer token, which has not been parsed or verified.
     pub token: &'a str,
-    wanted: Option<String>,
+    authorization_id: Option<String>,
 }
 
 impl<'a> Bearer<'a> {
     /// Parses a client message, or returns `None` if it is malformed.
     pub fn read(message: &'a [u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
-        let (wanted, pairs) = message.strip_prefix("n,")?.split_once(',')?;
-        let wanted = match wanted {
+        let (authorization_id, pairs) = message.strip_prefix("n,")?.split_once(',')?;
+        let authorization_id = match authorization_id {
             "" => None,
-            wanted => Some(unescape(wanted.strip_prefix("a=")?)?),
+            authorization_id => Some(unescape(authorization_id.strip_prefix("a=")?)?),
         };
+
         let pairs = pairs.strip_prefix(END)?.strip_suffix(END)?.strip_suffix(END)?;
         let mut token = None;
         for pair in pairs.split(END) {
             let (key, value) = pair.split_once('=')?;
-            if key.is_empty()
-                || !key.bytes().all(|shard_message| shard_message.is_ascii_alphabetic())
-            {
+            if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_alphabetic()) {
                 return None;
             }
             if key == "auth" {
                 token = Some(value);
             }
         }
+
         let (scheme, token) = token?.split_once(' ')?;
         let token = token.trim_start_matches(' ');
-        let is_token = !token.is_empty()
-            && token.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_~+/.=".contains(&it));
-        (is_token && scheme.eq_ignore_ascii_case("bearer")).then_some(Self { token, wanted })
+        let is_token_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~+/.=".contains(&byte);
+        if !scheme.eq_ignore_ascii_case("bearer")
+            || token.is_empty()
+            || !token.bytes().all(is_token_byte)
+        {
+            return None;
+        }
+        Some(Self { token, authorization_id })
     }
 
     /// Returns whether the requested authorization ID, if any, matches `user`, the token's subject.
     pub fn wants(&self, user: &str) -> bool {
-        self.wanted.as_ref().is_none_or(|wanted| wanted == user)
+        self.authorization_id.as_ref().is_none_or(|authorization_id| authorization_id == user)
     }
 }
 
@@ -74,18 +79,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_as_clients_write_it() {
+    fn client_messages_are_parsed() {
         let own = message(&Secret::new("a.b.c"));
         assert_eq!(Bearer::read(&own).unwrap().token, "a.b.c");
+
         let java = b"n,a=CN=3Da=2CO=3Db,\x01auth=bearer  a.b-_c=\x01traceId=1 2\x01\x01";
-        let read = Bearer::read(java).unwrap();
-        assert_eq!(read.token, "a.b-_c=");
-        assert!(read.wants("CN=a,O=b") && !read.wants("b"));
+        let bearer = Bearer::read(java).unwrap();
+        assert_eq!(bearer.token, "a.b-_c=");
+        assert!(bearer.wants("CN=a,O=b") && !bearer.wants("b"));
     }
 
     #[test]
-    fn what_is_no_such_message_is_refused() {
-        for wrong in [
+    fn malformed_messages_are_rejected() {
+        for malformed in [
             "",
             "n,,",
             "n,,\u{1}\u{1}",
@@ -97,7 +103,7 @@ mod tests {
             "n,,\u{1}a1=b\u{1}auth=Bearer a\u{1}\u{1}",
             "n,b=c,\u{1}auth=Bearer a\u{1}\u{1}",
         ] {
-            assert_eq!(Bearer::read(wrong.as_bytes()), None, "{wrong:?}");
+            assert_eq!(Bearer::read(malformed.as_bytes()), None, "{malformed:?}");
         }
     }
 }

@@ -54,7 +54,7 @@ impl TokenKey {
 
 /// Derives the SCRAM credential for a token's secret. It takes a millisecond or more.
 pub fn credential(hash: Hash, secret: &[u8], salt: Vec<u8>) -> Credential {
-    let iterations = NonZeroU32::new(ITERATIONS_MIN).unwrap_or(NonZeroU32::MIN);
+    let iterations = const { NonZeroU32::new(ITERATIONS_MIN).expect("the minimum is not zero") };
     let salted = hash.salted(&password(secret), &salt, iterations);
     Credential::of_salted(hash, &salted, salt, ITERATIONS_MIN)
 }

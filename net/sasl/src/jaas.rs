@@ -41,7 +41,7 @@ pub enum JaasError {
     /// The class is not followed by one of the four control flags.
     Flag,
     /// The text ends before the `;` of an entry.
-    Unended,
+    Unterminated,
     /// The option with this one-based index has no `=`.
     Key(usize),
     /// The option with this one-based index has a value that is neither a word nor quoted.
@@ -58,7 +58,7 @@ impl std::fmt::Display for JaasError {
             Self::Flag => f.write_str(
                 "the class must be followed by required, requisite, sufficient or optional",
             ),
-            Self::Unended => f.write_str("it must end with ;"),
+            Self::Unterminated => f.write_str("it must end with ;"),
             Self::Section(number) => {
                 write!(f, "section {number} must have the form NAME {{ ... }}; and a unique name")
             }
@@ -78,7 +78,7 @@ impl std::error::Error for JaasError {}
 
 /// Parses a JAAS string, which must have at least one entry.
 pub fn parse(text: &str) -> Result<Vec<Entry>, JaasError> {
-    let mut tokens = Tokens { messages: text.chars().peekable() };
+    let mut tokens = Tokens { chars: text.chars().peekable() };
     let mut entries = Vec::new();
     while let Some(token) = tokens.next() {
         let Token::Word(module) = token else { return Err(JaasError::Module) };
@@ -89,26 +89,27 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, JaasError> {
 
 /// Reads the sections of a JAAS file, by name.
 pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<Entry>>, JaasError> {
-    let mut tokens = Tokens { messages: text.chars().peekable() };
+    let mut tokens = Tokens { chars: text.chars().peekable() };
     let mut sections = BTreeMap::new();
     while let Some(token) = tokens.next() {
         let malformed = JaasError::Section(sections.len() + 1);
-        let (Token::Word(name) | Token::Quoted(name), Some(Token::Sign('{'))) =
-            (token, tokens.next())
-        else {
+        let (Token::Word(name) | Token::Quoted(name)) = token else { return Err(malformed) };
+        if tokens.next() != Some(Token::Symbol('{')) {
             return Err(malformed);
-        };
+        }
+
         let mut entries = Vec::new();
         loop {
             match tokens.next() {
-                Some(Token::Sign('}')) => break,
+                Some(Token::Symbol('}')) => break,
                 Some(Token::Word(module) | Token::Quoted(module)) => {
                     entries.push(Entry { module, options: options(&mut tokens)? });
                 }
-                Some(Token::Sign(_)) | None => return Err(malformed),
+                Some(Token::Symbol(_)) | None => return Err(malformed),
             }
         }
-        if tokens.next() != Some(Token::Sign(';')) || sections.insert(name, entries).is_some() {
+
+        if tokens.next() != Some(Token::Symbol(';')) || sections.insert(name, entries).is_some() {
             return Err(malformed);
         }
     }
@@ -119,27 +120,29 @@ pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<Entry>>, JaasError>
 fn options(tokens: &mut Tokens<'_>) -> Result<Vec<(String, Secret)>, JaasError> {
     const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
     match tokens.next() {
-        Some(Token::Word(flag)) if FLAGS.iter().any(|it| flag.eq_ignore_ascii_case(it)) => {}
+        Some(Token::Word(flag)) if FLAGS.iter().any(|name| flag.eq_ignore_ascii_case(name)) => {}
         Some(_) => return Err(JaasError::Flag),
-        None => return Err(JaasError::Unended),
+        None => return Err(JaasError::Unterminated),
     }
+
     let mut options = Vec::new();
     loop {
         let number = options.len() + 1;
         let key = match tokens.next() {
-            Some(Token::Sign(';')) => return Ok(options),
+            Some(Token::Symbol(';')) => return Ok(options),
             Some(Token::Word(key) | Token::Quoted(key)) => key,
-            Some(Token::Sign(_)) => return Err(JaasError::Key(number)),
-            None => return Err(JaasError::Unended),
+            Some(Token::Symbol(_)) => return Err(JaasError::Key(number)),
+            None => return Err(JaasError::Unterminated),
         };
-        if tokens.next() != Some(Token::Sign('=')) {
+
+        if tokens.next() != Some(Token::Symbol('=')) {
             return Err(JaasError::Key(number));
         }
         match tokens.next() {
             Some(Token::Word(value) | Token::Quoted(value)) => {
                 options.push((key, Secret::new(value)));
             }
-            Some(Token::Sign(_)) | None => return Err(JaasError::Value(number)),
+            Some(Token::Symbol(_)) | None => return Err(JaasError::Value(number)),
         }
     }
 }
@@ -148,65 +151,69 @@ fn options(tokens: &mut Tokens<'_>) -> Result<Vec<(String, Secret)>, JaasError> 
 enum Token {
     Word(String),
     Quoted(String),
-    Sign(char),
+    Symbol(char),
 }
 
 /// Java's `StreamTokenizer`, as Kafka sets it up.
 struct Tokens<'a> {
-    messages: Peekable<Chars<'a>>,
+    chars: Peekable<Chars<'a>>,
 }
 
 impl Tokens<'_> {
     fn next(&mut self) -> Option<Token> {
         loop {
-            let message = self.messages.next()?;
-            match message {
-                _ if message <= ' ' => {}
+            let character = self.chars.next()?;
+            match character {
+                _ if character <= ' ' => {}
                 '/' => self.skip_comment(),
-                '"' | '\'' => return Some(Token::Quoted(self.quoted(message))),
-                _ if is_word(message) && !message.is_ascii_digit() && !"-.".contains(message) => {
-                    let mut word = message.to_string();
-                    while let Some(message) = self.messages.next_if(|message| is_word(*message)) {
-                        word.push(message);
+                '"' | '\'' => return Some(Token::Quoted(self.quoted(character))),
+                _ if starts_word(character) => {
+                    let mut word = character.to_string();
+                    while let Some(character) =
+                        self.chars.next_if(|character| is_word_character(*character))
+                    {
+                        word.push(character);
                     }
                     return Some(Token::Word(word));
                 }
-                _ => return Some(Token::Sign(message)),
+                _ => return Some(Token::Symbol(character)),
             }
         }
     }
 
     /// Skips a comment. In Java's tokenizer, a single slash also starts one.
     fn skip_comment(&mut self) {
-        if self.messages.next_if_eq(&'*').is_none() {
-            while self.messages.next().is_some_and(|message| message != '\n') {}
+        if self.chars.next_if_eq(&'*').is_none() {
+            while self.chars.next().is_some_and(|character| character != '\n') {}
             return;
         }
-        let mut before = ' ';
-        for message in self.messages.by_ref() {
-            if (before, message) == ('*', '/') {
+
+        let mut previous = ' ';
+        for character in self.chars.by_ref() {
+            if (previous, character) == ('*', '/') {
                 return;
             }
-            before = message;
+            previous = character;
         }
     }
 
     /// Reads a string up to the closing quote or the end of the line.
     fn quoted(&mut self, quote: char) -> String {
         let mut text = String::new();
-        while let Some(message) = self.messages.next_if(|message| !"\r\n".contains(*message)) {
-            match message {
-                _ if message == quote => break,
+        while let Some(character) = self.chars.next_if(|character| !"\r\n".contains(*character)) {
+            match character {
+                _ if character == quote => break,
                 '\\' => text.extend(self.escaped()),
-                _ => text.push(message),
+                _ => text.push(character),
             }
         }
         text
     }
 
+    /// Reads the rest of an escape sequence after its backslash.
     fn escaped(&mut self) -> Option<char> {
-        let message = self.messages.next()?;
-        Some(match message {
+        let character = self.chars.next()?;
+        Some(match character {
             'a' => '\u{7}',
             'b' => '\u{8}',
             'f' => '\u{c}',
@@ -216,21 +223,25 @@ impl Tokens<'_> {
             'v' => '\u{b}',
             '0'..='7' => {
                 // An octal escape has at most three digits and a maximum of \377.
-                let digits_max = if message <= '3' { 3 } else { 2 };
-                let mut code = message.to_digit(8)?;
+                let digits_max = if character <= '3' { 3 } else { 2 };
+                let mut code = character.to_digit(8)?;
                 for _ in 1..digits_max {
-                    let Some(digit) = self.messages.next_if(|it| it.is_digit(8)) else { break };
+                    let Some(digit) = self.chars.next_if(|next| next.is_digit(8)) else { break };
                     code = code * 8 + digit.to_digit(8)?;
                 }
                 char::from_u32(code)?
             }
-            _ => message,
+            _ => character,
         })
     }
 }
 
-fn is_word(message: char) -> bool {
-    message.is_ascii_alphanumeric() || "._$-".contains(message) || message >= '\u{a0}'
+fn starts_word(character: char) -> bool {
+    is_word_character(character) && !character.is_ascii_digit() && !"-.".contains(character)
+}
+
+fn is_word_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "._$-".contains(character) || character >= '\u{a0}'
 }
 
 #[cfg(test)]
@@ -247,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_as_people_write_them() {
+    fn options_support_quotes_escapes_and_comments() {
         for (text, value) in [
             (r#"user_a="secret""#, "secret"),
             ("user_a='sec\"ret'", "sec\"ret"),
@@ -266,31 +277,31 @@ mod tests {
     }
 
     #[test]
-    fn several_modules_stand_behind_each_other() {
+    fn several_modules_are_parsed_in_order() {
         let text = format!("{PLAIN} REQUIRED a=b;\n x.ScramLoginModule optional;");
-        let modules: Vec<_> = parse(&text).unwrap().into_iter().map(|it| it.module).collect();
+        let modules: Vec<_> = parse(&text).unwrap().into_iter().map(|entry| entry.module).collect();
         assert_eq!(modules, [PLAIN, "x.ScramLoginModule"]);
     }
 
     #[test]
-    fn what_is_none_is_refused_without_a_value_in_the_message() {
+    fn syntax_errors_do_not_quote_the_input() {
         for (text, error) in [
             ("", JaasError::Empty),
             (" // nothing", JaasError::Empty),
-            ("x.Y", JaasError::Unended),
+            ("x.Y", JaasError::Unterminated),
             ("x.Y maybe a=b;", JaasError::Flag),
-            ("x.Y required a=b", JaasError::Unended),
+            ("x.Y required a=b", JaasError::Unterminated),
             ("x.Y required a=5;", JaasError::Value(1)),
             ("x.Y required a=;", JaasError::Value(1)),
             ("x.Y required a;", JaasError::Key(1)),
             ("x.Y required a=hunter2@host;", JaasError::Key(2)),
-            ("x.Y required a=hunter2/3;", JaasError::Unended),
+            ("x.Y required a=hunter2/3;", JaasError::Unterminated),
             ("x.Y required a=\"b\"hunter2\";", JaasError::Key(2)),
             ("\"x.Y\" required;", JaasError::Module),
         ] {
-            let refused = parse(text).unwrap_err();
-            assert_eq!(refused, error, "{text}");
-            assert!(!refused.to_string().contains("hunter2"), "{refused}");
+            let actual = parse(text).unwrap_err();
+            assert_eq!(actual, error, "{text}");
+            assert!(!actual.to_string().contains("hunter2"), "{actual}");
         }
     }
 
@@ -300,6 +311,7 @@ mod tests {
         let sections = parse_file(text).unwrap();
         assert_eq!(sections["KafkaServer"], parse("a.B required x=\"};\"; c.D optional;").unwrap());
         assert!(sections["in.KafkaServer"].is_empty());
+
         for (text, error) in [
             ("A { a.B required; }", JaasError::Section(1)),
             ("A { a.B required;", JaasError::Section(1)),
@@ -322,12 +334,12 @@ mod tests {
         #[test]
         fn any_password_survives_quotes(password in "[^\\r\\n\\\\\"]*") {
             let text = format!("x.Y required a=\"{password}\";");
-            let read = parse(&text).unwrap().remove(0);
-            prop_assert_eq!(read.option("a").unwrap().reveal(), password);
+            let entry = parse(&text).unwrap().remove(0);
+            prop_assert_eq!(entry.option("a").unwrap().reveal(), password);
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in ".*") {
+        fn parsing_never_panics(text in ".*") {
             let _ = (parse(&text), parse_file(&text));
         }
     }

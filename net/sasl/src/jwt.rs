@@ -28,7 +28,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// The maximum number of keys in a JWK set. No real provider has more.
 const KEYS_MAX: usize = 256;
 /// The maximum number of keys tried for a token without a key ID. Each costs a signature check.
-const TRIED_MAX: usize = 4;
+const CANDIDATE_KEYS_MAX: usize = 4;
 
 type Object = Map<String, Value>;
 
@@ -116,11 +116,11 @@ pub struct Keys(Vec<Key>);
 struct Key {
     id: Option<String>,
     algorithm: Option<String>,
-    numbers: Numbers,
+    material: KeyMaterial,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Numbers {
+enum KeyMaterial {
     Rsa { modulus: Vec<u8>, exponent: Vec<u8> },
     Point(Curve, Vec<u8>),
 }
@@ -141,6 +141,7 @@ impl Keys {
         if keys.len() > KEYS_MAX {
             return Err("it has more than 256 keys");
         }
+
         let keys: Vec<Key> = keys.iter().filter_map(Key::read).collect();
         if keys.is_empty() { Err("it has no usable signing key") } else { Ok(Self(keys)) }
     }
@@ -157,62 +158,68 @@ impl Keys {
 }
 
 impl Key {
+    /// Parses a JWK. Returns `None` if it is malformed, unsupported or not for signing.
     fn read(key: &Value) -> Option<Self> {
         let text = |name: &str| key.get(name).and_then(Value::as_str);
-        let number = |name: &str| BASE64.decode(text(name)?).ok().map(without_zeros);
-        if text("use").is_some_and(|it| it != "sig") {
+        let number = |name: &str| BASE64.decode(text(name)?).ok().map(strip_leading_zeros);
+        if text("use").is_some_and(|usage| usage != "sig") {
             return None;
         }
-        let numbers = match (text("kty")?, text("crv")) {
-            ("RSA", _) => Numbers::Rsa { modulus: number("n")?, exponent: number("e")? },
+
+        let material = match (text("kty")?, text("crv")) {
+            ("RSA", _) => KeyMaterial::Rsa { modulus: number("n")?, exponent: number("e")? },
             ("EC", Some(name)) => {
                 let (curve, length): (_, usize) = match name {
                     "P-256" => (Curve::P256, 32),
                     "P-384" => (Curve::P384, 48),
                     _ => return None,
                 };
+                // An uncompressed point (SEC 1) is the byte 4 and both coordinates at full width.
                 let mut point = vec![4];
                 for number in [number("x")?, number("y")?] {
                     let zeros = length.checked_sub(number.len())?;
                     point.resize(point.len() + zeros, 0);
                     point.extend(number);
                 }
-                Numbers::Point(curve, point)
+                KeyMaterial::Point(curve, point)
             }
             ("OKP", Some("Ed25519")) => {
-                Numbers::Point(Curve::Ed25519, BASE64.decode(text("x")?).ok()?)
+                KeyMaterial::Point(Curve::Ed25519, BASE64.decode(text("x")?).ok()?)
             }
             _ => return None,
         };
-        let (id, algorithm) = (text("kid").map(str::to_owned), text("alg").map(str::to_owned));
-        Some(Self { id, algorithm, numbers })
+
+        let id = text("kid").map(str::to_owned);
+        let algorithm = text("alg").map(str::to_owned);
+        Some(Self { id, algorithm, material })
     }
 
     /// Returns whether this key matches a token's key ID and algorithm.
-    fn fits(&self, id: Option<&str>, algorithm: &str) -> bool {
-        id.is_none_or(|id| self.id.as_deref() == Some(id))
+    fn matches(&self, id: Option<&str>, algorithm: &str) -> bool {
+        let type_matches = match &self.material {
+            KeyMaterial::Rsa { .. } => rsa(algorithm).is_some(),
+            KeyMaterial::Point(curve, _) => curve.algorithm() == algorithm,
+        };
+        type_matches
+            && id.is_none_or(|id| self.id.as_deref() == Some(id))
             && self.algorithm.as_deref().is_none_or(|own| own == algorithm)
-            && match &self.numbers {
-                Numbers::Rsa { .. } => rsa(algorithm).is_some(),
-                Numbers::Point(curve, _) => curve.algorithm() == algorithm,
-            }
     }
 
     fn has_signed(&self, algorithm: &str, signed: &[u8], signature: &[u8]) -> bool {
-        match &self.numbers {
-            Numbers::Rsa { modulus, exponent } => {
+        match &self.material {
+            KeyMaterial::Rsa { modulus, exponent } => {
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
                 rsa(algorithm).is_some_and(|rsa| key.verify(rsa, signed, signature).is_ok())
             }
-            Numbers::Point(curve, point) => {
-                UnparsedPublicKey::new(curve.rules(), point).verify(signed, signature).is_ok()
+            KeyMaterial::Point(curve, point) => {
+                UnparsedPublicKey::new(curve.verifier(), point).verify(signed, signature).is_ok()
             }
         }
     }
 }
 
 /// Strips leading zeros, which Java often adds to an integer as its sign byte.
-fn without_zeros(mut number: Vec<u8>) -> Vec<u8> {
+fn strip_leading_zeros(mut number: Vec<u8>) -> Vec<u8> {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     number.drain(..zeros);
     number
@@ -241,7 +248,7 @@ impl Curve {
         }
     }
 
-    fn rules(self) -> &'static dyn VerificationAlgorithm {
+    fn verifier(self) -> &'static dyn VerificationAlgorithm {
         match self {
             Self::P256 => &ECDSA_P256_SHA256_FIXED,
             Self::P384 => &ECDSA_P384_SHA384_FIXED,
@@ -276,26 +283,29 @@ impl<'a> Parts<'a> {
 pub fn check(token: &str, keys: &Keys, rules: &Rules, now_ms: i64) -> Result<Proven, Refused> {
     let Parts { header, claims, signed, signature } =
         Parts::read(token).ok_or(Refused::Malformed)?;
+
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or_default();
-    let is_served = rsa(algorithm).is_some()
+    let is_supported = rsa(algorithm).is_some()
         || Curve::ALL.into_iter().any(|curve| curve.algorithm() == algorithm);
     // `crit` lists extensions that must be understood, and none are supported.
-    if !is_served || header.contains_key("crit") {
+    if !is_supported || header.contains_key("crit") {
         return Err(Refused::Algorithm);
     }
+
     let id = header.get("kid").and_then(Value::as_str);
-    let mut fitting =
-        keys.0.iter().filter(|key| key.fits(id, algorithm)).take(TRIED_MAX).peekable();
-    if fitting.peek().is_none() {
+    let mut candidates =
+        keys.0.iter().filter(|key| key.matches(id, algorithm)).take(CANDIDATE_KEYS_MAX).peekable();
+    if candidates.peek().is_none() {
         return Err(Refused::NoKey);
     }
-    if !fitting.any(|key| key.has_signed(algorithm, signed.as_bytes(), &signature)) {
+    if !candidates.any(|key| key.has_signed(algorithm, signed.as_bytes(), &signature)) {
         return Err(Refused::Signature);
     }
+
     if seconds(&claims, "iat")?.is_none() {
         return Err(Refused::Claim("iat"));
     }
-    rules.judge(&claims, now_ms)
+    rules.check_claims(&claims, now_ms)
 }
 
 /// Checks the claims of an unsigned token, which any client can forge. Like Kafka's
@@ -306,7 +316,8 @@ pub fn check_unsecured(token: &str, rules: &Rules, now_ms: i64) -> Result<Proven
     if algorithm != Some("none") || !signature.is_empty() {
         return Err(Refused::Algorithm);
     }
-    let proven = rules.judge(&claims, now_ms)?;
+
+    let proven = rules.check_claims(&claims, now_ms)?;
     if let Some(issued) = seconds(&claims, "iat")? {
         if issued.saturating_mul(1000) > now_ms.saturating_add(rules.skew_ms) {
             return Err(Refused::NotYet);
@@ -322,12 +333,12 @@ pub fn check_unsecured(token: &str, rules: &Rules, now_ms: i64) -> Result<Proven
 fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, Refused> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
     let text = value.as_number().map(ToString::to_string).unwrap_or_default();
-    let whole = text.split('.').next().and_then(|whole| whole.parse().ok());
-    whole.filter(|seconds| *seconds >= 0).map(Some).ok_or(Refused::Claim(claim))
+    let integer = text.split('.').next().and_then(|integer| integer.parse().ok());
+    integer.filter(|seconds| *seconds >= 0).map(Some).ok_or(Refused::Claim(claim))
 }
 
 /// Returns the strings of a claim that is a string or an array of strings.
-fn texts(value: &Value) -> Option<Vec<&str>> {
+fn strings(value: &Value) -> Option<Vec<&str>> {
     match value {
         Value::String(text) => Some(vec![text]),
         Value::Array(values) => values.iter().map(Value::as_str).collect(),
@@ -336,7 +347,7 @@ fn texts(value: &Value) -> Option<Vec<&str>> {
 }
 
 impl Rules {
-    fn judge(&self, claims: &Object, now_ms: i64) -> Result<Proven, Refused> {
+    fn check_claims(&self, claims: &Object, now_ms: i64) -> Result<Proven, Refused> {
         let until_ms = seconds(claims, "exp")?.ok_or(Refused::Claim("exp"))?.saturating_mul(1000);
         if now_ms.saturating_sub(self.skew_ms) >= until_ms {
             return Err(Refused::Expired);
@@ -345,36 +356,43 @@ impl Rules {
         if now_ms.saturating_add(self.skew_ms) < from_ms {
             return Err(Refused::NotYet);
         }
-        let listed = |claim: &str| claims.get(claim).map_or(Some(Vec::new()), texts);
+
         if !self.audiences.is_empty() {
-            let reported = listed("aud").ok_or(Refused::Claim("aud"))?;
-            if !self.audiences.iter().any(|audience| reported.contains(&audience.as_str())) {
+            let audiences =
+                claims.get("aud").map_or(Some(Vec::new()), strings).ok_or(Refused::Claim("aud"))?;
+            if !self.audiences.iter().any(|audience| audiences.contains(&audience.as_str())) {
                 return Err(Refused::Audience);
             }
         }
+
         let issuer = claims.get("iss").and_then(Value::as_str);
         if self.issuer.as_deref().is_some_and(|expected| issuer != Some(expected)) {
             return Err(Refused::Issuer);
         }
-        self.judge_scope(claims)?;
+        self.check_scope(claims)?;
+
         let user = claims.get(&self.subject_claim).and_then(Value::as_str).map(str::trim);
         let user = user.filter(|user| !user.is_empty()).ok_or(Refused::Claim("subject"))?;
         Ok(Proven { user: user.to_owned(), until_ms })
     }
 
-    fn judge_scope(&self, claims: &Object) -> Result<(), Refused> {
-        let wrong = Refused::Claim("scope");
+    fn check_scope(&self, claims: &Object) -> Result<(), Refused> {
+        let invalid = Refused::Claim("scope");
         let scopes = match claims.get(&self.scope_claim) {
-            Some(value @ (Value::String(_) | Value::Array(_))) => texts(value).ok_or(wrong)?,
+            Some(value @ (Value::String(_) | Value::Array(_))) => strings(value).ok_or(invalid)?,
             // Kafka treats any other type as an empty scope.
             Some(_) | None => Vec::new(),
         };
-        let is_twice =
-            |at: usize| scopes[..at].iter().any(|other| other.trim() == scopes[at].trim());
-        if (0..scopes.len()).any(|at| scopes[at].trim().is_empty() || is_twice(at)) {
-            return Err(wrong);
+        for (index, scope) in scopes.iter().enumerate() {
+            let scope = scope.trim();
+            let is_duplicate = scopes[..index].iter().any(|earlier| earlier.trim() == scope);
+            if scope.is_empty() || is_duplicate {
+                return Err(invalid);
+            }
         }
-        let words: Vec<&str> = scopes.iter().flat_map(|it| it.split_ascii_whitespace()).collect();
+
+        let words: Vec<&str> =
+            scopes.iter().flat_map(|scope| scope.split_ascii_whitespace()).collect();
         let has_all = self.scopes.iter().all(|scope| words.contains(&scope.as_str()));
         if has_all { Ok(()) } else { Err(Refused::Scope) }
     }

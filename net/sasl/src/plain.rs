@@ -54,14 +54,15 @@ impl<'a> Login<'a> {
     pub fn read(message: &'a [u8]) -> Result<Self, Refused> {
         let text = str::from_utf8(message).map_err(|_| Refused::NoText)?;
         let parts: Vec<&str> = text.splitn(4, '\0').collect();
-        let [wanted, user, password] = parts[..] else {
+        let [authorization_id, user, password] = parts[..] else {
             return Err(Refused::Parts(text.split('\0').count()));
         };
+
         if user.is_empty() {
             Err(Refused::NoUser)
         } else if password.is_empty() {
             Err(Refused::NoPassword)
-        } else if !wanted.is_empty() && wanted != user {
+        } else if !authorization_id.is_empty() && authorization_id != user {
             Err(Refused::OtherUser)
         } else {
             Ok(Self { user, password })
@@ -70,11 +71,11 @@ impl<'a> Login<'a> {
 
     /// Compares the password in constant time.
     ///
-    /// `known` is the user's password, or `None` for an unknown user, which takes the same time.
-    pub fn check(&self, known: Option<&Secret>) -> Result<(), Refused> {
-        let right = known.map_or(self.password, Secret::reveal);
-        let is_right: bool = right.as_bytes().ct_eq(self.password.as_bytes()).into();
-        if is_right && known.is_some() { Ok(()) } else { Err(Refused::Credentials) }
+    /// `stored` is the user's password, or `None` for an unknown user, which takes the same time.
+    pub fn check(&self, stored: Option<&Secret>) -> Result<(), Refused> {
+        let expected = stored.map_or(self.password, Secret::reveal);
+        let is_equal: bool = expected.as_bytes().ct_eq(self.password.as_bytes()).into();
+        if is_equal && stored.is_some() { Ok(()) } else { Err(Refused::Credentials) }
     }
 }
 
@@ -88,10 +89,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_let_in_by_its_password_alone() {
+    fn only_the_correct_password_is_accepted() {
         let secret = Secret::new("a;b\"c");
         let message = message("alice", &secret);
         let login = Login::read(&message).unwrap();
+
         assert_eq!(login.user, "alice");
         assert_eq!(login.check(Some(&secret)), Ok(()));
         assert_eq!(login.check(Some(&Secret::new("a;b\"d"))), Err(Refused::Credentials));
@@ -100,14 +102,14 @@ mod tests {
 
     /// Covers CVE-2017-12610, in which a user could authenticate as another by requesting that ID.
     #[test]
-    fn nobody_becomes_somebody_else_by_asking() {
+    fn authorization_id_must_match_the_user() {
         assert_eq!(Login::read(b"bob\0alice\0pw"), Err(Refused::OtherUser));
         assert!(Login::read(b"alice\0alice\0pw").is_ok());
     }
 
     #[test]
-    fn a_message_has_three_parts_and_none_of_the_last_two_is_empty() {
-        for (message, refused) in [
+    fn malformed_messages_are_rejected() {
+        for (message, error) in [
             (&b"alice\0pw"[..], Refused::Parts(2)),
             (b"", Refused::Parts(1)),
             (b"\0alice\0pw\0more", Refused::Parts(4)),
@@ -115,7 +117,7 @@ mod tests {
             (b"\0alice\0", Refused::NoPassword),
             (b"\0\xff\0pw", Refused::NoText),
         ] {
-            assert_eq!(Login::read(message), Err(refused), "{message:?}");
+            assert_eq!(Login::read(message), Err(error), "{message:?}");
         }
     }
 }

@@ -70,6 +70,7 @@ impl Hash {
             Self::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
             Self::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
         };
+
         let mut salted = vec![0; self.output_bytes()];
         let password = password.reveal().as_bytes();
         pbkdf2::derive(algorithm, iterations, salt, password, &mut salted);
@@ -109,7 +110,7 @@ impl Credential {
     }
 
     /// Derives a fake credential for an unknown user. Like a real one, it is the same every time.
-    fn made_up(hash: Hash, user: &str, secret: &[u8]) -> Self {
+    fn fake(hash: Hash, user: &str, secret: &[u8]) -> Self {
         let salted = hash.hmac(secret, user.as_bytes());
         let salt = hash.hmac(&salted, b"salt");
         Self::of_salted(hash, &salted, salt, ITERATIONS_MIN)
@@ -122,8 +123,8 @@ pub fn nonce(secret: &[u8], input: &str) -> String {
 }
 
 /// XORs two byte strings. A client's proof is its key XORed with a signature of the exchange.
-fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
-    one.iter().zip(other).map(|(one, other)| one ^ other).collect()
+fn xor(left: &[u8], right: &[u8]) -> Vec<u8> {
+    left.iter().zip(right).map(|(left, right)| left ^ right).collect()
 }
 
 /// The values that a client derives from the salted password for the last two messages.
@@ -138,9 +139,9 @@ impl Proof {
     pub(crate) fn new(hash: Hash, salted: &[u8], exchange: &str) -> Self {
         let client_key = hash.hmac(salted, b"Client Key");
         let server_key = hash.hmac(salted, b"Server Key");
-        let hidden_by = hash.hmac(&hash.digest(&client_key), exchange.as_bytes());
+        let client_signature = hash.hmac(&hash.digest(&client_key), exchange.as_bytes());
         Self {
-            proof: xor(&client_key, &hidden_by),
+            proof: xor(&client_key, &client_signature),
             signature: hash.hmac(&server_key, exchange.as_bytes()),
         }
     }

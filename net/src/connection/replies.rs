@@ -61,16 +61,21 @@ impl Replies {
         self.put(slot, Reply::Chunks(chunks));
     }
 
+    /// Stores the reply that `encode` writes. It gets a buffer of its own, unless it is next in
+    /// order and `tail` has been started and has room.
     #[inline]
     pub(super) fn encode(&mut self, slot: ReplySlot, encode: impl FnOnce(&mut Writer)) {
-        let is_next = slot.0 == self.missing && (1..COALESCE_BYTES_MAX).contains(&self.tail.len());
-        let mut own = (!is_next).then(|| Writer::over(recycle::take()));
-        let writer = own.as_mut().unwrap_or(&mut self.tail);
+        let goes_into_tail =
+            slot.0 == self.missing && (1..COALESCE_BYTES_MAX).contains(&self.tail.len());
+        let mut separate = if goes_into_tail { None } else { Some(Writer::over(recycle::take())) };
+        let writer = separate.as_mut().unwrap_or(&mut self.tail);
+
         let before = writer.len();
         encode(writer);
         self.bytes += writer.len() - before;
-        match own {
-            Some(own) => self.put(slot, Reply::Frame(own.into_vec())),
+
+        match separate {
+            Some(separate) => self.put(slot, Reply::Frame(separate.into_vec())),
             None => self.advance(),
         }
     }
@@ -81,9 +86,11 @@ impl Replies {
             self.append(reply);
             return self.advance();
         }
+
         let index = usize::try_from(slot.0 - self.missing - 1).unwrap_or(usize::MAX);
         self.early.resize_with(self.early.len().max(index + 1), || None);
-        assert!(self.early[index].replace(reply).is_none(), "{slot:?} already has a reply");
+        let previous = self.early[index].replace(reply);
+        assert!(previous.is_none(), "{slot:?} already has a reply");
     }
 
     /// Moves past the slot `missing`, whose reply has been appended, and the ready ones after it.
@@ -96,6 +103,7 @@ impl Replies {
         }
     }
 
+    /// Adds the reply that is next in order to the next send.
     fn append(&mut self, reply: Reply) {
         match reply {
             Reply::Frame(frame)
@@ -120,6 +128,7 @@ impl Replies {
         }
     }
 
+    /// Moves `tail` to the end of `chunks`.
     #[inline]
     fn close_tail(&mut self) {
         if !self.tail.is_empty() {
@@ -138,9 +147,27 @@ impl Replies {
         if self.chunks.is_empty() {
             return None;
         }
+
         let bytes = memory_bytes(&self.chunks);
         self.bytes -= bytes;
         Some((take(&mut self.chunks), bytes))
+    }
+
+    pub(super) fn check_invariants(&self) {
+        debug_assert!(self.unsent <= self.missing && self.missing <= self.end);
+        debug_assert!(
+            self.early.is_empty() || self.missing + (self.early.len() as u64) < self.end,
+            "a reply has no reserved slot"
+        );
+
+        let early_bytes = self.early.iter().flatten().map(|reply| match reply {
+            Reply::Chunks(chunks) => memory_bytes(chunks),
+            Reply::Frame(frame) => frame.len(),
+        });
+        debug_assert_eq!(
+            self.bytes,
+            memory_bytes(&self.chunks) + self.tail.len() + early_bytes.sum::<usize>()
+        );
     }
 }
 
@@ -155,7 +182,11 @@ mod tests {
 
     #[test]
     fn every_order_and_form_of_five_replies_is_sent_in_request_order() {
-        for (mut order, forms) in (0..120).flat_map(|order| (0..64).map(move |it| (order, it))) {
+        // `order` numbers the permutations. The low five bits of `forms` choose each reply's form,
+        // and the sixth whether replies are taken after each step or only at the end.
+        for (mut order, forms) in
+            (0..120).flat_map(|order| (0..64).map(move |forms| (order, forms)))
+        {
             let mut replies = Replies::default();
             let mut open: Vec<_> = (0..5_u8).map(|byte| (byte, replies.reserve())).collect();
             let mut sent = Vec::new();
@@ -167,14 +198,17 @@ mod tests {
                 } else {
                     replies.put_chunks(slot, vec![Chunk::Bytes(vec![byte].into())]);
                 }
+                replies.check_invariants();
                 if forms < 32 && count > 1 {
                     continue;
                 }
+
                 for chunk in replies.take_ready().unwrap_or_default().0 {
                     let Chunk::Bytes(bytes) = chunk else { panic!("{chunk:?}") };
                     sent.extend(bytes);
                 }
-                assert_eq!(sent, (0..open.first().map_or(5, |it| it.0)).collect::<Vec<_>>());
+                let first_open = open.first().map_or(5, |(byte, _)| *byte);
+                assert_eq!(sent, (0..first_open).collect::<Vec<_>>());
                 assert_eq!(replies.len(), 5 - sent.len());
                 assert_eq!(replies.bytes(), 5 - sent.len() - open.len());
             }

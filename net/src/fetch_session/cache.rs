@@ -48,7 +48,8 @@ impl SessionCache {
     /// from an earlier process is not mistaken for a current one.
     pub fn new(slots_max: usize, shard: u16, shards: u16, start: u32) -> Self {
         let step = i32::from(shards.max(1));
-        let start = i32::try_from(start >> 2).unwrap_or(1);
+        // 30 bits keep the first id positive.
+        let start = (start >> 2).cast_signed();
         let id_next = start - start % step + i32::from(shard) + step;
         Self { sessions: BTreeMap::new(), slots_max, id_next, id_step: step }
     }
@@ -69,7 +70,9 @@ impl SessionCache {
         if session.uses_topic_ids != uses_topic_ids {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
-        (session.next_epoch, session.last_used) = (next_epoch(epoch), now);
+
+        session.next_epoch = next_epoch(epoch);
+        session.last_used = now;
         Ok((session.key, &mut session.rank))
     }
 
@@ -92,19 +95,20 @@ impl SessionCache {
             let Some(id) = self.evictable(now, rank) else { return (0, None) };
             evicted = self.close(id);
         }
+
         loop {
-            let (id, step) = (self.id_next, self.id_step);
+            let id = self.id_next;
+            let step = self.id_step;
             self.id_next = id.checked_add(step).unwrap_or(id % step + step);
             // After the ids have wrapped around, an old session may still have this one.
             if let std::collections::btree_map::Entry::Vacant(slot) = self.sessions.entry(id) {
-                let (created, last_used) = (now, now);
                 slot.insert(Session {
                     key,
                     next_epoch: 1,
                     uses_topic_ids,
                     rank,
-                    created,
-                    last_used,
+                    created: now,
+                    last_used: now,
                 });
                 return (id, evicted);
             }
@@ -115,12 +119,14 @@ impl SessionCache {
     /// `rank`. A session younger than that time is evicted only from a consumer for a follower.
     fn evictable(&self, now: Mono, rank: SessionRank) -> Option<i32> {
         let is_old = |time: Mono| time.plus_ms(EVICTION_MS) < now;
-        let unused = self.sessions.iter().filter(|(_, it)| is_old(it.last_used));
-        let lower = self.sessions.iter().filter(|(_, it)| {
-            it.rank < rank && (is_old(it.created) || it.rank.is_follower != rank.is_follower)
+        let unused = self.sessions.iter().filter(|(_, session)| is_old(session.last_used));
+        let lower = self.sessions.iter().filter(|(_, session)| {
+            session.rank < rank
+                && (is_old(session.created) || session.rank.is_follower != rank.is_follower)
         });
-        let chosen = unused.min_by_key(|(_, it)| it.last_used);
-        chosen.or_else(|| lower.min_by_key(|(_, it)| it.rank)).map(|(id, _)| *id)
+
+        let chosen = unused.min_by_key(|(_, session)| session.last_used);
+        chosen.or_else(|| lower.min_by_key(|(_, session)| session.rank)).map(|(id, _)| *id)
     }
 }
 
@@ -144,7 +150,8 @@ mod tests {
     fn an_incremental_fetch_needs_the_id_the_epoch_and_the_same_kind_of_topic_key() {
         let (mut cache, id) = full_cache();
         assert!(id > 0 && id % 2 == 1);
-        let mut resume = |id, epoch, by_id| cache.resume(Mono(0), id, epoch, by_id).map(|it| it.0);
+        let mut resume =
+            |id, epoch, by_id| cache.resume(Mono(0), id, epoch, by_id).map(|(key, _)| key);
         assert_eq!(resume(id, 1, false), Ok(KEY));
         assert_eq!(resume(id, 1, false), Err(ErrorCode::InvalidFetchSessionEpoch));
         assert_eq!(resume(id, 2, true), Err(ErrorCode::FetchSessionTopicIdError));

@@ -37,28 +37,32 @@ impl ClientSession {
         &mut self,
         changes: impl Iterator<Item = (Uuid, i32, Option<&'a FetchPartition>)>,
     ) -> &mut FetchRequest {
-        (self.request.session_id, self.request.session_epoch) = (self.id, self.epoch);
+        self.request.session_id = self.id;
+        self.request.session_epoch = self.epoch;
         if self.needs_full_fetch() {
             self.reported.clear();
         } else {
             self.epoch = next_epoch(self.epoch);
         }
+
         let FetchRequest { topics, forgotten_topics_data: forgotten, .. } = &mut self.request;
         self.spare.extend(topics.drain(..).rev());
         forgotten.clear();
-        for (topic_id, index, wanted) in changes {
-            if let Some(wanted) = wanted {
-                if self.reported.insert((topic_id, index), wanted.clone()).as_ref() == Some(wanted)
-                {
+
+        for (topic_id, index, state) in changes {
+            if let Some(state) = state {
+                let previous = self.reported.insert((topic_id, index), state.clone());
+                if previous.as_ref() == Some(state) {
                     continue;
                 }
+
                 if topics.last().is_none_or(|last| last.topic_id != topic_id) {
                     let mut topic = FetchTopic { topic_id, ..self.spare.pop().unwrap_or_default() };
                     topic.partitions.clear();
                     topics.push(topic);
                 }
                 if let Some(topic) = topics.last_mut() {
-                    topic.partitions.push(wanted.clone());
+                    topic.partitions.push(state.clone());
                 }
             } else if self.reported.remove(&(topic_id, index)).is_some() {
                 match forgotten.last_mut().filter(|last| last.topic_id == topic_id) {
@@ -71,24 +75,27 @@ impl ClientSession {
                 }
             }
         }
+
         &mut self.request
     }
 
     /// Handles a response. Returns false if the session is invalid and a full fetch must be sent.
     pub fn on_response(&mut self, error: i16, id: i32) -> bool {
-        let unknown = [
+        let session_errors = [
             ErrorCode::FetchSessionIdNotFound.code(),
             ErrorCode::InvalidFetchSessionEpoch.code(),
             ErrorCode::FetchSessionTopicIdError.code(),
         ];
-        if unknown.contains(&error) {
+        if session_errors.contains(&error) {
             *self = Self::default();
             return false;
         }
+
         if id == 0 {
             *self = Self::default();
         } else if self.id != id {
-            (self.id, self.epoch) = (id, 1);
+            self.id = id;
+            self.epoch = 1;
         }
         true
     }
@@ -103,38 +110,42 @@ mod tests {
         session: &mut ClientSession,
         offsets: &[(i32, i64)],
     ) -> (i32, i32, Vec<(i32, i64)>, Vec<i32>) {
-        let one = |&(partition, fetch_offset): &(i32, i64)| {
+        let entry = |&(partition, fetch_offset): &(i32, i64)| {
             (partition, FetchPartition { partition, fetch_offset, ..Default::default() })
         };
-        let wanted: BTreeMap<_, _> = offsets.iter().map(one).collect();
-        let request = session.request((0..3).map(|index| (Uuid(7), index, wanted.get(&index))));
+        let states: BTreeMap<_, _> = offsets.iter().map(entry).collect();
+        let request = session.request((0..3).map(|index| (Uuid(7), index, states.get(&index))));
+
         let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
-        let forgotten = request.forgotten_topics_data.iter().flat_map(|it| it.partitions.clone());
+        let forgotten =
+            request.forgotten_topics_data.iter().flat_map(|topic| topic.partitions.clone());
         (
             request.session_id,
             request.session_epoch,
-            partitions.map(|it| (it.partition, it.fetch_offset)).collect(),
+            partitions.map(|state| (state.partition, state.fetch_offset)).collect(),
             forgotten.collect(),
         )
     }
 
     #[test]
-    fn a_leader_is_told_what_is_new() {
+    fn incremental_fetch_lists_only_changes() {
         let mut session = ClientSession::default();
         let all = [(0, 5), (1, 6), (2, 7)];
         assert_eq!(requested(&mut session, &all), (0, 0, all.to_vec(), vec![]));
         assert!(session.on_response(0, 44));
+
         let next = requested(&mut session, &[(0, 5), (1, 9)]);
         assert_eq!(next, (44, 1, vec![(1, 9)], vec![2]));
         assert!(session.on_response(0, 44));
         assert_eq!(requested(&mut session, &[(0, 5), (1, 9)]), (44, 2, vec![], vec![]));
+
         // The leader has evicted the session.
         assert!(!session.on_response(ErrorCode::FetchSessionIdNotFound.code(), 0));
         assert_eq!(requested(&mut session, &[(0, 5)]), (0, 0, vec![(0, 5)], vec![]));
     }
 
     #[test]
-    fn a_leader_without_room_is_told_everything_each_time() {
+    fn every_fetch_is_full_if_the_leader_keeps_no_session() {
         let mut session = ClientSession::default();
         for _ in 0..3 {
             assert_eq!(requested(&mut session, &[(0, 5)]), (0, 0, vec![(0, 5)], vec![]));

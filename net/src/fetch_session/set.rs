@@ -89,13 +89,18 @@ impl<T: Default> FetchSet<T> {
                 self.insert(key.clone(), request);
             }
         }
+
         let Self { entries, active, free, .. } = self;
+        // A strictly sorted list has no repeated partition.
         if entries.is_sorted_by(|a, b| a.key() < b.key()) {
             return;
         }
+
+        // Sorting puts the repeats of a partition after its first slot, into which they are merged.
         active.sort_unstable_by_key(|slot| (entries[*slot as usize].key(), *slot));
         active.dedup_by(|slot, first| {
-            let (later, first) = (*slot as usize, *first as usize);
+            let later = *slot as usize;
+            let first = *first as usize;
             let is_repeated = entries[later].key() == entries[first].key();
             if is_repeated {
                 entries[first].request = entries[later].request.clone();
@@ -115,11 +120,15 @@ impl<T: Default> FetchSet<T> {
         mut removed: impl FnMut(T),
     ) {
         if self.index.is_empty() {
-            let all = self.entries.iter().zip(0..).filter(|(it, _)| it.status != Status::Removed);
-            self.index =
-                all.map(|(it, slot)| ((it.request.partition, it.topic.clone()), slot)).collect();
+            let present =
+                self.entries.iter().zip(0..).filter(|(entry, _)| entry.status != Status::Removed);
+            self.index = present
+                .map(|(entry, slot)| ((entry.request.partition, entry.topic.clone()), slot))
+                .collect();
         }
+
         for topic in body.topics() {
+            // One key is reused, so that a lookup does not clone the topic's name.
             let mut key = (0, topic_key(topic.name, topic.topic_id));
             for request in topic.partitions() {
                 key.0 = request.partition;
@@ -132,12 +141,15 @@ impl<T: Default> FetchSet<T> {
                 }
             }
         }
+
         if body.forgotten_topic_count == 0 {
             return;
         }
         for topic in body.forgotten_topics() {
             let key = topic_key(topic.name, topic.topic_id);
-            for slot in topic.partitions().filter_map(|it| self.index.remove(&(it, key.clone()))) {
+            for slot in
+                topic.partitions().filter_map(|index| self.index.remove(&(index, key.clone())))
+            {
                 let entry = &mut self.entries[slot as usize];
                 entry.status = Status::Removed;
                 removed(std::mem::take(&mut entry.state));
@@ -149,13 +161,20 @@ impl<T: Default> FetchSet<T> {
 
     fn insert(&mut self, topic: TopicKey, request: FetchPartition) -> u32 {
         self.order_next += 1;
-        let (order, status) = (self.order_next, Status::Active);
-        let entry = Entry { topic, request, state: T::default(), order, status };
+        let entry = Entry {
+            topic,
+            request,
+            state: T::default(),
+            order: self.order_next,
+            status: Status::Active,
+        };
+
         let slot = if let Some(slot) = self.free.pop() {
             self.entries[slot as usize] = entry;
             slot
         } else {
             self.entries.push(entry);
+            // Memory runs out long before the slot numbers do.
             u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX)
         };
         self.active.push(slot);
@@ -174,7 +193,7 @@ impl<T: Default> FetchSet<T> {
     /// Activates and returns the partition in `slot`, if there is one.
     pub fn activate(&mut self, slot: u32) -> Option<&mut Entry<T>> {
         let entry =
-            self.entries.get_mut(slot as usize).filter(|it| it.status != Status::Removed)?;
+            self.entries.get_mut(slot as usize).filter(|entry| entry.status != Status::Removed)?;
         if std::mem::replace(&mut entry.status, Status::Active) == Status::Idle {
             self.active.push(slot);
         }
@@ -222,6 +241,20 @@ impl<T: Default> FetchSet<T> {
         self.order_next += 1;
         self.entries[slot as usize].order = self.order_next;
     }
+
+    /// Asserts, in debug builds, that the slot lists and the index agree with the entries.
+    pub fn check_invariants(&self) {
+        for (slots, status) in [(&self.active, Status::Active), (&self.free, Status::Removed)] {
+            let entries = self.entries.iter().filter(|entry| entry.status == status);
+            debug_assert_eq!(slots.len(), entries.count(), "{status:?}");
+            debug_assert!(slots.iter().all(|slot| self[*slot].status == status), "{status:?}");
+        }
+
+        debug_assert!(self.index.is_empty() || self.index.len() == self.count());
+        for ((partition, topic), slot) in &self.index {
+            debug_assert_eq!(self[*slot].key(), (topic, *partition));
+        }
+    }
 }
 
 impl<T> std::ops::Index<u32> for FetchSet<T> {
@@ -254,13 +287,18 @@ mod tests {
         let mut writer = Writer::new();
         request.encode(&mut writer, 13);
         let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
+
         if set.count() == 0 {
             set.fill(&body, |_, id| TopicKey::Id(id));
         } else {
             set.update(&body, |_, id| TopicKey::Id(id), drop);
         }
+
+        set.check_invariants();
         set.sort_active();
-        set.active().map(|(_, it)| (it.request.partition, it.request.fetch_offset)).collect()
+        set.active()
+            .map(|(_, entry)| (entry.request.partition, entry.request.fetch_offset))
+            .collect()
     }
 
     #[test]
@@ -277,6 +315,7 @@ mod tests {
         apply(&mut set, &[(0, 5), (1, 6), (2, 7), (3, 8)], &[]);
         set.move_to_end(0);
         set.retain_active(|()| false);
+
         assert_eq!(apply(&mut set, &[(2, 9), (3, 9)], &[3, 4]), [(2, 9)]);
         set.activate_all();
         assert_eq!(apply(&mut set, &[], &[]), [(1, 6), (2, 9), (0, 5)]);

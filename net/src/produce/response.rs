@@ -40,12 +40,15 @@ impl ProduceResponseWriter {
     /// Adds a partition whose offsets are -1, and returns its number within the response.
     #[inline]
     pub fn partition(&mut self, index: i32) -> usize {
+        // The longest form is written and then truncated, because a copy of a fixed size is
+        // cheaper. Bytes 6 to 30 are the base offset, the append time and the log start offset.
         let start = self.body.len();
         let mut entry = [0xff; 36];
         entry[..4].copy_from_slice(&index.to_be_bytes());
         entry[4..OFFSETS_AT].fill(0);
         // The record errors are empty, the error message is null, and there are no tagged fields.
         entry[30..34].copy_from_slice(&[u8::from(self.form() == Form::Compact), 0, 0, 0]);
+
         let length = match self.version {
             FLEXIBLE_FROM.. => 33,
             8 => 36,
@@ -74,11 +77,11 @@ impl ProduceResponseWriter {
     /// Sets the result of the partition with this number.
     #[inline]
     pub fn set(&mut self, number: usize, base_offset: i64, append_time_ms: i64, log_start: i64) {
-        let place = &mut self.body.as_mut_slice()[self.partitions[number]..];
-        place[..8].copy_from_slice(&base_offset.to_be_bytes());
-        place[8..16].copy_from_slice(&append_time_ms.to_be_bytes());
+        let offsets = &mut self.body.as_mut_slice()[self.partitions[number]..];
+        offsets[..8].copy_from_slice(&base_offset.to_be_bytes());
+        offsets[8..16].copy_from_slice(&append_time_ms.to_be_bytes());
         if self.version >= 5 {
-            place[16..24].copy_from_slice(&log_start.to_be_bytes());
+            offsets[16..24].copy_from_slice(&log_start.to_be_bytes());
         }
     }
 
@@ -117,11 +120,12 @@ mod tests {
     };
 
     #[test]
-    fn the_bytes_are_those_of_the_generated_encoder_in_every_version() {
+    fn bytes_match_the_generated_encoder_in_every_version() {
         let mut request = ProduceRequest::default();
         let mut expected = ProduceResponse { throttle_time_ms: 9, ..Default::default() };
         for (name, count) in [("a", 130), ("grüße", 0), (&"x".repeat(200), 1)] {
-            let (name, topic_id) = (name.to_owned(), Uuid(name.len() as u128));
+            let topic_id = Uuid(name.len() as u128);
+            let name = name.to_owned();
             let data = (0..count).map(|index| PartitionProduceData { index, records: None });
             let results = (0..count).map(|index| PartitionProduceResponse {
                 index,
@@ -130,7 +134,8 @@ mod tests {
                 log_start_offset: 8,
                 ..Default::default()
             });
-            let (partition_data, partition_responses) = (data.collect(), results.collect());
+            let partition_data = data.collect();
+            let partition_responses = results.collect();
             request.topic_data.push(TopicProduceData {
                 name: name.clone(),
                 topic_id,
@@ -138,13 +143,16 @@ mod tests {
             });
             expected.responses.push(TopicProduceResponse { name, topic_id, partition_responses });
         }
+
         let mut response = ProduceResponseWriter::default();
         for version in ProduceResponse::VERSION_MIN..=ProduceResponse::VERSION_MAX {
-            let (mut frame, mut bytes) = (Writer::new(), Writer::new());
+            let mut frame = Writer::new();
+            let mut bytes = Writer::new();
             request.encode(&mut frame, version);
             expected.encode(&mut bytes, version);
             let view =
                 ProduceRequestView::decode(&mut Reader::new(frame.as_slice()), version).unwrap();
+
             response.begin(&view);
             for topic in view.topics() {
                 response.begin_topic(&topic);
@@ -155,6 +163,7 @@ mod tests {
                 response.end_topic();
             }
             response.end(9);
+
             assert_eq!(response.as_slice(), bytes.as_slice(), "version {version}");
         }
     }

@@ -96,24 +96,26 @@ impl Buckets {
         now_ms: u64,
         count: usize,
     ) -> Result<u64, Overdrawn> {
-        let Some(held) = self.rules.find(user, client) else { return Ok(0) };
-        let limit = limit_of(held.limit);
+        let Some(rule) = self.rules.find(user, client) else { return Ok(0) };
+        let limit = limit_of(rule.limit);
         let burst = self.burst(limit);
+
         if self.by_key.len() >= METERS_MAX {
             self.sweep(now_ms);
         }
         let by_key = &self.by_key;
         let has_room = |key: &str| by_key.len() < METERS_MAX || by_key.contains_key(key);
-        let key = key_of(held, (user, client), has_room);
+        let key = key_of(rule, user, client, has_room);
         let full = Bucket { tokens: burst, filled_at_ms: now_ms, spent: Spent::default() };
         let bucket = self.by_key.entry(key.into_boxed_str()).or_insert(full);
         bucket.refill(limit, burst, now_ms);
+
         if bucket.has_debt() && in_debt == InDebt::Refused {
             return Err(Overdrawn(bucket.wait_ms(limit)));
         }
-        bucket.spent.use_more(i64::try_from(count).unwrap_or(i64::MAX));
-        let count = i128::try_from(count).unwrap_or(i128::MAX);
-        bucket.tokens = bucket.tokens.saturating_sub(count.saturating_mul(BILLION));
+
+        bucket.spent.add_usage(i64::try_from(count).unwrap_or(i64::MAX));
+        bucket.tokens = bucket.tokens.saturating_sub(count as i128 * BILLION);
         Ok(match in_debt {
             InDebt::Refused => 0,
             InDebt::WaitReported => bucket.wait_ms(limit),
@@ -122,25 +124,27 @@ impl Buckets {
 
     /// Records a throttle time in milliseconds that was sent to a client.
     pub fn note_wait(&mut self, (user, client): (&str, &str), wait_ms: u64) {
-        let Some(held) = self.rules.find(user, client) else { return };
+        let Some(rule) = self.rules.find(user, client) else { return };
         let by_key = &mut self.by_key;
-        let key = key_of(held, (user, client), |key| by_key.contains_key(key));
+
+        let key = key_of(rule, user, client, |key| by_key.contains_key(key));
         if let Some(bucket) = by_key.get_mut(key.as_str()) {
-            bucket.spent.wait(wait_ms);
+            bucket.spent.add_wait(wait_ms);
         }
     }
 
     /// Returns each client's usage and throttling since the previous call.
     pub fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
-        let mut all = Vec::new();
+        let mut totals = Vec::new();
         for (key, bucket) in &mut self.by_key {
             let spent = std::mem::take(&mut bucket.spent);
-            if !spent.is_nothing() {
-                let holder = Holder::of_meter(QuotaKind::Mutation, key);
-                all.extend(holder.map(|holder| (holder, spent)));
+            if !spent.is_zero()
+                && let Some(holder) = Holder::of_meter(QuotaKind::Mutation, key)
+            {
+                totals.push((holder, spent));
             }
         }
-        all
+        totals
     }
 
     /// Removes the buckets that would be full by now, since a new bucket starts full.
@@ -149,7 +153,7 @@ impl Buckets {
         let window_ms = self.window.window_ms();
         self.by_key.retain(|_, bucket| {
             bucket.has_debt()
-                || !bucket.spent.is_nothing()
+                || !bucket.spent.is_zero()
                 || now_ms.saturating_sub(bucket.filled_at_ms) < window_ms
         });
     }
@@ -182,12 +186,12 @@ mod tests {
     /// As in Kafka, 11 one-second samples hold 11 times the limit, and a client without debt may
     /// take any amount.
     #[test]
-    fn a_full_bucket_may_be_overdrawn_once_and_then_nothing_is_given_until_it_is_paid() {
+    fn overdrawn_bucket_rejects_until_its_debt_is_repaid() {
         let mut buckets = buckets(2.0);
         let mut take = |now_ms, count| buckets.take(CLIENT, InDebt::Refused, now_ms, count);
         assert_eq!(take(5_000, 10), Ok(0));
-        assert_eq!(take(5_000, 12), Ok(0), "22 were there: none is left, and no debt");
-        assert_eq!(take(5_000, 7), Ok(0), "nothing is not a debt");
+        assert_eq!(take(5_000, 12), Ok(0), "the bucket held exactly 22 tokens");
+        assert_eq!(take(5_000, 7), Ok(0), "a balance of zero is not a debt");
         assert_eq!(take(5_000, 1), Err(Overdrawn(3_500)));
         assert_eq!(take(8_499, 1), Err(Overdrawn(1)));
         assert_eq!(take(8_500, 1), Ok(0));
@@ -195,18 +199,18 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_the_error_gets_all_and_is_told_to_wait() {
+    fn old_clients_are_throttled_instead_of_rejected() {
         let mut buckets = buckets(1.0);
         let mut take = |now_ms, count| buckets.take(CLIENT, InDebt::WaitReported, now_ms, count);
         assert_eq!(take(0, 11), Ok(0));
         assert_eq!(take(0, 3), Ok(3_000));
         assert_eq!(take(1_000, 3), Ok(5_000));
-        assert_eq!(take(60_000, 11), Ok(0), "no more than a window's is ever there");
+        assert_eq!(take(60_000, 11), Ok(0), "the bucket holds one window's tokens at most");
         assert_eq!(take(60_000, 1), Ok(1_000));
     }
 
     #[test]
-    fn a_user_shares_a_bucket_and_others_are_free() {
+    fn clients_of_a_user_share_a_bucket_and_other_users_are_unlimited() {
         let mut buckets = buckets(1.0);
         assert_eq!(buckets.take(("u", "a"), InDebt::Refused, 0, 12), Ok(0));
         assert_eq!(buckets.take(("u", "b"), InDebt::Refused, 0, 1), Err(Overdrawn(1_000)));
@@ -215,29 +219,33 @@ mod tests {
     }
 
     #[test]
-    fn full_buckets_are_forgotten_and_debts_are_not() {
+    fn sweep_removes_full_buckets_and_keeps_debts() {
         let mut buckets = buckets(1.0);
         buckets.take(("u", "a"), InDebt::Refused, 0, 1_000).unwrap();
         buckets.take_spent();
         buckets.sweep(100_000);
+
         assert!(buckets.take(("u", "a"), InDebt::Refused, 100_000, 1).is_err());
         buckets.sweep(2_000_000);
         assert_eq!(buckets.by_key.len(), 1);
+
         buckets.take(("u", "a"), InDebt::Refused, 2_000_000, 1).unwrap();
         buckets.sweep(2_011_000);
-        assert_eq!(buckets.by_key.len(), 1, "nobody has seen yet what it took");
+        assert_eq!(buckets.by_key.len(), 1, "its usage has not been collected yet");
+
         buckets.take_spent();
         buckets.sweep(2_011_000);
         assert_eq!(buckets.by_key.len(), 0);
     }
 
     #[test]
-    fn what_was_taken_and_waited_for_is_told_once_and_what_was_refused_is_not_taken() {
+    fn usage_is_reported_once_and_excludes_rejected_requests() {
         let mut buckets = buckets(1.0);
         buckets.take(CLIENT, InDebt::Refused, 0, 12).unwrap();
         let Overdrawn(wait_ms) = buckets.take(CLIENT, InDebt::Refused, 0, 5).unwrap_err();
         buckets.note_wait(CLIENT, wait_ms);
         buckets.note_wait(("v", "c"), 1);
+
         let holder = Holder { kind: QuotaKind::Mutation, user: "u".into(), client: Box::default() };
         let spent = Spent { used: 12, waits: 1, wait_ms: 1_000 };
         assert_eq!(buckets.take_spent(), [(holder, spent)]);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::rate::{Rate, WindowConfig};
-use super::rules::{Held, Rules};
+use super::rules::{MatchedRule, Rules};
 use super::spent::{Holder, Spent};
 use super::{Limit, QuotaKind};
 
@@ -26,7 +26,7 @@ pub struct Usage {
 struct Meter {
     rate: Rate,
     /// The local usage that has not been reported to other shards.
-    untold: i64,
+    unreported: i64,
     /// The usage and throttling to report in metrics.
     spent: Spent,
 }
@@ -76,8 +76,9 @@ impl Meters {
         now_ms: u64,
         amount: i64,
     ) -> u64 {
-        let Some(held) = self.rules[kind.index()].find(user, client) else { return 0 };
-        write_key(&mut self.key, held, (user, client));
+        let Some(rule) = self.rules[kind.index()].find(user, client) else { return 0 };
+
+        write_key(&mut self.key, rule, user, client);
         let meters = &mut self.by_key[kind.index()];
         if meters.len() >= METERS_MAX && !meters.contains_key(self.key.as_str()) {
             self.key.clear();
@@ -89,39 +90,47 @@ impl Meters {
             }
             meters.insert(self.key.as_str().into(), Meter::default());
         }
-        let Some(meter) = meters.get_mut(self.key.as_str()) else { return 0 };
+        let Some(meter) = meters.get_mut(self.key.as_str()) else {
+            debug_assert!(false, "the meter was just inserted");
+            return 0;
+        };
+
         if amount != 0 {
             meter.rate.record(&self.config, now_ms, amount);
-            meter.untold = meter.untold.saturating_add(amount);
-            meter.spent.use_more(amount);
+            meter.unreported = meter.unreported.saturating_add(amount);
+            meter.spent.add_usage(amount);
             self.has_news = true;
         }
-        meter.rate.throttle_ms(&self.config, now_ms, held.limit)
+        meter.rate.throttle_ms(&self.config, now_ms, rule.limit)
     }
 
     /// Records a throttle time in milliseconds that was sent to a client.
     pub fn note_wait(&mut self, kind: QuotaKind, (user, client): (&str, &str), wait_ms: u64) {
-        let Some(held) = self.rules[kind.index()].find(user, client) else { return };
-        write_key(&mut self.key, held, (user, client));
+        let Some(rule) = self.rules[kind.index()].find(user, client) else { return };
+        write_key(&mut self.key, rule, user, client);
+
         let meters = &mut self.by_key[kind.index()];
         // A client without its own meter is throttled by the shared one.
         let key = if meters.contains_key(self.key.as_str()) { self.key.as_str() } else { SHARED };
         if let Some(meter) = meters.get_mut(key) {
-            meter.spent.wait(wait_ms);
+            meter.spent.add_wait(wait_ms);
         }
     }
 
     /// Returns each client's usage and throttling since the previous call.
     pub fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
-        let mut all = Vec::new();
+        let mut totals = Vec::new();
         for kind in QuotaKind::ALL {
             for (key, meter) in &mut self.by_key[kind.index()] {
                 let spent = std::mem::take(&mut meter.spent);
-                let holder = if spent.is_nothing() { None } else { Holder::of_meter(kind, key) };
-                all.extend(holder.map(|holder| (holder, spent)));
+                if !spent.is_zero()
+                    && let Some(holder) = Holder::of_meter(kind, key)
+                {
+                    totals.push((holder, spent));
+                }
             }
         }
-        all
+        totals
     }
 
     /// Returns the amount that a client may use in a window, excluding the current sample, or
@@ -140,28 +149,29 @@ impl Meters {
     /// Returns the local usage since the previous call, to send to the other shards.
     pub fn take_news(&mut self) -> Vec<Usage> {
         self.has_news = false;
-        let mut news = Vec::new();
+        let mut usages = Vec::new();
         for kind in QuotaKind::ALL {
             for (key, meter) in &mut self.by_key[kind.index()] {
-                let amount = std::mem::take(&mut meter.untold);
+                let amount = std::mem::take(&mut meter.unreported);
                 if amount != 0 {
-                    news.push(Usage { kind, meter: key.clone(), amount });
+                    usages.push(Usage { kind, meter: key.clone(), amount });
                 }
             }
         }
-        news
+        usages
     }
 
     /// Adds the usage that another shard reported.
-    pub fn on_news(&mut self, now_ms: u64, news: &[Usage]) {
-        for usage in news {
+    pub fn on_news(&mut self, now_ms: u64, usages: &[Usage]) {
+        for usage in usages {
             // The sender may not know yet that the limits were removed.
             if !self.limits(usage.kind) {
                 continue;
             }
+
             let meters = &mut self.by_key[usage.kind.index()];
-            let is_known = meters.contains_key(&usage.meter);
-            let key = if is_known || meters.len() < METERS_MAX { &usage.meter } else { SHARED };
+            let has_meter = meters.contains_key(&usage.meter);
+            let key = if has_meter || meters.len() < METERS_MAX { &usage.meter } else { SHARED };
             let meter = meters.entry(key.into()).or_default();
             meter.rate.record(&self.config, now_ms, usage.amount);
         }
@@ -172,8 +182,8 @@ impl Meters {
         let config = self.config;
         for meters in &mut self.by_key {
             meters.retain(|_, meter| {
-                meter.untold != 0
-                    || !meter.spent.is_nothing()
+                meter.unreported != 0
+                    || !meter.spent.is_zero()
                     || !meter.rate.is_idle(&config, now_ms)
             });
         }
@@ -191,26 +201,27 @@ impl Meters {
 }
 
 /// Writes the meter key of the entity that shares the client's limit.
-fn write_key(key: &mut String, held: Held, (user, client): (&str, &str)) {
+fn write_key(key: &mut String, rule: MatchedRule, user: &str, client: &str) {
     key.clear();
     // A user name never contains the separator, so the key is unambiguous even if a client ID does.
-    if held.by_user {
+    if rule.by_user {
         key.push_str(user);
     }
     key.push(SEPARATOR);
-    if held.by_client {
+    if rule.by_client {
         key.push_str(client);
     }
 }
 
 /// Returns the client's meter key, or the shared key if there is no room for a new meter.
 pub(super) fn key_of(
-    held: Held,
-    client: (&str, &str),
+    rule: MatchedRule,
+    user: &str,
+    client: &str,
     has_room: impl FnOnce(&str) -> bool,
 ) -> String {
     let mut key = String::new();
-    write_key(&mut key, held, client);
+    write_key(&mut key, rule, user, client);
     if !has_room(&key) {
         key.clear();
         key.push_str(SHARED);

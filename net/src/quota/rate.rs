@@ -64,15 +64,14 @@ impl Rate {
         }
     }
 
-    /// Returns the units used within the window, and the window's length in milliseconds.
-    fn used(&mut self, config: &WindowConfig, now_ms: u64) -> (u64, u64) {
+    /// Returns the units used within the window, and the milliseconds since its first sample began.
+    fn usage(&mut self, config: &WindowConfig, now_ms: u64) -> (u64, u64) {
         self.purge(config, now_ms);
+
+        // The sum is negative if a refund has outlived the usage that it belongs to.
         let used: i64 = self.samples.iter().map(|sample| sample.used).sum();
         let begin_ms = self.samples.front().map_or(now_ms, |sample| sample.begin_ms);
-        let elapsed_ms = now_ms.saturating_sub(begin_ms);
-        let whole_ms = elapsed_ms - elapsed_ms % config.sample_ms;
-        let missing_ms = config.window_ms_min().saturating_sub(whole_ms);
-        (u64::try_from(used).unwrap_or(0), (elapsed_ms + missing_ms).max(1))
+        (u64::try_from(used).unwrap_or(0), now_ms.saturating_sub(begin_ms))
     }
 
     /// Returns the milliseconds without usage after which the rate is within the limit, or 0 if it
@@ -80,11 +79,15 @@ impl Rate {
     ///
     /// The formula is (rate − limit) ÷ limit × window, rounded as in Kafka.
     pub fn throttle_ms(&mut self, config: &WindowConfig, now_ms: u64, limit: Limit) -> u64 {
-        let (used, window_ms) = self.used(config, now_ms);
+        let (used, elapsed_ms) = self.usage(config, now_ms);
+        let whole_samples_ms = elapsed_ms - elapsed_ms % config.sample_ms;
+        let missing_ms = config.window_ms_min().saturating_sub(whole_samples_ms);
+        let window_ms = (elapsed_ms + missing_ms).max(1);
+
         let limit = limit.millionths_per_second();
         // This is used × 1000 ÷ window ÷ limit × window, with the limit in millionths.
-        let whole_ms = (u128::from(used) * 1_000_000_000 + limit / 2) / limit;
-        u64::try_from(whole_ms.saturating_sub(window_ms.into())).unwrap_or(u64::MAX)
+        let needed_ms = (u128::from(used) * 1_000_000_000 + limit / 2) / limit;
+        u64::try_from(needed_ms.saturating_sub(window_ms.into())).unwrap_or(u64::MAX)
     }
 
     /// Returns the milliseconds until usage is within `units_per_second`, or 0 if it already is.
@@ -96,13 +99,11 @@ impl Rate {
         now_ms: u64,
         units_per_second: u64,
     ) -> u64 {
-        self.purge(config, now_ms);
-        let used: i64 = self.samples.iter().map(|sample| sample.used).sum();
-        let begin_ms = self.samples.front().map_or(now_ms, |sample| sample.begin_ms);
-        let window_ms = now_ms.saturating_sub(begin_ms).max(config.sample_ms);
-        let used = u128::from(u64::try_from(used).unwrap_or(0));
-        let whole_ms = used * 1_000 / u128::from(units_per_second.max(1));
-        u64::try_from(whole_ms).unwrap_or(u64::MAX).saturating_sub(window_ms)
+        let (used, elapsed_ms) = self.usage(config, now_ms);
+        let window_ms = elapsed_ms.max(config.sample_ms);
+
+        let needed_ms = u128::from(used) * 1_000 / u128::from(units_per_second.max(1));
+        u64::try_from(needed_ms).unwrap_or(u64::MAX).saturating_sub(window_ms)
     }
 
     /// Returns whether the window has no usage, so that the rate can be discarded.
@@ -111,6 +112,7 @@ impl Rate {
         self.samples.is_empty()
     }
 
+    /// Removes the samples that have left the window.
     fn purge(&mut self, config: &WindowConfig, now_ms: u64) {
         while let Some(sample) = self.samples.front()
             && now_ms.saturating_sub(sample.last_ms) >= config.window_ms()

@@ -14,13 +14,17 @@ impl Limit {
         if units.is_nan() {
             return None;
         }
+
         let millionths = units.min(UNITS_MAX) * 1_000_000.0;
+        if millionths < 1.0 {
+            return None;
+        }
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "at least 1 and at most 1e24; the fraction below a millionth is dropped"
         )]
-        (millionths >= 1.0).then_some(Self(millionths as u128))
+        Some(Self(millionths as u128))
     }
 
     /// The limit, in millionths of a unit per second; never zero.
@@ -74,8 +78,9 @@ impl ByClient {
 
     /// Returns the limit for a client ID, and whether it applies to each client ID separately.
     fn find(&self, client: &str) -> Option<(Limit, bool)> {
-        let own = self.named.get(client).or(self.default.as_ref()).map(|limit| (*limit, true));
-        own.or_else(|| self.absent.map(|limit| (limit, false)))
+        let per_client =
+            self.named.get(client).or(self.default.as_ref()).map(|limit| (*limit, true));
+        per_client.or_else(|| self.absent.map(|limit| (limit, false)))
     }
 }
 
@@ -90,7 +95,7 @@ pub struct Rules {
 
 /// A resolved limit, and whether usage is tracked per user, per client ID or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct MatchedRule {
     pub limit: Limit,
     pub by_user: bool,
     pub by_client: bool,
@@ -134,19 +139,16 @@ impl Rules {
     /// client, default client
     /// ```
     pub fn limit(&self, user: &str, client: &str) -> Option<Limit> {
-        self.find(user, client).map(|held| held.limit)
+        self.find(user, client).map(|rule| rule.limit)
     }
 
-    pub(super) fn find(&self, user: &str, client: &str) -> Option<Held> {
-        let of_user = |(limit, by_client)| Held { limit, by_user: true, by_client };
-        self.users
-            .get(user)
-            .and_then(|user| user.find(client))
-            .or_else(|| self.default_user.find(client))
-            .map(of_user)
-            .or_else(|| {
-                let (limit, by_client) = self.any_user.find(client)?;
-                Some(Held { limit, by_user: false, by_client })
-            })
+    pub(super) fn find(&self, user: &str, client: &str) -> Option<MatchedRule> {
+        let of_named_user = self.users.get(user).and_then(|limits| limits.find(client));
+        if let Some((limit, by_client)) = of_named_user.or_else(|| self.default_user.find(client)) {
+            return Some(MatchedRule { limit, by_user: true, by_client });
+        }
+
+        let (limit, by_client) = self.any_user.find(client)?;
+        Some(MatchedRule { limit, by_user: false, by_client })
     }
 }

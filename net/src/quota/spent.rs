@@ -17,15 +17,15 @@ pub struct Spent {
 
 impl Spent {
     /// Returns whether there was no usage and no throttling.
-    pub const fn is_nothing(&self) -> bool {
+    pub const fn is_zero(&self) -> bool {
         self.used == 0 && self.waits == 0
     }
 
-    pub(super) const fn use_more(&mut self, amount: i64) {
+    pub(super) const fn add_usage(&mut self, amount: i64) {
         self.used = self.used.saturating_add(amount);
     }
 
-    pub(super) const fn wait(&mut self, wait_ms: u64) {
+    pub(super) const fn add_wait(&mut self, wait_ms: u64) {
         self.waits += 1;
         self.wait_ms = self.wait_ms.saturating_add(wait_ms);
     }
@@ -45,7 +45,10 @@ pub struct Holder {
 impl Holder {
     /// Returns the entity of a meter key, or `None` for the shared meter.
     pub(super) fn of_meter(kind: QuotaKind, key: &str) -> Option<Self> {
+        if key == SHARED {
+            return None;
+        }
         let (user, client) = key.split_once(SEPARATOR)?;
-        (key != SHARED).then(|| Self { kind, user: user.into(), client: client.into() })
+        Some(Self { kind, user: user.into(), client: client.into() })
     }
 }

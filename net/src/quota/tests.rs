@@ -21,6 +21,7 @@ fn the_most_specific_of_eight_levels_wins() {
         (Absent, Named("c")),
         (Absent, AnyOther),
     ];
+
     for first in 0..levels.len() {
         let mut rules = Rules::default();
         // The limits are set in reverse, so that insertion order cannot decide the result.
@@ -30,6 +31,7 @@ fn the_most_specific_of_eight_levels_wins() {
         let expected = limit(f64::from(u32::try_from(first).unwrap() + 1));
         assert_eq!(rules.limit("u", "c"), Some(expected), "level {first}");
     }
+
     let mut rules = Rules::default();
     rules.set(Named("other"), Absent, limit(1.0));
     rules.set(Absent, Named("other"), limit(1.0));
@@ -37,7 +39,7 @@ fn the_most_specific_of_eight_levels_wins() {
 }
 
 #[test]
-fn a_limit_of_nothing_or_of_no_number_is_none() {
+fn zero_negative_and_nan_are_not_limits() {
     assert_eq!(Limit::per_second(0.0), None);
     assert_eq!(Limit::per_second(-1.0), None);
     assert_eq!(Limit::per_second(f64::NAN), None);
@@ -51,6 +53,7 @@ fn a_limit_of_nothing_or_of_no_number_is_none() {
 fn the_first_use_is_divided_by_all_whole_samples_but_one() {
     let mut rate = Rate::default();
     rate.record(&CONFIG, 5_000, 20_000);
+
     // 20,000 in 10 s are 2,000/s: (2,000 − 1,000) ÷ 1,000 × 10 s.
     assert_eq!(rate.throttle_ms(&CONFIG, 5_000, limit(1000.0)), 10_000);
     assert_eq!(rate.throttle_ms(&CONFIG, 5_000, limit(2000.0)), 0);
@@ -58,7 +61,7 @@ fn the_first_use_is_divided_by_all_whole_samples_but_one() {
 }
 
 #[test]
-fn what_is_taken_back_was_never_used() {
+fn refund_cancels_usage() {
     let mut rate = Rate::default();
     rate.record(&CONFIG, 0, 50_000);
     rate.record(&CONFIG, 10, -50_000);
@@ -66,7 +69,7 @@ fn what_is_taken_back_was_never_used() {
 }
 
 #[test]
-fn use_is_forgotten_after_the_window() {
+fn usage_expires_after_the_window() {
     let mut rate = Rate::default();
     rate.record(&CONFIG, 0, 1_000_000);
     assert!(rate.throttle_ms(&CONFIG, 10_999, limit(10.0)) > 0);
@@ -84,19 +87,22 @@ fn over_time_a_client_gets_its_limit() {
         let mut rules = Rules::default();
         rules.set(Absent, Named("c"), limit(f64::from(limit_units)));
         meters.set_rules(QuotaKind::Produce, rules);
-        let (mut now_ms, mut used) = (0, 0_i64);
+
+        let mut now_ms = 0;
+        let mut used = 0_i64;
         let end_ms = 600_000;
         while now_ms < end_ms {
             used += request;
             now_ms += meters.charge(QuotaKind::Produce, ("u", "c"), now_ms, request).max(1);
         }
-        let given = i64::from(limit_units) * i64::try_from(now_ms).unwrap() / 1000;
-        assert!((95..106).contains(&(used * 100 / given)), "{limit_units}: {used} of {given}");
+
+        let allowed = i64::from(limit_units) * i64::try_from(now_ms).unwrap() / 1000;
+        assert!((95..106).contains(&(used * 100 / allowed)), "{limit_units}: {used} of {allowed}");
     }
 }
 
 #[test]
-fn what_is_used_on_other_shards_counts_here() {
+fn usage_on_other_shards_counts_toward_the_limit() {
     let mut rules = Rules::default();
     rules.set(Absent, AnyOther, limit(1000.0));
     let shard = || {
@@ -104,37 +110,42 @@ fn what_is_used_on_other_shards_counts_here() {
         meters.set_rules(QuotaKind::Fetch, rules.clone());
         meters
     };
-    let (mut here, mut there) = (shard(), shard());
+    let mut sender = shard();
+    let mut receiver = shard();
     let client = ("u", "c");
-    assert_eq!(here.charge(QuotaKind::Fetch, client, 0, 10_000), 0);
-    assert_eq!(there.charge(QuotaKind::Fetch, client, 0, 5_000), 0);
-    let news = here.take_news();
-    assert!(!here.has_news() && here.take_news().is_empty(), "told once");
-    there.on_news(0, &news);
-    assert_eq!(there.charge(QuotaKind::Fetch, client, 0, 0), 5_000, "15,000 of 10,000");
-    assert_eq!(there.charge(QuotaKind::Fetch, ("u", "other"), 0, 1), 0, "each by itself");
-    assert_eq!(there.take_news().len(), 2, "what came from elsewhere is not told again");
+
+    assert_eq!(sender.charge(QuotaKind::Fetch, client, 0, 10_000), 0);
+    assert_eq!(receiver.charge(QuotaKind::Fetch, client, 0, 5_000), 0);
+
+    let usages = sender.take_news();
+    assert!(!sender.has_news() && sender.take_news().is_empty(), "usage is reported once");
+    receiver.on_news(0, &usages);
+    assert_eq!(receiver.charge(QuotaKind::Fetch, client, 0, 0), 5_000, "15,000 of 10,000");
+    assert_eq!(receiver.charge(QuotaKind::Fetch, ("u", "other"), 0, 1), 0, "it has its own meter");
+    assert_eq!(receiver.take_news().len(), 2, "received usage is not forwarded");
 }
 
 #[test]
-fn users_share_and_default_clients_do_not() {
+fn clients_of_a_user_share_its_limit() {
     let mut rules = Rules::default();
     rules.set(Named("u"), Absent, limit(1000.0));
     let mut meters = Meters::new(CONFIG);
     meters.set_rules(QuotaKind::Produce, rules);
+
     assert_eq!(meters.charge(QuotaKind::Produce, ("u", "a"), 0, 10_000), 0);
     assert!(meters.charge(QuotaKind::Produce, ("u", "b"), 0, 10_000) > 0);
-    assert_eq!(meters.charge(QuotaKind::Produce, ("v", "a"), 0, 1 << 40), 0, "held to nothing");
+    assert_eq!(meters.charge(QuotaKind::Produce, ("v", "a"), 0, 1 << 40), 0, "no limit applies");
     assert_eq!(meters.charge(QuotaKind::Fetch, ("u", "a"), 0, 1 << 40), 0, "another kind");
     assert_eq!(meters.len(), 1);
 }
 
 #[test]
-fn meters_are_bounded_and_those_without_one_share() {
+fn clients_beyond_the_meter_limit_share_one_meter() {
     let mut rules = Rules::default();
     rules.set(Absent, AnyOther, limit(1000.0));
     let mut meters = Meters::new(CONFIG);
     meters.set_rules(QuotaKind::Produce, rules);
+
     for index in 0..METERS_MAX {
         let name = format!("client-{index}");
         assert_eq!(meters.charge(QuotaKind::Produce, ("u", &name), 0, 10), 0);
@@ -142,21 +153,23 @@ fn meters_are_bounded_and_those_without_one_share() {
     assert_eq!(meters.charge(QuotaKind::Produce, ("u", "late"), 0, 10_000), 0);
     assert!(meters.charge(QuotaKind::Produce, ("u", "later"), 0, 10_000) > 0);
     assert_eq!(meters.len(), METERS_MAX + 1);
+
     meters.take_news();
     meters.sweep(20_000);
-    assert_eq!(meters.len(), METERS_MAX + 1, "nobody has seen yet what was used");
-    assert_eq!(meters.take_spent().len(), METERS_MAX, "what is shared is nobody's");
+    assert_eq!(meters.len(), METERS_MAX + 1, "the usage has not been collected yet");
+    assert_eq!(meters.take_spent().len(), METERS_MAX, "the shared meter has no entity");
     meters.sweep(20_000);
     assert!(meters.is_empty());
 }
 
 #[test]
-fn what_is_told_to_whoever_watches_is_what_was_used_here_and_waited_for() {
+fn metrics_report_local_usage_and_throttle_times() {
     let mut rules = Rules::default();
     rules.set(Named("u"), Absent, limit(1000.0));
     rules.set(Absent, AnyOther, limit(1000.0));
     let mut meters = Meters::new(CONFIG);
     meters.set_rules(QuotaKind::Fetch, rules);
+
     let kind = QuotaKind::Fetch;
     meters.charge(kind, ("u", "a"), 0, 11_000);
     let wait_ms = meters.charge(kind, ("u", "b"), 0, 500);
@@ -165,10 +178,12 @@ fn what_is_told_to_whoever_watches_is_what_was_used_here_and_waited_for() {
     meters.charge(kind, ("v", "b"), 0, 700);
     meters.charge(kind, ("v", "b"), 0, -700);
     meters.on_news(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
+
     let holder = Holder { kind, user: "u".into(), client: Box::default() };
     let spent = Spent { used: 11_500, waits: 1, wait_ms: 1_500 };
     assert_eq!(meters.take_spent(), [(holder, spent)]);
-    assert_eq!(meters.take_spent(), [], "told once");
+    assert_eq!(meters.take_spent(), [], "usage is reported once");
+
     meters.charge(kind, ("v", "b\n"), 0, 3);
     let holder = Holder { kind, user: Box::default(), client: "b\n".into() };
     assert_eq!(meters.take_spent(), [(holder, Spent { used: 3, ..Spent::default() })]);
@@ -179,10 +194,11 @@ fn replication_is_measured_from_its_first_byte_on() {
     let config = WindowConfig::default();
     let mut rate = Rate::default();
     assert_eq!(rate.wait_ms_from_first(&config, 5_000, 1_000), 0);
+
     rate.record(&config, 5_000, 3_000);
     // Three seconds' worth was used at once, and the current second covers one of them.
     assert_eq!(rate.wait_ms_from_first(&config, 5_000, 1_000), 2_000);
     assert_eq!(rate.wait_ms_from_first(&config, 7_500, 1_000), 500);
     assert_eq!(rate.wait_ms_from_first(&config, 8_000, 1_000), 0);
-    assert_eq!(rate.wait_ms_from_first(&config, 5_000, 0), 2_999_000, "a rate of nothing is one");
+    assert_eq!(rate.wait_ms_from_first(&config, 5_000, 0), 2_999_000, "a rate of 0 counts as 1");
 }

@@ -24,7 +24,7 @@ impl Golden {
         if self.is_request { self.entry.request } else { self.entry.response }
     }
 
-    fn place(&self) -> String {
+    fn label(&self) -> String {
         let side = if self.is_request { "request" } else { "response" };
         format!("{} {side} version {}", self.entry.key.name(), self.version)
     }
@@ -51,59 +51,63 @@ fn golden() -> Vec<Golden> {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let digit = |at: usize| text.get(at..at + 2).and_then(|two| u8::from_str_radix(two, 16).ok());
-    (0..text.len() / 2).map(|at| digit(2 * at).expect("hex")).collect()
+    let byte_at = |index: usize| {
+        text.get(index..index + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok())
+    };
+    (0..text.len() / 2).map(|index| byte_at(2 * index).expect("hex")).collect()
 }
 
 #[test]
-fn foreign_bytes_are_read_whole_and_written_back() {
+fn golden_bodies_round_trip() {
     for golden in golden() {
         let written = (golden.rewrite())(&golden.body, golden.version);
-        assert_eq!(written.as_deref(), Ok(&golden.body[..]), "{}", golden.place());
+        assert_eq!(written.as_deref(), Ok(&golden.body[..]), "{}", golden.label());
     }
 }
 
 #[test]
-fn every_version_of_every_api_has_foreign_bytes() {
-    let have: BTreeSet<(ApiKey, bool, i16)> =
-        golden().iter().map(|one| (one.entry.key, one.is_request, one.version)).collect();
+fn every_version_of_every_api_has_a_golden_body() {
+    let covered: BTreeSet<(ApiKey, bool, i16)> =
+        golden().iter().map(|case| (case.entry.key, case.is_request, case.version)).collect();
+
     for entry in CATALOGUE {
         for version in entry.version_min..=entry.version_max {
             for is_request in [true, false] {
-                assert!(have.contains(&(entry.key, is_request, version)), "{entry:?} {version}");
+                assert!(covered.contains(&(entry.key, is_request, version)), "{entry:?} {version}");
             }
         }
     }
 }
 
 #[test]
-fn golden_fields_land_where_they_belong() {
+fn golden_metadata_response_decodes_to_the_expected_fields() {
     let golden = golden();
     let metadata = golden
         .iter()
-        .find(|one| one.entry.key == ApiKey::Metadata && !one.is_request && one.version == 13);
+        .find(|case| case.entry.key == ApiKey::Metadata && !case.is_request && case.version == 13);
     let body = &metadata.expect("Metadata response 13").body;
     let response = MetadataResponse::decode(&mut Reader::new(body), 13).expect("golden bytes");
+
     assert_eq!((response.throttle_time_ms, response.brokers[0].node_id), (2, 3));
     assert_eq!((response.brokers[0].host.as_str(), response.brokers[0].port), ("s3", 5));
     assert_eq!(response.brokers[0].rack.as_deref(), Some("s5"));
 }
 
 #[test]
-fn a_body_cut_anywhere_is_refused_or_a_prefix() {
+fn truncated_body_is_rejected_or_decodes_as_a_prefix() {
     for golden in golden() {
         for length in 0..golden.body.len() {
-            let cut = &golden.body[..length];
+            let truncated = &golden.body[..length];
             // If a truncated body decodes, it must not encode to more than that prefix.
-            if let Ok(written) = (golden.rewrite())(cut, golden.version) {
-                assert!(written.len() <= length, "{} cut at {length}", golden.place());
+            if let Ok(written) = (golden.rewrite())(truncated, golden.version) {
+                assert!(written.len() <= length, "{} cut at {length}", golden.label());
             }
         }
     }
 }
 
 #[test]
-fn mutated_bodies_do_no_harm() {
+fn mutated_bodies_never_panic() {
     let mut random = Random(7);
     for golden in golden() {
         for _ in 0..300 {
@@ -111,6 +115,7 @@ fn mutated_bodies_do_no_harm() {
             for _ in 0..=random.below(3) {
                 mutate(&mut body, &mut random);
             }
+
             let version = golden.version + i16::from(random.one_in(10));
             let _ = (golden.rewrite())(&body, version);
             let _ = ProduceRequestView::decode(&mut Reader::new(&body), version);
@@ -121,26 +126,27 @@ fn mutated_bodies_do_no_harm() {
 
 /// Changes, inserts or removes a byte, or plants a length that is too large or negative.
 fn mutate(body: &mut Vec<u8>, random: &mut Random) {
-    let at = random.below(body.len() + 1);
+    let position = random.below(body.len() + 1);
     let byte = random.bits().to_be_bytes()[0];
     match random.below(4) {
-        0 if at < body.len() => body[at] = byte,
-        1 if at < body.len() => drop(body.remove(at)),
-        2 => body.insert(at, byte),
+        0 if position < body.len() => body[position] = byte,
+        1 if position < body.len() => drop(body.remove(position)),
+        2 => body.insert(position, byte),
         _ => {
             let lengths: [&[u8]; 4] =
                 [&[0x7f, 0xff, 0xff, 0xff], &[0x80, 0, 0, 0], &[0xff; 5], &[0xff, 0xff, 0x03]];
             let planted = lengths[random.below(4)];
-            let end = (at + planted.len()).min(body.len());
-            body.splice(at..end, planted.iter().copied());
+            let end = (position + planted.len()).min(body.len());
+            body.splice(position..end, planted.iter().copied());
         }
     }
 }
 
 #[test]
-fn tagged_fields_nobody_knows_are_skipped() {
+fn unknown_tagged_fields_are_skipped() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
     let schemas = millrace_codegen::load(&directory).expect("the schemas are well formed");
+
     let mut shortened = 0;
     for schema in schemas.values() {
         let entry = CATALOGUE.iter().find(|entry| entry.key.name() == schema.name);
@@ -148,7 +154,8 @@ fn tagged_fields_nobody_knows_are_skipped() {
         for version in entry.version_min..=entry.version_max {
             for seed in 0..20 {
                 let mut sampler = Sampler::new(schema, version, seed).with_unknown_tags();
-                let bodies = [&schema.messages[0], &schema.messages[1]].map(|m| sampler.body(m));
+                let bodies =
+                    [&schema.messages[0], &schema.messages[1]].map(|message| sampler.body(message));
                 for (body, rewrite) in bodies.iter().zip([entry.request, entry.response]) {
                     let written = rewrite(body, version);
                     let written = written.unwrap_or_else(|error| {
@@ -162,5 +169,6 @@ fn tagged_fields_nobody_knows_are_skipped() {
             }
         }
     }
+
     assert!(shortened > 100, "{shortened} bodies held unknown tags");
 }

@@ -36,7 +36,7 @@ const ONE_SIDED: [(&str, i16, &[&str]); 11] = [
 
 /// The number of APIs that only `golden.rs` covers: UnregisterController and most APIs of share and
 /// streams groups, for several of which `kafka-protocol` lacks the current versions.
-const LACKED: usize = 11;
+const GOLDEN_ONLY_APIS: usize = 11;
 
 const INIT_PRODUCER_ID_6: [&str; 4] =
     ["enable_2_pc", "keep_prepared_txn", "ongoing_txn_producer_id", "ongoing_txn_producer_epoch"];
@@ -50,45 +50,47 @@ where
     let schema = &schemas[module];
     let message = schema.find(name).unwrap_or_else(|| panic!("{name} is not in {module}"));
     let one_sided = ONE_SIDED.iter().find(|(api, ..)| *api == schema.name);
-    let (_, lacks_from, left_out) = *one_sided.unwrap_or(&("", i16::MAX, &[]));
+    let (_, lacks_from, excluded) = *one_sided.unwrap_or(&("", i16::MAX, &[]));
+
     for version in Ours::VERSION_MIN..=Ours::VERSION_MAX {
         if version < Theirs::VERSIONS.min || version > Theirs::VERSIONS.max {
             assert!(version >= lacks_from, "the foreign side lacks {name} version {version}");
             continue;
         }
         for seed in 0..ROUNDS {
-            let place = format!("{name} version {version} seed {seed}");
+            let label = format!("{name} version {version} seed {seed}");
             let body = Sampler::new(schema, version, seed).body(message);
 
             let mut reader = Reader::new(&body);
             let ours = Ours::decode(&mut reader, version);
-            let ours = ours.unwrap_or_else(|error| panic!("{place}: {error}"));
-            assert_eq!(reader.remaining(), 0, "{place}: bytes are left");
+            let ours = ours.unwrap_or_else(|error| panic!("{label}: {error}"));
+            assert_eq!(reader.remaining(), 0, "{label}: bytes are left");
+
             let mut foreign = Bytes::copy_from_slice(&body);
             let theirs = Theirs::decode(&mut foreign, version);
-            let theirs = theirs.unwrap_or_else(|error| panic!("{place}: {error}"));
-            assert_eq!(foreign.remaining(), 0, "{place}: the foreign side leaves bytes");
-            let theirs_text = fields(&format!("{theirs:?}"), left_out);
-            assert_eq!(fields(&format!("{ours:?}"), left_out), theirs_text, "{place}");
+            let theirs = theirs.unwrap_or_else(|error| panic!("{label}: {error}"));
+            assert_eq!(foreign.remaining(), 0, "{label}: the foreign side leaves bytes");
+            let theirs_text = fields(&format!("{theirs:?}"), excluded);
+            assert_eq!(fields(&format!("{ours:?}"), excluded), theirs_text, "{label}");
 
             let mut writer = Writer::new();
             ours.encode(&mut writer, version);
             let mut written = Vec::new();
             theirs.encode(&mut written, version).expect("what was read can be written");
-            assert_eq!(writer.as_slice(), written, "{place}: {ours:?}");
+            assert_eq!(writer.as_slice(), written, "{label}: {ours:?}");
             let again = Ours::decode(&mut Reader::new(&written), version);
-            assert_eq!(again.as_ref(), Ok(&ours), "{place}");
+            assert_eq!(again.as_ref(), Ok(&ours), "{label}");
         }
     }
 }
 
-/// Extracts field names and values from `Debug` output. It drops what the two sides print
-/// differently: type names, newtypes, `Some` and the format of UUIDs.
-fn fields(text: &str, left_out: &[&str]) -> Vec<String> {
+/// Removes the fields that only one side can have from `Debug` output.
+fn without_extensions(text: &str) -> String {
     // The other crate spells KRaft as two words.
     let mut text = text.replace("unknown_tagged_fields: {}", "").replace("k_raft", "kraft");
+
     // Millrace's own tagged fields are never sampled, and the foreign side lacks them.
-    for own in [
+    for extension in [
         "replica_states: []",
         "mirror: b\"\"",
         "wants_report: false",
@@ -97,53 +99,64 @@ fn fields(text: &str, left_out: &[&str]) -> Vec<String> {
         "unreachable_brokers: []",
         "is_unreachable: false",
     ] {
-        text = text.replace(own, "");
+        text = text.replace(extension, "");
     }
-    for own in ["caller: Caller {", "responder: Responder {", "report: NodeReport {"] {
-        if let Some((before, after)) = text.split_once(own) {
+    for extension in ["caller: Caller {", "responder: Responder {", "report: NodeReport {"] {
+        if let Some((before, after)) = text.split_once(extension) {
             text = format!("{before}{}", after.split_once('}').map_or("", |(_, rest)| rest));
         }
     }
-    let mut found = Vec::new();
+
+    text
+}
+
+/// Extracts field names and values from `Debug` output. It drops what the two sides print
+/// differently: type names, newtypes, `Some` and the format of UUIDs.
+fn fields(text: &str, excluded: &[&str]) -> Vec<String> {
+    let text = without_extensions(text);
+    let mut tokens = Vec::new();
     let mut rest = text.as_str();
     while let Some(first) = rest.chars().next() {
         if first == '"' {
-            let end = quoted(rest);
-            found.push(rest[..end].to_owned());
+            let end = quoted_length(rest);
+            tokens.push(rest[..end].to_owned());
             rest = &rest[end..];
             continue;
         }
+
         let end = rest
             .find(|c: char| !(c.is_alphanumeric() || "_-+.#".contains(c)))
             .unwrap_or(rest.len());
         if end == 0 {
             // Array brackets are kept, to mark where one array ends and the next begins.
             if first == '[' || first == ']' {
-                found.push(first.to_string());
+                tokens.push(first.to_string());
             }
             rest = &rest[first.len_utf8()..];
             continue;
         }
-        let (word, behind) = rest.split_at(end);
-        rest = behind;
-        if left_out.contains(&word) {
+
+        let (word, after) = rest.split_at(end);
+        rest = after;
+        if excluded.contains(&word) {
             rest = rest.find(['}', ',']).map_or("", |end| &rest[end..]);
         } else if rest.starts_with(':') {
-            found.push(word.trim_start_matches('_').to_owned());
+            tokens.push(word.trim_start_matches('_').to_owned());
         } else if word.len() == 36 && word.matches('-').count() == 4 {
+            // The other side prints a UUID in hex, and ours as a number.
             let digits = word.replace('-', "");
-            found.push(u128::from_str_radix(&digits, 16).map_or(digits, |id| id.to_string()));
+            tokens.push(u128::from_str_radix(&digits, 16).map_or(digits, |id| id.to_string()));
         } else if word.starts_with(|c: char| c.is_ascii_digit() || c == '-')
             || ["true", "false", "None"].contains(&word)
         {
-            found.push(word.to_owned());
+            tokens.push(word.to_owned());
         }
     }
-    found
+    tokens
 }
 
 /// The length of the quoted text at the front of `rest`, quotes included.
-fn quoted(rest: &str) -> usize {
+fn quoted_length(rest: &str) -> usize {
     let mut escaped = false;
     for (index, c) in rest.char_indices().skip(1) {
         match c {
@@ -158,7 +171,7 @@ fn quoted(rest: &str) -> usize {
 macro_rules! pairs {
     ($($module:ident: $request:ident, $response:ident;)*) => {
         #[test]
-        fn both_sides_read_and_write_every_message_alike() {
+        fn every_message_matches_the_independent_implementation() {
             let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("schema");
             let schemas = millrace_codegen::load(&directory).unwrap();
             let mut compared = 0;
@@ -169,7 +182,7 @@ macro_rules! pairs {
                     &schemas, stringify!($module), stringify!($response));
                 compared += 1;
             )*
-            assert_eq!(compared + LACKED, messages::CATALOGUE.len(), "an API is not compared");
+            assert_eq!(compared + GOLDEN_ONLY_APIS, messages::CATALOGUE.len(), "an API is not compared");
         }
     };
 }
@@ -257,7 +270,7 @@ pairs! {
 }
 
 #[test]
-fn a_swapped_field_would_be_seen() {
+fn field_comparison_detects_swapped_fields() {
     assert_ne!(fields("A { x: 1, y: 2 }", &[]), fields("A { y: 1, x: 2 }", &[]));
     assert_ne!(fields("A { x: [1], y: [2] }", &[]), fields("A { x: [1, 2], y: [] }", &[]));
     assert_eq!(fields("A { x: Some(\"a\") }", &[]), fields("B { _x: Some(Name(\"a\")) }", &[]));

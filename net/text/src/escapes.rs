@@ -31,6 +31,7 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     if !text.contains(is_control) {
         return Cow::Borrowed(text);
     }
+
     let mut out = String::with_capacity(text.len());
     text.chars().for_each(|character| push_escaped(&mut out, character));
     Cow::Owned(out)
@@ -54,13 +55,14 @@ pub fn printable_data(bytes: &[u8]) -> String {
 
 /// Escapes the control characters that JSON allows inside a string. The JSON value stays the same.
 pub fn printable_json(json: String) -> String {
-    let is_left = |character: char| character > ' ' && is_control(character);
-    if !json.contains(is_left) {
+    let needs_escape = |character: char| character > ' ' && is_control(character);
+    if !json.contains(needs_escape) {
         return json;
     }
+
     let mut out = String::with_capacity(json.len());
     for character in json.chars() {
-        if is_left(character) {
+        if needs_escape(character) {
             let _ = write!(out, "\\u{:04x}", u32::from(character));
         } else {
             out.push(character);
@@ -75,15 +77,15 @@ pub fn unescape(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
-        let (byte, taken) = escape(rest).unwrap_or((*first, 1));
+        let (byte, length) = decode_escape(rest).unwrap_or((*first, 1));
         out.push(byte);
-        rest = &after[taken - 1..];
+        rest = &after[length - 1..];
     }
     out
 }
 
 /// Decodes an escape at the start of `text`. Returns its byte and its length.
-fn escape(text: &[u8]) -> Option<(u8, usize)> {
+fn decode_escape(text: &[u8]) -> Option<(u8, usize)> {
     let byte = match text.get(..2)? {
         b"\\t" => b'\t',
         b"\\n" => b'\n',
@@ -104,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_are_bytes_and_all_else_stands_for_itself() {
+    fn escapes_are_decoded_and_other_text_is_kept() {
         assert_eq!(unescape(r"\t"), b"\t");
         assert_eq!(unescape(r"a\x1F\0\n\\t"), b"a\x1f\0\n\\t");
         assert_eq!(unescape(r"\|\"), br"\|\");
@@ -117,6 +119,7 @@ mod tests {
         assert_eq!(printable(text), r"\x1b[31mé\n\t\x7f\u009b\u202e\");
         assert_eq!(printable(&printable(text)), printable(text));
         assert_eq!(printable_data(b"a\tb\r\x1b\x9b\n"), "a\tb\\r\\x1b\\x9b\n");
+
         let json = printable_json(serde_json::json!(text).to_string());
         assert!(!json.contains(is_control), "{json}");
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);

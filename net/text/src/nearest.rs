@@ -2,9 +2,9 @@
 
 /// Returns the known name with the smallest edit distance from `name`, provided that the distance is
 /// at most two or at most a quarter of the name's length.
-pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let limit = (name.len() / 4).max(2);
-    known
+    candidates
         .map(|candidate| (strsim::levenshtein(name, candidate), candidate))
         .min()
         .filter(|(edits, _)| *edits <= limit)
@@ -17,14 +17,14 @@ mod tests {
 
     #[test]
     fn a_typo_gets_a_suggestion_and_an_unrelated_name_does_not() {
-        let known = ["log.retention.hours", "log.retention.ms", "num.partitions"];
-        for (typo, meant) in [
+        let candidates = ["log.retention.hours", "log.retention.ms", "num.partitions"];
+        for (typo, expected) in [
             ("log.retention.hour", Some("log.retention.hours")),
             ("num.partition", Some("num.partitions")),
             ("num_partitions", Some("num.partitions")),
             ("something.else", None),
         ] {
-            assert_eq!(nearest(typo, known.into_iter()), meant, "{typo}");
+            assert_eq!(nearest(typo, candidates.into_iter()), expected, "{typo}");
         }
     }
 }

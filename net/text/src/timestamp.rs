@@ -25,11 +25,13 @@ pub fn parse_timestamp(text: &str) -> Option<i64> {
          [optional [:[second padding:none][optional [.[subsecond]]]]]\
          [optional [[first [Z] [[offset_hour padding:none sign:mandatory]:[offset_minute]]]]]]]"
     );
+
     let text = text.to_ascii_uppercase().replacen(' ', "T", 1);
     let mut parsed = Parsed::new().with_hour_24(0)?.with_minute(0)?.with_offset_hour(0)?;
     if !parsed.parse_items(text.as_bytes(), format).ok()?.is_empty() {
         return None;
     }
+
     // Unix time has no leap seconds, so second 60 is the first second of the next minute.
     let is_leap_second = parsed.second() == Some(60);
     if is_leap_second {

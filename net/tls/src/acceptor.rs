@@ -76,7 +76,7 @@ impl std::fmt::Display for AcceptorError {
                 "client authentication is enabled, but there is no truststore to verify client \
                  certificates",
             ),
-            Self::Other(why) => f.write_str(why),
+            Self::Other(message) => f.write_str(message),
         }
     }
 }
@@ -115,10 +115,7 @@ pub(crate) fn suite_name(suite: CipherSuite) -> &'static str {
 
 /// Returns the cryptography provider, which is ring.
 pub(crate) fn provider() -> CryptoProvider {
-    #[expect(
-        deprecated,
-        reason = "it lacks what protects against quantum computers, as Java 17 does"
-    )]
+    #[expect(deprecated, reason = "the provider lacks post-quantum key exchange; see decision 28")]
     rustls::crypto::ring::default_provider()
 }
 
@@ -146,23 +143,22 @@ impl Settings {
         if versions.is_empty() {
             return Err(AcceptorError::Protocol(protocols.join(",")));
         }
+
         let mut provider = provider();
         if !suites.is_empty() {
             provider.cipher_suites.retain(|suite| suites.contains(&suite_name(suite.suite())));
         }
-        let is_of = |version: &&SupportedProtocolVersion| {
+        let has_suite = |version: &&SupportedProtocolVersion| {
             provider.cipher_suites.iter().any(|suite| suite.version() == *version)
         };
         // A version without any suite is disabled, because all its handshakes would fail.
-        let versions: Vec<_> = versions.into_iter().filter(is_of).collect();
+        let versions: Vec<_> = versions.into_iter().filter(has_suite).collect();
         if versions.is_empty() {
             return Err(AcceptorError::Suites);
         }
         Ok(Self { provider: Arc::new(provider), versions })
     }
-}
 
-impl Settings {
     pub(crate) const fn provider(&self) -> &Arc<CryptoProvider> {
         &self.provider
     }
@@ -199,11 +195,12 @@ impl Acceptor {
     ) -> Result<Self, AcceptorError> {
         let other = |error: rustls::Error| AcceptorError::Other(error.to_string());
         let key = settings.provider.key_provider.load_private_key(material.key.clone_key());
-        let shown = CertifiedKey::new(material.chain.clone(), key.map_err(other)?);
+        let certified_key = CertifiedKey::new(material.chain.clone(), key.map_err(other)?);
         let time = Arc::new(clock.clone());
         let builder = ServerConfig::builder_with_details(Arc::clone(&settings.provider), time)
             .with_protocol_versions(&settings.versions)
             .map_err(other)?;
+
         let builder = match client_auth {
             ClientAuth::None => builder.with_no_client_auth(),
             ClientAuth::Requested | ClientAuth::Required => {
@@ -212,8 +209,10 @@ impl Acceptor {
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
+
         // `with_single_cert` would reject the X.509 v1 certificates that openssl can create.
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+        let mut config =
+            builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_KEPT_MAX);
         config.send_tls13_tickets = 1;
         // `records.rs` needs the traffic keys, because it encrypts records itself.

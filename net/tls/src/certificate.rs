@@ -52,6 +52,7 @@ impl Certificate {
         let mut alternative_names: Vec<String> =
             names.unwrap_or_default().iter().filter_map(alternative_name).collect();
         alternative_names.sort();
+
         let common_name = parsed.subject().iter_common_name().last();
         let is_v1 = parsed.version() == X509Version::V1;
         let is_authority = if is_v1 { parsed.subject() == parsed.issuer() } else { parsed.is_ca() };
@@ -105,17 +106,19 @@ pub(crate) fn chain_of(
     public_key: &[u8],
     certificates: &[CertificateDer<'static>],
 ) -> Option<Vec<CertificateDer<'static>>> {
-    let mut left: Vec<(Certificate, &CertificateDer<'static>)> = certificates
+    let mut remaining: Vec<(Certificate, &CertificateDer<'static>)> = certificates
         .iter()
         .filter_map(|der| Certificate::read(der).ok().map(|certificate| (certificate, der)))
         .collect();
-    let own = left.iter().position(|(certificate, _)| certificate.public_key == public_key)?;
-    let (mut last, der) = left.remove(own);
+    let leaf =
+        remaining.iter().position(|(certificate, _)| certificate.public_key == public_key)?;
+    let (mut last, der) = remaining.remove(leaf);
+
     let mut chain = vec![der.clone()];
     while !last.is_self_issued()
-        && let Some(next) = left.iter().position(|(other, _)| last.is_issued_by(other))
+        && let Some(next) = remaining.iter().position(|(other, _)| last.is_issued_by(other))
     {
-        let (certificate, der) = left.remove(next);
+        let (certificate, der) = remaining.remove(next);
         chain.push(der.clone());
         last = certificate;
     }

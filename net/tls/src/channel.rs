@@ -66,12 +66,12 @@ pub enum Event {
 #[derive(Debug)]
 pub struct Names {
     owner: u32,
-    in_flight: Slab<(SocketId, Part)>,
+    in_flight: Slab<(SocketId, Purpose)>,
 }
 
 /// What an operation is for.
 #[derive(Clone, Copy, Debug)]
-enum Part {
+enum Purpose {
     Handshake,
     /// Reading the file range at this index of the window.
     File(usize),
@@ -82,7 +82,7 @@ enum Part {
 pub struct Ended {
     /// The connection that submitted the operation.
     pub socket: SocketId,
-    part: Part,
+    purpose: Purpose,
 }
 
 impl Names {
@@ -91,15 +91,15 @@ impl Names {
         Self { owner, in_flight: Slab::new(OPERATIONS_MAX) }
     }
 
-    fn name(&mut self, socket: SocketId, part: Part) -> Token {
-        let Key { slot, .. } = self.in_flight.insert((socket, part));
+    fn register(&mut self, socket: SocketId, purpose: Purpose) -> Token {
+        let Key { slot, .. } = self.in_flight.insert((socket, purpose));
         Token { owner: self.owner, seq: slot }
     }
 
     /// Resolves and releases a completed operation's token. The connection may have closed since.
     pub fn ended(&mut self, token: Token) -> Option<Ended> {
         let key = self.in_flight.key_at(token.seq)?;
-        self.in_flight.remove(key).map(|(socket, part)| Ended { socket, part })
+        self.in_flight.remove(key).map(|(socket, purpose)| Ended { socket, purpose })
     }
 }
 
@@ -110,22 +110,22 @@ enum Receiving {
     Stopped,
     /// Plaintext is delivered as it arrives.
     Pooled,
-    /// Plaintext goes into this buffer until it has at least `full` and at most `full_max` bytes.
-    Into { buffer: PooledBuffer, full: usize, full_max: usize },
+    /// Plaintext goes into this buffer until it has at least `length_min` and at most `length_max` bytes.
+    Into { buffer: PooledBuffer, length_min: usize, length_max: usize },
     /// Like `Into`, while the driver holds the buffer and appends records after its `plain` bytes.
-    Lent { plain: usize, full: usize, full_max: usize },
+    Lent { plain: usize, length_min: usize, length_max: usize },
 }
 
 /// A part of the output that is about to be encrypted.
 #[derive(Debug)]
-enum Ready {
+enum WindowPart {
     Bytes(Bytes),
     /// A read of this many bytes is in flight.
     Reading(usize),
 }
 
 /// The state that moves to a worker thread and back for one handshake step.
-struct Flight {
+struct HandshakeStep {
     session: Session,
     incoming: PooledBuffer,
     plain: PooledBuffer,
@@ -144,22 +144,26 @@ pub struct Channel {
     /// Whether data arrived since `incoming` was last processed.
     has_arrived: bool,
     /// Decrypted data that the connection has not requested yet.
-    rest: Option<PooledBuffer>,
+    undelivered: Option<PooledBuffer>,
     receiving: Receiving,
     /// Whether the driver is delivering data for the socket.
     is_armed: bool,
-    /// The plaintext chunks to send, in order. `is_requested` is true while a `Sent` event is owed.
+    /// The plaintext chunks to send, in order.
     outgoing: VecDeque<Chunk>,
-    is_requested: bool,
-    window: Vec<Ready>,
+    /// Whether the connection has submitted a send whose `Sent` event is outstanding.
+    owes_sent_event: bool,
+    /// The part of the output that is encrypted next, once its file ranges have been read.
+    window: Vec<WindowPart>,
     window_bytes: usize,
-    /// The encrypted records to send next. `is_sending` is true while a send is in flight.
+    /// The encrypted records to send next.
     records: Option<PooledBuffer>,
+    /// Whether a send is in flight.
     is_sending: bool,
     /// The size in bytes of the smallest file range that switches sending to kernel TLS.
     offload_bytes: Option<u32>,
+    /// Whether `Opened` has been reported.
     is_opened: bool,
-    /// Whether the peer has sent `close_notify`.
+    /// Whether the peer has sent `close_notify`, and `Closed` has not been reported yet.
     is_closed: bool,
     failure: Option<Failure>,
 }
@@ -172,11 +176,11 @@ impl Channel {
             session: Some(session),
             incoming: None,
             has_arrived: false,
-            rest: None,
+            undelivered: None,
             receiving: Receiving::Stopped,
             is_armed: false,
             outgoing: VecDeque::new(),
-            is_requested: false,
+            owes_sent_event: false,
             window: Vec::new(),
             window_bytes: WINDOW_BYTES,
             records: None,
@@ -214,8 +218,9 @@ impl Channel {
         if self.is_sending || self.failure.is_some() || !self.is_opened {
             return None;
         }
+
         let mut records = self.records.take().map(|records| records.to_vec()).unwrap_or_default();
-        self.session.as_mut()?.part(&mut records).ok()?;
+        self.session.as_mut()?.send_close_notify(&mut records).ok()?;
         Some([vec![Chunk::Bytes(records.into())], self.take_offloaded()].concat())
     }
 
@@ -231,7 +236,7 @@ impl Channel {
 
     /// Handles a socket operation from the connection. Operations other than sends and receives are
     /// passed through. [`Self::next`] does the resulting work.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "what is not about bytes goes on as it is")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other operations are passed through")]
     pub fn request<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
         let is_lent = matches!(self.receiving, Receiving::Lent { .. });
         match op {
@@ -241,14 +246,15 @@ impl Channel {
             Op::Receive { .. } => self.receiving = Receiving::Pooled,
             Op::ReceiveStop { .. } => self.receiving = Receiving::Stopped,
             Op::ReceiveInto { buffer, bytes_min, bytes_max, .. } => {
-                let (full, full_max) = (buffer.len() + bytes_min, buffer.len() + bytes_max);
-                self.receiving = Receiving::Into { buffer, full, full_max };
+                let length_min = buffer.len() + bytes_min;
+                let length_max = buffer.len() + bytes_max;
+                self.receiving = Receiving::Into { buffer, length_min, length_max };
             }
             Op::Send { mut chunks, .. } => {
-                assert!(!self.is_requested, "one send at a time");
+                assert!(!self.owes_sent_event, "one send at a time");
                 self.outgoing.extend(chunks.drain(..));
                 recycle::put(chunks);
-                self.is_requested = true;
+                self.owes_sent_event = true;
             }
             other => ops.push(other),
         }
@@ -263,11 +269,11 @@ impl Channel {
 
     /// Decrypts the records that the driver received into the connection's buffer.
     pub fn on_filled(&mut self, mut buffer: PooledBuffer, pool: &BufferPool) {
-        let Receiving::Lent { plain, full, full_max } = self.receiving else {
+        let Receiving::Lent { plain, length_min, length_max } = self.receiving else {
             unreachable!("the channel requested no bulk receive")
         };
         self.decrypt(buffer.as_mut_vec(), plain, pool);
-        self.receiving = Receiving::Into { buffer, full, full_max };
+        self.receiving = Receiving::Into { buffer, length_min, length_max };
     }
 
     /// Handles the completion of the channel's send.
@@ -278,11 +284,18 @@ impl Channel {
 
     /// Handles the completed read of a file range that is to be sent.
     pub fn on_read(&mut self, ended: Ended, result: Result<Bytes, IoError>) {
-        let Part::File(place) = ended.part else { return };
-        let Some(ready) = self.window.get_mut(place) else { return };
-        match (&*ready, result) {
-            (Ready::Reading(length), Ok(bytes)) if bytes.len() == *length => {
-                *ready = Ready::Bytes(bytes);
+        let Purpose::File(index) = ended.purpose else {
+            debug_assert!(false, "a handshake step completed as a read");
+            return;
+        };
+        let Some(part) = self.window.get_mut(index) else {
+            debug_assert!(false, "the window was cleared during a read");
+            return;
+        };
+
+        match (&*part, result) {
+            (WindowPart::Reading(length), Ok(bytes)) if bytes.len() == *length => {
+                *part = WindowPart::Bytes(bytes);
             }
             // The peer already expects this length, so a short read is fatal.
             _ => self.fail("cannot read a range of a log segment"),
@@ -291,27 +304,35 @@ impl Channel {
 
     /// Handles the result of a handshake step from the worker thread.
     pub fn on_computed(&mut self, result: Result<Computed, IoError>, pool: &BufferPool) {
-        let Some(flight) = result.ok().and_then(Computed::take::<Flight>) else {
+        let Some(step) = result.ok().and_then(Computed::take::<HandshakeStep>) else {
             return self.fail("the TLS handshake worker failed");
         };
-        let Flight { session, incoming, plain, records, result } = flight;
+
+        let HandshakeStep { session, mut incoming, plain, records, result } = step;
         self.session = Some(session);
+
         // Data that arrived in the meantime goes after the unprocessed remainder.
         let later = self.incoming.take();
         if !incoming.is_empty() || later.is_some() {
-            let mut incoming = incoming;
             if let Some(later) = later {
                 append(&mut incoming, &later, pool);
             }
             self.incoming = Some(incoming);
         }
+
         if !plain.is_empty() {
-            self.rest = Some(plain);
+            self.undelivered = Some(plain);
         }
-        self.after_taking(&records, result, pool);
+        self.on_input_processed(&records, result, pool);
     }
 
-    fn after_taking(&mut self, records: &[u8], result: Result<Phase, Failure>, pool: &BufferPool) {
+    /// Queues the records with which the session replied to input, and applies its result.
+    fn on_input_processed(
+        &mut self,
+        records: &[u8],
+        result: Result<Phase, Failure>,
+        pool: &BufferPool,
+    ) {
         self.add_records(records, pool);
         match result {
             Ok(phase) => self.is_closed |= phase == Phase::Closed,
@@ -319,8 +340,8 @@ impl Channel {
         }
     }
 
-    fn fail(&mut self, why: &str) {
-        self.failure.get_or_insert_with(|| Failure(rustls::Error::General(why.to_owned())));
+    fn fail(&mut self, message: &str) {
+        self.failure.get_or_insert_with(|| Failure(rustls::Error::General(message.to_owned())));
     }
 
     fn add_records(&mut self, records: &[u8], pool: &BufferPool) {
@@ -344,12 +365,14 @@ impl Channel {
         {
             return Some(event);
         }
+
         self.send(ops);
         if !self.is_sending
             && let Some(failure) = self.failure.take()
         {
             return Some(Event::Failed(failure));
         }
+
         self.arm(ops);
         None
     }
@@ -363,56 +386,61 @@ impl Channel {
         // No progress is possible while a worker thread has the session.
         let phase = self.session.as_ref()?.phase();
         if phase == Phase::Opening {
-            self.shake_hands(pool, names, ops);
+            self.advance_handshake(pool, names, ops);
             return None;
         }
         if !self.is_opened {
             self.is_opened = true;
             return Some(Event::Opened);
         }
+
         if let Some(event) = self.deliver(pool) {
             return Some(event);
         }
-        if self.is_closed && self.rest.is_none() {
+        if self.is_closed && self.undelivered.is_none() {
             self.is_closed = false;
             return Some(Event::Closed);
         }
+
         if self.maybe_offload() {
             self.send(ops);
         }
         self.seal(pool, names, ops);
-        let is_out = !self.is_sending && self.records.is_none() && self.failure.is_none();
-        if self.is_requested && is_out && self.is_all_sealed() {
-            self.is_requested = false;
+        let is_flushed = !self.is_sending && self.records.is_none() && self.failure.is_none();
+        if self.owes_sent_event && is_flushed && self.is_all_sealed() {
+            self.owes_sent_event = false;
             return Some(Event::Sent);
         }
         None
     }
 
     /// Runs the next handshake step on a worker thread, because it may compute a signature.
-    fn shake_hands<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
+    fn advance_handshake<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
         if !std::mem::take(&mut self.has_arrived) {
             return;
         }
         let (Some(session), Some(incoming)) = (self.session.take(), self.incoming.take()) else {
+            debug_assert!(false, "data has arrived, but it or the session is missing");
             return;
         };
+
         let class = if session.is_dialing() {
             WorkClass::OutgoingHandshake
         } else {
             WorkClass::IncomingHandshake
         };
-        let flight = Flight {
+        let step = HandshakeStep {
             session,
             incoming,
             plain: pool.take(0),
             records: Vec::new(),
             result: Ok(Phase::Opening),
         };
-        let token = names.name(self.socket, Part::Handshake);
+
+        let token = names.register(self.socket, Purpose::Handshake);
         ops.push(Op::ComputeAside {
             token,
-            work: Work::new(flight, Flight::step).with_class(class),
+            work: Work::new(step, HandshakeStep::run).with_class(class),
         });
     }
 
@@ -424,24 +452,29 @@ impl Channel {
                 self.incoming.take_if(|incoming| !Records::is_partial(incoming))
         {
             self.decrypt(buffer.as_mut_vec(), 0, pool);
-            match &mut self.rest {
-                Some(rest) => append(rest, &buffer, pool),
-                None => self.rest = Some(buffer).filter(|plain| !plain.is_empty()),
+            match &mut self.undelivered {
+                Some(undelivered) => append(undelivered, &buffer, pool),
+                None if buffer.is_empty() => {}
+                None => self.undelivered = Some(buffer),
             }
         }
+
         match &mut self.receiving {
             Receiving::Stopped | Receiving::Lent { .. } => None,
-            Receiving::Pooled => self.rest.take().map(|plain| Event::Received(plain.freeze())),
-            Receiving::Into { buffer, full, full_max } => {
-                if let Some(mut rest) = self.rest.take() {
-                    let fits = rest.len().min(*full_max - buffer.len());
-                    buffer.as_mut_vec().extend_from_slice(&rest[..fits]);
-                    if fits < rest.len() {
-                        rest.as_mut_vec().drain(..fits);
-                        self.rest = Some(rest);
+            Receiving::Pooled => {
+                self.undelivered.take().map(|plain| Event::Received(plain.freeze()))
+            }
+            Receiving::Into { buffer, length_min, length_max } => {
+                if let Some(mut undelivered) = self.undelivered.take() {
+                    let fits = undelivered.len().min(*length_max - buffer.len());
+                    buffer.as_mut_vec().extend_from_slice(&undelivered[..fits]);
+                    if fits < undelivered.len() {
+                        undelivered.as_mut_vec().drain(..fits);
+                        self.undelivered = Some(undelivered);
                     }
                 }
-                if buffer.len() < *full {
+
+                if buffer.len() < *length_min {
                     return None;
                 }
                 match std::mem::replace(&mut self.receiving, Receiving::Stopped) {
@@ -452,18 +485,19 @@ impl Channel {
         }
     }
 
-    /// Replaces the records that start at `at` with their plaintext, and keeps a partial last record.
-    fn decrypt(&mut self, bytes: &mut Vec<u8>, at: usize, pool: &BufferPool) {
+    /// Replaces the records that start at `start` with their plaintext, and keeps a partial last record.
+    fn decrypt(&mut self, bytes: &mut Vec<u8>, start: usize, pool: &BufferPool) {
         let session = self.session.as_mut().expect("the handshake is over");
         // Receiving rarely produces records to send, so this vector rarely allocates.
         let mut records = Vec::new();
-        let (gap, result) = session.take_in_place(&mut bytes[at..], &mut records);
-        let begun = &bytes[at + gap.end..];
-        if !begun.is_empty() {
-            append(self.incoming.insert(pool.take(begun.len())), begun, pool);
+        let (gap, result) = session.take_in_place(&mut bytes[start..], &mut records);
+
+        let partial = &bytes[start + gap.end..];
+        if !partial.is_empty() {
+            append(self.incoming.insert(pool.take(partial.len())), partial, pool);
         }
-        bytes.truncate(at + gap.start);
-        self.after_taking(&records, result, pool);
+        bytes.truncate(start + gap.start);
+        self.on_input_processed(&records, result, pool);
     }
 
     fn is_all_sealed(&self) -> bool {
@@ -473,20 +507,26 @@ impl Channel {
     /// Queues all output for the kernel if kernel TLS is active or should start now. Returns
     /// whether it did.
     fn maybe_offload(&mut self) -> bool {
-        let records = self.session.as_mut().and_then(Session::records);
-        let Some((records, least)) = records.zip(self.offload_bytes) else { return false };
-        let is_large = |it: &Chunk| matches!(it, Chunk::File { length, .. } if *length >= least);
-        let is_due = self.window.is_empty()
-            && !self.is_sending
-            && (records.is_offloaded() || self.outgoing.iter().any(is_large) && records.offload());
-        if is_due {
-            // An empty chunk would make the kernel keep a record open.
-            let mut chunks = self.outgoing.drain(..).filter(|chunk| !chunk.is_empty());
-            if let Err(error) = chunks.try_for_each(|chunk| records.pass(chunk)) {
-                self.failure = Some(Failure(error));
+        let Some(bytes_min) = self.offload_bytes else { return false };
+        let Some(records) = self.session.as_mut().and_then(Session::records) else { return false };
+        if !self.window.is_empty() || self.is_sending {
+            return false;
+        }
+
+        if !records.is_offloaded() {
+            let is_large =
+                |chunk: &Chunk| matches!(chunk, Chunk::File { length, .. } if *length >= bytes_min);
+            if !self.outgoing.iter().any(is_large) || !records.offload() {
+                return false;
             }
         }
-        is_due
+
+        // An empty chunk would make the kernel keep a record open.
+        let mut chunks = self.outgoing.drain(..).filter(|chunk| !chunk.is_empty());
+        if let Err(error) = chunks.try_for_each(|chunk| records.queue_for_kernel(chunk)) {
+            self.failure = Some(Failure(error));
+        }
+        true
     }
 
     fn take_offloaded(&mut self) -> Vec<Chunk> {
@@ -502,18 +542,24 @@ impl Channel {
         if self.window.is_empty() {
             self.fill_window(names, ops);
         }
-        let Some(session) = &mut self.session else { return };
+
+        let Some(session) = &mut self.session else {
+            debug_assert!(false, "output is encrypted during a handshake step");
+            return;
+        };
         let mut plain_bytes = 0;
-        for ready in &self.window {
-            let Ready::Bytes(bytes) = ready else { return };
+        for part in &self.window {
+            // The window waits for all its reads.
+            let WindowPart::Bytes(bytes) = part else { return };
             plain_bytes += bytes.len();
         }
         if plain_bytes == 0 {
             return;
         }
+
         let records = self.records.get_or_insert_with(|| pool.take(sealed_bytes(plain_bytes)));
         let mut seal = |plain: &[u8]| session.seal(plain, records.as_mut_vec());
-        if let Err(failure) = in_whole_records(&self.window, pool, &mut seal) {
+        if let Err(failure) = seal_full_records(&self.window, pool, &mut seal) {
             self.failure = Some(failure);
         }
         self.window.clear();
@@ -528,23 +574,26 @@ impl Channel {
             if chunk.is_empty() {
                 continue;
             }
+
             let taken = chunk.len().min(room);
             room -= taken;
             match chunk {
-                Chunk::Tls(_) => unreachable!("what is above a channel knows nothing of TLS"),
+                Chunk::Tls(_) => unreachable!("only the channel creates kernel TLS chunks"),
                 Chunk::Bytes(mut bytes) => {
-                    self.window.push(Ready::Bytes(bytes.split_to(taken)));
+                    self.window.push(WindowPart::Bytes(bytes.split_to(taken)));
                     if !bytes.is_empty() {
                         self.outgoing.push_front(Chunk::Bytes(bytes));
                     }
                 }
                 Chunk::File { file, position, length } => {
-                    let part = u32::try_from(taken).unwrap_or(length);
-                    let token = names.name(self.socket, Part::File(self.window.len()));
-                    ops.push(Op::Read { token, file: file.clone(), position, length: part });
-                    self.window.push(Ready::Reading(taken));
-                    if part < length {
-                        let (position, length) = (position + u64::from(part), length - part);
+                    // `taken` is at most `length`, so it fits.
+                    let read_length = u32::try_from(taken).unwrap_or(length);
+                    let token = names.register(self.socket, Purpose::File(self.window.len()));
+                    ops.push(Op::Read { token, file: file.clone(), position, length: read_length });
+                    self.window.push(WindowPart::Reading(taken));
+                    if read_length < length {
+                        let position = position + u64::from(read_length);
+                        let length = length - read_length;
                         self.outgoing.push_front(Chunk::File { file, position, length });
                     }
                 }
@@ -561,6 +610,7 @@ impl Channel {
         if self.records.is_none() && offloaded.is_empty() {
             return;
         }
+
         let mut chunks = recycle::take();
         chunks.extend(self.records.take().map(|records| Chunk::Bytes(records.freeze())));
         chunks.extend(offloaded);
@@ -571,7 +621,7 @@ impl Channel {
     /// Starts or stops the driver's delivery of data as needed.
     fn arm<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_lend(ops);
-        let is_wanted = match self.receiving {
+        let should_receive = match self.receiving {
             Receiving::Lent { .. } => return,
             _ if self.failure.is_some() => false,
             Receiving::Stopped => false,
@@ -580,35 +630,61 @@ impl Channel {
                 self.session.is_some() || arrived <= ARRIVED_BYTES_MAX
             }
         };
-        if is_wanted != self.is_armed {
-            self.is_armed = is_wanted;
+
+        if should_receive != self.is_armed {
+            self.is_armed = should_receive;
             let socket = self.socket;
-            ops.push(if is_wanted { Op::Receive { socket } } else { Op::ReceiveStop { socket } });
+            ops.push(if should_receive {
+                Op::Receive { socket }
+            } else {
+                Op::ReceiveStop { socket }
+            });
         }
     }
 
     /// Makes the driver receive the next piece of a large frame directly, if much of it is missing.
     fn maybe_lend<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let Receiving::Into { buffer, full, full_max } = &self.receiving else { return };
-        let (plain, full, full_max) = (buffer.len(), *full, *full_max);
+        let Receiving::Into { buffer, length_min, length_max } = &self.receiving else { return };
+        let plain = buffer.len();
+        let length_min = *length_min;
+        let length_max = *length_max;
         // All complete records are decrypted, so this is the start of a partial one.
-        let begun = self.incoming.as_deref().unwrap_or_default();
-        let piece = full.saturating_sub(plain).min(PIECE_BYTES);
-        if piece < begun.len() + RECORD_BYTES || self.failure.is_some() || !self.is_opened {
+        let partial = self.incoming.as_deref().unwrap_or_default();
+        let piece = length_min.saturating_sub(plain).min(PIECE_BYTES);
+        if piece < partial.len() + RECORD_BYTES || self.failure.is_some() || !self.is_opened {
             return;
         }
-        let (lent, bytes) = (Receiving::Lent { plain, full, full_max }, piece - begun.len());
+
+        let lent = Receiving::Lent { plain, length_min, length_max };
+        let bytes = piece - partial.len();
         if let Receiving::Into { mut buffer, .. } = std::mem::replace(&mut self.receiving, lent) {
-            buffer.as_mut_vec().extend_from_slice(begun);
-            (self.incoming, self.is_armed) = (None, false);
+            buffer.as_mut_vec().extend_from_slice(partial);
+            self.incoming = None;
+            self.is_armed = false;
             let socket = self.socket;
             ops.push(Op::ReceiveInto { socket, buffer, bytes_min: bytes, bytes_max: bytes });
         }
     }
+
+    /// Asserts, in debug builds, what must hold between any two calls.
+    pub fn check_invariants(&self) {
+        debug_assert!(self.owes_sent_event || self.is_all_sealed(), "output belongs to no send");
+        debug_assert!(self.session.is_some() || !self.is_opened, "an open channel has no session");
+        debug_assert!(self.undelivered.as_ref().is_none_or(|plain| !plain.is_empty()));
+
+        let is_lent = matches!(self.receiving, Receiving::Lent { .. });
+        debug_assert!(!(is_lent && self.is_armed), "pooled and bulk receives overlap");
+
+        let window_bytes = self.window.iter().map(|part| match part {
+            WindowPart::Bytes(bytes) => bytes.len(),
+            WindowPart::Reading(length) => *length,
+        });
+        debug_assert!(window_bytes.sum::<usize>() <= WINDOW_BYTES);
+    }
 }
 
-impl Flight {
-    fn step(mut self) -> Self {
+impl HandshakeStep {
+    fn run(mut self) -> Self {
         let plain = self.plain.as_mut_vec();
         self.result = self.session.take(
             self.incoming.as_mut_vec(),
@@ -637,31 +713,34 @@ const fn sealed_bytes(plain_bytes: usize) -> usize {
 
 /// Encrypts `parts` as consecutive records, all full except the last. Data that is contiguous
 /// within a record is not copied first.
-fn in_whole_records(
-    parts: &[Ready],
+fn seal_full_records(
+    parts: &[WindowPart],
     pool: &BufferPool,
     seal: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    if let [Ready::Bytes(only)] = parts {
+    if let [WindowPart::Bytes(only)] = parts {
         return seal(only);
     }
-    let mut begun = pool.take(RECORD_BYTES);
-    let begun = begun.as_mut_vec();
+
+    let mut partial = pool.take(RECORD_BYTES);
+    let partial = partial.as_mut_vec();
     for part in parts {
-        let Ready::Bytes(part) = part else { unreachable!("all reads have completed") };
+        let WindowPart::Bytes(part) = part else { unreachable!("all reads have completed") };
         let mut part = part.clone();
-        if !begun.is_empty() {
-            begun.extend_from_slice(&part.split_to(part.len().min(RECORD_BYTES - begun.len())));
-            if begun.len() == RECORD_BYTES {
-                seal(begun)?;
-                begun.clear();
+        if !partial.is_empty() {
+            partial.extend_from_slice(&part.split_to(part.len().min(RECORD_BYTES - partial.len())));
+            if partial.len() == RECORD_BYTES {
+                seal(partial)?;
+                partial.clear();
             }
         }
+
         let whole = part.split_to(part.len() / RECORD_BYTES * RECORD_BYTES);
         if !whole.is_empty() {
             seal(&whole)?;
         }
-        begun.extend_from_slice(&part);
+        partial.extend_from_slice(&part);
     }
-    if begun.is_empty() { Ok(()) } else { seal(begun) }
+
+    if partial.is_empty() { Ok(()) } else { seal(partial) }
 }

@@ -18,7 +18,7 @@ use crate::clock::Clock;
 use crate::host::covers_dns_name;
 use crate::keystore::KeyMaterial;
 use crate::session::{Failure, Session};
-use crate::verifier::{Judged, Signatures, authorities, judge, store};
+use crate::verifier::{Signatures, Verdict, authorities, root_store, verify_java_exceptions};
 
 /// `ssl.endpoint.identification.algorithm`: whether the server's certificate must match its host
 /// name.
@@ -38,10 +38,10 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Creates a connector that trusts `trusted`, and presents `own` if the server requests it.
+    /// Creates a connector that trusts `trusted`, and presents `identity` if the server requests it.
     pub fn new(
         trusted: &[CertificateDer<'static>],
-        own: Option<&KeyMaterial>,
+        identity: Option<&KeyMaterial>,
         host_check: HostCheck,
         settings: &Settings,
         clock: &Clock,
@@ -49,25 +49,27 @@ impl Connector {
         let other = |error: Error| AcceptorError::Other(error.to_string());
         let provider = settings.provider();
         let verifier = ServerVerifier {
-            roots: store(&authorities(trusted)),
+            roots: root_store(&authorities(trusted)),
             trusted: trusted.to_vec(),
             host_check,
             signatures: Signatures(provider.signature_verification_algorithms),
         };
+
         let time = Arc::new(clock.clone());
         let builder = ClientConfig::builder_with_details(Arc::clone(provider), time)
             .with_protocol_versions(settings.versions())
             .map_err(other)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match own {
+        let mut config = match identity {
             None => builder.with_no_client_auth(),
-            Some(own) => {
-                let key = provider.key_provider.load_private_key(own.key.clone_key());
-                let shown = CertifiedKey::new(own.chain.clone(), key.map_err(other)?);
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))
+            Some(identity) => {
+                let key = provider.key_provider.load_private_key(identity.key.clone_key());
+                let certified_key = CertifiedKey::new(identity.chain.clone(), key.map_err(other)?);
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)))
             }
         };
+
         // `records.rs` needs the traffic keys, because it encrypts records itself.
         config.enable_secret_extraction = true;
         Ok(Self { config: Arc::new(config) })
@@ -75,16 +77,16 @@ impl Connector {
 
     /// Creates a rustls client connection to `host`, for use with blocking I/O.
     pub fn connect(&self, host: &str) -> Result<ClientConnection, Error> {
-        ClientConnection::new(Arc::clone(&self.config), name_of(host)?)
+        ClientConnection::new(Arc::clone(&self.config), server_name(host)?)
     }
 
     /// Creates a client session to `host`, for use with a channel.
     pub fn session(&self, host: &str) -> Result<Session, Failure> {
-        Session::dial(Arc::clone(&self.config), name_of(host).map_err(Failure)?)
+        Session::dial(Arc::clone(&self.config), server_name(host).map_err(Failure)?)
     }
 }
 
-fn name_of(host: &str) -> Result<ServerName<'static>, Error> {
+fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
     ServerName::try_from(host.to_owned())
         .map_err(|_| Error::General(format!("'{host}' is not a valid server name")))
 }
@@ -104,16 +106,19 @@ impl ServerVerifier {
         if self.host_check == HostCheck::Off {
             return Ok(());
         }
+
         let certificate = Certificate::read(der).map_err(|_| CertificateError::BadEncoding)?;
         if let ServerName::DnsName(name) = host
             && covers_dns_name(&certificate, name.as_ref())
         {
             return Ok(());
         }
+
         let is_host = |name: &String| name.starts_with("DNS:") || name.starts_with("IP:");
         if certificate.alternative_names.iter().any(is_host) {
             return verify_server_name(&ParsedCertificate::try_from(der)?, host);
         }
+
         let common_name = certificate.common_name.as_deref();
         if common_name.is_some_and(|name| name.eq_ignore_ascii_case(&host.to_str())) {
             return Ok(());
@@ -131,9 +136,10 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match judge(end_entity, &self.trusted, now, self.signatures.algorithms())? {
-            Judged::Good => {}
-            Judged::Ordinary => verify_server_cert_signed_by_trust_anchor(
+        match verify_java_exceptions(end_entity, &self.trusted, now, self.signatures.algorithms())?
+        {
+            Verdict::Accepted => {}
+            Verdict::NeedsChainVerification => verify_server_cert_signed_by_trust_anchor(
                 &ParsedCertificate::try_from(end_entity)?,
                 &self.roots,
                 intermediates,
@@ -141,6 +147,7 @@ impl ServerCertVerifier for ServerVerifier {
                 self.signatures.algorithms().all,
             )?,
         }
+
         self.check_host(end_entity, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -151,7 +158,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures.of_tls12(message, certificate, signed)
+        self.signatures.verify_tls12(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -160,7 +167,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures.of_tls13(message, certificate, signed)
+        self.signatures.verify_tls13(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

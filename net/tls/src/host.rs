@@ -16,8 +16,11 @@ pub(crate) fn covers_dns_name(certificate: &Certificate, host: &str) -> bool {
 /// Compares label by label. A `*` matches within one label, and never in the last one.
 fn matches(pattern: &str, host: &str) -> bool {
     let normalize = |name: &str| name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
-    let (pattern, host) = (normalize(pattern), normalize(host));
-    let (mut patterns, mut labels) = (pattern.rsplit('.'), host.rsplit('.'));
+    let pattern = normalize(pattern);
+    let host = normalize(host);
+    let mut patterns = pattern.rsplit('.');
+    let mut labels = host.rsplit('.');
+
     let label_matches = |(pattern, label): (&str, &str)| match pattern.split_once('*') {
         Some((start, end)) => label.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
         None => pattern == label,
@@ -39,6 +42,7 @@ mod tests {
             assert!(matches(pattern, "kafka-1.Example.test"), "{pattern}");
             assert!(matches(pattern, "kafka-1.example.test."), "{pattern}");
         }
+
         for (pattern, host) in [
             ("*.example.test", "example.test"),
             ("*.example.test", "a.b.example.test"),

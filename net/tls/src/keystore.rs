@@ -67,8 +67,8 @@ impl std::fmt::Display for KeystoreError {
                 "none of its {count} certificates is marked as trusted, which Java also \
                  requires; create it with keytool -importcert, or use the PEM file"
             ),
-            Self::Unusable(why) => write!(f, "its private key cannot be used: {why}"),
-            Self::Damaged(what) => write!(f, "it cannot be read: {what}"),
+            Self::Unusable(reason) => write!(f, "its private key cannot be used: {reason}"),
+            Self::Damaged(reason) => write!(f, "it cannot be read: {reason}"),
         }
     }
 }
@@ -103,6 +103,10 @@ enum Purpose {
     Trust,
 }
 
+/// The first byte of PKCS12 data, which is the DER tag of a sequence.
+const DER_SEQUENCE: u8 = 0x30;
+
+/// Detects a store's format and reads its entries.
 fn open(
     bytes: &[u8],
     passwords: Passwords<'_>,
@@ -111,9 +115,10 @@ fn open(
     if bytes.is_empty() {
         return Err(KeystoreError::Damaged("it is empty"));
     }
+
     if bytes.starts_with(&jks::MAGIC) {
         jks::read(bytes, passwords, purpose)
-    } else if bytes.starts_with(&[0x30]) {
+    } else if bytes.starts_with(&[DER_SEQUENCE]) {
         pkcs12::read(bytes, passwords)
     } else if let Ok(text) = std::str::from_utf8(bytes) {
         pem::read(text, passwords, purpose)
@@ -129,6 +134,7 @@ pub fn read_key(bytes: &[u8], passwords: Passwords<'_>) -> Result<KeyMaterial, K
     if contents.certificates.is_empty() {
         return Err(KeystoreError::NoCertificate);
     }
+
     let signing = rustls::crypto::ring::sign::any_supported_type(&key)
         .map_err(|error| KeystoreError::Unusable(error.to_string()))?;
     let public = signing.public_key().ok_or(KeystoreError::OtherKey)?;

@@ -47,6 +47,7 @@ impl Authority {
         let mut params = params(name, &[], from, days)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
         let issuer =
             CertifiedIssuer::self_signed(params, key).map_err(|error| error.to_string())?;
@@ -78,7 +79,7 @@ impl Authority {
         purpose: Purpose,
         password: &str,
     ) -> Result<Signed, MakeError> {
-        let reported = |error: rcgen::Error| error.to_string();
+        let to_message = |error: rcgen::Error| error.to_string();
         let mut params = params(name, hosts, self.from, self.days)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match purpose {
@@ -88,19 +89,22 @@ impl Authority {
             Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(reported)?;
-        let own = params.signed_by(&key, &self.issuer).map_err(reported)?;
-        let reported = |error: p12_keystore::error::Error| error.to_string();
-        let chain =
-            [own.der(), self.issuer.der()].map(|der| p12_keystore::Certificate::from_der(der));
-        let chain = chain.into_iter().collect::<Result<Vec<_>, _>>().map_err(reported)?;
-        let private = PrivateKey::from_der(key.serialized_der()).map_err(reported)?;
+
+        let key = KeyPair::generate().map_err(to_message)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(to_message)?;
+
+        let to_message = |error: p12_keystore::error::Error| error.to_string();
+        let chain = [certificate.der(), self.issuer.der()]
+            .map(|der| p12_keystore::Certificate::from_der(der));
+        let chain = chain.into_iter().collect::<Result<Vec<_>, _>>().map_err(to_message)?;
+        let private = PrivateKey::from_der(key.serialized_der()).map_err(to_message)?;
         let mut store = KeyStore::new();
         let entry = PrivateKeyChain::new("1", private, chain);
         store.add_entry(name, KeyStoreEntry::PrivateKeyChain(entry));
+
         Ok(Signed {
-            pem: format!("{}{}{}", key.serialize_pem(), own.pem(), self.issuer.pem()),
-            pkcs12: store.writer(password).write().map_err(reported)?,
+            pem: format!("{}{}{}", key.serialize_pem(), certificate.pem(), self.issuer.pem()),
+            pkcs12: store.writer(password).write().map_err(to_message)?,
         })
     }
 }
@@ -114,6 +118,8 @@ fn params(
     let mut params = CertificateParams::new(hosts).map_err(|error| error.to_string())?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
+
+    // A clock before 1970 counts as 1970.
     let seconds = u64::try_from(from.0 / 1000).unwrap_or(0);
     params.not_before = date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
     params.not_after = params.not_before + Duration::from_secs(u64::from(days) * 86_400);

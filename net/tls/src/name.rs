@@ -4,10 +4,10 @@
 use std::fmt::Write as _;
 
 use x509_parser::asn1_rs::{Any, Tag};
-use x509_parser::x509::X509Name;
+use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 /// The attributes that have short names in RFC 2253. All others are written as their OID.
-const SHORT: &[(&str, &str)] = &[
+const SHORT_NAMES: &[(&str, &str)] = &[
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
     ("2.5.4.7", "L"),
@@ -21,24 +21,22 @@ const SHORT: &[(&str, &str)] = &[
 
 /// Formats a distinguished name, with the most specific part first.
 pub(crate) fn rfc2253(name: &X509Name<'_>) -> String {
-    let parts: Vec<String> = name
+    let mut parts: Vec<String> = name
         .iter()
-        .map(|part| {
-            let values = part.iter().map(|value| {
-                let number = value.attr_type().to_id_string();
-                let short = SHORT.iter().find(|(other, _)| *other == number);
-                match (short, text(value.attr_value())) {
-                    (Some((_, short)), Some(text)) => format!("{short}={}", escaped(&text)),
-                    (short, _) => {
-                        let kind = short.map_or(number.as_str(), |(_, short)| short);
-                        format!("{kind}=#{}", hex_of(value.attr_value()))
-                    }
-                }
-            });
-            values.collect::<Vec<_>>().join("+")
-        })
+        .map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+"))
         .collect();
-    parts.into_iter().rev().collect::<Vec<_>>().join(",")
+    parts.reverse();
+    parts.join(",")
+}
+
+fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let oid = attribute.attr_type().to_id_string();
+    let short_name = SHORT_NAMES.iter().find(|(other, _)| *other == oid).map(|(_, name)| *name);
+
+    match (short_name, text(attribute.attr_value())) {
+        (Some(name), Some(text)) => format!("{name}={}", escaped(&text)),
+        _ => format!("{}=#{}", short_name.unwrap_or(&oid), hex_of(attribute.attr_value())),
+    }
 }
 
 /// Returns the value as text, if it has a string type.
@@ -59,16 +57,18 @@ fn text(value: &Any<'_>) -> Option<String> {
     }
 }
 
+/// Escapes the special characters of a value, and the spaces at its start and end.
 fn escaped(text: &str) -> String {
     let inner = text.trim_matches([' ', '\r']);
     let begin = text.find(inner).unwrap_or(0);
+
     let mut out = String::with_capacity(text.len());
-    for (at, message) in text.char_indices() {
-        let is_outside = at < begin || at >= begin + inner.len();
-        if is_outside || ",=+<>#;\"\\".contains(message) {
+    for (position, character) in text.char_indices() {
+        let is_outer_space = position < begin || position >= begin + inner.len();
+        if is_outer_space || ",=+<>#;\"\\".contains(character) {
             out.push('\\');
         }
-        if message == '\0' { out.push_str("\\00") } else { out.push(message) }
+        if character == '\0' { out.push_str("\\00") } else { out.push(character) }
     }
     out
 }
@@ -88,6 +88,7 @@ fn hex_of(value: &Any<'_>) -> String {
         }
     }
     der.extend_from_slice(value.data);
+
     der.iter().fold(String::new(), |mut out, byte| {
         let _ = write!(out, "{byte:02x}");
         out

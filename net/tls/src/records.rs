@@ -33,6 +33,7 @@ use rustls::{
 pub use kernel::KernelSealer;
 
 const HEADER_BYTES: usize = 5;
+/// The size of a sequence number, which is also that of an explicit nonce.
 const NUMBER_BYTES: usize = 8;
 const TAG_BYTES: usize = 16;
 /// The maximum plaintext size of a record.
@@ -43,6 +44,8 @@ const EXTRA_BYTES_MAX: usize = 2048;
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
+const WARNING: u8 = 1;
+const FATAL: u8 = 2;
 /// The alert that closes one direction cleanly.
 const CLOSE_NOTIFY: u8 = 0;
 /// A KeyUpdate message without its last byte, which says whether the peer must update too.
@@ -56,18 +59,19 @@ const KEY_UPDATES_MAX: u32 = 32;
 
 /// The record layer for both directions of a connection.
 pub(crate) struct Records {
-    connection: Keys,
-    sending: Half,
+    connection: KeySchedule,
+    sending: Cipher,
     /// The kernel TLS state, once the kernel encrypts the output.
     offload: Option<kernel::Offload>,
-    receiving: Half,
+    receiving: Cipher,
+    /// The number of key updates that the peer has sent since its last application data.
     key_updates: u32,
     /// Whether the peer has sent `close_notify`.
     is_closed: bool,
 }
 
 /// The rustls state that derives updated keys, for a server or a client.
-enum Keys {
+enum KeySchedule {
     Server(KernelConnection<ServerConnectionData>),
     Client(KernelConnection<ClientConnectionData>),
 }
@@ -75,7 +79,7 @@ enum Keys {
 /// The first sequence number and the traffic key for one direction.
 type Secrets = (u64, ConnectionTrafficSecrets);
 
-impl Keys {
+impl KeySchedule {
     fn next_to_send(&mut self) -> Result<Secrets, Error> {
         match self {
             Self::Server(connection) => connection.update_tx_secret(),
@@ -92,12 +96,12 @@ impl Keys {
 }
 
 /// The cipher state of one direction.
-struct Half {
+struct Cipher {
     key: LessSafeKey,
     /// The raw key, if it is an AES key that kernel TLS can use.
     aes_key: Option<Vec<u8>>,
     iv: [u8; NONCE_LEN],
-    number: u64,
+    sequence_number: u64,
     form: Form,
 }
 
@@ -109,10 +113,10 @@ enum Form {
     Tls12ChaCha,
 }
 
-impl Half {
-    fn new(version: ProtocolVersion, (number, secrets): Secrets) -> Result<Self, Error> {
-        let is_old = version != ProtocolVersion::TLSv1_3;
-        let (algorithm, key, iv, form) = match &secrets {
+impl Cipher {
+    fn new(version: ProtocolVersion, secrets: Secrets) -> Result<Self, Error> {
+        let (sequence_number, secrets) = secrets;
+        let (algorithm, key, iv, tls12_form) = match &secrets {
             ConnectionTrafficSecrets::Aes128Gcm { key, iv } => {
                 (&AES_128_GCM, key, iv, Form::Tls12Aes)
             }
@@ -124,79 +128,87 @@ impl Half {
             }
             _ => return Err(Error::General("unsupported cipher".to_owned())),
         };
-        let aes_key = (form == Form::Tls12Aes).then(|| key.as_ref().to_vec());
-        let form = if is_old { form } else { Form::Tls13 };
+
+        let aes_key = if tls12_form == Form::Tls12Aes { Some(key.as_ref().to_vec()) } else { None };
+        let form = if version == ProtocolVersion::TLSv1_3 { Form::Tls13 } else { tls12_form };
         let key = UnboundKey::new(algorithm, key.as_ref()).map_err(|_| Error::EncryptError)?;
         let iv = *iv.as_ref().first_chunk().ok_or(Error::EncryptError)?;
-        Ok(Self { key: LessSafeKey::new(key), aes_key, iv, number, form })
+        Ok(Self { key: LessSafeKey::new(key), aes_key, iv, sequence_number, form })
     }
 
     /// Returns the nonce, which is the IV XORed with the sequence number.
     fn nonce(&self) -> [u8; NONCE_LEN] {
         let mut nonce = self.iv;
-        for (byte, number) in
-            nonce[NONCE_LEN - NUMBER_BYTES..].iter_mut().zip(self.number.to_be_bytes())
-        {
-            *byte ^= number;
+        let low_bytes = &mut nonce[NONCE_LEN - NUMBER_BYTES..];
+        for (byte, mask) in low_bytes.iter_mut().zip(self.sequence_number.to_be_bytes()) {
+            *byte ^= mask;
         }
         nonce
     }
 
     /// Returns the TLS 1.2 additional data: the sequence number, type and plaintext length.
-    fn beside(&self, kind: u8, plain_bytes: usize) -> [u8; 13] {
-        let mut beside = [0; 13];
-        beside[..8].copy_from_slice(&self.number.to_be_bytes());
-        beside[8..].copy_from_slice(&header(kind, plain_bytes));
-        beside
+    fn tls12_aad(&self, kind: u8, plain_bytes: usize) -> [u8; 13] {
+        let mut aad = [0; 13];
+        aad[..8].copy_from_slice(&self.sequence_number.to_be_bytes());
+        aad[8..].copy_from_slice(&header(kind, plain_bytes));
+        aad
     }
 
     /// Encrypts one record and appends it to `out`.
     fn seal(&mut self, kind: u8, plain: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         let nonce = self.nonce();
-        let (outer, extra) = match self.form {
+        let (outer_kind, overhead) = match self.form {
             Form::Tls13 => (DATA, 1 + TAG_BYTES),
             Form::Tls12Aes => (kind, NUMBER_BYTES + TAG_BYTES),
             Form::Tls12ChaCha => (kind, TAG_BYTES),
         };
-        let header = header(outer, plain.len() + extra);
+        let header = header(outer_kind, plain.len() + overhead);
         out.extend_from_slice(&header);
         if self.form == Form::Tls12Aes {
             out.extend_from_slice(&nonce[NONCE_LEN - NUMBER_BYTES..]);
         }
+
         let begin = out.len();
         out.extend_from_slice(plain);
-        let beside = self.beside(kind, plain.len());
-        let beside = if self.form == Form::Tls13 {
+        let tls12_aad = self.tls12_aad(kind, plain.len());
+        let aad = if self.form == Form::Tls13 {
             out.push(kind);
             &header[..]
         } else {
-            &beside[..]
+            &tls12_aad[..]
         };
+
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(beside), &mut out[begin..]);
+        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(aad), &mut out[begin..]);
         out.extend_from_slice(tag.map_err(|_| Error::EncryptError)?.as_ref());
-        self.number += 1;
+        self.sequence_number += 1;
         Ok(())
     }
 
-    /// Decrypts the record that runs from `at` to the end of `bytes`, and moves its plaintext to
+    /// Decrypts the record that runs from `start` to the end of `bytes`, and moves its plaintext to
     /// the start of `bytes`. Returns the inner content type and the plaintext.
-    fn open<'a>(&mut self, bytes: &'a mut [u8], at: usize) -> Result<(u8, &'a [u8]), Error> {
-        let header: [u8; HEADER_BYTES] = *bytes[at..].first_chunk().ok_or(Error::DecryptError)?;
-        let (mut nonce, mut body) = (self.nonce(), at + HEADER_BYTES);
+    fn open<'a>(&mut self, bytes: &'a mut [u8], start: usize) -> Result<(u8, &'a [u8]), Error> {
+        let header: [u8; HEADER_BYTES] =
+            *bytes[start..].first_chunk().ok_or(Error::DecryptError)?;
+        let mut nonce = self.nonce();
+        let mut body_start = start + HEADER_BYTES;
         if self.form == Form::Tls12Aes {
-            let number = bytes.get(body..body + NUMBER_BYTES).ok_or(Error::DecryptError)?;
+            let explicit_nonce =
+                bytes.get(body_start..body_start + NUMBER_BYTES).ok_or(Error::DecryptError)?;
             nonce[..4].copy_from_slice(&self.iv[..4]);
-            nonce[4..].copy_from_slice(number);
-            body += NUMBER_BYTES;
+            nonce[4..].copy_from_slice(explicit_nonce);
+            body_start += NUMBER_BYTES;
         }
-        let plain_bytes = bytes.len().checked_sub(body + TAG_BYTES).ok_or(Error::DecryptError)?;
-        let beside = self.beside(header[0], plain_bytes);
-        let beside = if self.form == Form::Tls13 { &header[..] } else { &beside[..] };
+
+        let plain_bytes =
+            bytes.len().checked_sub(body_start + TAG_BYTES).ok_or(Error::DecryptError)?;
+        let tls12_aad = self.tls12_aad(header[0], plain_bytes);
+        let aad = if self.form == Form::Tls13 { &header[..] } else { &tls12_aad[..] };
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let plain = self.key.open_within(nonce, Aad::from(beside), bytes, body..);
+        let plain = self.key.open_within(nonce, Aad::from(aad), bytes, body_start..);
         let plain: &[u8] = plain.map_err(|_| Error::DecryptError)?;
-        self.number += 1;
+        self.sequence_number += 1;
+
         let (kind, plain) = if self.form == Form::Tls13 {
             // The inner content type is the last non-zero byte. The zeros after it are padding.
             let end = plain.iter().rposition(|byte| *byte != 0);
@@ -213,6 +225,7 @@ impl Half {
 }
 
 fn header(kind: u8, bytes: usize) -> [u8; HEADER_BYTES] {
+    debug_assert!(bytes <= PLAIN_BYTES_MAX + EXTRA_BYTES_MAX, "a record has {bytes} bytes");
     let [high, low] = u16::try_from(bytes).unwrap_or(u16::MAX).to_be_bytes();
     [kind, 3, 3, high, low]
 }
@@ -221,23 +234,23 @@ impl Records {
     /// Takes over from a completed server handshake that has nothing left to send.
     pub(crate) fn of_server(connection: UnbufferedServerConnection) -> Result<Self, Error> {
         let (secrets, connection) = connection.dangerous_into_kernel_connection()?;
-        Self::new(secrets, connection.protocol_version(), Keys::Server(connection))
+        Self::new(secrets, connection.protocol_version(), KeySchedule::Server(connection))
     }
 
     /// Takes over from a completed client handshake that has nothing left to send.
     pub(crate) fn of_client(connection: UnbufferedClientConnection) -> Result<Self, Error> {
         let (secrets, connection) = connection.dangerous_into_kernel_connection()?;
-        Self::new(secrets, connection.protocol_version(), Keys::Client(connection))
+        Self::new(secrets, connection.protocol_version(), KeySchedule::Client(connection))
     }
 
     fn new(
         ExtractedSecrets { tx, rx }: ExtractedSecrets,
         version: ProtocolVersion,
-        connection: Keys,
+        connection: KeySchedule,
     ) -> Result<Self, Error> {
         Ok(Self {
-            sending: Half::new(version, tx)?,
-            receiving: Half::new(version, rx)?,
+            sending: Cipher::new(version, tx)?,
+            receiving: Cipher::new(version, rx)?,
             connection,
             offload: None,
             key_updates: 0,
@@ -279,29 +292,40 @@ impl Records {
         incoming: &mut [u8],
         out: &mut Vec<u8>,
     ) -> (Range<usize>, Result<(), Error>) {
-        let (mut plain, mut taken) = (0, 0);
+        // Plaintext is shorter than its record, so it never overtakes the unprocessed input.
+        let mut plain_end = 0;
+        let mut record_start = 0;
         let mut result = Ok(());
-        while let Some(header) = incoming[taken..].first_chunk::<HEADER_BYTES>()
+        while let Some(header) = incoming[record_start..].first_chunk::<HEADER_BYTES>()
             && !self.is_closed
+            && result.is_ok()
         {
             let body_bytes = usize::from(u16::from_be_bytes([header[3], header[4]]));
             if body_bytes > PLAIN_BYTES_MAX + EXTRA_BYTES_MAX {
                 result = Err(Error::PeerSentOversizedRecord);
                 break;
             }
-            let until = taken + HEADER_BYTES + body_bytes;
-            let Some(bytes) = incoming.get_mut(plain..until) else { break };
-            result = self.take_record(bytes, taken - plain, out).map(|bytes| plain += bytes);
-            taken = until;
-            if result.is_err() {
-                break;
+
+            let record_end = record_start + HEADER_BYTES + body_bytes;
+            // The last record may be incomplete.
+            let Some(bytes) = incoming.get_mut(plain_end..record_end) else { break };
+            match self.take_record(bytes, record_start - plain_end, out) {
+                Ok(plain_bytes) => plain_end += plain_bytes,
+                Err(error) => result = Err(error),
             }
+            record_start = record_end;
         }
-        (plain..taken, result.or_else(|error| self.alert(&error, out).and(Err(error))))
+
+        if let Err(error) = &result
+            && let Err(alert_error) = self.send_fatal_alert(error, out)
+        {
+            result = Err(alert_error);
+        }
+        (plain_end..record_start, result)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a library's enum, which may grow")]
-    fn alert(&mut self, error: &Error, out: &mut Vec<u8>) -> Result<(), Error> {
+    fn send_fatal_alert(&mut self, error: &Error, out: &mut Vec<u8>) -> Result<(), Error> {
         let alert = match error {
             Error::DecryptError => AlertDescription::BadRecordMac,
             Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
@@ -309,20 +333,21 @@ impl Records {
             Error::AlertReceived(_) => return Ok(()),
             _ => AlertDescription::UnexpectedMessage,
         };
-        self.emit(ALERT, &[2, alert.into()], out)
+        self.emit(ALERT, &[FATAL, alert.into()], out)
     }
 
-    /// Processes the record that runs from `at` to the end of `bytes`. Returns the number of
+    /// Processes the record that runs from `start` to the end of `bytes`. Returns the number of
     /// application bytes that are now at the start of `bytes`.
     fn take_record(
         &mut self,
         bytes: &mut [u8],
-        at: usize,
+        start: usize,
         out: &mut Vec<u8>,
     ) -> Result<usize, Error> {
         const USER_CANCELED: u8 = 90;
         const SESSION_TICKET: u8 = 4;
-        match self.receiving.open(bytes, at)? {
+
+        match self.receiving.open(bytes, start)? {
             (DATA, bytes) => {
                 self.key_updates = 0;
                 Ok(bytes.len())
@@ -335,20 +360,17 @@ impl Records {
             (ALERT, [_, USER_CANCELED]) => Ok(0),
             (ALERT, [_, alert]) => Err(Error::AlertReceived(AlertDescription::from(*alert))),
             // Session tickets are ignored, because this client never resumes a session.
-            (HANDSHAKE, [SESSION_TICKET, ..]) if matches!(self.connection, Keys::Client(_)) => {
+            (HANDSHAKE, [SESSION_TICKET, ..])
+                if matches!(self.connection, KeySchedule::Client(_)) =>
+            {
                 Ok(0)
             }
             (HANDSHAKE, [message @ .., is_requested @ (0 | 1)])
                 if *message == KEY_UPDATE && self.receiving.form == Form::Tls13 =>
             {
-                self.key_updates += 1;
-                if self.key_updates > KEY_UPDATES_MAX {
-                    return Err(PeerMisbehaved::TooManyKeyUpdateRequests.into());
-                }
-                let version = ProtocolVersion::TLSv1_3;
-                self.receiving = Half::new(version, self.connection.next_to_receive()?)?;
+                self.update_receiving_key()?;
                 if *is_requested == 1 {
-                    self.renew_key(out)?;
+                    self.update_sending_key(out)?;
                 }
                 Ok(0)
             }
@@ -357,19 +379,30 @@ impl Records {
     }
 
     /// Appends a `close_notify` alert.
-    pub(crate) fn part(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
-        const WARNING: u8 = 1;
+    pub(crate) fn send_close_notify(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         self.emit(ALERT, &[WARNING, CLOSE_NOTIFY], out)
     }
 
+    /// Switches to the next receiving key, after a KeyUpdate from the peer.
+    fn update_receiving_key(&mut self) -> Result<(), Error> {
+        self.key_updates += 1;
+        if self.key_updates > KEY_UPDATES_MAX {
+            return Err(PeerMisbehaved::TooManyKeyUpdateRequests.into());
+        }
+
+        self.receiving = Cipher::new(ProtocolVersion::TLSv1_3, self.connection.next_to_receive()?)?;
+        Ok(())
+    }
+
     /// Sends a KeyUpdate and switches to the next sending key.
-    fn renew_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
+    fn update_sending_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         if self.sending.form != Form::Tls13 {
             return Err(Error::EncryptError);
         }
+
         self.emit(HANDSHAKE, &[&KEY_UPDATE[..], &[0]].concat(), out)?;
         let secrets = self.connection.next_to_send()?;
-        self.sending = Half::new(ProtocolVersion::TLSv1_3, secrets)?;
+        self.sending = Cipher::new(ProtocolVersion::TLSv1_3, secrets)?;
         if let Some(offload) = &mut self.offload {
             offload.push(TlsStep::Key(self.sending.for_kernel().ok_or(Error::EncryptError)?));
         }
@@ -386,8 +419,8 @@ impl Records {
     /// Encrypts `plain` as one or more records and appends them to `out`.
     pub(crate) fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         for part in plain.chunks(PLAIN_BYTES_MAX) {
-            if self.sending.number >= RECORDS_MAX {
-                self.renew_key(out)?;
+            if self.sending.sequence_number >= RECORDS_MAX {
+                self.update_sending_key(out)?;
             }
             self.emit(DATA, part, out)?;
         }

@@ -36,21 +36,27 @@ enum Case {
 }
 
 /// The error for a rule that cannot be parsed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("rule '{rule}': {reason}")]
 pub struct RuleError {
     /// The text of the rule, up to the first comma.
     pub rule: String,
-    /// A description of the error.
-    pub why: String,
+    reason: SyntaxError,
 }
 
-impl std::fmt::Display for RuleError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "rule '{}': {}", self.rule, self.why)
-    }
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum SyntaxError {
+    #[error("it begins with neither DEFAULT nor RULE:")]
+    UnknownKind,
+    #[error("the pattern is not followed by /")]
+    UnterminatedPattern,
+    #[error("the replacement is not followed by /")]
+    UnterminatedReplacement,
+    #[error("the pattern is invalid: {0}")]
+    InvalidPattern(String),
+    #[error("only L or U may follow the replacement")]
+    TrailingText,
 }
-
-impl std::error::Error for RuleError {}
 
 impl Rules {
     /// Parses the setting. An empty value means `DEFAULT`.
@@ -58,13 +64,14 @@ impl Rules {
         let mut rules = Vec::new();
         let mut rest = text.trim();
         while !rest.is_empty() {
-            let (rule, behind) = parse_rule(rest).map_err(|why| {
+            let (rule, remaining) = parse_rule(rest).map_err(|reason| {
                 let rule = rest.split(',').next().unwrap_or_default().to_owned();
-                RuleError { rule, why }
+                RuleError { rule, reason }
             })?;
             rules.push(rule);
-            rest = behind;
+            rest = remaining;
         }
+
         if rules.is_empty() {
             rules.push(Rule::Default);
         }
@@ -88,14 +95,16 @@ impl Rule {
         let Self::Replace { pattern, replacement, case } = self else {
             return Some(subject.to_owned());
         };
+
         let groups = pattern.captures(subject)?;
         let name: String = replacement
             .iter()
             .map(|piece| match piece {
                 Piece::Text(text) => text.as_str(),
-                Piece::Group(group) => groups.get(*group).map_or("", |found| found.as_str()),
+                Piece::Group(group) => groups.get(*group).map_or("", |capture| capture.as_str()),
             })
             .collect();
+
         Some(match case {
             Case::Kept => name,
             Case::Lower => name.to_lowercase(),
@@ -105,65 +114,73 @@ impl Rule {
 }
 
 /// Parses the first rule, and returns it with the text after its comma.
-fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
-    let (rule, behind) = if let Some(behind) = text.strip_prefix("DEFAULT") {
-        (Rule::Default, behind)
-    } else {
-        let inner = text.strip_prefix("RULE:").ok_or("it begins with neither DEFAULT nor RULE:")?;
-        let (pattern, inner) = until_slash(inner).ok_or("the pattern is not followed by /")?;
-        let (replacement, behind) =
-            until_slash(inner).ok_or("the replacement is not followed by /")?;
-        let (case, behind) = match behind.as_bytes().first() {
-            Some(b'L') => (Case::Lower, &behind[1..]),
-            Some(b'U') => (Case::Upper, &behind[1..]),
-            _ => (Case::Kept, behind),
-        };
-        let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
-            let lines = error.to_string();
-            let why = lines.lines().last().unwrap_or_default();
-            format!("the pattern is invalid: {}", why.trim_start_matches("error: "))
-        })?;
-        let replacement = pieces(replacement, pattern.captures_len());
-        (Rule::Replace { pattern, replacement, case }, behind)
+fn parse_rule(text: &str) -> Result<(Rule, &str), SyntaxError> {
+    let (rule, rest) = match text.strip_prefix("DEFAULT") {
+        Some(rest) => (Rule::Default, rest),
+        None => parse_replace_rule(text)?,
     };
-    let behind = behind.trim_start();
-    if behind.is_empty() {
-        return Ok((rule, behind));
+
+    let rest = rest.trim_start();
+    if rest.is_empty() {
+        return Ok((rule, rest));
     }
-    let behind = behind.strip_prefix(',').ok_or("only L or U may follow the replacement")?;
-    Ok((rule, behind.trim_start()))
+    let rest = rest.strip_prefix(',').ok_or(SyntaxError::TrailingText)?;
+    Ok((rule, rest.trim_start()))
+}
+
+/// Parses `RULE:pattern/replacement/` and its case flag, and returns the text after them too.
+fn parse_replace_rule(text: &str) -> Result<(Rule, &str), SyntaxError> {
+    let rest = text.strip_prefix("RULE:").ok_or(SyntaxError::UnknownKind)?;
+    let (pattern, rest) = until_slash(rest).ok_or(SyntaxError::UnterminatedPattern)?;
+    let (replacement, rest) = until_slash(rest).ok_or(SyntaxError::UnterminatedReplacement)?;
+    let (case, rest) = match rest.as_bytes().first() {
+        Some(b'L') => (Case::Lower, &rest[1..]),
+        Some(b'U') => (Case::Upper, &rest[1..]),
+        _ => (Case::Kept, rest),
+    };
+
+    let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
+        // The lines before the last one only quote the pattern.
+        let message = error.to_string();
+        let reason = message.lines().last().unwrap_or_default();
+        SyntaxError::InvalidPattern(reason.trim_start_matches("error: ").to_owned())
+    })?;
+    let replacement = parse_replacement(replacement, pattern.captures_len());
+    Ok((Rule::Replace { pattern, replacement, case }, rest))
 }
 
 /// Splits the text at its first unescaped `/`.
 fn until_slash(text: &str) -> Option<(&str, &str)> {
-    let mut is_taken = false;
-    let end = text.find(|message| {
-        let is_end = message == '/' && !is_taken;
-        is_taken = message == '\\' && !is_taken;
+    let mut is_escaped = false;
+    let end = text.find(|character| {
+        let is_end = character == '/' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
         is_end
     })?;
     Some((&text[..end], &text[end + 1..]))
 }
 
 /// Parses a replacement into text and group references. A `$` with a nonexistent group is literal.
-fn pieces(replacement: &str, groups: usize) -> Vec<Piece> {
+fn parse_replacement(replacement: &str, groups: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut text = String::new();
-    let mut messages = replacement.chars().peekable();
-    while let Some(message) = messages.next() {
-        let group = messages.peek().and_then(|next| next.to_digit(10)).map(|digit| digit as usize);
-        match (message, group) {
+    let mut characters = replacement.chars().peekable();
+    while let Some(character) = characters.next() {
+        let group =
+            characters.peek().and_then(|next| next.to_digit(10)).map(|digit| digit as usize);
+        match (character, group) {
             ('$', Some(group)) if group < groups => {
-                messages.next();
+                characters.next();
                 if !text.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut text)));
                 }
                 pieces.push(Piece::Group(group));
             }
-            ('\\', _) => text.extend(messages.next()),
-            _ => text.push(message),
+            ('\\', _) => text.extend(characters.next()),
+            _ => text.push(character),
         }
     }
+
     if !text.is_empty() {
         pieces.push(Piece::Text(text));
     }
@@ -195,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_rule_is_refused() {
+    fn malformed_rules_are_rejected() {
         for rules in [
             "default",
             "RULE:^CN=(.*?),OU=.*$/$1",

@@ -69,28 +69,29 @@ pub struct Session {
     phase: Phase,
     stage: Stage,
     peer_certificates: Vec<CertificateDer<'static>>,
-    agreed: Option<(&'static str, &'static str)>,
+    negotiated: Option<(&'static str, &'static str)>,
 }
 
 enum Stage {
-    Handshake(Box<UnbufferedServerConnection>),
+    /// The handshake is in progress, and this side is the server.
+    ServerHandshake(Box<UnbufferedServerConnection>),
     /// The handshake is in progress, and this side is the client.
-    Dialing(Box<UnbufferedClientConnection>),
+    ClientHandshake(Box<UnbufferedClientConnection>),
     Records(Box<Records>),
     /// The session has failed.
-    Ended,
+    Failed,
 }
 
 impl Session {
     /// Whether this side is the client of a handshake in progress.
     pub(crate) const fn is_dialing(&self) -> bool {
-        matches!(self.stage, Stage::Dialing(_))
+        matches!(self.stage, Stage::ClientHandshake(_))
     }
 
     /// A session that waits for the client's first bytes.
     pub(crate) fn new(config: Arc<ServerConfig>) -> Result<Self, Failure> {
         let connection = UnbufferedServerConnection::new(config).map_err(Failure)?;
-        Ok(Self::of(Stage::Handshake(Box::new(connection))))
+        Ok(Self::of(Stage::ServerHandshake(Box::new(connection))))
     }
 
     /// Creates a client session. Calling `take` without input produces its ClientHello.
@@ -99,11 +100,11 @@ impl Session {
         server: ServerName<'static>,
     ) -> Result<Self, Failure> {
         let connection = UnbufferedClientConnection::new(config, server).map_err(Failure)?;
-        Ok(Self::of(Stage::Dialing(Box::new(connection))))
+        Ok(Self::of(Stage::ClientHandshake(Box::new(connection))))
     }
 
     const fn of(stage: Stage) -> Self {
-        Self { phase: Phase::Opening, stage, peer_certificates: Vec::new(), agreed: None }
+        Self { phase: Phase::Opening, stage, peer_certificates: Vec::new(), negotiated: None }
     }
 
     /// Returns whether the session is opening, open or closed.
@@ -119,8 +120,8 @@ impl Session {
 
     /// Returns the negotiated version and cipher suite by their Java names, once the handshake is
     /// done.
-    pub const fn agreed(&self) -> Option<(&'static str, &'static str)> {
-        self.agreed
+    pub const fn negotiated(&self) -> Option<(&'static str, &'static str)> {
+        self.negotiated
     }
 
     /// Processes and removes the complete records in `incoming`, which is modified in place. Only a
@@ -135,18 +136,18 @@ impl Session {
         records: &mut Vec<u8>,
     ) -> Result<Phase, Failure> {
         let result = match &mut self.stage {
-            Stage::Handshake(connection) => {
-                let phase = shake_hands(&mut ***connection, incoming, plain, records);
-                phase.and_then(|phase| self.enter(phase))
+            Stage::ServerHandshake(connection) => {
+                let phase = advance_handshake(&mut ***connection, incoming, plain, records);
+                phase.and_then(|phase| self.finish_handshake_step(phase))
             }
-            Stage::Dialing(connection) => {
-                let phase = shake_hands(&mut ***connection, incoming, plain, records);
-                phase.and_then(|phase| self.enter(phase))
+            Stage::ClientHandshake(connection) => {
+                let phase = advance_handshake(&mut ***connection, incoming, plain, records);
+                phase.and_then(|phase| self.finish_handshake_step(phase))
             }
-            Stage::Records(both) => both.take(incoming, plain, records),
-            Stage::Ended => Err(Error::HandshakeNotComplete),
+            Stage::Records(layer) => layer.take(incoming, plain, records),
+            Stage::Failed => Err(Error::HandshakeNotComplete),
         };
-        self.after_taking(result)
+        self.on_input_processed(result)
     }
 
     /// Like [`Self::take`] after the handshake, but without a copy. It returns a gap in `incoming`,
@@ -157,19 +158,20 @@ impl Session {
         records: &mut Vec<u8>,
     ) -> (Range<usize>, Result<Phase, Failure>) {
         let (gap, result) = match self.records() {
-            Some(both) => both.take_in_place(incoming, records),
+            Some(layer) => layer.take_in_place(incoming, records),
             None => (0..0, Err(Error::HandshakeNotComplete)),
         };
-        (gap, self.after_taking(result))
+        (gap, self.on_input_processed(result))
     }
 
-    fn after_taking(&mut self, result: Result<(), Error>) -> Result<Phase, Failure> {
+    /// Ends the session if processing input failed, and otherwise returns its new phase.
+    fn on_input_processed(&mut self, result: Result<(), Error>) -> Result<Phase, Failure> {
         if let Err(error) = result {
-            self.stage = Stage::Ended;
+            self.stage = Stage::Failed;
             return Err(Failure(error));
         }
-        if let Stage::Records(both) = &self.stage
-            && both.is_closed()
+        if let Stage::Records(layer) = &self.stage
+            && layer.is_closed()
         {
             self.phase = Phase::Closed;
         }
@@ -178,59 +180,55 @@ impl Session {
 
     /// Stores the negotiated parameters and switches to the record layer once the handshake is
     /// done.
-    fn enter(&mut self, phase: Phase) -> Result<(), Error> {
+    fn finish_handshake_step(&mut self, phase: Phase) -> Result<(), Error> {
         if phase == Phase::Opening {
             return Ok(());
         }
+
         self.phase = phase;
-        let records = match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Handshake(connection) => {
-                self.remember(&connection);
+        let records = match std::mem::replace(&mut self.stage, Stage::Failed) {
+            Stage::ServerHandshake(connection) => {
+                self.store_negotiated(&connection);
                 Records::of_server(*connection)?
             }
-            Stage::Dialing(connection) => {
-                self.remember(&connection);
+            Stage::ClientHandshake(connection) => {
+                self.store_negotiated(&connection);
                 Records::of_client(*connection)?
             }
-            Stage::Records(_) | Stage::Ended => return Ok(()),
+            Stage::Records(_) | Stage::Failed => {
+                debug_assert!(false, "a handshake ended twice");
+                return Ok(());
+            }
         };
         self.stage = Stage::Records(Box::new(records));
         Ok(())
     }
 
-    fn remember<Data>(&mut self, connection: &UnbufferedConnectionCommon<Data>) {
+    fn store_negotiated<Data>(&mut self, connection: &UnbufferedConnectionCommon<Data>) {
         self.peer_certificates = connection.peer_certificates().unwrap_or_default().to_vec();
         let version = match connection.protocol_version() {
             Some(ProtocolVersion::TLSv1_3) => "TLSv1.3",
             Some(_) | None => "TLSv1.2",
         };
         let suite = connection.negotiated_cipher_suite();
-        self.agreed = suite.map(|suite| (version, suite_name(suite.suite())));
+        self.negotiated = suite.map(|suite| (version, suite_name(suite.suite())));
     }
 
     /// Encrypts `plain` and appends the records to `records`. The handshake must be complete.
     pub fn seal(&mut self, plain: &[u8], records: &mut Vec<u8>) -> Result<(), Failure> {
-        match &mut self.stage {
-            Stage::Records(both) => both.seal(plain, records).map_err(Failure),
-            Stage::Handshake(_) | Stage::Dialing(_) | Stage::Ended => {
-                Err(Failure(Error::HandshakeNotComplete))
-            }
-        }
+        let layer = self.records().ok_or(Failure(Error::HandshakeNotComplete))?;
+        layer.seal(plain, records).map_err(Failure)
     }
 
     /// Returns the record layer, which exists from the end of the handshake until a failure.
     pub(crate) fn records(&mut self) -> Option<&mut Records> {
-        if let Stage::Records(both) = &mut self.stage { Some(both) } else { None }
+        if let Stage::Records(layer) = &mut self.stage { Some(layer) } else { None }
     }
 
     /// Appends a `close_notify` alert to `records`. The handshake must be complete.
-    pub(crate) fn part(&mut self, records: &mut Vec<u8>) -> Result<(), Failure> {
-        match &mut self.stage {
-            Stage::Records(both) => both.part(records).map_err(Failure),
-            Stage::Handshake(_) | Stage::Dialing(_) | Stage::Ended => {
-                Err(Failure(Error::HandshakeNotComplete))
-            }
-        }
+    pub(crate) fn send_close_notify(&mut self, records: &mut Vec<u8>) -> Result<(), Failure> {
+        let layer = self.records().ok_or(Failure(Error::HandshakeNotComplete))?;
+        layer.send_close_notify(records).map_err(Failure)
     }
 }
 
@@ -258,7 +256,7 @@ impl Handshake<ClientConnectionData> for UnbufferedConnectionCommon<ClientConnec
 }
 
 /// Advances the handshake as far as the received data allows.
-fn shake_hands<Data>(
+fn advance_handshake<Data>(
     connection: &mut UnbufferedConnectionCommon<Data>,
     incoming: &mut Vec<u8>,
     plain: &mut dyn FnMut(&[u8]),
@@ -268,12 +266,12 @@ where
     UnbufferedConnectionCommon<Data>: Handshake<Data>,
 {
     let mut phase = Phase::Opening;
-    let mut taken = 0;
+    let mut consumed = 0;
     let mut failure = None;
     // After a failure, the loop only drains the alert from rustls, which must not process the bad
     // record again.
     while failure.is_none() || connection.wants_write() {
-        let UnbufferedStatus { mut discard, state } = connection.process(&mut incoming[taken..]);
+        let UnbufferedStatus { mut discard, state } = connection.process(&mut incoming[consumed..]);
         let mut is_done = false;
         match state {
             Ok(ConnectionState::ReadTraffic(mut traffic)) => {
@@ -285,6 +283,7 @@ where
             }
             Ok(ConnectionState::EncodeTlsData(mut data)) => {
                 let from = records.len();
+                // Encoding into an empty buffer fails with the size that is needed.
                 if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
                     records.resize(from + size.required_size, 0);
                     let written = data.encode(&mut records[from..]);
@@ -311,12 +310,14 @@ where
                 failure.get_or_insert(error);
             }
         }
-        taken += discard;
+
+        consumed += discard;
         if is_done {
             break;
         }
     }
-    incoming.drain(..taken);
+
+    incoming.drain(..consumed);
     failure.map_or(Ok(phase), Err)
 }
 

@@ -40,11 +40,12 @@ impl ClientVerifier {
         provider: &Arc<CryptoProvider>,
         is_required: bool,
     ) -> Result<Self, AcceptorError> {
-        let hints = store(trusted).subjects();
+        let hints = root_store(trusted).subjects();
         if hints.is_empty() {
             return Err(AcceptorError::NobodyTrusted);
         }
-        let authorities = store(&authorities(trusted));
+
+        let authorities = root_store(&authorities(trusted));
         let by_authorities = if authorities.is_empty() {
             None
         } else {
@@ -53,6 +54,7 @@ impl ClientVerifier {
                 WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build();
             Some(built.map_err(|error| AcceptorError::Other(error.to_string()))?)
         };
+
         Ok(Self {
             by_authorities,
             trusted: trusted.to_vec(),
@@ -64,10 +66,10 @@ impl ClientVerifier {
 }
 
 /// Builds a rustls root store, skipping certificates that rustls cannot parse.
-pub(crate) fn store(certificates: &[CertificateDer<'static>]) -> RootCertStore {
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(certificates.iter().cloned());
-    store
+pub(crate) fn root_store(certificates: &[CertificateDer<'static>]) -> RootCertStore {
+    let mut root_store = RootCertStore::empty();
+    root_store.add_parsable_certificates(certificates.iter().cloned());
+    root_store
 }
 
 /// Returns the trusted certificates that are CAs. A directly trusted client certificate is
@@ -94,15 +96,14 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match (
-            judge(end_entity, &self.trusted, now, self.signatures.algorithms())?,
-            &self.by_authorities,
-        ) {
-            (Judged::Good, _) => Ok(ClientCertVerified::assertion()),
-            (Judged::Ordinary, Some(inner)) => {
+        let verdict =
+            verify_java_exceptions(end_entity, &self.trusted, now, self.signatures.algorithms())?;
+        match (verdict, &self.by_authorities) {
+            (Verdict::Accepted, _) => Ok(ClientCertVerified::assertion()),
+            (Verdict::NeedsChainVerification, Some(inner)) => {
                 inner.verify_client_cert(end_entity, intermediates, now)
             }
-            (Judged::Ordinary, None) => Err(CertificateError::UnknownIssuer.into()),
+            (Verdict::NeedsChainVerification, None) => Err(CertificateError::UnknownIssuer.into()),
         }
     }
 
@@ -112,7 +113,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures.of_tls12(message, certificate, signed)
+        self.signatures.verify_tls12(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -121,7 +122,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures.of_tls13(message, certificate, signed)
+        self.signatures.verify_tls13(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -130,25 +131,26 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 /// The result of the checks that run before rustls verifies a certificate.
-pub(crate) enum Judged {
+pub(crate) enum Verdict {
     /// The certificate is accepted.
-    Good,
+    Accepted,
     /// The certificate needs normal verification by rustls.
-    Ordinary,
+    NeedsChainVerification,
 }
 
 /// Verifies the certificates that Java accepts but rustls would reject.
-pub(crate) fn judge(
+pub(crate) fn verify_java_exceptions(
     der: &CertificateDer<'_>,
     trusted: &[CertificateDer<'static>],
     now: UnixTime,
     algorithms: &WebPkiSupportedAlgorithms,
-) -> Result<Judged, Error> {
+) -> Result<Verdict, Error> {
     let certificate = Certificate::read(der).map_err(|_| CertificateError::BadEncoding)?;
     let is_trusted_itself = trusted.iter().any(|other| other.as_ref() == der.as_ref());
     if !is_trusted_itself && !certificate.is_v1 {
-        return Ok(Judged::Ordinary);
+        return Ok(Verdict::NeedsChainVerification);
     }
+
     let now_ms = i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1000);
     if now_ms < certificate.not_before.0 {
         return Err(CertificateError::NotValidYet.into());
@@ -157,14 +159,17 @@ pub(crate) fn judge(
         return Err(CertificateError::Expired.into());
     }
     if is_trusted_itself {
-        return Ok(Judged::Good);
+        return Ok(Verdict::Accepted);
     }
+
+    // What remains is a v1 certificate, which a trusted CA must have signed directly.
     let issuers = trusted.iter().filter_map(|other| Certificate::read(other).ok());
     let mut issuers =
         issuers.filter(|other| other.is_authority && certificate.is_issued_by(other)).peekable();
     if issuers.peek().is_none() {
         return Err(CertificateError::UnknownIssuer.into());
     }
+
     let parts = SignedParts::read(der).ok_or(CertificateError::BadEncoding)?;
     let is_signed = issuers.any(|issuer| {
         algorithms.all.iter().any(|algorithm| {
@@ -172,7 +177,7 @@ pub(crate) fn judge(
                 && is_valid(*algorithm, &issuer.public_key, &parts.signed, &parts.signature)
         })
     });
-    if is_signed { Ok(Judged::Good) } else { Err(CertificateError::BadSignature.into()) }
+    if is_signed { Ok(Verdict::Accepted) } else { Err(CertificateError::BadSignature.into()) }
 }
 
 /// The rustls function that verifies a handshake signature in one TLS version.
@@ -196,7 +201,7 @@ impl Signatures {
         self.0.supported_schemes()
     }
 
-    pub(crate) fn of_tls12(
+    pub(crate) fn verify_tls12(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -205,7 +210,7 @@ impl Signatures {
         self.check(verify_tls12_signature, message, certificate, signed)
     }
 
-    pub(crate) fn of_tls13(
+    pub(crate) fn verify_tls13(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -226,10 +231,11 @@ impl Signatures {
         if !certificate.is_v1 {
             return verify(message, der, signed, &self.0);
         }
+
         let scheme = self.0.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        let mut possible = scheme.map(|(_, possible)| possible.iter()).into_iter().flatten();
+        let mut algorithms = scheme.map(|(_, algorithms)| algorithms.iter()).into_iter().flatten();
         let key = &certificate.public_key;
-        if possible.any(|algorithm| is_valid(*algorithm, key, message, signed.signature())) {
+        if algorithms.any(|algorithm| is_valid(*algorithm, key, message, signed.signature())) {
             return Ok(HandshakeSignatureValid::assertion());
         }
         Err(CertificateError::BadSignature.into())
@@ -260,11 +266,11 @@ struct SignedParts {
 
 impl SignedParts {
     fn read(der: &[u8]) -> Option<Self> {
-        let (_, whole) = Sequence::from_der(der).ok()?;
-        let (behind, _) = Sequence::from_der(&whole.content).ok()?;
-        let signed = &whole.content[..whole.content.len() - behind.len()];
-        let (behind, algorithm) = Sequence::from_der(behind).ok()?;
-        let (_, signature) = BitString::from_der(behind).ok()?;
+        let (_, certificate) = Sequence::from_der(der).ok()?;
+        let (rest, _) = Sequence::from_der(&certificate.content).ok()?;
+        let signed = &certificate.content[..certificate.content.len() - rest.len()];
+        let (rest, algorithm) = Sequence::from_der(rest).ok()?;
+        let (_, signature) = BitString::from_der(rest).ok()?;
         Some(Self {
             signed: signed.to_vec(),
             algorithm: algorithm.content.to_vec(),

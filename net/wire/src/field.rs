@@ -71,12 +71,15 @@ pub fn read_utf8<'a>(reader: &mut Reader<'a>, form: Form) -> Result<Option<&'a [
     if length == -1 {
         return Ok(None);
     }
+
     if let Ok(length @ ..=STRING_BYTES_MAX) = usize::try_from(length)
         && let Ok(text) = reader.raw(length)
         && is_ascii(text)
     {
         return Ok(Some(text));
     }
+
+    // Anything else is read again by the general function, which also reports the errors.
     let text = read_nullable_str(&mut start, form)?;
     *reader = start;
     Ok(text.map(str::as_bytes))
@@ -312,6 +315,7 @@ impl TaggedFields {
         value(&mut self.section);
         let length = self.section.len() - start;
         let size = self.section.prefix(length);
+
         self.count += 1;
         self.section.uvarint(tag);
         self.section.uvarint(size);
@@ -359,8 +363,11 @@ mod tests {
             write_message(&mut writer, form, &message);
             assert_eq!(writer.check(), Ok(()));
 
-            let read = read_string(&mut Reader::new(writer.as_slice()), form).unwrap();
-            assert!(read.starts_with("Value €") && read.ends_with("€ is wrong."), "{read}");
+            let decoded = read_string(&mut Reader::new(writer.as_slice()), form).unwrap();
+            assert!(
+                decoded.starts_with("Value €") && decoded.ends_with("€ is wrong."),
+                "{decoded}"
+            );
         }
     }
 

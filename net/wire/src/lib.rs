@@ -37,11 +37,10 @@ impl std::fmt::Display for Uuid {
         let mut text = [0_u8; 22];
         for (index, slot) in text.iter_mut().enumerate() {
             // 22 digits of 6 bits hold 132 bits: the last digit carries 2 bits and 4 zeros.
-            let digit =
-                if index == 21 { (self.0 << 4) & 63 } else { (self.0 >> (122 - 6 * index)) & 63 };
-            *slot = BASE64_URL[usize::try_from(digit).unwrap_or(0)];
+            let shifted = if index == 21 { self.0 << 4 } else { self.0 >> (122 - 6 * index) };
+            *slot = BASE64_URL[(shifted & 63) as usize];
         }
-        f.write_str(std::str::from_utf8(&text).unwrap_or_default())
+        f.write_str(std::str::from_utf8(&text).expect("the alphabet is ASCII"))
     }
 }
 
@@ -53,6 +52,7 @@ impl std::str::FromStr for Uuid {
         if digits.len() != 22 {
             return Err(WireError::Invalid("uuid text is not 22 characters"));
         }
+
         let mut value: u128 = 0;
         for (index, byte) in digits.iter().enumerate() {
             let digit = BASE64_URL

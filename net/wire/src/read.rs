@@ -46,7 +46,7 @@ impl std::fmt::Display for WireError {
             }
             Self::Varint { at } => write!(f, "varint at {at} is too long"),
             Self::Utf8 { at } => write!(f, "string at {at} is not UTF-8"),
-            Self::Invalid(what) => f.write_str(what),
+            Self::Invalid(reason) => f.write_str(reason),
         }
     }
 }
@@ -303,12 +303,13 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Checks that the remaining input can hold `count` elements.
     #[inline]
     fn count(&self, count: i64, element_bytes_min: usize) -> Result<usize, WireError> {
-        let left = self.remaining() / element_bytes_min.max(1);
+        let count_max = self.remaining() / element_bytes_min.max(1);
         usize::try_from(count)
             .ok()
-            .filter(|count| *count <= left)
+            .filter(|count| *count <= count_max)
             .ok_or(WireError::Length { at: self.at, length: count })
     }
 
@@ -358,14 +359,14 @@ mod tests {
     #[test]
     fn a_count_larger_than_the_bytes_left_is_refused() {
         let bytes = [0x7f, 0xff, 0xff, 0xff, 1, 2, 3];
-        let refused = |at, length| WireError::Length { at, length };
-        assert_eq!(Reader::new(&bytes).array_count(1), Err(refused(4, 0x7fff_ffff)));
+        let length_error = |at, length| WireError::Length { at, length };
+        assert_eq!(Reader::new(&bytes).array_count(1), Err(length_error(4, 0x7fff_ffff)));
         let bytes = [0xff, 0xff, 0xff, 0xff, 0x07, 1, 1, 1, 1];
-        assert_eq!(Reader::new(&bytes).compact_array_count(1), Err(refused(5, 0x7fff_fffe)));
-        assert_eq!(Reader::new(&bytes).skip_tagged_fields(), Err(refused(5, 0x7fff_ffff)));
+        assert_eq!(Reader::new(&bytes).compact_array_count(1), Err(length_error(5, 0x7fff_fffe)));
+        assert_eq!(Reader::new(&bytes).skip_tagged_fields(), Err(length_error(5, 0x7fff_ffff)));
         // The four remaining bytes can hold two fields, but not three.
         assert_eq!(Reader::new(&[2, 0, 0, 1, 0]).skip_tagged_fields(), Ok(()));
-        assert_eq!(Reader::new(&[3, 0, 0, 1, 0]).skip_tagged_fields(), Err(refused(1, 3)));
+        assert_eq!(Reader::new(&[3, 0, 0, 1, 0]).skip_tagged_fields(), Err(length_error(1, 3)));
     }
 
     #[test]
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_read_says_where_the_bytes_end() {
+    fn short_read_reports_where_the_input_ends() {
         assert_eq!(Reader::new(&[0, 1]).i32(), Err(WireError::Short { at: 2, needed: 2 }));
     }
 }

@@ -249,6 +249,7 @@ mod tests {
                 if let Ok(narrow) = i32::try_from(value) {
                     writer.varint(narrow);
                 }
+
                 let mut reader = Reader::new(writer.as_slice());
                 assert_eq!(reader.varlong(), Ok(value));
                 if let Ok(narrow) = i32::try_from(value) {

@@ -21,31 +21,40 @@ pub(super) fn assign<'a>(
     counts: &PartitionCounts,
 ) -> BTreeMap<&'a str, Vec<(&'a str, Vec<i32>)>> {
     let mut subscribers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    let (mut assigned, mut owners) = (BTreeMap::new(), BTreeMap::new());
+    let mut assigned = BTreeMap::new();
+    let mut owners = BTreeMap::new();
     for (id, member) in members {
         assigned.insert(*id, Vec::new());
         for topic in &member.topics {
             subscribers.entry(topic).or_default().push(id);
         }
-        for (topic, partitions) in member.owned.iter().filter(|_| assignor == COOPERATIVE) {
-            owners.extend(partitions.iter().map(|index| ((topic.as_str(), *index), *id)));
+        if assignor == COOPERATIVE {
+            for (topic, partitions) in &member.owned {
+                owners.extend(partitions.iter().map(|index| ((topic.as_str(), *index), *id)));
+            }
         }
     }
-    let mut total = 0;
+
+    let mut dealt = 0;
     for (topic, mut ids) in subscribers {
-        let (count, size) = (counts.get(topic).copied().unwrap_or(0), ids.len());
+        let partition_count = counts.get(topic).copied().unwrap_or(0);
+        let member_count = ids.len();
         if assignor != RANGE {
-            ids.rotate_left(total % size);
+            // Round-robin continues with the member after the one that got the last partition.
+            ids.rotate_left(dealt % member_count);
         }
-        total += count;
-        let mut rest = 0..;
-        for (at, id) in ids.into_iter().enumerate() {
-            let share = count / size + usize::from(at < count % size);
+        dealt += partition_count;
+
+        let mut unassigned = 0..;
+        for (position, id) in ids.into_iter().enumerate() {
+            let share = partition_count / member_count
+                + usize::from(position < partition_count % member_count);
             let mut partitions: Vec<i32> = if assignor == RANGE {
-                rest.by_ref().take(share).collect()
+                unassigned.by_ref().take(share).collect()
             } else {
-                (0..).skip(at).step_by(size).take(share).collect()
+                (0..).skip(position).step_by(member_count).take(share).collect()
             };
+
             partitions
                 .retain(|index| owners.get(&(topic, *index)).is_none_or(|owner| *owner == id));
             if !partitions.is_empty() {
@@ -67,6 +76,7 @@ mod tests {
         let old = Subscription { owned: vec![("t".to_owned(), vec![0, 1, 2])], ..new.clone() };
         let members = [("a", old), ("b", new)].into();
         let counts = [("t".to_owned(), 3), ("u".to_owned(), 1)].into();
+
         assert_eq!(
             NAMES.map(|name| format!("{:?}", assign(name, &members, &counts))),
             [

@@ -22,7 +22,7 @@ fn rsa_key() -> RsaKeyPair {
     RsaKeyPair::from_pkcs8(RSA).unwrap()
 }
 
-fn rsa_set(id: &str) -> Value {
+fn rsa_jwk(id: &str) -> Value {
     let PublicKeyComponents::<Vec<u8>> { n, e } = rsa_key().public().into();
     json!({"kty": "RSA", "kid": id, "use": "sig", "n": encode(&n), "e": encode(&e)})
 }
@@ -47,7 +47,7 @@ fn claims() -> Value {
 }
 
 /// Returns the default claims with `changes` applied. A null value removes a claim.
-fn but(changes: &Value) -> Value {
+fn claims_with(changes: &Value) -> Value {
     let mut claims = claims();
     for (name, value) in changes.as_object().unwrap() {
         if value.is_null() {
@@ -59,35 +59,40 @@ fn but(changes: &Value) -> Value {
     claims
 }
 
+/// Returns the part of a token that its signature covers.
+fn signing_input(header: &Value, claims: &Value) -> String {
+    format!("{}.{}", encode(header.to_string().as_bytes()), encode(claims.to_string().as_bytes()))
+}
+
 fn signed(header: &Value, claims: &Value) -> String {
-    let token = format!(
-        "{}.{}",
-        encode(header.to_string().as_bytes()),
-        encode(claims.to_string().as_bytes())
-    );
+    let token = signing_input(header, claims);
+
     let key = rsa_key();
     let mut signature = vec![0; key.public().modulus_len()];
     key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), token.as_bytes(), &mut signature).unwrap();
     format!("{token}.{}", encode(&signature))
 }
 
-fn judge(claims: &Value) -> Result<Proven, Refused> {
+fn validate(claims: &Value) -> Result<Proven, Refused> {
     let token = signed(&json!({"alg": "RS256", "kid": "a"}), claims);
-    check(&token, &keys(&[rsa_set("a")]), &rules(), NOW_MS)
+    check(&token, &keys(&[rsa_jwk("a")]), &rules(), NOW_MS)
 }
 
 #[test]
-fn a_good_token_says_who_somebody_is_and_until_when() {
+fn valid_token_yields_user_and_expiry() {
     let proven = Proven { user: "alice".to_owned(), until_ms: (NOW + 60) * 1000 };
-    assert_eq!(judge(&claims()), Ok(proven.clone()));
-    assert_eq!(judge(&but(&json!({"aud": "other", "sub": " alice "}))), Ok(proven.clone()));
-    assert_eq!(judge(&but(&json!({"scope": ["a", "b"], "nbf": NOW + 29}))), Ok(proven));
-    assert!(judge(&but(&json!({"exp": NOW - 29}))).is_ok(), "clocks differ");
+    assert_eq!(validate(&claims()), Ok(proven.clone()));
+    assert_eq!(
+        validate(&claims_with(&json!({"aud": "other", "sub": " alice "}))),
+        Ok(proven.clone())
+    );
+    assert_eq!(validate(&claims_with(&json!({"scope": ["a", "b"], "nbf": NOW + 29}))), Ok(proven));
+    assert!(validate(&claims_with(&json!({"exp": NOW - 29}))).is_ok(), "clocks differ");
 }
 
 #[test]
-fn each_claim_that_is_wrong_is_noticed() {
-    for (changes, refused) in [
+fn each_invalid_claim_is_rejected() {
+    for (changes, error) in [
         (json!({"exp": NOW - 30}), Refused::Expired),
         (json!({"exp": null}), Refused::Claim("exp")),
         (json!({"exp": "soon"}), Refused::Claim("exp")),
@@ -103,73 +108,76 @@ fn each_claim_that_is_wrong_is_noticed() {
         (json!({"sub": 7}), Refused::Claim("subject")),
         (json!({"scope": ["a", "a "]}), Refused::Claim("scope")),
     ] {
-        assert_eq!(judge(&but(&changes)), Err(refused), "{changes}");
+        assert_eq!(validate(&claims_with(&changes)), Err(error), "{changes}");
     }
 }
 
 #[test]
-fn only_the_providers_keys_count_and_only_for_what_they_are() {
+fn signature_must_match_a_provider_key_and_its_algorithm() {
     let header = |algorithm: &str, id: &str| json!({"alg": algorithm, "kid": id});
     let token = |header: &Value| signed(header, &claims());
-    let own = keys(&[rsa_set("a")]);
-    let judge = |token: &str, keys: &Keys| check(token, keys, &rules(), NOW_MS).map(drop);
-    assert_eq!(judge(&token(&json!({"alg": "RS256"})), &own), Ok(()), "one key needs no name");
-    assert_eq!(judge(&token(&header("RS256", "b")), &own), Err(Refused::NoKey));
-    assert_eq!(judge(&token(&header("RS512", "a")), &own), Err(Refused::Signature));
-    assert_eq!(judge(&token(&header("ES256", "a")), &own), Err(Refused::NoKey));
+    let provider_keys = keys(&[rsa_jwk("a")]);
+    let validate = |token: &str, keys: &Keys| check(token, keys, &rules(), NOW_MS).map(drop);
+
+    assert_eq!(
+        validate(&token(&json!({"alg": "RS256"})), &provider_keys),
+        Ok(()),
+        "one key needs no name"
+    );
+    assert_eq!(validate(&token(&header("RS256", "b")), &provider_keys), Err(Refused::NoKey));
+    assert_eq!(validate(&token(&header("RS512", "a")), &provider_keys), Err(Refused::Signature));
+    assert_eq!(validate(&token(&header("ES256", "a")), &provider_keys), Err(Refused::NoKey));
     let critical = json!({"alg": "RS256", "kid": "a", "crit": ["b64"]});
-    assert_eq!(judge(&token(&critical), &own), Err(Refused::Algorithm));
-    for mut other in [rsa_set("a"), rsa_set("a")] {
-        other["alg"] = json!("PS256");
-        assert_eq!(judge(&token(&header("RS256", "a")), &keys(&[other])), Err(Refused::NoKey));
-    }
+    assert_eq!(validate(&token(&critical), &provider_keys), Err(Refused::Algorithm));
+
+    let mut pss_only = rsa_jwk("a");
+    pss_only["alg"] = json!("PS256");
+    assert_eq!(validate(&token(&header("RS256", "a")), &keys(&[pss_only])), Err(Refused::NoKey));
+
     let good = token(&header("RS256", "a"));
     let (start, signature) = good.rsplit_once('.').unwrap();
     let (head, _) = start.split_once('.').unwrap();
-    let forged = but(&json!({"sub": "admin"})).to_string();
+    let forged = claims_with(&json!({"sub": "admin"})).to_string();
     let forged = format!("{head}.{}.{signature}", encode(forged.as_bytes()));
-    assert_eq!(judge(&forged, &own), Err(Refused::Signature));
-    assert_eq!(judge(&good, &Keys::default()), Err(Refused::NoKey));
+    assert_eq!(validate(&forged, &provider_keys), Err(Refused::Signature));
+    assert_eq!(validate(&good, &Keys::default()), Err(Refused::NoKey));
 }
 
 /// Covers algorithm confusion: a token "signed" by HMAC, with the public key as the secret.
 #[test]
-fn no_token_is_taken_that_needs_no_private_key() {
-    let own = keys(&[rsa_set("a")]);
+fn unsigned_and_hmac_tokens_are_rejected() {
+    let provider_keys = keys(&[rsa_jwk("a")]);
     for algorithm in ["none", "None", "", "HS256", "HS512"] {
-        let header = json!({"alg": algorithm, "kid": "a"}).to_string();
-        let token =
-            format!("{}.{}", encode(header.as_bytes()), encode(claims().to_string().as_bytes()));
+        let token = signing_input(&json!({"alg": algorithm, "kid": "a"}), &claims());
         let PublicKeyComponents::<Vec<u8>> { n, .. } = rsa_key().public().into();
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &n);
         let tag = ring::hmac::sign(&key, token.as_bytes());
         for token in [format!("{token}."), format!("{token}.{}", encode(tag.as_ref()))] {
-            let refused = check(&token, &own, &rules(), NOW_MS);
-            assert_eq!(refused, Err(Refused::Algorithm), "{algorithm}");
+            let error = check(&token, &provider_keys, &rules(), NOW_MS);
+            assert_eq!(error, Err(Refused::Algorithm), "{algorithm}");
         }
     }
 }
 
 /// Some providers add a leading zero to integers, as Java does, or omit it from curve points.
 #[test]
-fn curves_are_served_and_numbers_are_taken_as_providers_write_them() {
+fn key_integers_may_have_extra_or_missing_leading_zeros() {
     let random = SystemRandom::new();
     let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
     let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
     let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
     let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
-    let own = keys(&[json!({
-        "kty": "EC", "crv": "P-256", "kid": "c", "x": encode(&without_zeros(x.to_vec())),
+    let provider_keys = keys(&[json!({
+        "kty": "EC", "crv": "P-256", "kid": "c", "x": encode(&strip_leading_zeros(x.to_vec())),
         "y": encode(&[&[0], y].concat()),
     })]);
-    let header = json!({"alg": "ES256", "kid": "c"}).to_string();
-    let token =
-        format!("{}.{}", encode(header.as_bytes()), encode(claims().to_string().as_bytes()));
+
+    let token = signing_input(&json!({"alg": "ES256", "kid": "c"}), &claims());
     let signature = pair.sign(&random, token.as_bytes()).unwrap();
     let token = format!("{token}.{}", encode(signature.as_ref()));
-    assert!(check(&token, &own, &rules(), NOW_MS).is_ok());
+    assert!(check(&token, &provider_keys, &rules(), NOW_MS).is_ok());
 
-    let mut padded = rsa_set("a");
+    let mut padded = rsa_jwk("a");
     let modulus = BASE64.decode(padded["n"].as_str().unwrap()).unwrap();
     let modulus = [&[0], &modulus[..]].concat();
     padded["n"] = json!(base64::engine::general_purpose::URL_SAFE.encode(modulus));
@@ -179,42 +187,46 @@ fn curves_are_served_and_numbers_are_taken_as_providers_write_them() {
 
 #[test]
 fn a_set_without_a_key_that_signs_is_an_error() {
-    let mut encrypts = rsa_set("a");
+    let mut encrypts = rsa_jwk("a");
     encrypts["use"] = json!("enc");
     let secret = json!({"kty": "oct", "k": "c2VjcmV0"});
     for (text, part) in [
         ("<html>".to_owned(), "not JSON"),
         ("[]".to_owned(), "no array"),
         (json!({"keys": [encrypts, secret, 5]}).to_string(), "no usable signing key"),
-        (json!({"keys": vec![rsa_set("a"); 257]}).to_string(), "more than 256"),
+        (json!({"keys": vec![rsa_jwk("a"); 257]}).to_string(), "more than 256"),
     ] {
-        let refused = Keys::parse(text.as_bytes()).unwrap_err();
-        assert!(refused.contains(part), "{refused}");
+        let error = Keys::parse(text.as_bytes()).unwrap_err();
+        assert!(error.contains(part), "{error}");
     }
 }
 
 #[test]
-fn an_unsigned_token_is_one_that_says_so() {
+fn unsecured_token_must_declare_algorithm_none() {
     let token = |algorithm: &str, claims: &Value| {
-        let header = json!({"alg": algorithm}).to_string();
-        format!("{}.{}.", encode(header.as_bytes()), encode(claims.to_string().as_bytes()))
+        format!("{}.", signing_input(&json!({"alg": algorithm}), claims))
     };
     let rules =
         Rules { audiences: Vec::new(), issuer: None, scopes: vec!["a".to_owned()], ..rules() };
-    let judge = |token: &str| check_unsecured(token, &rules, NOW_MS).map(|proven| proven.user);
-    let good = but(&json!({"scope": "b a", "iat": null}));
-    assert_eq!(judge(&token("none", &good)), Ok("alice".to_owned()));
-    assert_eq!(judge(&token("RS256", &good)), Err(Refused::Algorithm));
-    assert_eq!(judge(&format!("{}YQ", token("none", &good))), Err(Refused::Algorithm));
-    assert_eq!(judge(&token("none", &claims())), Err(Refused::Scope));
-    let later = but(&json!({"scope": "a", "iat": NOW + 31}));
-    assert_eq!(judge(&token("none", &later)), Err(Refused::NotYet));
+    let validate = |token: &str| check_unsecured(token, &rules, NOW_MS).map(|proven| proven.user);
+
+    let good = claims_with(&json!({"scope": "b a", "iat": null}));
+    assert_eq!(validate(&token("none", &good)), Ok("alice".to_owned()));
+    assert_eq!(validate(&token("RS256", &good)), Err(Refused::Algorithm));
+    assert_eq!(validate(&format!("{}YQ", token("none", &good))), Err(Refused::Algorithm));
+    assert_eq!(validate(&token("none", &claims())), Err(Refused::Scope));
+    let later = claims_with(&json!({"scope": "a", "iat": NOW + 31}));
+    assert_eq!(validate(&token("none", &later)), Err(Refused::NotYet));
 }
 
 #[test]
-fn what_is_no_token_is_refused() {
-    let own = keys(&[rsa_set("a")]);
+fn malformed_tokens_are_rejected() {
+    let provider_keys = keys(&[rsa_jwk("a")]);
     for text in ["", ".", "..", "a.b", "a.b.c", "e30.e30", "e30.W10.", "!.e30.", "e30.e30.!"] {
-        assert_eq!(check(text, &own, &rules(), NOW_MS), Err(Refused::Malformed), "{text}");
+        assert_eq!(
+            check(text, &provider_keys, &rules(), NOW_MS),
+            Err(Refused::Malformed),
+            "{text}"
+        );
     }
 }

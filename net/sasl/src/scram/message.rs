@@ -18,7 +18,7 @@ impl<'a> Attributes<'a> {
 
     /// Returns the value of an optional attribute among the remaining ones.
     pub(crate) fn find(&self, name: &str) -> Option<&'a str> {
-        self.0.clone().find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
+        self.0.clone().find_map(|attribute| attribute.strip_prefix(name)?.strip_prefix('='))
     }
 }
 
@@ -32,6 +32,7 @@ pub(crate) fn unescape(text: &str) -> Option<String> {
     let mut name = String::new();
     let mut parts = text.split('=');
     name.push_str(parts.next()?);
+
     for part in parts {
         let (code, rest) = part.split_at_checked(2)?;
         name.push(match code {
@@ -41,7 +42,8 @@ pub(crate) fn unescape(text: &str) -> Option<String> {
         });
         name.push_str(rest);
     }
-    (!name.is_empty()).then_some(name)
+
+    if name.is_empty() { None } else { Some(name) }
 }
 
 pub(crate) fn encode(bytes: &[u8]) -> String {
@@ -61,8 +63,8 @@ mod tests {
         for name in ["a", "CN=a,O=b", "=2C", ",", "ä"] {
             assert_eq!(unescape(&escape(name)).as_deref(), Some(name));
         }
-        for wrong in ["", "a=", "a=2", "a=41", "a=2c", "=ä"] {
-            assert_eq!(unescape(wrong), None, "{wrong}");
+        for malformed in ["", "a=", "a=2", "a=41", "a=2c", "=ä"] {
+            assert_eq!(unescape(malformed), None, "{malformed}");
         }
     }
 }

@@ -32,14 +32,16 @@ impl ClientFirst {
 
     fn parse(message: &[u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
-        let (wanted, bare) = message.strip_prefix("n,")?.split_once(',')?;
+        let (authorization_id, bare) = message.strip_prefix("n,")?.split_once(',')?;
         let mut attributes = Attributes::new(bare);
         let user = unescape(attributes.take('n')?)?;
         let nonce = attributes.take('r').filter(|nonce| !nonce.is_empty())?;
+
         // The authorization ID, if given, must equal the user name.
-        if !wanted.is_empty() && unescape(wanted.strip_prefix("a=")?)? != user {
+        if !authorization_id.is_empty() && unescape(authorization_id.strip_prefix("a=")?)? != user {
             return None;
         }
+
         Some(Self {
             user,
             is_token: attributes.find("tokenauth") == Some("true"),
@@ -52,28 +54,27 @@ impl ClientFirst {
     /// Builds the server's first message, with the salt and iteration count.
     ///
     /// - `credential` is the user's. Without one, the exchange continues and fails at the end.
-    /// - `more` is the server's part of the nonce, and must never repeat.
+    /// - `server_nonce` is the server's part of the nonce, and must never repeat.
     /// - `secret` is used to derive fake credentials for unknown users.
     pub fn challenge(
         self,
         hash: Hash,
         credential: Option<Credential>,
-        more: &str,
+        server_nonce: &str,
         secret: &[u8],
     ) -> (Vec<u8>, Challenge) {
-        let is_known = credential.is_some();
-        let credential =
-            credential.unwrap_or_else(|| Credential::made_up(hash, &self.user, secret));
-        let nonce = format!("{}{more}", self.nonce);
+        let user_exists = credential.is_some();
+        let credential = credential.unwrap_or_else(|| Credential::fake(hash, &self.user, secret));
+
+        let nonce = format!("{}{server_nonce}", self.nonce);
         let salt = encode(&credential.salt);
         let message = format!("r={nonce},s={salt},i={}", credential.iterations);
+
         let exchange = format!("{},{message}", self.bare);
         let header = encode(self.header.as_bytes());
-        let message = message.into_bytes();
-        (
-            message,
-            Challenge { user: self.user, hash, credential, is_known, nonce, header, exchange },
-        )
+        let challenge =
+            Challenge { user: self.user, hash, credential, user_exists, nonce, header, exchange };
+        (message.into_bytes(), challenge)
     }
 }
 
@@ -84,9 +85,10 @@ pub struct Challenge {
     pub user: String,
     hash: Hash,
     credential: Credential,
-    is_known: bool,
+    user_exists: bool,
     nonce: String,
     header: String,
+    /// The first two messages, with which the signed text (`AuthMessage` in RFC 5802) starts.
     exchange: String,
 }
 
@@ -98,18 +100,20 @@ impl Challenge {
 
     fn check(&self, message: &[u8]) -> Option<Vec<u8>> {
         let message = str::from_utf8(message).ok()?;
-        let (unproven, proof) = message.rsplit_once(",p=")?;
-        let mut attributes = Attributes::new(unproven);
+        let (without_proof, proof) = message.rsplit_once(",p=")?;
+        let mut attributes = Attributes::new(without_proof);
         let is_this_exchange =
             attributes.take('c')? == self.header && attributes.take('r')? == self.nonce;
         let proof = decode(proof).filter(|proof| proof.len() == self.hash.output_bytes())?;
-        let exchange = format!("{},{unproven}", self.exchange);
+
+        let exchange = format!("{},{without_proof}", self.exchange);
         let Credential { stored_key, server_key, .. } = &self.credential;
         let client_key = xor(&proof, &self.hash.hmac(stored_key, exchange.as_bytes()));
         let is_proven: bool = self.hash.digest(&client_key).ct_eq(stored_key).into();
-        if !(is_proven && is_this_exchange && self.is_known) {
+        if !(is_proven && is_this_exchange && self.user_exists) {
             return None;
         }
+
         let signature = self.hash.hmac(server_key, exchange.as_bytes());
         Some(format!("v={}", encode(&signature)).into_bytes())
     }

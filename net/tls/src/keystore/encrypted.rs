@@ -23,6 +23,7 @@ pub(super) fn decrypt(der: &[u8], password: &str) -> Result<PrivateKeyDer<'stati
     let (algorithm, data) = split(der).map_err(|_| DAMAGED)?;
     let scheme = || Scheme::read(&algorithm, password);
     let plain = match algorithm.oid.to_string().as_str() {
+        // This is PBES2. The identifiers after it are PBES1 and the schemes of PKCS#12.
         "1.2.840.113549.1.5.13" => {
             let key = EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| unsupported())?;
             key.decrypt(password).ok().map(|plain| plain.as_bytes().to_vec())
@@ -36,15 +37,16 @@ pub(super) fn decrypt(der: &[u8], password: &str) -> Result<PrivateKeyDer<'stati
         "1.2.840.113549.1.12.1.6" => scheme()?.cbc::<rc2::Rc2>(5, data),
         _ => return Err(unsupported()),
     };
+
     // These schemes have no checksum, so a wrong password may yield random bytes without an error.
     let key = plain.filter(|plain| PrivateKeyInfoRef::from_der(plain).is_ok());
     Ok(PrivatePkcs8KeyDer::from(key.ok_or(KeystoreError::WrongKeyPassword)?).into())
 }
 
 fn unsupported() -> KeystoreError {
-    let why =
+    let reason =
         "its encryption is not supported; encrypt it again with openssl pkcs8 -topk8 -v2 aes256";
-    KeystoreError::Unusable(why.to_owned())
+    KeystoreError::Unusable(reason.to_owned())
 }
 
 /// Splits an `EncryptedPrivateKeyInfo` into its algorithm and encrypted data.
@@ -69,8 +71,10 @@ impl<'a> Scheme<'a> {
     ) -> Result<Self, KeystoreError> {
         let parameters: Pkcs12PbeParams =
             algorithm.parameters.and_then(|any| any.decode_as().ok()).ok_or(DAMAGED)?;
-        let is_sane = (1..=ITERATIONS_MAX).contains(&parameters.iterations);
-        is_sane.then_some(Self { password, parameters }).ok_or(DAMAGED)
+        if !(1..=ITERATIONS_MAX).contains(&parameters.iterations) {
+            return Err(DAMAGED);
+        }
+        Ok(Self { password, parameters })
     }
 
     fn derive(&self, purpose: Pkcs12KeyType, bytes: usize) -> Option<Vec<u8>> {

@@ -16,6 +16,9 @@ use super::{Contents, KeystoreError, Passwords, Purpose};
 
 pub(super) const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 const HASH_BYTES: usize = 20;
+const DATE_BYTES: usize = 8;
+const KEY_ENTRY: u32 = 1;
+const CERTIFICATE_ENTRY: u32 = 2;
 const DAMAGED: KeystoreError = KeystoreError::Damaged("the JKS data is corrupt");
 
 pub(super) fn read(
@@ -23,24 +26,25 @@ pub(super) fn read(
     passwords: Passwords<'_>,
     purpose: Purpose,
 ) -> Result<Contents, KeystoreError> {
-    let (body, hash) =
-        bytes.split_at_checked(bytes.len().saturating_sub(HASH_BYTES)).ok_or(DAMAGED)?;
+    let (body, hash) = bytes.split_at(bytes.len().saturating_sub(HASH_BYTES));
     // Integrity cannot be checked without the password, but Java still reads the certificates.
     if let Some(store) = passwords.store
         && sha1(&[&utf16(store), b"Mighty Aphrodite", body]) != hash
     {
         return Err(KeystoreError::WrongPassword);
     }
+
     let mut reader = Reader(body.get(MAGIC.len()..).ok_or(DAMAGED)?);
     let version = reader.int()?;
     let mut contents = Contents::default();
     // An inflated count is harmless, because every entry consumes input.
     for _ in 0..reader.int()? {
         let tag = reader.int()?;
-        let alias_bytes = u16::from_be_bytes(*reader.take(2)?.first_chunk().ok_or(DAMAGED)?);
-        reader.take(usize::from(alias_bytes) + 8)?;
+        let _alias = reader.name()?;
+        let _date = reader.take(DATE_BYTES)?;
+
         match tag {
-            1 => {
+            KEY_ENTRY => {
                 let wrapped = reader.block()?;
                 let mut chain = Vec::new();
                 for _ in 0..reader.int()? {
@@ -49,12 +53,12 @@ pub(super) fn read(
                 contents.trusted.extend(chain.first().cloned());
                 if purpose == Purpose::Key && contents.key.is_none() {
                     let password = passwords.key.or(passwords.store);
-                    let key = unwrap(wrapped, password.ok_or(KeystoreError::NoPassword)?)?;
+                    let key = decrypt_key(wrapped, password.ok_or(KeystoreError::NoPassword)?)?;
                     contents.key = Some(PrivatePkcs8KeyDer::from(key).into());
                     contents.certificates.append(&mut chain);
                 }
             }
-            2 => contents.trusted.push(reader.certificate(version)?),
+            CERTIFICATE_ENTRY => contents.trusted.push(reader.certificate(version)?),
             _ => return Err(DAMAGED),
         }
     }
@@ -74,6 +78,11 @@ impl<'a> Reader<'a> {
         Ok(u32::from_be_bytes(*self.take(4)?.first_chunk().ok_or(DAMAGED)?))
     }
 
+    fn name(&mut self) -> Result<&'a [u8], KeystoreError> {
+        let length = u16::from_be_bytes(*self.take(2)?.first_chunk().ok_or(DAMAGED)?);
+        self.take(length.into())
+    }
+
     fn block(&mut self) -> Result<&'a [u8], KeystoreError> {
         let bytes = self.int()?;
         self.take(bytes as usize)
@@ -81,34 +90,40 @@ impl<'a> Reader<'a> {
 
     fn certificate(&mut self, version: u32) -> Result<CertificateDer<'static>, KeystoreError> {
         if version == 2 {
-            let kind_bytes = u16::from_be_bytes(*self.take(2)?.first_chunk().ok_or(DAMAGED)?);
-            self.take(usize::from(kind_bytes))?;
+            let _certificate_type = self.name()?;
         }
         Ok(CertificateDer::from(self.block()?.to_vec()))
     }
 }
 
 /// Decrypts a private key, which is an `EncryptedPrivateKeyInfo` with Sun's proprietary cipher.
-fn unwrap(wrapped: &[u8], password: &str) -> Result<Vec<u8>, KeystoreError> {
+fn decrypt_key(wrapped: &[u8], password: &str) -> Result<Vec<u8>, KeystoreError> {
     use x509_parser::asn1_rs::{FromDer as _, OctetString, Sequence};
     // SEQUENCE { SEQUENCE { OID 1.3.6.1.4.1.42.2.17.1.1, NULL }, OCTET STRING }
     let (_, outer) = Sequence::from_der(wrapped).map_err(|_| DAMAGED)?;
-    let (behind, _) = Sequence::from_der(&outer.content).map_err(|_| DAMAGED)?;
-    let (_, sealed) = OctetString::from_der(behind).map_err(|_| DAMAGED)?;
+    let (rest, _) = Sequence::from_der(&outer.content).map_err(|_| DAMAGED)?;
+    let (_, sealed) = OctetString::from_der(rest).map_err(|_| DAMAGED)?;
     let sealed = sealed.as_ref();
     if sealed.len() < 2 * HASH_BYTES {
         return Err(DAMAGED);
     }
+
     let (salt, rest) = sealed.split_at(HASH_BYTES);
-    let (hidden, check) = rest.split_at(rest.len() - HASH_BYTES);
+    let (ciphertext, checksum) = rest.split_at(rest.len() - HASH_BYTES);
     let password = utf16(password);
-    let mut pad = salt.to_vec();
-    let mut key = Vec::with_capacity(hidden.len());
-    for piece in hidden.chunks(HASH_BYTES) {
-        pad = sha1(&[&password, &pad]);
-        key.extend(piece.iter().zip(&pad).map(|(hidden, pad)| hidden ^ pad));
+
+    let mut keystream = salt.to_vec();
+    let mut key = Vec::with_capacity(ciphertext.len());
+    for piece in ciphertext.chunks(HASH_BYTES) {
+        keystream = sha1(&[&password, &keystream]);
+        key.extend(piece.iter().zip(&keystream).map(|(byte, mask)| byte ^ mask));
     }
-    if sha1(&[&password, &key]) == check { Ok(key) } else { Err(KeystoreError::WrongKeyPassword) }
+
+    if sha1(&[&password, &key]) == checksum {
+        Ok(key)
+    } else {
+        Err(KeystoreError::WrongKeyPassword)
+    }
 }
 
 fn utf16(password: &str) -> Vec<u8> {

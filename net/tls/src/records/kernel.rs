@@ -9,7 +9,7 @@ use millrace_io::{Chunk, TlsKey, TlsStep};
 use ring::aead::{AES_128_GCM, AES_256_GCM, LessSafeKey, UnboundKey};
 use rustls::Error;
 
-use super::{DATA, Form, Half, PLAIN_BYTES_MAX, RECORDS_MAX, Records};
+use super::{Cipher, DATA, Form, PLAIN_BYTES_MAX, RECORDS_MAX, Records};
 
 /// The chunks queued for the kernel, and the usage of its key.
 pub(super) struct Offload {
@@ -27,16 +27,17 @@ impl Offload {
     }
 }
 
-impl Half {
+impl Cipher {
     /// Returns the key in the kernel's format, or `None` for ChaCha20, which many kernels lack.
     pub(super) fn for_kernel(&self) -> Option<TlsKey> {
-        let (is_tls13, mut iv) = (self.form == Form::Tls13, self.iv);
+        let is_tls13 = self.form == Form::Tls13;
+        let mut iv = self.iv;
         if !is_tls13 {
             // Earlier nonces were the IV XOR a small number. The kernel increments instead, so
             // flipping the top bit keeps it from repeating one.
             iv[4] ^= 0x80;
         }
-        Some(TlsKey { is_tls13, key: self.aes_key.clone()?, iv, number: self.number })
+        Some(TlsKey { is_tls13, key: self.aes_key.clone()?, iv, number: self.sequence_number })
     }
 }
 
@@ -58,11 +59,13 @@ impl Records {
     }
 
     /// Queues plaintext for the kernel, after a key update if one is due.
-    pub(crate) fn pass(&mut self, chunk: Chunk) -> Result<(), Error> {
-        let is_worn = |it: &Offload| it.bytes >= RECORDS_MAX * PLAIN_BYTES_MAX as u64;
-        if self.offload.as_ref().is_some_and(is_worn) {
-            self.renew_key(&mut Vec::new())?;
+    pub(crate) fn queue_for_kernel(&mut self, chunk: Chunk) -> Result<(), Error> {
+        let is_key_exhausted =
+            |offload: &Offload| offload.bytes >= RECORDS_MAX * PLAIN_BYTES_MAX as u64;
+        if self.offload.as_ref().is_some_and(is_key_exhausted) {
+            self.update_sending_key(&mut Vec::new())?;
         }
+
         let offload = self.offload.as_mut().ok_or(Error::EncryptError)?;
         offload.bytes += chunk.len() as u64;
         offload.chunks.push(chunk);
@@ -71,13 +74,13 @@ impl Records {
 
     /// Takes the chunks queued for the kernel, which must be sent after all records encrypted here.
     pub(crate) fn take_offloaded(&mut self) -> Vec<Chunk> {
-        self.offload.as_mut().map(|it| std::mem::take(&mut it.chunks)).unwrap_or_default()
+        self.offload.as_mut().map(|offload| std::mem::take(&mut offload.chunks)).unwrap_or_default()
     }
 }
 
 /// Emulates kernel TLS encryption for the simulator.
 #[derive(Default)]
-pub struct KernelSealer(Option<Half>);
+pub struct KernelSealer(Option<Cipher>);
 
 impl KernelSealer {
     /// Returns the bytes that go on the wire for some data, which are plaintext until a key is set.
@@ -92,17 +95,19 @@ impl KernelSealer {
             TlsStep::Record { kind, body } => return self.seal(*kind, body),
             TlsStep::Key(key) => key.clone(),
         };
+
         let algorithm = if key.len() == 16 { &AES_128_GCM } else { &AES_256_GCM };
         let key = LessSafeKey::new(UnboundKey::new(algorithm, &key).expect("a key of AES"));
         let form = if is_tls13 { Form::Tls13 } else { Form::Tls12Aes };
-        self.0 = Some(Half { key, aes_key: None, iv, number, form });
+        self.0 = Some(Cipher { key, aes_key: None, iv, sequence_number: number, form });
         Bytes::new()
     }
 
     fn seal(&mut self, kind: u8, plain: &[u8]) -> Bytes {
-        let (half, mut out) = (self.0.as_mut().expect("a key comes first"), Vec::new());
+        let cipher = self.0.as_mut().expect("a key comes first");
+        let mut out = Vec::new();
         for part in plain.chunks(PLAIN_BYTES_MAX) {
-            half.seal(kind, part, &mut out).expect("a record is short");
+            cipher.seal(kind, part, &mut out).expect("a record is short");
         }
         out.into()
     }

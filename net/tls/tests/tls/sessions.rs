@@ -15,7 +15,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 /// 2027-06-01.
 const NOW: WallMs = WallMs(1_811_808_000_000);
-const BOTH: &[&str] = &["TLSv1.2", "TLSv1.3"];
+const ALL_VERSIONS: &[&str] = &["TLSv1.2", "TLSv1.3"];
 
 fn server() -> KeyMaterial {
     read_key(include_bytes!("../../testdata/all.pem"), Passwords::default()).expect("a keystore")
@@ -27,29 +27,28 @@ fn root() -> Vec<CertificateDer<'static>> {
 }
 
 fn acceptor(trusted: &[CertificateDer<'static>], auth: ClientAuth) -> Acceptor {
-    let settings = Settings::new(BOTH, &[]).expect("the defaults");
+    let settings = Settings::new(ALL_VERSIONS, &[]).expect("the defaults");
     Acceptor::new(&server(), trusted, auth, &settings, &Clock::at(NOW)).expect("an acceptor")
 }
 
-/// Creates a client that trusts the server and presents `own` on request.
+/// Creates a client that trusts the server and presents `identity` on request.
 fn client(
     version: &'static rustls::SupportedProtocolVersion,
-    own: Option<KeyMaterial>,
+    identity: Option<KeyMaterial>,
 ) -> ClientConnection {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(root());
-    #[expect(deprecated, reason = "the server has the same")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = millrace_tls::crypto_provider();
     let builder =
         ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(Clock::at(NOW)))
             .with_protocol_versions(&[version])
             .expect("a version")
             .with_root_certificates(roots);
-    let config = match own {
+    let config = match identity {
         None => builder.with_no_client_auth(),
-        Some(own) => {
-            let key = provider.key_provider.load_private_key(own.key).expect("a key");
-            let certified = rustls::sign::CertifiedKey::new(own.chain, key);
+        Some(identity) => {
+            let key = provider.key_provider.load_private_key(identity.key).expect("a key");
+            let certified = rustls::sign::CertifiedKey::new(identity.chain, key);
             builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(
                 certified,
             )))
@@ -72,8 +71,14 @@ struct Pair {
 impl Pair {
     fn new(acceptor: &Acceptor, client: ClientConnection, piece: usize) -> Self {
         let session = acceptor.session().expect("a session");
-        let (incoming, plain, received) = (Vec::new(), Vec::new(), Vec::new());
-        Self { client, session, incoming, plain, received, piece }
+        Self {
+            client,
+            session,
+            incoming: Vec::new(),
+            plain: Vec::new(),
+            received: Vec::new(),
+            piece,
+        }
     }
 
     /// Exchanges data until both sides are idle. Returns the server's error if the session failed.
@@ -81,11 +86,12 @@ impl Pair {
         loop {
             let mut sent = Vec::new();
             while self.client.wants_write() {
-                self.client.write_tls(&mut sent).expect("a vector takes all");
+                self.client.write_tls(&mut sent).expect("writing to a vector succeeds");
             }
             if sent.is_empty() {
                 return Ok(());
             }
+
             let mut failure = None;
             for piece in sent.chunks(self.piece) {
                 self.incoming.extend_from_slice(piece);
@@ -96,9 +102,10 @@ impl Pair {
                     &mut |bytes| plain.extend_from_slice(bytes),
                     &mut records,
                 );
-                self.client_takes(&records);
+                self.send_to_client(&records);
                 failure = failure.or(result.err());
             }
+
             if let Some(failure) = failure {
                 return Err(failure.to_string());
             }
@@ -106,7 +113,7 @@ impl Pair {
     }
 
     /// Feeds records to the client and returns its error, if any.
-    fn client_takes(&mut self, mut records: &[u8]) -> Option<rustls::Error> {
+    fn send_to_client(&mut self, mut records: &[u8]) -> Option<rustls::Error> {
         while !records.is_empty() {
             self.client.read_tls(&mut records).expect("it reads");
             if let Err(error) = self.client.process_new_packets() {
@@ -121,7 +128,7 @@ impl Pair {
     fn seal(&mut self, plain: &[u8]) {
         let mut records = Vec::new();
         self.session.seal(plain, &mut records).expect("sealed");
-        assert_eq!(self.client_takes(&records), None);
+        assert_eq!(self.send_to_client(&records), None);
     }
 
     fn received(&mut self) -> Vec<u8> {
@@ -130,9 +137,9 @@ impl Pair {
 }
 
 #[test]
-fn plain_bytes_go_both_ways_however_the_records_are_cut() {
+fn data_flows_both_ways_however_the_records_are_split() {
     let acceptor = acceptor(&[], ClientAuth::None);
-    let requested: Vec<u8> = (0..40_000_u32).map(|index| (index % 251) as u8).collect();
+    let payload: Vec<u8> = (0..40_000_u32).map(|index| (index % 251) as u8).collect();
     for (version, name) in
         [(&rustls::version::TLS13, "TLSv1.3"), (&rustls::version::TLS12, "TLSv1.2")]
     {
@@ -140,15 +147,17 @@ fn plain_bytes_go_both_ways_however_the_records_are_cut() {
             let mut pair = Pair::new(&acceptor, client(version, None), piece);
             pair.run().expect("a handshake");
             assert_eq!(pair.session.phase(), Phase::Open, "{name}, {piece}");
-            assert_eq!(pair.session.agreed().map(|(version, _)| version), Some(name));
+            assert_eq!(pair.session.negotiated().map(|(version, _)| version), Some(name));
             assert!(pair.session.peer_certificates().is_empty());
+
             for _ in 0..2 {
-                pair.client.writer().write_all(&requested).expect("it takes all");
+                pair.client.writer().write_all(&payload).expect("the client buffers the data");
                 pair.run().expect("records");
-                assert!(std::mem::take(&mut pair.plain) == requested, "{name}, {piece}");
-                pair.seal(&requested);
-                assert!(pair.received() == requested, "{name}, {piece}");
+                assert!(std::mem::take(&mut pair.plain) == payload, "{name}, {piece}");
+                pair.seal(&payload);
+                assert!(pair.received() == payload, "{name}, {piece}");
             }
+
             pair.client.send_close_notify();
             pair.run().expect("an end");
             assert_eq!(pair.session.phase(), Phase::Closed);
@@ -167,81 +176,88 @@ fn every_cipher_suite_works() {
         (&rustls::version::TLS12, "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
         (&rustls::version::TLS12, "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
     ] {
-        let settings = Settings::new(BOTH, &[name]).expect("it is served");
+        let settings = Settings::new(ALL_VERSIONS, &[name]).expect("the settings are supported");
         let acceptor = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &Clock::at(NOW));
         let mut pair = Pair::new(&acceptor.expect("an acceptor"), client(version, None), 1000);
         pair.run().expect("a handshake");
-        assert_eq!(pair.session.agreed().map(|(_, suite)| suite), Some(name));
+        assert_eq!(pair.session.negotiated().map(|(_, suite)| suite), Some(name));
+
         for bytes in [0, 1, 16_384, 16_385, 50_000] {
-            let requested = vec![7; bytes];
-            pair.client.writer().write_all(&requested).expect("it takes all");
+            let payload = vec![7; bytes];
+            pair.client.writer().write_all(&payload).expect("the client buffers the data");
             pair.run().expect("records");
-            assert!(std::mem::take(&mut pair.plain) == requested, "{name}, {bytes}");
-            pair.seal(&requested);
-            assert!(pair.received() == requested, "{name}, {bytes}");
+            assert!(std::mem::take(&mut pair.plain) == payload, "{name}, {bytes}");
+            pair.seal(&payload);
+            assert!(pair.received() == payload, "{name}, {bytes}");
         }
     }
 }
 
 /// A modified, replayed or reordered record must be rejected.
 #[test]
-fn a_record_that_is_not_as_it_was_sent_ends_the_connection() {
+fn modified_or_replayed_record_ends_the_connection() {
     let acceptor = acceptor(&[], ClientAuth::None);
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
-        let mut sent = Vec::new();
-        let mut begin = || {
+        let connect = || {
             let mut pair = Pair::new(&acceptor, client(version, None), 1000);
             pair.run().expect("a handshake");
-            sent.clear();
-            pair.client.writer().write_all(b"asked").expect("it takes all");
-            pair.client.write_tls(&mut sent).expect("a vector takes all");
-            (pair, sent.clone())
+            let mut sent = Vec::new();
+            pair.client.writer().write_all(b"request").expect("the client buffers the data");
+            pair.client.write_tls(&mut sent).expect("writing to a vector succeeds");
+            (pair, sent)
         };
+
         let take = |pair: &mut Pair, mut bytes: Vec<u8>| {
-            let (mut plain, mut records) = (Vec::new(), Vec::new());
+            let mut plain = Vec::new();
+            let mut records = Vec::new();
             let mut sink = |bytes: &[u8]| plain.extend_from_slice(bytes);
             let result = pair.session.take(&mut bytes, &mut sink, &mut records);
-            let alert = pair.client_takes(&records);
+            let alert = pair.send_to_client(&records);
             (result.map(|_| plain), alert)
         };
-        let length = begin().1.len();
-        for at in 0..length {
-            let (mut pair, mut record) = begin();
-            record[at] ^= 1;
+
+        let length = connect().1.len();
+        for position in 0..length {
+            let (mut pair, mut record) = connect();
+            record[position] ^= 1;
             match take(&mut pair, record) {
                 (Err(_), alert) => {
                     assert!(
                         matches!(alert, Some(rustls::Error::AlertReceived(_))),
-                        "{at}: {alert:?}"
+                        "{position}: {alert:?}"
                     );
                 }
                 // Either the length grew, or the version field changed, which is not checked.
-                (Ok(plain), _) => assert!(plain.is_empty() || [1, 2].contains(&at), "{at}"),
+                (Ok(plain), _) => {
+                    assert!(plain.is_empty() || [1, 2].contains(&position), "{position}");
+                }
             }
         }
-        let (mut pair, record) = begin();
-        assert_eq!(take(&mut pair, record.clone()).0, Ok(b"asked".to_vec()));
-        assert!(take(&mut pair, record).0.is_err(), "it came twice");
+
+        let (mut pair, record) = connect();
+        assert_eq!(take(&mut pair, record.clone()).0, Ok(b"request".to_vec()));
+        assert!(take(&mut pair, record).0.is_err(), "the record was replayed");
     }
 }
 
 #[test]
-fn new_keys_in_mid_connection_are_taken() {
+fn key_updates_are_followed() {
     let acceptor = acceptor(&[], ClientAuth::None);
     let mut pair = Pair::new(&acceptor, client(&rustls::version::TLS13, None), 100);
     pair.run().expect("a handshake");
+
     for round in 0..3 {
         pair.client.refresh_traffic_keys().expect("TLS 1.3 can");
-        pair.client.writer().write_all(b"asked").expect("it takes all");
+        pair.client.writer().write_all(b"request").expect("the client buffers the data");
         pair.run().expect("records");
-        assert_eq!(std::mem::take(&mut pair.plain), b"asked", "{round}");
-        pair.seal(b"answered");
-        assert_eq!(pair.received(), b"answered", "{round}");
+        assert_eq!(std::mem::take(&mut pair.plain), b"request", "{round}");
+        pair.seal(b"response");
+        assert_eq!(pair.received(), b"response", "{round}");
     }
 }
 
 /// Creates a certificate for `name`, signed by `issuer` or self-signed.
-fn own(name: &str, issuer: Option<&CertifiedIssuer<'_, KeyPair>>, is_ca: IsCa) -> KeyMaterial {
+fn issue(name: &str, issuer: Option<&CertifiedIssuer<'_, KeyPair>>, is_ca: IsCa) -> KeyMaterial {
     let mut params = CertificateParams::new(Vec::new()).expect("parameters");
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
     params.is_ca = is_ca;
@@ -255,7 +271,7 @@ fn own(name: &str, issuer: Option<&CertifiedIssuer<'_, KeyPair>>, is_ca: IsCa) -
 }
 
 #[test]
-fn clients_are_known_by_certificates_of_those_who_are_trusted() {
+fn only_trusted_client_certificates_are_accepted() {
     let authority = {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.distinguished_name.push(rcgen::DnType::CommonName, "Authority");
@@ -265,45 +281,51 @@ fn clients_are_known_by_certificates_of_those_who_are_trusted() {
     };
     let v1 = read_key(include_bytes!("../../testdata/v1-client.pem"), Passwords::default())
         .expect("a key");
-    let itself = own("itself", None, IsCa::NoCa);
+    let self_signed = issue("itself", None, IsCa::NoCa);
     // This is directly trusted and has the CA flag, as `openssl req -x509` creates it.
-    let grand = own("grand", None, IsCa::Ca(BasicConstraints::Unconstrained));
-    let signed = own("signed", Some(&authority), IsCa::NoCa);
-    let stranger = own("stranger", None, IsCa::NoCa);
+    let self_signed_ca = issue("grand", None, IsCa::Ca(BasicConstraints::Unconstrained));
+    let signed = issue("signed", Some(&authority), IsCa::NoCa);
+    let untrusted = issue("stranger", None, IsCa::NoCa);
+
     let mut trusted = root();
     trusted.push(authority.der().clone());
-    trusted.push(itself.chain[0].clone());
-    trusted.push(grand.chain[0].clone());
-    for (auth, needs_one) in [(ClientAuth::Requested, false), (ClientAuth::Required, true)] {
+    trusted.push(self_signed.chain[0].clone());
+    trusted.push(self_signed_ca.chain[0].clone());
+
+    for (auth, is_required) in [(ClientAuth::Requested, false), (ClientAuth::Required, true)] {
         let acceptor = acceptor(&trusted, auth);
         for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
-            let shake = |own: Option<&KeyMaterial>| {
-                let mut pair = Pair::new(&acceptor, client(version, own.cloned()), 1 << 20);
+            let handshake = |identity: Option<&KeyMaterial>| {
+                let mut pair = Pair::new(&acceptor, client(version, identity.cloned()), 1 << 20);
                 pair.run().map(|()| {
-                    let shown = pair.session.peer_certificates().first().cloned();
-                    shown.map(|der| Certificate::read(&der).expect("it was judged").subject)
+                    let presented = pair.session.peer_certificates().first().cloned();
+                    presented.map(|der| {
+                        Certificate::read(&der).expect("the certificate was verified").subject
+                    })
                 })
             };
-            for good in [&signed, &itself, &grand, &v1] {
-                let subject = Certificate::read(&good.chain[0]).expect("a certificate").subject;
-                assert_eq!(shake(Some(good)), Ok(Some(subject)), "{version:?}");
+
+            for accepted in [&signed, &self_signed, &self_signed_ca, &v1] {
+                let subject = Certificate::read(&accepted.chain[0]).expect("a certificate").subject;
+                assert_eq!(handshake(Some(accepted)), Ok(Some(subject)), "{version:?}");
             }
-            assert!(shake(Some(&stranger)).is_err(), "{version:?}");
-            assert_eq!(shake(None).is_err(), needs_one, "{version:?}");
+            assert!(handshake(Some(&untrusted)).is_err(), "{version:?}");
+            assert_eq!(handshake(None).is_err(), is_required, "{version:?}");
         }
     }
 }
 
 /// A client whose own certificate is in the truststore could otherwise impersonate any principal.
 #[test]
-fn a_certificate_that_is_trusted_for_itself_signs_no_others() {
+fn directly_trusted_certificate_cannot_sign_others() {
     let mut params = CertificateParams::new(Vec::new()).expect("parameters");
     params.distinguished_name.push(rcgen::DnType::CommonName, "client");
-    let client_itself = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+    let trusted_client = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
         .expect("a client");
-    let forged = own("admin", Some(&client_itself), IsCa::NoCa);
+    let forged = issue("admin", Some(&trusted_client), IsCa::NoCa);
+
     for trusted in
-        [vec![client_itself.der().clone()], [root(), vec![client_itself.der().clone()]].concat()]
+        [vec![trusted_client.der().clone()], [root(), vec![trusted_client.der().clone()]].concat()]
     {
         let acceptor = acceptor(&trusted, ClientAuth::Required);
         let mut pair =
@@ -313,43 +335,47 @@ fn a_certificate_that_is_trusted_for_itself_signs_no_others() {
 }
 
 #[test]
-fn certificates_are_judged_by_the_clock_that_is_told() {
+fn certificate_validity_follows_the_given_clock() {
     let clock = Clock::at(NOW);
-    let settings = Settings::new(BOTH, &[]).expect("the defaults");
+    let settings = Settings::new(ALL_VERSIONS, &[]).expect("the defaults");
     let v1 = read_key(include_bytes!("../../testdata/v1-client.pem"), Passwords::default())
         .expect("a key");
     let acceptor = Acceptor::new(&server(), &root(), ClientAuth::Required, &settings, &clock);
     let acceptor = acceptor.expect("an acceptor");
-    let shake = || {
+    let handshake = || {
         let mut pair =
             Pair::new(&acceptor, client(&rustls::version::TLS13, Some(v1.clone())), 1 << 20);
         pair.run()
     };
+
     clock.set(WallMs(NOW.0 + 365 * 86_400_000));
-    assert_eq!(shake(), Ok(()));
+    assert_eq!(handshake(), Ok(()));
     clock.set(WallMs(NOW.0 + 200 * 365 * 86_400_000));
-    assert!(shake().is_err());
+    assert!(handshake().is_err());
 }
 
 #[test]
-fn only_what_is_served_can_be_asked_for() {
+fn unsupported_settings_are_rejected() {
     assert!(Settings::new(&["TLSv1.2", "TLSv1.1", "TLSv1"], &[]).is_ok());
     assert!(Settings::new(&["TLSv1.2", "TLS1.3"], &[]).is_err(), "a typo");
     let old = Settings::new(&["TLSv1.1"], &[]).err();
     assert_eq!(old, Some(AcceptorError::Protocol("TLSv1.1".to_owned())));
-    let none = Settings::new(BOTH, &["TLS_RSA_WITH_AES_128_CBC_SHA"]).err();
+    let none = Settings::new(ALL_VERSIONS, &["TLS_RSA_WITH_AES_128_CBC_SHA"]).err();
     assert_eq!(none, Some(AcceptorError::Suites));
+
     // With only a TLS 1.2 suite, only TLS 1.2 stays enabled.
     let suites = ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_RSA_WITH_AES_128_CBC_SHA"];
-    let settings = Settings::new(BOTH, &suites).expect("one is served");
+    let settings = Settings::new(ALL_VERSIONS, &suites).expect("one is served");
     let acceptor = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &Clock::at(NOW));
     let acceptor = acceptor.expect("an acceptor");
     let mut pair = Pair::new(&acceptor, client(&rustls::version::TLS12, None), 1 << 20);
     pair.run().expect("a handshake");
-    assert_eq!(pair.session.agreed(), Some(("TLSv1.2", suites[0])));
+    assert_eq!(pair.session.negotiated(), Some(("TLSv1.2", suites[0])));
     assert!(Pair::new(&acceptor, client(&rustls::version::TLS13, None), 1 << 20).run().is_err());
-    let nobody = Acceptor::new(&server(), &[], ClientAuth::Required, &settings, &Clock::at(NOW));
-    assert_eq!(nobody.err(), Some(AcceptorError::NobodyTrusted));
+
+    let without_truststore =
+        Acceptor::new(&server(), &[], ClientAuth::Required, &settings, &Clock::at(NOW));
+    assert_eq!(without_truststore.err(), Some(AcceptorError::NobodyTrusted));
 }
 
 /// Invalid input must end the session with an error message, and never with a panic.
@@ -357,7 +383,9 @@ fn only_what_is_served_can_be_asked_for() {
 fn hostile_bytes_end_the_session() {
     let acceptor = acceptor(&[], ClientAuth::None);
     let mut hello = Vec::new();
-    client(&rustls::version::TLS13, None).write_tls(&mut hello).expect("a vector takes all");
+    client(&rustls::version::TLS13, None)
+        .write_tls(&mut hello)
+        .expect("writing to a vector succeeds");
     let take = |bytes: &[u8]| {
         let mut session = acceptor.session().expect("a session");
         let mut records = Vec::new();
@@ -365,45 +393,51 @@ fn hostile_bytes_end_the_session() {
             session.take(&mut bytes.to_vec(), &mut |_| panic!("no plain bytes"), &mut records);
         result.map_err(|failure| failure.to_string())
     };
+
     let plain_kafka = take(&[0, 0, 0, 20, 0, 18, 0, 3, 0, 0, 0, 1, 0, 1, b'x', 0, 0, 0, 0, 0]);
-    assert!(plain_kafka.expect_err("it is none").contains("security.protocol"));
+    assert!(plain_kafka.expect_err("it is not TLS").contains("security.protocol"));
     assert!(take(b"GET / HTTP/1.1\r\n\r\n").is_err());
     assert!(take(&[22, 3, 1, 0xff, 0xff, 1]).is_err(), "a record longer than any");
-    for cut in 0..hello.len() {
-        assert_eq!(take(&hello[..cut]), Ok(Phase::Opening), "cut at {cut}");
+
+    for length in 0..hello.len() {
+        assert_eq!(take(&hello[..length]), Ok(Phase::Opening), "cut at {length}");
     }
-    for at in 0..hello.len() {
+    for position in 0..hello.len() {
         let mut changed = hello.clone();
-        changed[at] ^= 0x55;
+        changed[position] ^= 0x55;
         let _ = take(&changed);
     }
 }
 
 /// Feeds one session's records to the other, and returns the plaintext and the response.
 fn exchange(from: &mut Session, to: &mut Session, records: &mut Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    let (mut heard, mut response) = (Vec::new(), Vec::new());
-    to.take(records, &mut |plain| heard.extend_from_slice(plain), &mut response).expect("taken");
+    let mut received = Vec::new();
+    let mut response = Vec::new();
+    to.take(records, &mut |plain| received.extend_from_slice(plain), &mut response).expect("taken");
     assert!(records.is_empty(), "{from:?} sends whole records");
-    (heard, response)
+    (received, response)
 }
 
 #[test]
-fn two_of_these_sessions_speak_to_each_other() {
-    for version in BOTH {
-        let settings = Settings::new(&[version], &[]).expect("it is served");
+fn client_and_server_sessions_interoperate() {
+    for version in ALL_VERSIONS {
+        let settings = Settings::new(&[version], &[]).expect("the settings are supported");
         let clock = Clock::at(NOW);
         let server = Acceptor::new(&server(), &[], ClientAuth::None, &settings, &clock);
         let mut server = server.expect("an acceptor").session().expect("a session");
         let connector = Connector::new(&root(), None, HostCheck::Https, &settings, &clock);
         let mut client = connector.expect("a connector").session("localhost").expect("a session");
+
         let mut records = Vec::new();
-        client.take(&mut Vec::new(), &mut |_| (), &mut records).expect("it speaks first");
+        client.take(&mut Vec::new(), &mut |_| (), &mut records).expect("a ClientHello");
         while client.phase() == Phase::Opening || server.phase() == Phase::Opening {
             let (_, mut response) = exchange(&mut client, &mut server, &mut records);
             (_, records) = exchange(&mut server, &mut client, &mut response);
         }
-        assert_eq!(client.agreed(), server.agreed());
-        assert!(!client.peer_certificates().is_empty(), "the server has shown who it is");
+
+        assert_eq!(client.negotiated(), server.negotiated());
+        assert!(!client.peer_certificates().is_empty(), "the server presented a certificate");
+
         for length in [1, 40_000] {
             let text = vec![7; length];
             let mut records = Vec::new();
@@ -417,7 +451,8 @@ fn two_of_these_sessions_speak_to_each_other() {
 
 #[test]
 fn the_cn_names_the_host_unless_there_is_a_dns_alternative_name() {
-    let (settings, clock) = (Settings::new(BOTH, &[]).expect("the defaults"), Clock::at(NOW));
+    let settings = Settings::new(ALL_VERSIONS, &[]).expect("the defaults");
+    let clock = Clock::at(NOW);
     for (common_name, alternative, host, is_valid) in [
         ("*.example.test", None, "node.example.test", true),
         ("*.example.test", None, "a.node.example.test", false),
@@ -433,12 +468,15 @@ fn the_cn_names_the_host_unless_there_is_a_dns_alternative_name() {
         params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
         let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("signed").pem() + &key.serialize_pem();
-        let own = read_key(pem.as_bytes(), Passwords::default()).expect("a keystore");
-        let acceptor = Acceptor::new(&own, &[], ClientAuth::None, &settings, &clock);
-        let connector = Connector::new(&own.chain, None, HostCheck::Https, &settings, &clock);
+        let identity = read_key(pem.as_bytes(), Passwords::default()).expect("a keystore");
+
+        let acceptor = Acceptor::new(&identity, &[], ClientAuth::None, &settings, &clock);
+        let connector = Connector::new(&identity.chain, None, HostCheck::Https, &settings, &clock);
         let mut client = connector.expect("a connector").session(host).expect("a session");
         let mut server = acceptor.expect("an acceptor").session().expect("a session");
-        let (mut hello, mut response) = (Vec::new(), Vec::new());
+
+        let mut hello = Vec::new();
+        let mut response = Vec::new();
         client.take(&mut Vec::new(), &mut |_| (), &mut hello).expect("a ClientHello");
         server.take(&mut hello, &mut |_| (), &mut response).expect("a ServerHello");
         let verified = client.take(&mut response, &mut |_| (), &mut Vec::new());

@@ -71,12 +71,14 @@ impl Disk {
     /// between two runs of a process. It ignores the capacity.
     pub fn put(&mut self, path: impl AsRef<Path>, content: Vec<u8>) {
         let capacity_bytes = std::mem::replace(&mut self.capacity_bytes, u64::MAX);
+
         let path = path.as_ref();
         if let Some(parent) = path.parent() {
-            self.make_dir(parent, false).expect("folders above a file are folders");
+            self.make_dir(parent, false).expect("a file's ancestors are directories");
         }
         self.write_whole(path, content).expect("the path names a file");
         self.tree.commit_all();
+
         self.capacity_bytes = capacity_bytes;
     }
 
@@ -134,6 +136,7 @@ impl Disk {
             (None, OpenMode::Create) => self.tree.create(path, Node::empty_file(), self.wall)?,
         };
         let length = self.tree.file(ino).ok_or(IS_DIR)?.content().len() as u64;
+
         let writable = mode != OpenMode::Read;
         let handle = Arc::new(Handle { ino, writable, incarnation });
         self.tree.add_handle(ino, &handle);
@@ -165,15 +168,16 @@ impl Disk {
         if !handle.writable {
             return Err(BAD_FILE);
         }
+
         let before = self.tree.open_file(handle).disk_bytes();
         let end = position + data.len() as u64;
         let room = before.saturating_add(self.free_bytes(end.saturating_sub(before)));
         let fits = room.saturating_sub(position).min(data.len() as u64);
-        let wall = self.wall;
+
         self.resize(handle.ino, |file| {
             file.write(size(position), &data[..size(fits)]);
         });
-        self.tree.touch(handle.ino, wall);
+        self.tree.touch(handle.ino, self.wall);
         if fits < data.len() as u64 {
             return Err(NO_SPACE);
         }
@@ -205,9 +209,9 @@ impl Disk {
         if !handle.writable {
             return Err(BAD_FILE);
         }
-        let wall = self.wall;
+
         self.resize(handle.ino, |file| file.truncate(size(length)));
-        self.tree.touch(handle.ino, wall);
+        self.tree.touch(handle.ino, self.wall);
         Ok(())
     }
 
@@ -230,9 +234,10 @@ impl Disk {
         if self.free_bytes(bytes) < bytes {
             return Err(NO_SPACE);
         }
+
         self.tree.create(path, Node::durable_file(content), self.wall)?;
         self.tree.commit_dir(parent);
-        self.collect();
+        self.collect_garbage();
         Ok(())
     }
 
@@ -243,15 +248,16 @@ impl Disk {
         if is_new && is_longer && self.free_bytes(1) == 0 {
             return Err(NO_SPACE);
         }
+
         self.tree.rename(from, to)?;
-        self.collect();
+        self.collect_garbage();
         Ok(())
     }
 
     /// Removes the first `entries_max` of what is at and below `path`, innermost first.
     pub(crate) fn remove(&mut self, path: &Path, entries_max: usize) -> Result<(), IoError> {
         self.tree.remove(path, entries_max)?;
-        self.collect();
+        self.collect_garbage();
         Ok(())
     }
 
@@ -284,18 +290,18 @@ impl Disk {
     /// Simulates a power loss, which also closes all descriptors.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
         self.tree.lose_power(rng, torn_page);
-        self.collect();
+        self.collect_garbage();
     }
 
     /// Frees unreachable inodes and recomputes the used space.
-    pub(crate) fn collect(&mut self) {
-        self.used_bytes = self.tree.collect();
+    pub(crate) fn collect_garbage(&mut self) {
+        self.used_bytes = self.tree.collect_garbage();
     }
 
-    /// Returns the free space. It collects garbage only if less than `wanted` is free.
-    fn free_bytes(&mut self, wanted: u64) -> u64 {
-        if self.capacity_bytes.saturating_sub(self.used_bytes) < wanted {
-            self.collect();
+    /// Returns the free space. It collects garbage only if less than `needed` is free.
+    fn free_bytes(&mut self, needed: u64) -> u64 {
+        if self.capacity_bytes.saturating_sub(self.used_bytes) < needed {
+            self.collect_garbage();
         }
         self.capacity_bytes.saturating_sub(self.used_bytes)
     }
@@ -340,13 +346,15 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_a_prefix_and_has_room_again_when_the_last_descriptor_goes() {
+    fn full_disk_writes_a_prefix_and_frees_space_on_last_close() {
         let mut disk = Disk::new(1000);
         let (old, _) = disk.open(Path::new("old"), OpenMode::Create, 0).unwrap();
         disk.write(handle(&old), 0, &[1; 800]).unwrap();
+
         let (new, _) = disk.open(Path::new("new"), OpenMode::Create, 0).unwrap();
         assert_eq!(disk.write(handle(&new), 0, &[2; 300]), Err(NO_SPACE));
         assert_eq!(disk.content("new").map(<[u8]>::len), Some(200));
+
         disk.remove(Path::new("old"), usize::MAX).unwrap();
         assert_eq!(disk.write(handle(&new), 200, &[2; 100]), Err(NO_SPACE), "still open");
         drop(old);
@@ -361,6 +369,7 @@ mod tests {
         disk.allocate(handle(&file), 900).unwrap();
         assert_eq!(disk.allocate(handle(&file), 1001), Err(NO_SPACE));
         assert_eq!((disk.content("f").map(<[u8]>::len), disk.used_bytes()), (Some(0), 900));
+
         disk.write(handle(&file), 0, &[1; 100]).unwrap();
         assert_eq!(disk.used_bytes(), 900);
         disk.truncate(handle(&file), 100).unwrap();
@@ -379,6 +388,7 @@ mod tests {
             disk.sync(handle(&a));
             disk.sync_dir(Path::new("d")).unwrap();
             disk.open(Path::new("d/b"), OpenMode::Create, 0).unwrap();
+
             disk.lose_power(&mut Rng::new(seed), 0);
             assert_eq!(disk.content("d/a"), Some(&b"abc"[..]));
             lost += u32::from(disk.content("d/b").is_none());
@@ -394,6 +404,7 @@ mod tests {
         disk.rename(Path::new("a"), Path::new("b")).unwrap();
         assert_eq!(disk.content("b/x"), Some(&b"22"[..]));
         assert_eq!(disk.content("a/x"), None);
+
         disk.sync_dir(Path::new("/")).unwrap();
         disk.lose_power(&mut Rng::new(3), 0);
         assert_eq!(disk.content("b/x"), Some(&b"22"[..]));
@@ -401,18 +412,20 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_folder_may_come_back_in_part_but_not_a_synced_removal() {
+    fn directory_removal_may_be_partial_until_it_is_synced() {
         let mut partly = 0;
         for seed in 0..100 {
             let mut disk = Disk::new(u64::MAX);
             for name in ["d/a", "d/b", "d/c"] {
                 disk.put(name, b"x".to_vec());
             }
+
             disk.remove(Path::new("d"), usize::MAX).unwrap();
             assert_eq!(disk.list("d"), None);
             if seed % 2 == 0 {
                 disk.sync_dir(Path::new("/")).unwrap();
             }
+
             disk.lose_power(&mut Rng::new(seed), 0);
             let left = disk.list("d").map_or(0, |entries| entries.len());
             assert!(seed % 2 == 1 || disk.list("d").is_none());

@@ -72,10 +72,11 @@ impl Faults {
     /// because one fault can hide the effects of another.
     pub fn swarm(rng: &mut Rng) -> Self {
         let mut pick = |high: u64| -> u32 {
-            let on = rng.chance(500);
+            let is_enabled = rng.chance(500);
             let strength = rng.between(1, high);
-            if on { u32::try_from(strength).unwrap_or(u32::MAX) } else { 0 }
+            if is_enabled { u32::try_from(strength).unwrap_or(u32::MAX) } else { 0 }
         };
+
         Self {
             write_split: pick(500),
             spike: pick(50),

@@ -21,10 +21,10 @@ pub struct ClientId(pub u32);
 pub(crate) struct Net {
     pub(crate) links: BTreeMap<ClientId, Link>,
     next_client: u32,
-    /// Per shard: the socket table.
+    /// The socket table of each shard.
     tables: Vec<Vec<Slot>>,
     /// The clients that have new data or a closed connection, without duplicates.
-    pub(crate) news: VecDeque<ClientId>,
+    pub(crate) ready_clients: VecDeque<ClientId>,
     /// The hosts and ports that accept outgoing connections.
     pub(crate) reachable: BTreeSet<(String, u16)>,
     /// The outgoing connections that the caller has not collected yet.
@@ -72,7 +72,7 @@ pub(crate) struct Socket {
     pub(crate) sending: Option<VecDeque<Chunk>>,
     pub(crate) sealer: Box<millrace_tls::KernelSealer>,
     /// Bytes in completions that the shard has not seen yet.
-    pub(crate) taken_bytes: usize,
+    pub(crate) undelivered_bytes: usize,
     /// Whether a `Closed` completion has been queued or delivered.
     pub(crate) reported_closed: bool,
     /// A failure that the shard will see when it next uses the socket.
@@ -99,7 +99,7 @@ pub(crate) struct Pipe {
     /// The limit in bytes on data that is in transit or unread.
     pub(crate) window_bytes: usize,
     /// The arrival time of the last piece in transit.
-    pub(crate) until: u64,
+    last_arrival: u64,
     pub(crate) fin: Fin,
 }
 
@@ -109,7 +109,7 @@ pub(crate) enum Fin {
     #[default]
     None,
     /// The sender closes once its unsent data has left.
-    Wanted,
+    Queued,
     /// The FIN is in transit.
     Sent,
     /// The receiver has everything.
@@ -119,6 +119,12 @@ pub(crate) enum Fin {
 impl Pipe {
     pub(crate) fn new(window_bytes: usize) -> Self {
         Self { window_bytes, ..Self::default() }
+    }
+
+    /// Returns the arrival time of the next piece, which cannot overtake the earlier ones.
+    pub(crate) fn next_arrival(&mut self, earliest: u64) -> u64 {
+        self.last_arrival = self.last_arrival.max(earliest);
+        self.last_arrival
     }
 
     /// Returns how many bytes the window allows to be sent now.
@@ -142,7 +148,7 @@ impl Net {
             links: BTreeMap::new(),
             next_client: 0,
             tables: (0..shards).map(|_| Vec::new()).collect(),
-            news: VecDeque::new(),
+            ready_clients: VecDeque::new(),
             reachable: BTreeSet::new(),
             dialled: Vec::new(),
         }
@@ -152,6 +158,7 @@ impl Net {
     pub(crate) fn connect(&mut self, listener: ListenerId, window_bytes: usize) -> ClientId {
         let id = ClientId(self.next_client);
         self.next_client += 1;
+
         // Ports are reused after 60,000 connections, as on a real host.
         let port = u16::try_from(id.0 % 60_000 + 1024).expect("below 61,024");
         let link = Link {
@@ -167,7 +174,7 @@ impl Net {
         id
     }
 
-    /// A slot in the shard's table.
+    /// Allocates a slot in the shard's socket table.
     pub(crate) fn take_slot(&mut self, shard: ShardId, client: ClientId) -> SocketId {
         let table = &mut self.tables[usize::from(shard.0)];
         let free = table.iter().position(|slot| slot.client.is_none());
@@ -175,6 +182,7 @@ impl Net {
             table.push(Slot { generation: 0, client: None });
             table.len() - 1
         });
+
         let slot = &mut table[index];
         slot.generation += 1;
         slot.client = Some(client);
@@ -190,7 +198,12 @@ impl Net {
     /// Returns the connection of a shard's socket, unless the socket ID is stale.
     pub(crate) fn client_of(&self, shard: ShardId, socket: SocketId) -> Option<ClientId> {
         let slot = self.tables[usize::from(shard.0)].get(socket.slot as usize)?;
-        slot.client.filter(|_| slot.generation == socket.generation)
+        if slot.generation == socket.generation { slot.client } else { None }
+    }
+
+    /// Returns the server's socket of a connection, while a shard has it open.
+    pub(crate) fn socket_mut(&mut self, client: ClientId) -> Option<&mut Socket> {
+        self.links.get_mut(&client)?.socket_mut()
     }
 
     /// Clears all socket tables because the process has ended.
@@ -200,21 +213,21 @@ impl Net {
         }
     }
 
-    pub(crate) fn add_news(&mut self, client: ClientId) {
-        if !self.news.contains(&client) {
-            self.news.push_back(client);
+    pub(crate) fn mark_ready(&mut self, client: ClientId) {
+        if !self.ready_clients.contains(&client) {
+            self.ready_clients.push_back(client);
         }
     }
 
     /// Removes the connection if both ends have closed it.
-    pub(crate) fn forget_if_over(&mut self, client: ClientId) {
-        let over = self
+    pub(crate) fn remove_if_closed(&mut self, client: ClientId) {
+        let is_closed = self
             .links
             .get(&client)
             .is_some_and(|link| matches!(link.server, Server::Gone) && !link.client_reads);
-        if over {
+        if is_closed {
             self.links.remove(&client);
-            self.news.retain(|&other| other != client);
+            self.ready_clients.retain(|&other| other != client);
         }
     }
 }

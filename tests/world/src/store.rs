@@ -75,7 +75,7 @@ impl Bucket {
 
     /// Lets the late requests take effect that are due at `time`, in nanoseconds.
     pub fn pass_to(&mut self, time: u64) {
-        let due: Vec<_> = self.late.extract_if(.., |it| it.0 <= time).collect();
+        let due: Vec<_> = self.late.extract_if(.., |(due, _)| *due <= time).collect();
         for (_, request) in due {
             // The sender no longer waits for the result.
             drop(self.execute(request));
@@ -86,10 +86,10 @@ impl Bucket {
     pub(crate) fn serve(&mut self, time: u64, rng: &mut Rng, request: StoreRequest) -> StoreResult {
         self.pass_to(time);
         self.requests += 1;
-        self.puts += u64::from(matches!(
-            request.action,
-            StoreAction::Put(..) | StoreAction::CompleteUpload(..)
-        ));
+        if matches!(request.action, StoreAction::Put(..) | StoreAction::CompleteUpload(..)) {
+            self.puts += 1;
+        }
+
         if let Some(kind) = self.refusal.and_then(|refuse| refuse(&request)) {
             return Err(kind.because("Refused"));
         }
@@ -103,6 +103,7 @@ impl Bucket {
             self.late.push((time + rng.below(1_000_000_000), request));
             return Err(Unavailable.because("the request timed out"));
         }
+
         let mut result = self.execute(request);
         if rng.chance(self.faults.lost_response) {
             return Err(Unavailable.because("the connection was reset"));
@@ -111,31 +112,39 @@ impl Bucket {
             && !body.is_empty()
             && rng.chance(self.faults.corrupt_read)
         {
-            let (mut bytes, at) = (body.to_vec(), rng.index(body.len()));
-            bytes[at] ^= 1;
-            bytes.truncate(if rng.chance(500) { at } else { usize::MAX });
+            let mut bytes = body.to_vec();
+            let position = rng.index(body.len());
+            bytes[position] ^= 1;
+            if rng.chance(500) {
+                bytes.truncate(position);
+            }
             *body = bytes.into();
         }
         result
     }
 
     /// Handles a request without faults.
-    pub fn execute(&mut self, StoreRequest { key, action }: StoreRequest) -> StoreResult {
+    pub fn execute(&mut self, request: StoreRequest) -> StoreResult {
+        let StoreRequest { key, action } = request;
         let missing = || NotFound.because("NoSuchKey");
+
         Ok(match action {
             StoreAction::Get(range) => {
                 let (body, version) = self.objects.get(&key).ok_or_else(missing)?;
-                let at = |position| usize::try_from(position).unwrap_or(usize::MAX).min(body.len());
-                let range = range.map_or(0..body.len(), |it| at(it.start)..at(it.end));
+                let clamp =
+                    |position| usize::try_from(position).unwrap_or(usize::MAX).min(body.len());
+                let range =
+                    range.map_or(0..body.len(), |range| clamp(range.start)..clamp(range.end));
                 StoreResponse::Object(body.slice(range), version.to_string())
             }
             StoreAction::Put(body, condition) => {
-                let current = self.objects.get(&key).map(|it| it.1.to_string());
+                let current = self.objects.get(&key).map(|(_, version)| version.to_string());
                 let holds = condition == Condition::None
                     || condition == current.map_or(Condition::Absent, Condition::Version);
                 if !holds && !self.faults.ignores_conditions {
                     return Err(ConditionFailed.because("PreconditionFailed"));
                 }
+
                 self.put(key, body.concat());
                 StoreResponse::Tag(self.versions.to_string())
             }
@@ -152,8 +161,9 @@ impl Bucket {
                 StoreResponse::Done
             }
             StoreAction::List(from) => {
-                let keys = self.objects.range(from.unwrap_or(key.clone())..).map(|it| it.0.clone());
-                let mut keys = keys.take_while(|it| it.starts_with(&key));
+                let keys =
+                    self.objects.range(from.unwrap_or(key.clone())..).map(|(key, _)| key.clone());
+                let mut keys = keys.take_while(|listed| listed.starts_with(&key));
                 StoreResponse::Keys(keys.by_ref().take(PAGE_KEYS).collect(), keys.next())
             }
             StoreAction::BeginUpload => {
@@ -177,7 +187,11 @@ impl Bucket {
                 StoreResponse::Done
             }
             StoreAction::ListUploads => StoreResponse::Uploads(
-                self.uploads.keys().filter(|it| it.0.starts_with(&key)).cloned().collect(),
+                self.uploads
+                    .keys()
+                    .filter(|(target, _)| target.starts_with(&key))
+                    .cloned()
+                    .collect(),
             ),
         })
     }

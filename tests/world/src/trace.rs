@@ -8,7 +8,7 @@ use crate::rng::scramble;
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     hash: u64,
-    story: Option<Vec<String>>,
+    lines: Option<Vec<String>>,
 }
 
 impl Trace {
@@ -19,17 +19,17 @@ impl Trace {
 
     /// Enables the readable log. It costs time and memory, so it is meant for replays.
     pub fn report(&mut self) {
-        self.story.get_or_insert_default();
+        self.lines.get_or_insert_default();
     }
 
     /// The lines since the last call. Empty unless [`Trace::report`] was called.
     pub fn take_story(&mut self) -> Vec<String> {
-        self.story.as_mut().map(std::mem::take).unwrap_or_default()
+        self.lines.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns whether the readable log is enabled.
     pub const fn reports(&self) -> bool {
-        self.story.is_some()
+        self.lines.is_some()
     }
 
     /// Adds a number.
@@ -40,10 +40,11 @@ impl Trace {
     /// Adds bytes and their count.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
+
         let mut words = bytes.chunks_exact(8);
         for word in &mut words {
             let word = u64::from_le_bytes(word.try_into().expect("chunks of eight"));
-            // Cheaper than `number`; one multiplication a word is enough to notice a difference.
+            // This is cheaper than `number`. One multiplication per word detects a difference.
             self.hash = (self.hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
         }
         for &byte in words.remainder() {
@@ -53,8 +54,8 @@ impl Trace {
 
     /// Adds a line to the readable log, if it is enabled. The hash does not change.
     pub fn line(&mut self, line: fmt::Arguments<'_>) {
-        if let Some(story) = &mut self.story {
-            story.push(line.to_string());
+        if let Some(lines) = &mut self.lines {
+            lines.push(line.to_string());
         }
     }
 }
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_sees_content_order_and_boundaries() {
+    fn hash_depends_on_content_order_and_boundaries() {
         let hash = |parts: &[&[u8]]| {
             let mut trace = Trace::default();
             for part in parts {

@@ -2,7 +2,7 @@
 
 mod clients;
 mod file_ops;
-mod note;
+mod recording;
 mod sockets;
 mod stalls;
 
@@ -83,12 +83,20 @@ pub struct World<M> {
     pub(crate) breaks: Vec<(Broken, PathBuf)>,
     /// The one-time failures that have occurred.
     pub(crate) broken: Vec<(Broken, PathBuf)>,
-    /// The syncs whose completions have not been delivered, with their file IDs.
-    syncs: Vec<(ShardId, Token, u64)>,
+    /// The syncs whose completions have not been delivered.
+    syncs: Vec<PendingSync>,
     disk_stall: Option<DiskStall>,
+    /// The scheduled events, by their time and a sequence number that breaks ties.
     events: BTreeMap<(u64, u64), Event<M>>,
     next_event: u64,
     shards: Vec<Shard<M>>,
+}
+
+#[derive(Debug)]
+struct PendingSync {
+    shard: ShardId,
+    token: Token,
+    ino: u64,
 }
 
 /// A shard as the world sees it.
@@ -134,13 +142,15 @@ impl<M> World<M> {
     /// A world with an empty disk and a process that has just started.
     pub fn new(config: WorldConfig) -> Self {
         assert!(config.shards > 0, "a process has at least one shard");
-        assert!((1..=config.shards).contains(&config.listening), "somebody listens");
+        assert!((1..=config.shards).contains(&config.listening), "at least one shard must listen");
+
         let mut rng = Rng::new(config.seed);
         let shard = || Shard {
             ready: VecDeque::new(),
             busy_until: 0,
             messages_until: vec![0; config.shards.into()],
         };
+
         Self {
             mono_offset: rng.below(1 << 50),
             rng,
@@ -180,9 +190,10 @@ impl<M> World<M> {
         completions: &mut Vec<Completion<M>>,
     ) -> Now {
         self.submit(shard, ops);
+
         let deadline = deadline.map(|deadline| self.time_of(deadline));
         while !self.is_ready(shard, deadline) {
-            let next = self.events.first_key_value().map(|(&(time, _), _)| time);
+            let next = self.next_event_time();
             let wake = self.shards[index(shard)].wake_time(deadline);
             match (next, wake) {
                 (Some(next), wake) if wake.is_none_or(|wake| next <= wake) => self.run_event(),
@@ -190,6 +201,7 @@ impl<M> World<M> {
                 (_, None) => break,
             }
         }
+
         self.deliver(shard, completions)
     }
 
@@ -198,6 +210,7 @@ impl<M> World<M> {
         for op in ops.drain(..) {
             self.submit_one(shard, op);
         }
+
         // The turn consumed time, during which other events continued.
         let mut pause = self.rng.between(500, self.turn_ns_max);
         if self.rng.chance(self.faults.stall) {
@@ -209,16 +222,17 @@ impl<M> World<M> {
     /// Appends the shard's ready completions and returns the time. Time does not advance.
     pub fn deliver(&mut self, shard: ShardId, completions: &mut Vec<Completion<M>>) -> Now {
         if self.rng.chance(self.faults.clock_jump) {
-            let reach = self.faults.clock_jump_ms_max.max(1);
-            let ms = self.rng.between(0, 2 * reach) as i64 - reach as i64;
+            let jump_ms_max = self.faults.clock_jump_ms_max.max(1);
+            let ms = self.rng.between(0, 2 * jump_ms_max) as i64 - jump_ms_max as i64;
             self.jump_wall(ms);
         }
+
         self.trace.number(self.time);
         let ready = std::mem::take(&mut self.shards[index(shard)].ready);
         for completion in ready {
-            self.note_completion(shard, &completion);
+            self.record_completion(shard, &completion);
             if let Completion::Done { token, .. } = &completion {
-                self.syncs.retain(|(of, sync, _)| (*of, *sync) != (shard, *token));
+                self.syncs.retain(|sync| sync.shard != shard || sync.token != *token);
             }
             if let Completion::Received { socket, data } = &completion {
                 self.on_delivered(shard, *socket, data.len());
@@ -240,7 +254,8 @@ impl<M> World<M> {
             if let Some(next) = self.pick(&deadlines) {
                 return next;
             }
-            let event = self.events.first_key_value().map(|(&(time, _), _)| time);
+
+            let event = self.next_event_time();
             let shards = self.shards.iter().zip(&deadlines);
             let wake = shards.filter_map(|(shard, &deadline)| shard.wake_time(deadline)).min();
             let next = event.into_iter().chain(wake).min();
@@ -250,6 +265,7 @@ impl<M> World<M> {
                 }
                 return Next::Nobody;
             }
+
             if event == next {
                 self.run_event();
             } else if let Some(wake) = wake {
@@ -261,24 +277,26 @@ impl<M> World<M> {
     /// Advances time without running any shard, as if the process were suspended. Returns a client
     /// that has new events, if any.
     pub fn stand_still(&mut self, until: u64) -> Next {
-        while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= until) {
+        while self.next_event_time().is_some_and(|time| time <= until) {
             self.run_event();
         }
         self.time = self.time.max(until);
-        self.net.news.pop_front().map_or(Next::Nobody, Next::Client)
+        self.net.ready_clients.pop_front().map_or(Next::Nobody, Next::Client)
     }
 
     /// Returns the [`World::time`] of the next event outside the process, or `u64::MAX` if there is
     /// none.
     pub fn next_event(&self) -> u64 {
-        let event = self.events.first_key_value().map_or(u64::MAX, |(&(time, _), _)| time);
-        if self.net.news.is_empty() { event } else { self.time }
+        let event = self.next_event_time().unwrap_or(u64::MAX);
+        if self.net.ready_clients.is_empty() { event } else { self.time }
     }
 
     /// Returns the time of the next turn of any shard. `deadlines` is as for [`World::advance`].
     pub fn next_turn(&self, deadlines: &[Option<Mono>]) -> u64 {
         let shards = self.shards.iter().zip(deadlines);
-        let wakes = shards.filter_map(|(shard, at)| shard.wake_time(at.map(|at| self.time_of(at))));
+        let wakes = shards.filter_map(|(shard, deadline)| {
+            shard.wake_time(deadline.map(|deadline| self.time_of(deadline)))
+        });
         wakes.min().unwrap_or(u64::MAX)
     }
 
@@ -294,14 +312,15 @@ impl<M> World<M> {
             .filter(|&(shard, &deadline)| self.is_ready(shard, deadline))
             .map(|(shard, _)| shard)
             .collect();
-        let count = shards.len() + self.net.news.len();
+        let count = shards.len() + self.net.ready_clients.len();
         if count == 0 {
             return None;
         }
-        let at = self.rng.index(count);
-        match shards.get(at) {
+
+        let choice = self.rng.index(count);
+        match shards.get(choice) {
             Some(&shard) => Some(Next::Shard(shard)),
-            None => self.net.news.remove(at - shards.len()).map(Next::Client),
+            None => self.net.ready_clients.remove(choice - shards.len()).map(Next::Client),
         }
     }
 
@@ -349,7 +368,7 @@ impl<M> World<M> {
 
     /// The number of shards in the process.
     pub fn shard_count(&self) -> u16 {
-        u16::try_from(self.shards.len()).unwrap_or(u16::MAX)
+        u16::try_from(self.shards.len()).expect("the count was configured as a u16")
     }
 
     /// Returns the simulated disk.
@@ -405,9 +424,9 @@ impl<M> World<M> {
         self.sync_failures
     }
 
-    /// Makes the next operation of kind `what` on an entry of `directory` fail with EIO.
-    pub fn break_once(&mut self, what: Broken, directory: impl Into<PathBuf>) {
-        self.breaks.push((what, directory.into()));
+    /// Makes the next operation of kind `kind` on an entry of `directory` fail with EIO.
+    pub fn break_once(&mut self, kind: Broken, directory: impl Into<PathBuf>) {
+        self.breaks.push((kind, directory.into()));
     }
 
     /// Cancels all pending one-time failures.
@@ -434,6 +453,10 @@ impl<M> World<M> {
         WallMs(self.wall_offset_ms + (self.time / 1_000_000) as i64)
     }
 
+    fn next_event_time(&self) -> Option<u64> {
+        self.events.first_key_value().map(|(&(time, _), _)| time)
+    }
+
     fn time_of(&self, mono: Mono) -> u64 {
         mono.0.saturating_sub(self.mono_offset)
     }
@@ -453,8 +476,9 @@ impl<M> World<M> {
             return;
         };
         self.time = self.time.max(time);
+
         match event {
-            Event::Apply(shard, op, done) => self.apply(shard, op, done),
+            Event::Apply(shard, op, written) => self.apply(shard, op, written),
             Event::Deliver(shard, completion) => {
                 self.shards[index(shard)].ready.push_back(completion);
             }
@@ -465,27 +489,35 @@ impl<M> World<M> {
 
     fn submit_one(&mut self, shard: ShardId, op: Op<M>) {
         let op = op.in_front();
-        self.note_op(shard, &op);
+        self.record_op(shard, &op);
+
         if let Op::Sync { token, file } = &op {
             let ino = handle(file, self.incarnation).ino;
-            let is_alone = self.syncs.iter().all(|(_, _, other)| *other != ino);
+            let is_alone = self.syncs.iter().all(|sync| sync.ino != ino);
             assert!(is_alone, "two syncs of one file are under way: {file:?}");
-            self.syncs.push((shard, *token, ino));
+            self.syncs.push(PendingSync { shard, token: *token, ino });
         }
-        let Err(op) = self.socket_op(shard, op) else {
-            return;
-        };
-        let Op::MessageBatch { to, message_batch } = op else {
-            let at = self.start_time(shard, &op) + self.delay() + self.store_latency(&op);
-            self.schedule(at, Event::Apply(shard, op, 0));
-            return;
-        };
+
+        match self.socket_op(shard, op) {
+            Ok(()) => {}
+            Err(Op::MessageBatch { to, message_batch }) => {
+                self.send_messages(shard, to, message_batch);
+            }
+            Err(op) => {
+                let at = self.start_time(shard, &op) + self.delay() + self.store_latency(&op);
+                self.schedule(at, Event::Apply(shard, op, 0));
+            }
+        }
+    }
+
+    /// Schedules a message batch to arrive after the earlier ones between the same two shards.
+    fn send_messages(&mut self, from: ShardId, to: ShardId, message_batch: M) {
         let delay = self.rng.between(200, 20_000);
-        let until = &mut self.shards[index(to)].messages_until[index(shard)];
-        let at = (self.time + delay).max(*until);
-        *until = at;
-        let message_batch = Completion::MessageBatch { from: shard, message_batch };
-        self.schedule(at, Event::Deliver(to, message_batch));
+        let last_arrival = &mut self.shards[index(to)].messages_until[index(from)];
+        let at = (self.time + delay).max(*last_arrival);
+        *last_arrival = at;
+
+        self.schedule(at, Event::Deliver(to, Completion::MessageBatch { from, message_batch }));
     }
 
     /// Returns the time in ns that an operation travels to the object store, or back.
@@ -494,7 +526,7 @@ impl<M> World<M> {
         self.rng.between(0, self.store.lock().faults.latency_ms_max * 1_000_000)
     }
 
-    /// How long an operation on the disk takes, ns.
+    /// Returns a random duration of a disk operation, in nanoseconds.
     fn delay(&mut self) -> u64 {
         if self.rng.chance(self.faults.spike) {
             return self.rng.below(self.faults.spike_ms_max.max(1) * 1_000_000);
@@ -505,28 +537,31 @@ impl<M> World<M> {
         }
     }
 
+    /// Decides what becomes of the process's operations and connections, and starts the next one.
     fn end_process(&mut self) {
         self.syncs.clear();
         let events = std::mem::take(&mut self.events);
-        let mut on_the_way = Vec::new();
+        let mut in_transit = Vec::new();
         for event in events.into_values() {
             match event {
-                Event::Net(NetEvent::ToClient(client, bytes)) => on_the_way.push((client, bytes)),
+                Event::Net(NetEvent::ToClient(client, bytes)) => in_transit.push((client, bytes)),
                 Event::Net(_) => {}
-                Event::Apply(_, op, done) => self.apply_partly(op, done),
+                Event::Apply(_, op, written) => self.apply_partly(op, written),
                 Event::ApplyLate(_) | Event::Deliver(..) => {}
             }
         }
+
         for shard in &mut self.shards {
             shard.ready.clear();
             shard.busy_until = self.time;
             shard.messages_until.fill(self.time);
         }
-        self.end_connections(on_the_way);
+        self.end_connections(in_transit);
+
         self.incarnation += 1;
         self.mono_offset = self.rng.below(1 << 50);
         // The dead process's descriptors no longer count, even before the caller drops them.
-        self.disk.collect();
+        self.disk.collect_garbage();
         self.trace.number(self.incarnation);
     }
 }
@@ -534,8 +569,11 @@ impl<M> World<M> {
 impl<M> Shard<M> {
     /// Returns when the shard can next run, or `None` if it is waiting for an event.
     fn wake_time(&self, deadline: Option<u64>) -> Option<u64> {
-        let reason = if self.ready.is_empty() { deadline } else { Some(0) };
-        reason.map(|at| at.max(self.busy_until))
+        if self.ready.is_empty() {
+            deadline.map(|deadline| deadline.max(self.busy_until))
+        } else {
+            Some(self.busy_until)
+        }
     }
 }
 
@@ -587,11 +625,13 @@ mod tests {
         for seed in 0..30 {
             let mut world = World::new(WorldConfig::new(seed));
             let file = open(&mut world, "f");
+
             let mut ops = vec![write(&file, 1, 0, b"abc"), write(&file, 2, 3, b"def")];
             let mut completions = Vec::new();
             while completions.len() < 2 {
                 world.turn(SHARD, &mut ops, None, &mut completions);
             }
+
             let order: Vec<_> = completions
                 .iter()
                 .map(|completion| {
@@ -603,6 +643,7 @@ mod tests {
                 })
                 .collect();
             orders.insert(order);
+
             let read = Op::Read { token: token(3), file, position: 1, length: 100 };
             match &run(&mut world, read)[..] {
                 [Completion::Read { result: Ok(bytes), .. }] => assert_eq!(&bytes[..], b"bcdef"),
@@ -613,13 +654,16 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_keeps_what_was_written_and_some_of_what_was_in_flight() {
-        let (mut none, mut part, mut all) = (0, 0, 0);
+    fn kill_keeps_completed_writes_and_part_of_those_in_flight() {
+        let mut none = 0;
+        let mut part = 0;
+        let mut all = 0;
         for seed in 0..200 {
             let mut world = World::new(WorldConfig::new(seed));
             let file = open(&mut world, "f");
             run(&mut world, write(&file, 1, 0, b"abc"));
             world.submit(SHARD, &mut vec![write(&file, 2, 3, b"defghi")]);
+
             world.kill();
             match world.disk().content("f").expect("a name in the cache survives") {
                 b"abc" => none += 1,
@@ -627,30 +671,34 @@ mod tests {
                 other if b"abcdefghi".starts_with(other) && other.len() > 3 => part += 1,
                 other => panic!("seed {seed}: {other:?}"),
             }
+
             let mut completions = Vec::new();
             world.turn(SHARD, &mut Vec::new(), None, &mut completions);
-            assert!(completions.is_empty(), "the dead are told nothing");
+            assert!(completions.is_empty(), "a killed process gets no completions");
         }
         assert!(none > 5 && part > 20 && all > 50, "{none} {part} {all}");
     }
 
     #[test]
-    fn what_is_to_break_breaks_once_and_only_there() {
+    fn injected_failure_occurs_once_and_only_in_its_directory() {
         let mut world = World::new(WorldConfig::new(1));
         run(&mut world, Op::MakeDir { token: token(0), path: "/d".into(), is_new: false });
-        let (inside, beside) = (open(&mut world, "/d/f"), open(&mut world, "/f"));
+        let inside = open(&mut world, "/d/f");
+        let outside = open(&mut world, "/f");
         let result = |world: &mut World<()>, op: Op<()>| match &run(world, op)[..] {
             [Completion::Wrote { result, .. } | Completion::Done { result, .. }] => *result,
             other => panic!("{other:?}"),
         };
+
         world.break_once(Broken::Write, "/d");
         world.break_once(Broken::Name, "/d");
-        assert_eq!(result(&mut world, write(&beside, 1, 0, b"abc")), Ok(()));
+        assert_eq!(result(&mut world, write(&outside, 1, 0, b"abc")), Ok(()));
         assert!(result(&mut world, write(&inside, 2, 0, b"abc")).is_err());
         assert_eq!(result(&mut world, write(&inside, 3, 0, b"abc")), Ok(()));
         let remove = Op::Remove { token: token(4), path: "/d/f".into() };
         assert!(result(&mut world, remove).is_err());
         assert!(world.disk().content("/d/f").is_some());
+
         let broken = world.take_broken();
         assert_eq!(broken, [(Broken::Write, "/d/f".into()), (Broken::Name, "/d/f".into())]);
     }
@@ -674,13 +722,16 @@ mod tests {
                     break file.clone();
                 }
             };
+
             for seq in 0..50 {
                 run(&mut world, write(&file, seq, u64::from(seq) * 3, b"abc"));
                 run(&mut world, Op::Sync { token: token(seq), file: file.clone() });
             }
+
             world.lose_power();
             (world.trace().hash(), world.disk().content("f").map(<[u8]>::to_vec))
         };
+
         assert_eq!(trace(5), trace(5));
         assert_ne!(trace(5).0, trace(6).0);
     }
@@ -696,7 +747,7 @@ mod tests {
     }
 
     #[test]
-    fn mail_between_two_shards_keeps_its_order() {
+    fn messages_between_two_shards_keep_their_order() {
         for seed in 0..50 {
             let config = WorldConfig { shards: 2, ..WorldConfig::new(seed) };
             let mut world: World<u32> = World::new(config);
@@ -704,11 +755,13 @@ mod tests {
                 .map(|message_batch| Op::MessageBatch { to: ShardId(1), message_batch })
                 .collect();
             world.submit(SHARD, &mut ops);
+
             let mut completions = Vec::new();
             while let Next::Shard(shard) = world.advance(&[None, None], u64::MAX) {
                 assert_eq!(shard, ShardId(1));
                 world.deliver(shard, &mut completions);
             }
+
             let batches: Vec<_> = completions
                 .iter()
                 .map(|completion| {

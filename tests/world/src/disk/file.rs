@@ -25,6 +25,21 @@ enum Change {
     Truncate { length: usize },
 }
 
+/// How much of the pending changes writeback had stored.
+#[derive(Clone, Copy)]
+enum Progress {
+    Nothing,
+    Everything,
+    /// The length and all pages are from one moment.
+    Prefix,
+    /// Each page is from a moment of its own.
+    Scattered,
+}
+
+impl Progress {
+    const ALL: [Self; 4] = [Self::Nothing, Self::Everything, Self::Prefix, Self::Scattered];
+}
+
 impl FileData {
     /// A file whose content is durable.
     pub(super) fn durable(content: Vec<u8>) -> Self {
@@ -80,7 +95,7 @@ impl FileData {
     /// A truncation is a journal entry rather than a page, so it stays pending until the next
     /// successful sync.
     pub(super) fn fail_sync(&mut self, rng: &mut Rng, torn_page: u32) {
-        self.settle(rng, torn_page);
+        self.write_back_partly(rng, torn_page);
         let length = self.cached.len();
         if rng.chance(500) {
             self.cached.clone_from(&self.durable);
@@ -100,7 +115,7 @@ impl FileData {
 
     /// Simulates a power loss by deciding which dirty pages had reached the disk.
     pub(super) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
-        self.settle(rng, torn_page);
+        self.write_back_partly(rng, torn_page);
         self.cached.clone_from(&self.durable);
         self.allocated = self.cached.len() as u64;
     }
@@ -112,43 +127,46 @@ impl FileData {
     /// prefixes before and after a sector boundary. The length is journaled, so it is also from
     /// some moment, and a journaled truncation applies to all pages. Pages that never reached the
     /// disk read as zeros, because ordered mode never exposes stale blocks.
-    fn settle(&mut self, rng: &mut Rng, torn_page: u32) {
+    fn write_back_partly(&mut self, rng: &mut Rng, torn_page: u32) {
         let pending = std::mem::take(&mut self.pending);
         if pending.is_empty() {
             return;
         }
+
         let count = pending.len();
-        let style = rng.below(4);
-        let length_moment = match style {
-            0 => 0,
-            1 => count,
-            _ => rng.index(count + 1),
+        let progress = Progress::ALL[rng.index(Progress::ALL.len())];
+        // Moment `n` is the time after the first `n` pending changes.
+        let length_moment = match progress {
+            Progress::Nothing => 0,
+            Progress::Everything => count,
+            Progress::Prefix | Progress::Scattered => rng.index(count + 1),
         };
         // Pages may be newer than the length, up to the next truncation that is not journaled.
         let horizon = (length_moment..count)
-            .find(|&at| matches!(pending[at], Change::Truncate { .. }))
+            .find(|&moment| matches!(pending[moment], Change::Truncate { .. }))
             .unwrap_or(count);
         let salt = rng.word();
-        let moment_of = |sector: usize| match style {
-            0 => 0,
-            1 => horizon,
-            2 => length_moment.min(horizon),
-            _ => page_moment(salt, sector, horizon, torn_page),
+        let moment_of = |sector: usize| match progress {
+            Progress::Nothing => 0,
+            Progress::Everything => horizon,
+            Progress::Prefix => length_moment.min(horizon),
+            Progress::Scattered => page_moment(salt, sector, horizon, torn_page),
         };
+
         let mut length = self.durable.len();
-        for (at, change) in pending.iter().enumerate().take(horizon) {
+        for (moment, change) in pending.iter().enumerate().take(horizon) {
             match change {
                 Change::Write { position, data } => {
                     write_sectors(&mut self.durable, *position, data, |sector| {
-                        at < moment_of(sector)
+                        moment < moment_of(sector)
                     });
-                    if at < length_moment {
+                    if moment < length_moment {
                         length = length.max(position + data.len());
                     }
                 }
-                Change::Truncate { length: cut } => {
-                    self.durable.resize(*cut, 0);
-                    length = *cut;
+                Change::Truncate { length: new_length } => {
+                    self.durable.resize(*new_length, 0);
+                    length = *new_length;
                 }
             }
         }
@@ -166,10 +184,12 @@ fn page_moment(salt: u64, sector: usize, horizon: usize, torn_page: u32) -> usiz
         1 => horizon,
         _ => rng.index(horizon + 1),
     };
-    let (low, high) = (moment(), moment());
-    let torn = rng.chance(torn_page);
+    let before_tear = moment();
+    let after_tear = moment();
+
+    let is_torn = rng.chance(torn_page);
     let tear = rng.index(PAGE_BYTES / SECTOR_BYTES);
-    if torn && sector % (PAGE_BYTES / SECTOR_BYTES) >= tear { high } else { low }
+    if is_torn && sector % (PAGE_BYTES / SECTOR_BYTES) >= tear { after_tear } else { before_tear }
 }
 
 /// Writes the sectors of `data` that `keep` selects.
@@ -181,11 +201,11 @@ fn write_sectors(
 ) {
     let mut done = 0;
     while done < data.len() {
-        let at = position + done;
-        let sector = at / SECTOR_BYTES;
+        let start = position + done;
+        let sector = start / SECTOR_BYTES;
         let end = ((sector + 1) * SECTOR_BYTES - position).min(data.len());
         if keep(sector) {
-            overwrite(content, at, &data[done..end]);
+            overwrite(content, start, &data[done..end]);
         }
         done = end;
     }
@@ -203,8 +223,8 @@ fn overwrite(content: &mut Vec<u8>, position: usize, data: &[u8]) {
 mod tests {
     use super::*;
 
-    fn count(content: &[u8], wanted: u8) -> usize {
-        content.iter().map(|&byte| usize::from(byte == wanted)).sum()
+    fn count(content: &[u8], value: u8) -> usize {
+        content.iter().map(|&byte| usize::from(byte == value)).sum()
     }
 
     #[test]
@@ -214,6 +234,7 @@ mod tests {
             file.write(0, &[1; 10_000]);
             file.sync();
             file.write(10_000, &[2; 10_000]);
+
             file.lose_power(&mut Rng::new(seed), 500);
             assert!(file.content().len() >= 10_000, "seed {seed}");
             assert!(file.content()[..10_000].iter().all(|&byte| byte == 1));
@@ -226,11 +247,15 @@ mod tests {
 
     #[test]
     fn a_power_loss_keeps_loses_and_tears_in_different_seeds() {
-        let (mut kept, mut lost, mut holes, mut torn) = (0, 0, 0, 0);
+        let mut kept = 0;
+        let mut lost = 0;
+        let mut holes = 0;
+        let mut torn = 0;
         for seed in 0..400 {
             let mut file = FileData::default();
             file.write(0, &[7; 3 * PAGE_BYTES]);
             file.lose_power(&mut Rng::new(seed), 500);
+
             let content = file.content();
             let written = count(content, 7);
             kept += u32::from(written == 3 * PAGE_BYTES);
@@ -244,7 +269,8 @@ mod tests {
 
     #[test]
     fn an_overwritten_page_is_the_old_or_the_new_one() {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for seed in 0..100 {
             let mut file = FileData::durable(vec![1; PAGE_BYTES]);
             file.write(0, &[2; PAGE_BYTES]);
@@ -259,12 +285,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_cut_off_durably_never_come_back() {
+    fn durably_truncated_bytes_never_return() {
         for seed in 0..200 {
             let mut file = FileData::durable(vec![1; 2 * PAGE_BYTES]);
             file.truncate(100);
             file.write(100, &[2; PAGE_BYTES]);
             file.lose_power(&mut Rng::new(seed), 300);
+
             let content = file.content();
             let old = count(content, 1);
             let new = count(content, 2);
@@ -287,14 +314,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_not_lost_by_a_failed_sync() {
+    fn truncation_survives_a_failed_sync() {
         let mut pending = 0;
         for seed in 0..100 {
             let mut file = FileData::durable(vec![1; PAGE_BYTES]);
             file.truncate(100);
             file.fail_sync(&mut Rng::new(seed), 0);
-            assert_eq!(file.content().len(), 100, "seed {seed}: readers see the cut");
+            assert_eq!(file.content().len(), 100, "seed {seed}: readers see the truncation");
             pending += u32::from(file.durable_content().len() > 100);
+
             file.sync();
             file.lose_power(&mut Rng::new(seed), 0);
             assert_eq!(file.content().len(), 100, "seed {seed}");

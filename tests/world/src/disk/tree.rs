@@ -102,24 +102,16 @@ impl Tree {
 
     /// The path of an inode below the root, if it has one.
     pub(super) fn path_of(&self, ino: Ino) -> Option<PathBuf> {
-        let mut path = PathBuf::new();
-        let mut at = ino;
-        while at != ROOT {
-            let named = |node: &Node| match node {
-                Node::Dir(dir) => dir
-                    .cached
-                    .iter()
-                    .find(|(_, target)| **target == at)
-                    .map(|(name, _)| name.clone()),
-                Node::File(_) => None,
-            };
-            let parent = self.inodes.iter().find_map(|(&dir, it)| Some((dir, named(&it.node)?)));
-            let (dir, name) = parent?;
-            path =
-                if path.as_os_str().is_empty() { name.into() } else { Path::new(&name).join(path) };
-            at = dir;
+        if ino == ROOT {
+            return Some("/".into());
         }
-        Some(Path::new("/").join(path))
+
+        let (parent, name) = self.inodes.iter().find_map(|(&parent, inode)| {
+            let Node::Dir(dir) = &inode.node else { return None };
+            let (name, _) = dir.cached.iter().find(|(_, target)| **target == ino)?;
+            Some((parent, name))
+        })?;
+        Some(self.path_of(parent)?.join(name))
     }
 
     pub(super) fn file(&self, ino: Ino) -> Option<&FileData> {
@@ -173,33 +165,39 @@ impl Tree {
     pub(super) fn parent_of(&self, path: &Path) -> Result<Ino, IoError> {
         let parent = path.parent().unwrap_or(Path::new(""));
         let ino = self.resolve(parent).ok_or(NOT_FOUND)?;
-        self.dir(ino).map(|_| ino).ok_or(NOT_DIR)
+        if self.dir(ino).is_some() { Ok(ino) } else { Err(NOT_DIR) }
     }
 
+    /// Creates a directory and its missing ancestors.
     pub(super) fn make_dir(&mut self, path: &Path, now: WallMs) -> Result<(), IoError> {
         let mut dir = ROOT;
         for name in names(path) {
-            let there = self.dir(dir).ok_or(NOT_DIR)?.cached.get(name).copied();
-            dir = if let Some(ino) = there {
-                ino
-            } else {
-                let ino = self.add(Node::Dir(Dir::default()), now);
-                let own = (dir == ROOT && name.starts_with("disk")).then_some(ino);
-                let mount = own.or_else(|| self.mounts.get(&dir).copied());
-                self.mounts.extend(mount.map(|mount| (ino, mount)));
-                let name = name.to_owned();
-                self.change(vec![EntryChange { dir, name, target: Some(ino) }]);
-                ino
-            };
+            let existing = self.dir(dir).ok_or(NOT_DIR)?.cached.get(name).copied();
+            dir = existing.unwrap_or_else(|| self.add_dir(dir, name, now));
         }
-        self.dir(dir).map(|_| ()).ok_or(EXISTS)
+        if self.dir(dir).is_some() { Ok(()) } else { Err(EXISTS) }
+    }
+
+    /// Adds an empty directory. `/disk*` is a mount point, and any other is on its parent's disk.
+    fn add_dir(&mut self, parent: Ino, name: &str, now: WallMs) -> Ino {
+        let ino = self.add(Node::Dir(Dir::default()), now);
+        if parent == ROOT && name.starts_with("disk") {
+            self.mounts.insert(ino, ino);
+        } else if let Some(&mount) = self.mounts.get(&parent) {
+            self.mounts.insert(ino, mount);
+        }
+
+        self.change(vec![EntryChange { dir: parent, name: name.to_owned(), target: Some(ino) }]);
+        ino
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> Result<(), IoError> {
         let ino = self.resolve(from).ok_or(NOT_FOUND)?;
-        let (from_dir, to_dir) = (self.parent_of(from)?, self.parent_of(to)?);
+        let from_dir = self.parent_of(from)?;
+        let to_dir = self.parent_of(to)?;
         let from_name = names(from).last().ok_or(EXISTS)?.to_owned();
         let to_name = names(to).last().ok_or(EXISTS)?.to_owned();
+
         if let Some(target) = self.resolve(to) {
             if target == ino {
                 return Ok(());
@@ -211,6 +209,7 @@ impl Tree {
                 (Some(_), Some(_)) | (None, None) => {}
             }
         }
+
         self.change(vec![
             EntryChange { dir: from_dir, name: from_name, target: None },
             EntryChange { dir: to_dir, name: to_name, target: Some(ino) },
@@ -224,6 +223,7 @@ impl Tree {
         };
         let dir = self.parent_of(path)?;
         let name = names(path).last().ok_or(IS_DIR)?.to_owned();
+
         let mut entries = Vec::new();
         self.collect_entries(ino, &mut entries);
         entries.push((dir, name));
@@ -265,7 +265,7 @@ impl Tree {
     /// Makes durable every change on its filesystem up to the last one in `dir`.
     pub(super) fn commit_dir(&mut self, dir: Ino) {
         let touches = |transaction: &Transaction| transaction.iter().any(|entry| entry.dir == dir);
-        let count = self.journal.iter().rposition(touches).map_or(0, |at| at + 1);
+        let count = self.journal.iter().rposition(touches).map_or(0, |last| last + 1);
         self.commit(self.mounts.get(&dir).copied(), count);
     }
 
@@ -275,6 +275,7 @@ impl Tree {
         }
     }
 
+    /// Returns the mount point of each filesystem, which is `None` for the root's.
     fn filesystems(&self) -> BTreeSet<Option<Ino>> {
         self.mounts.values().copied().map(Some).chain([None]).collect()
     }
@@ -288,6 +289,7 @@ impl Tree {
             };
             self.commit(mount, count);
         }
+
         self.journal.clear();
         for inode in self.inodes.values_mut() {
             inode.handles.clear();
@@ -300,28 +302,34 @@ impl Tree {
 
     /// Drops inodes that no name, journal entry or descriptor reaches. Returns the disk bytes of
     /// those with a cached name or a descriptor.
-    pub(super) fn collect(&mut self) -> u64 {
-        let at = |ino: Ino| usize::try_from(ino).expect("inodes are few");
-        let mut cached = vec![false; at(self.next_ino)];
-        let mut kept = cached.clone();
-        cached[at(ROOT)] = true;
+    pub(super) fn collect_garbage(&mut self) -> u64 {
+        let index = |ino: Ino| usize::try_from(ino).expect("inodes are few");
+        // An inode is live with a cached name or a descriptor, and recoverable if a power loss could
+        // bring it back.
+        let mut live = vec![false; index(self.next_ino)];
+        let mut recoverable = live.clone();
+        live[index(ROOT)] = true;
+
         for (&ino, inode) in &self.inodes {
-            cached[at(ino)] |= inode.handles.iter().any(|handle| handle.strong_count() > 0);
+            live[index(ino)] |= inode.handles.iter().any(|handle| handle.strong_count() > 0);
             if let Node::Dir(dir) = &inode.node {
-                dir.cached.values().for_each(|ino| cached[at(*ino)] = true);
-                dir.durable.values().for_each(|ino| kept[at(*ino)] = true);
+                dir.cached.values().for_each(|ino| live[index(*ino)] = true);
+                dir.durable.values().for_each(|ino| recoverable[index(*ino)] = true);
             }
         }
         for ino in self.journal.iter().flatten().filter_map(|entry| entry.target) {
-            kept[at(ino)] = true;
+            recoverable[index(ino)] = true;
         }
+
         let mut bytes = 0;
         // A removed directory still references its files here, so the next collection frees them.
         self.inodes.retain(|ino, inode| {
-            if let (Node::File(file), true) = (&inode.node, cached[at(*ino)]) {
+            if let Node::File(file) = &inode.node
+                && live[index(*ino)]
+            {
                 bytes += file.disk_bytes();
             }
-            cached[at(*ino)] || kept[at(*ino)]
+            live[index(*ino)] || recoverable[index(*ino)]
         });
         bytes
     }
@@ -334,7 +342,7 @@ impl Tree {
         ino
     }
 
-    /// Changes names in the cache and notes it in the journal.
+    /// Changes names in the cache and records that in the journal.
     fn change(&mut self, transaction: Transaction) {
         for EntryChange { dir, name, target } in &transaction {
             let entries = &mut self.dir_mut(*dir).cached;
@@ -348,8 +356,9 @@ impl Tree {
 
     /// Makes a filesystem's transactions among the first `count` durable.
     fn commit(&mut self, mount: Option<Ino>, count: usize) {
-        let is_there = |it: &mut Transaction| self.mounts.get(&it[0].dir).copied() == mount;
-        let transactions: Vec<_> = self.journal.extract_if(..count, is_there).collect();
+        let is_on_mount =
+            |transaction: &mut Transaction| self.mounts.get(&transaction[0].dir).copied() == mount;
+        let transactions: Vec<_> = self.journal.extract_if(..count, is_on_mount).collect();
         for EntryChange { dir, name, target } in transactions.into_iter().flatten() {
             // The directory may have been removed and collected in the meantime.
             let Some(Node::Dir(dir)) = self.inodes.get_mut(&dir).map(|inode| &mut inode.node)
@@ -373,7 +382,7 @@ impl Tree {
     fn dir_mut(&mut self, ino: Ino) -> &mut Dir {
         match self.inodes.get_mut(&ino).map(|inode| &mut inode.node) {
             Some(Node::Dir(dir)) => dir,
-            Some(Node::File(_)) | None => panic!("inode {ino} is not a folder"),
+            Some(Node::File(_)) | None => panic!("inode {ino} is not a directory"),
         }
     }
 

@@ -12,6 +12,7 @@ impl<M> World<M> {
     pub fn connect(&mut self, listener: ListenerId) -> ClientId {
         let window_bytes = 1 << self.rng.between(12, 18);
         let client = self.net.connect(listener, window_bytes);
+
         let picked = self.rng.below(self.listening.into());
         let shard = ShardId(u16::try_from(picked).expect("below a u16"));
         let at = self.time + self.net_delay();
@@ -46,6 +47,7 @@ impl<M> World<M> {
         }
         let time = self.time;
         self.trace.line(format_args!("{time} client {} sends {}", client.0, bytes.len()));
+
         let Some(link) = self.net.links.get_mut(&client) else { return };
         if link.client_end.is_some() || link.to_server.fin != Fin::None {
             return;
@@ -68,14 +70,14 @@ impl<M> World<M> {
     /// How the connection ended, once it has and everything that arrived before was taken.
     pub fn client_end(&self, client: ClientId) -> Option<CloseReason> {
         let Some(link) = self.net.links.get(&client) else { return Some(CloseReason::Eof) };
-        link.client_end.filter(|_| link.to_client.arrived.is_empty())
+        if link.to_client.arrived.is_empty() { link.client_end } else { None }
     }
 
     /// The client sends no more but still reads (shutdown of the sending side).
     pub fn client_finish(&mut self, client: ClientId) {
         let Some(link) = self.net.links.get_mut(&client) else { return };
         if link.to_server.fin == Fin::None && link.client_end.is_none() {
-            link.to_server.fin = Fin::Wanted;
+            link.to_server.fin = Fin::Queued;
             self.pump_to_server(client);
         }
     }
@@ -88,9 +90,10 @@ impl<M> World<M> {
             link.client_reads = false;
             link.to_client.arrived.clear();
         }
+
         let at = self.time + self.net_delay();
         self.schedule(at, Event::Net(NetEvent::Pump(client)));
-        self.leave(client);
+        self.stop_reporting(client);
     }
 
     /// The client breaks the connection.
@@ -101,7 +104,7 @@ impl<M> World<M> {
             link.client_reads = false;
             link.client_end.get_or_insert(CloseReason::Eof);
         }
-        self.leave(client);
+        self.stop_reporting(client);
     }
 
     /// The network breaks the connection; both ends will see it.
@@ -111,8 +114,8 @@ impl<M> World<M> {
     }
 
     /// Stops reporting events for a client that has closed.
-    fn leave(&mut self, client: ClientId) {
-        self.net.news.retain(|&other| other != client);
-        self.net.forget_if_over(client);
+    fn stop_reporting(&mut self, client: ClientId) {
+        self.net.ready_clients.retain(|&other| other != client);
+        self.net.remove_if_closed(client);
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use millrace_io::{Completion, Details, DirEntry, FileRef, IoError, Op, OpenMode, ShardId};
+use millrace_io::{Completion, Details, DirEntry, FileRef, IoError, Op, OpenMode, ShardId, Token};
 
 use super::{Event, World};
 use crate::Broken;
@@ -13,18 +13,19 @@ use crate::disk::{EIO, Handle, NOT_FOUND, TOO_MANY_OPEN};
 const SECTOR_BYTES: u64 = 512;
 
 impl<M> World<M> {
-    /// Applies an operation and schedules its completion. `done` is the number of bytes already
+    /// Applies an operation and schedules its completion. `written` is the number of bytes already
     /// written.
-    pub(super) fn apply(&mut self, shard: ShardId, op: Op<M>, done: usize) {
+    pub(super) fn apply(&mut self, shard: ShardId, op: Op<M>, written: usize) {
         let wall = self.wall();
         self.disk.set_wall(wall);
         let latency = self.store_latency(&op);
-        if done == 0
+
+        if written == 0
             && let Some(part) = self.apply_first_part(&op)
         {
             let at = self.time + self.delay();
             self.schedule(at, Event::Apply(shard, op, part));
-        } else if let Some(completion) = self.apply_to_file(op, done) {
+        } else if let Some(completion) = self.apply_to_file(op, written) {
             let at = self.time + latency + self.rng.between(100, 20_000);
             self.schedule(at, Event::Deliver(shard, completion));
         }
@@ -36,9 +37,9 @@ impl<M> World<M> {
     pub fn submit_lying(&mut self, shard: ShardId, op: Op<M>) {
         let at = self.time + self.rng.between(100, 20_000);
         let late = self.time + self.rng.between(1, 500) * 1_000_000;
+
         if let Op::Write { token, file, position, chunks } = op {
-            let given = chunks.clone();
-            let wrote = Completion::Wrote { token, chunks: given, result: Ok(()) };
+            let wrote = Completion::Wrote { token, chunks: chunks.clone(), result: Ok(()) };
             self.schedule(at, Event::Deliver(shard, wrote));
             let op = Op::Write { token, file, position, chunks };
             self.schedule(late, Event::ApplyLate(op));
@@ -62,17 +63,19 @@ impl<M> World<M> {
         if !self.rng.chance(self.faults.write_split) {
             return None;
         }
+
         let data = chunks.concat();
         let part = self.rng.index(data.len().max(1));
         // The kernel fills page by page, and nothing of a page goes to the disk meanwhile.
-        let over = (position + part as u64) % SECTOR_BYTES;
-        let part = part.saturating_sub(usize::try_from(over).unwrap_or(0));
+        let into_sector = (position + part as u64) % SECTOR_BYTES;
+        let part = part.saturating_sub(usize::try_from(into_sector).expect("a sector is small"));
         self.disk.write(handle(file, self.incarnation), *position, &data[..part]).ok()?;
-        (part > 0).then_some(part)
+        if part > 0 { Some(part) } else { None }
     }
 
-    /// Operations on open files; the others are passed on.
-    fn apply_to_file(&mut self, op: Op<M>, done: usize) -> Option<Completion<M>> {
+    /// Applies an operation, and returns its completion if it has one. Operations on paths are
+    /// forwarded to `apply_to_name`.
+    fn apply_to_file(&mut self, op: Op<M>, written: usize) -> Option<Completion<M>> {
         let incarnation = self.incarnation;
         Some(match op {
             Op::Read { token, file, position, length } => {
@@ -80,7 +83,7 @@ impl<M> World<M> {
                 Completion::Read { token, result }
             }
             Op::Write { token, file, position, chunks } => {
-                let result = self.write(&file, position, &chunks, done);
+                let result = self.write(&file, position, &chunks, written);
                 Completion::Wrote { token, chunks, result }
             }
             Op::Sync { token, file } => Completion::Done { token, result: self.sync(&file) },
@@ -140,23 +143,25 @@ impl<M> World<M> {
     }
 
     /// Returns whether an operation on `path` must fail once, and records the failure if so.
-    pub(super) fn breaks(&mut self, what: Broken, path: &Path) -> bool {
-        let is_it = |(kind, directory): &(Broken, PathBuf)| {
-            *kind == what && path.parent().is_some_and(|parent| parent == directory)
+    pub(super) fn breaks(&mut self, kind: Broken, path: &Path) -> bool {
+        let is_match = |(pending, directory): &(Broken, PathBuf)| {
+            *pending == kind && path.parent().is_some_and(|parent| parent == directory)
         };
-        let Some(at) = self.breaks.iter().position(is_it) else { return false };
-        self.breaks.swap_remove(at);
-        self.trace.line(format_args!("{} {what:?} of {} breaks", self.time, path.display()));
-        self.broken.push((what, path.to_owned()));
+        let Some(index) = self.breaks.iter().position(is_match) else { return false };
+
+        self.breaks.swap_remove(index);
+        self.trace.line(format_args!("{} {kind:?} of {} breaks", self.time, path.display()));
+
+        self.broken.push((kind, path.to_owned()));
         true
     }
 
     /// Like `breaks`, for an open file.
-    pub(super) fn breaks_file(&mut self, what: Broken, file: &FileRef) -> bool {
+    pub(super) fn breaks_file(&mut self, kind: Broken, file: &FileRef) -> bool {
         if self.breaks.is_empty() {
             return false;
         }
-        self.path_of(file).is_some_and(|path| self.breaks(what, &path))
+        self.path_of(file).is_some_and(|path| self.breaks(kind, &path))
     }
 
     /// The name that an open file has now, if it has one.
@@ -169,28 +174,24 @@ impl<M> World<M> {
         if self.breaks.is_empty() {
             return None;
         }
-        match op {
-            Op::Open { token, path, .. } => self
-                .breaks(Broken::Open, path)
-                .then(|| Completion::Opened { token: *token, result: Err(EIO) }),
-            Op::Touch { token, path } => self
-                .breaks(Broken::Open, path)
-                .then(|| Completion::Done { token: *token, result: Err(EIO) }),
-            Op::ReadWhole { token, path, .. } => self
-                .breaks(Broken::Read, path)
-                .then(|| Completion::Read { token: *token, result: Err(EIO) }),
-            Op::List { token, path, .. } => self
-                .breaks(Broken::Read, path)
-                .then(|| Completion::Listed { token: *token, result: Err(EIO) }),
-            Op::WriteWhole { token, path, .. } => self
-                .breaks(Broken::Write, path)
-                .then(|| Completion::Done { token: *token, result: Err(EIO) }),
+
+        let failed = |token: &Token| Completion::Done { token: *token, result: Err(EIO) };
+        let (kind, path, failure) = match op {
+            Op::Open { token, path, .. } => {
+                (Broken::Open, path, Completion::Opened { token: *token, result: Err(EIO) })
+            }
+            Op::Touch { token, path } => (Broken::Open, path, failed(token)),
+            Op::ReadWhole { token, path, .. } => {
+                (Broken::Read, path, Completion::Read { token: *token, result: Err(EIO) })
+            }
+            Op::List { token, path, .. } => {
+                (Broken::Read, path, Completion::Listed { token: *token, result: Err(EIO) })
+            }
+            Op::WriteWhole { token, path, .. } => (Broken::Write, path, failed(token)),
             Op::Rename { token, from: path, .. }
             | Op::Remove { token, path }
             | Op::MakeDir { token, path, .. }
-            | Op::SyncDir { token, path } => self
-                .breaks(Broken::Name, path)
-                .then(|| Completion::Done { token: *token, result: Err(EIO) }),
+            | Op::SyncDir { token, path } => (Broken::Name, path, failed(token)),
             Op::Read { .. }
             | Op::Write { .. }
             | Op::ReadBehind { .. }
@@ -215,15 +216,18 @@ impl<M> World<M> {
             | Op::HandOver { .. }
             | Op::LimitSocket { .. }
             | Op::Connect { .. }
-            | Op::MessageBatch { .. } => None,
-        }
+            | Op::MessageBatch { .. } => return None,
+        };
+
+        if self.breaks(kind, path) { Some(failure) } else { None }
     }
 
-    /// Operations on names.
+    /// Applies an operation on a path, and returns its completion.
     fn apply_to_name(&mut self, op: Op<M>) -> Completion<M> {
         if let Some(failed) = self.break_name(&op) {
             return failed;
         }
+
         let (token, result) = match op {
             Op::Open { token, path, mode } => {
                 let result = if self.rng.chance(self.faults.open_exhausted) {
@@ -247,7 +251,10 @@ impl<M> World<M> {
                 let result = if self.rng.chance(self.faults.open_exhausted) {
                     Err(TOO_MANY_OPEN)
                 } else {
-                    self.disk.list(&path).ok_or(NOT_FOUND).map(|entries| reported(entries, details))
+                    self.disk
+                        .list(&path)
+                        .ok_or(NOT_FOUND)
+                        .map(|entries| with_details(entries, details))
                 };
                 return Completion::Listed { token, result };
             }
@@ -300,30 +307,31 @@ impl<M> World<M> {
 
     /// Applies an operation that was in flight during a kill: fully, partly or not at all, and
     /// without a completion.
-    pub(super) fn apply_partly(&mut self, op: Op<M>, done: usize) {
+    pub(super) fn apply_partly(&mut self, op: Op<M>, written: usize) {
         let incarnation = self.incarnation;
-        let wholly = self.rng.chance(500);
+        let completes = self.rng.chance(500);
+
         if let Op::Write { file, position, chunks, .. } = op {
             let data = chunks.concat();
-            let rest = data.len() - done;
-            let end = done + if wholly { rest } else { self.rng.index(rest + 1) };
+            let rest = data.len() - written;
+            let end = written + if completes { rest } else { self.rng.index(rest + 1) };
             // A full disk is ignored, because no completion is delivered.
-            let at = position + done as u64;
-            let _ = self.disk.write(handle(&file, incarnation), at, &data[done..end]);
+            let at = position + written as u64;
+            let _ = self.disk.write(handle(&file, incarnation), at, &data[written..end]);
         } else if let Op::Remove { path, .. } = op {
             let count = self.disk.entry_count(&path);
-            let count = if wholly { count } else { self.rng.index(count + 1) };
+            let count = if completes { count } else { self.rng.index(count + 1) };
             let _ = self.disk.remove(&path, count);
-        } else if let (Op::Sync { file, .. }, true) = (&op, wholly) {
+        } else if completes && let Op::Sync { file, .. } = &op {
             // The sync succeeds. A device failure at the moment of the kill is not simulated here.
             self.disk.sync(handle(file, incarnation));
-        } else if wholly {
+        } else if completes {
             self.apply_to_file(op, 0);
         } else if let Op::WriteWhole { path, content, .. } = op {
             // The old file remains, next to a partly written temporary file.
-            let aside = path.with_added_extension("tmp");
+            let temporary = path.with_added_extension("tmp");
             let end = self.rng.index(content.len() + 1);
-            if let Ok((file, _)) = self.disk.open(&aside, OpenMode::Create, incarnation) {
+            if let Ok((file, _)) = self.disk.open(&temporary, OpenMode::Create, incarnation) {
                 let _ = self.disk.write(handle(&file, incarnation), 0, &content[..end]);
             }
         }
@@ -342,19 +350,21 @@ impl<M> World<M> {
         file: &FileRef,
         position: u64,
         chunks: &[Bytes],
-        done: usize,
+        written: usize,
     ) -> Result<(), IoError> {
-        let fail =
+        let fails =
             self.breaks_file(Broken::Write, file) || self.rng.chance(self.faults.write_error);
+
         let data = match chunks {
             [one] => one.clone(),
             many => many.concat().into(),
         };
-        let rest = &data[done..];
-        let length = if fail { self.rng.index(rest.len() + 1) } else { rest.len() };
-        let at = position + done as u64;
+        let rest = &data[written..];
+        let length = if fails { self.rng.index(rest.len() + 1) } else { rest.len() };
+
+        let at = position + written as u64;
         self.disk.write(handle(file, self.incarnation), at, &rest[..length])?;
-        if fail { Err(EIO) } else { Ok(()) }
+        if fails { Err(EIO) } else { Ok(()) }
     }
 
     fn sync(&mut self, file: &FileRef) -> Result<(), IoError> {
@@ -379,9 +389,10 @@ pub(crate) fn handle(file: &FileRef, incarnation: u64) -> &Handle {
 }
 
 /// Clears the length and time of the entries that `details` does not select.
-fn reported(mut entries: Vec<DirEntry>, details: Details) -> Vec<DirEntry> {
+fn with_details(mut entries: Vec<DirEntry>, details: Details) -> Vec<DirEntry> {
     for entry in entries.iter_mut().filter(|entry| !details.cover(&entry.name)) {
-        (entry.length, entry.modified_ms) = (0, 0);
+        entry.length = 0;
+        entry.modified_ms = 0;
     }
     entries
 }

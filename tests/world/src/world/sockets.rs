@@ -1,4 +1,7 @@
 //! Simulates the server's end of connections, as a driver would handle its sockets.
+//!
+//! Events outlive their connections, and a shard may use a socket that it has closed. A function
+//! therefore returns early if its connection or socket is gone.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,9 +14,9 @@ use millrace_io::{
 
 use super::file_ops::handle;
 use super::{Event, World, index};
-use crate::Broken;
 use crate::disk::EIO;
 use crate::net::{ClientId, Fin, Mode, Server, Socket};
+use crate::{Broken, Rng};
 
 const RESET: CloseReason =
     CloseReason::Error(IoError { kind: IoErrorKind::Disconnected, errno: 104 });
@@ -45,7 +48,7 @@ pub(super) enum NetEvent {
 }
 
 impl<M> World<M> {
-    /// Runs an operation on a socket, or gives it back if it is none.
+    /// Runs a socket operation. Any other operation is returned as the error.
     pub(super) fn socket_op(&mut self, shard: ShardId, op: Op<M>) -> Result<(), Op<M>> {
         match op {
             Op::Receive { socket } => self.set_mode(shard, socket, Mode::Receiving),
@@ -57,7 +60,8 @@ impl<M> World<M> {
                 );
                 let room = capacity_left(&mut buffer);
                 assert!(room >= bytes_max, "room for {room} of {bytes_max} bytes");
-                self.untake(shard, socket);
+
+                self.recall_received(shard, socket);
                 self.set_mode(shard, socket, Mode::Into { buffer, bytes_min, bytes_max });
             }
             Op::Send { socket, chunks } => self.send(shard, socket, chunks),
@@ -111,8 +115,9 @@ impl<M> World<M> {
                     self.end_client(client, RESET);
                     return;
                 }
+
                 link.to_server.arrived.extend_from_slice(&bytes);
-                self.feed(client);
+                self.deliver_to_shard(client);
             }
             NetEvent::ToClient(client, bytes) => {
                 let Some(link) = self.net.links.get_mut(&client) else { return };
@@ -122,7 +127,7 @@ impl<M> World<M> {
                 }
                 if link.client_reads {
                     link.to_client.arrived.extend_from_slice(&bytes);
-                    self.net.add_news(client);
+                    self.net.mark_ready(client);
                 } else {
                     self.break_server(client, RESET);
                 }
@@ -130,7 +135,7 @@ impl<M> World<M> {
             NetEvent::FinToServer(client) => {
                 let Some(link) = self.net.links.get_mut(&client) else { return };
                 link.to_server.fin = Fin::Arrived;
-                self.feed(client);
+                self.deliver_to_shard(client);
             }
             NetEvent::FinToClient(client) => self.end_client(client, CloseReason::Eof),
             NetEvent::Reset(client) => {
@@ -143,53 +148,53 @@ impl<M> World<M> {
     }
 
     /// Delivers the data, filled buffer or close event that is ready for the shard.
-    pub(super) fn feed(&mut self, client: ClientId) {
+    pub(super) fn deliver_to_shard(&mut self, client: ClientId) {
         let Some(link) = self.net.links.get_mut(&client) else { return };
         let arrived = &mut link.to_server.arrived;
         let Server::Open(socket) = &mut link.server else { return };
         if socket.reported_closed {
             return;
         }
+
         let ready = &mut self.shards[index(socket.shard)].ready;
         let id = socket.id;
         match std::mem::replace(&mut socket.mode, Mode::Stopped) {
             Mode::Stopped => return,
             Mode::Receiving => {
-                // One delivery a turn: the shard may answer it with `ReceiveInto`.
-                if !arrived.is_empty() && socket.taken_bytes == 0 {
+                // There is one delivery per turn, because the shard may react with `ReceiveInto`.
+                if !arrived.is_empty() && socket.undelivered_bytes == 0 {
                     let bytes_max =
                         if self.rng.chance(self.faults.trickle) { 8 } else { 16 * 1024 };
-                    let there = arrived.len().min(bytes_max);
-                    let length = if self.rng.chance(self.unsplit) {
-                        there
-                    } else {
-                        1 + self.rng.index(there)
-                    };
+                    let length =
+                        piece_length(&mut self.rng, self.unsplit, arrived.len().min(bytes_max));
                     let data = arrived.split_to(length).freeze();
-                    socket.taken_bytes += length;
+                    socket.undelivered_bytes += length;
                     ready.push_back(Completion::Received { socket: id, data });
                 }
                 socket.mode = Mode::Receiving;
             }
             Mode::Into { mut buffer, bytes_min, bytes_max } => {
-                let there = arrived.len().min(bytes_max);
-                let length = if there < bytes_min {
-                    there
+                let available = arrived.len().min(bytes_max);
+                let length = if available < bytes_min {
+                    available
                 } else {
-                    usize::try_from(self.rng.between(bytes_min as u64, there as u64))
-                        .expect("at most what is there")
+                    usize::try_from(self.rng.between(bytes_min as u64, available as u64))
+                        .expect("it is at most `available`")
                 };
                 buffer.as_mut_vec().extend_from_slice(&arrived[..length]);
                 arrived.advance(length);
+
                 if length >= bytes_min {
                     ready.push_back(Completion::Filled { socket: id, buffer });
                 } else {
-                    let (bytes_min, bytes_max) = (bytes_min - length, bytes_max - length);
+                    let bytes_min = bytes_min - length;
+                    let bytes_max = bytes_max - length;
                     socket.mode = Mode::Into { buffer, bytes_min, bytes_max };
                 }
             }
         }
-        let wants_more = !matches!(socket.mode, Mode::Stopped) && socket.taken_bytes == 0;
+
+        let wants_more = !matches!(socket.mode, Mode::Stopped) && socket.undelivered_bytes == 0;
         if wants_more && arrived.is_empty() && link.to_server.fin == Fin::Arrived {
             socket.reported_closed = true;
             socket.mode = Mode::Stopped;
@@ -206,26 +211,25 @@ impl<M> World<M> {
         if pipe.room_bytes() < pipe.window_bytes / 2 {
             return;
         }
+
         let mut events = Vec::new();
         while !pipe.unsent.is_empty() && pipe.room_bytes() > 0 {
             let bytes_max = if self.rng.chance(self.faults.trickle) { 16 } else { 64 * 1024 };
-            let there = pipe.unsent.len().min(pipe.room_bytes()).min(bytes_max);
-            // Mostly whole, as on a fast network; cut anywhere otherwise.
-            let length =
-                if self.rng.chance(self.unsplit) { there } else { 1 + self.rng.index(there) };
+            let available = pipe.unsent.len().min(pipe.room_bytes()).min(bytes_max);
+            let length = piece_length(&mut self.rng, self.unsplit, available);
             let bytes = pipe.unsent.split_to(length).freeze();
             pipe.wire_bytes += length;
             events.push(NetEvent::ToServer(client, bytes));
         }
-        if pipe.unsent.is_empty() && pipe.fin == Fin::Wanted {
+        if pipe.unsent.is_empty() && pipe.fin == Fin::Queued {
             pipe.fin = Fin::Sent;
             events.push(NetEvent::FinToServer(client));
         }
+
         for event in events {
             let delay = self.net_delay();
             let Some(link) = self.net.links.get_mut(&client) else { return };
-            let at = (self.time + delay).max(link.to_server.until);
-            link.to_server.until = at;
+            let at = link.to_server.next_arrival(self.time + delay);
             self.schedule_piece(client, at, event);
         }
     }
@@ -234,8 +238,8 @@ impl<M> World<M> {
     fn next_read_breaks(&mut self, client: ClientId) -> bool {
         let Some(link) = self.net.links.get(&client) else { return false };
         let Server::Open(socket) = &link.server else { return false };
-        let chunks = socket.sending.iter().flatten().find(|chunk| !chunk.is_empty());
-        let Some(Chunk::File { file, .. }) = chunks else { return false };
+        let next = socket.sending.iter().flatten().find(|chunk| !chunk.is_empty());
+        let Some(Chunk::File { file, .. }) = next else { return false };
         let file = file.clone();
         self.breaks_file(Broken::Read, &file)
     }
@@ -244,26 +248,27 @@ impl<M> World<M> {
     /// left.
     fn pump_to_client(&mut self, client: ClientId) {
         loop {
-            let reads_break = self.next_read_breaks(client);
+            let read_fails = self.next_read_breaks(client);
             let Some(link) = self.net.links.get_mut(&client) else { return };
             let room = if link.client_reads { link.to_client.room_bytes() } else { usize::MAX };
             let Server::Open(socket) = &mut link.server else { return };
             let Some(chunks) = &mut socket.sending else { return };
+
             while chunks.front().is_some_and(Chunk::is_empty) {
                 chunks.pop_front();
             }
             let Some(chunk) = chunks.front_mut() else {
                 socket.sending = None;
-                let (shard, id) = (socket.shard, socket.id);
-                self.shards[index(shard)].ready.push_back(Completion::Sent { socket: id });
+                let sent = Completion::Sent { socket: socket.id };
+                self.shards[index(socket.shard)].ready.push_back(sent);
                 return;
             };
             if room == 0 {
                 return;
             }
-            let there = chunk.len().min(room).min(64 * 1024);
-            let length =
-                if self.rng.chance(self.unsplit) { there } else { 1 + self.rng.index(there) };
+
+            let available = chunk.len().min(room).min(64 * 1024);
+            let length = piece_length(&mut self.rng, self.unsplit, available);
             let piece = match chunk {
                 Chunk::Bytes(bytes) => socket.sealer.data(bytes.split_to(length)),
                 Chunk::Tls(step) => {
@@ -275,7 +280,7 @@ impl<M> World<M> {
                     record
                 }
                 Chunk::File { file, position, length: left } => {
-                    if reads_break || self.rng.chance(self.faults.read_error) {
+                    if read_fails || self.rng.chance(self.faults.read_error) {
                         self.break_server(client, CloseReason::Error(EIO));
                         self.end_client(client, RESET);
                         return;
@@ -292,12 +297,13 @@ impl<M> World<M> {
                     socket.sealer.data(Bytes::copy_from_slice(bytes))
                 }
             };
+
             link.to_client.wire_bytes += piece.len();
             let delay = self.net_delay();
             let Some(link) = self.net.links.get_mut(&client) else { return };
-            let at = (self.time + delay).max(link.to_client.until);
-            link.to_client.until = at;
+            let at = link.to_client.next_arrival(self.time + delay);
             self.schedule_piece(client, at, NetEvent::ToClient(client, piece));
+
             // The rest is taken a little later, so that files change between the pieces.
             if self.rng.chance(200) {
                 let at = self.time + self.rng.between(1_000, 100_000);
@@ -307,7 +313,7 @@ impl<M> World<M> {
         }
     }
 
-    /// Schedules a piece on its way, or a reset in its place.
+    /// Schedules the arrival of a piece, which a reset may follow.
     fn schedule_piece(&mut self, client: ClientId, at: u64, event: NetEvent) {
         self.schedule(at, Event::Net(event));
         if self.rng.chance(self.faults.reset) {
@@ -326,10 +332,10 @@ impl<M> World<M> {
     /// Frees window space after the shard has consumed received data.
     pub(super) fn on_delivered(&mut self, shard: ShardId, socket: SocketId, length: usize) {
         let Some(client) = self.net.client_of(shard, socket) else { return };
-        if let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut()) {
-            socket.taken_bytes -= length;
+        if let Some(socket) = self.net.socket_mut(client) {
+            socket.undelivered_bytes -= length;
         }
-        self.feed(client);
+        self.deliver_to_shard(client);
     }
 
     /// The client sees the connection end.
@@ -338,48 +344,54 @@ impl<M> World<M> {
         if link.client_end.is_some() {
             return;
         }
+
         if reason != CloseReason::Eof {
             link.to_server.unsent.clear();
-            // What was on the way when the connection broke is lost or not.
+            // A reset may discard the data that the client has not read.
             if self.rng.chance(500) {
                 link.to_client.arrived.clear();
             }
         }
+
         link.client_end = Some(reason);
         if link.client_reads {
-            self.net.add_news(client);
+            self.net.mark_ready(client);
         } else {
-            self.net.forget_if_over(client);
+            self.net.remove_if_closed(client);
         }
     }
 
     /// Fails the server's socket. The shard sees that now or when it next uses the socket.
     pub(super) fn break_server(&mut self, client: ClientId, reason: CloseReason) {
-        let later = self.rng.chance(300);
+        let is_deferred = self.rng.chance(300);
         let Some(link) = self.net.links.get_mut(&client) else { return };
         link.to_server.arrived.clear();
         let Server::Open(socket) = &mut link.server else { return };
+
         // A socket with a pending operation is notified immediately.
-        let waits = socket.sending.take().is_some() || !matches!(socket.mode, Mode::Stopped);
+        let has_pending_op =
+            socket.sending.take().is_some() || !matches!(socket.mode, Mode::Stopped);
         if socket.reported_closed || socket.broken.is_some() {
             return;
         }
         socket.broken = Some(reason);
-        if waits || !later {
+        if has_pending_op || !is_deferred {
             self.report_broken(client);
         }
     }
 
+    /// Delivers the failure of a broken socket to its shard, unless that has been done.
     fn report_broken(&mut self, client: ClientId) {
-        let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut())
-        else {
+        let Some(socket) = self.net.socket_mut(client) else { return };
+        let Some(reason) = socket.broken else { return };
+        if socket.reported_closed {
             return;
-        };
-        let Some(reason) = socket.broken.filter(|_| !socket.reported_closed) else { return };
+        }
+
         socket.reported_closed = true;
         socket.mode = Mode::Stopped;
-        let (shard, id) = (socket.shard, socket.id);
-        self.shards[index(shard)].ready.push_back(Completion::Closed { socket: id, reason });
+        let closed = Completion::Closed { socket: socket.id, reason };
+        self.shards[index(socket.shard)].ready.push_back(closed);
     }
 
     /// Opens an outgoing connection, whose remote end the caller operates as a client.
@@ -405,7 +417,7 @@ impl<M> World<M> {
                 mode: Mode::Stopped,
                 sealer: Box::default(),
                 sending: None,
-                taken_bytes: 0,
+                undelivered_bytes: 0,
                 reported_closed: false,
                 broken: None,
             });
@@ -417,12 +429,13 @@ impl<M> World<M> {
         let Some(link) = self.net.links.get_mut(&client) else { return };
         if link.client_end.is_some() {
             link.server = Server::Gone;
-            self.net.forget_if_over(client);
+            self.net.remove_if_closed(client);
             return;
         }
+
+        let listener = link.listener;
+        let peer = link.peer;
         let id = self.open_socket(client, shard);
-        let Some(link) = self.net.links.get_mut(&client) else { return };
-        let (listener, peer) = (link.listener, link.peer);
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 9092 + listener.0));
         let accepted = Completion::Accepted { socket: id, listener, peer, local };
         self.shards[index(shard)].ready.push_back(accepted);
@@ -430,85 +443,69 @@ impl<M> World<M> {
 
     fn set_mode(&mut self, shard: ShardId, socket: SocketId, mode: Mode) {
         let Some(client) = self.net.client_of(shard, socket) else { return };
-        let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut())
-        else {
-            return;
-        };
+        let Some(socket) = self.net.socket_mut(client) else { return };
+
         if !socket.reported_closed {
             socket.mode = mode;
         }
         self.report_broken(client);
-        self.feed(client);
+        self.deliver_to_shard(client);
     }
 
     /// Takes back data from undelivered completions, so that it comes first in the buffer.
-    fn untake(&mut self, shard: ShardId, id: SocketId) {
+    fn recall_received(&mut self, shard: ShardId, id: SocketId) {
         let Some(client) = self.net.client_of(shard, id) else { return };
         let Some(link) = self.net.links.get_mut(&client) else { return };
+
         let mut taken = bytes::BytesMut::new();
-        self.shards[index(shard)].ready.retain(|completion| match completion {
-            Completion::Received { socket, data } if *socket == id => {
+        self.shards[index(shard)].ready.retain(|completion| {
+            if let Completion::Received { socket, data } = completion
+                && *socket == id
+            {
                 taken.extend_from_slice(data);
-                false
+                return false;
             }
-            Completion::Received { .. }
-            | Completion::Opened { .. }
-            | Completion::Read { .. }
-            | Completion::Wrote { .. }
-            | Completion::Done { .. }
-            | Completion::Listed { .. }
-            | Completion::Computed { .. }
-            | Completion::Stored { .. }
-            | Completion::Connected { .. }
-            | Completion::Accepted { .. }
-            | Completion::Filled { .. }
-            | Completion::Sent { .. }
-            | Completion::Closed { .. }
-            | Completion::MessageBatch { .. }
-            | Completion::Stop => true,
+            true
         });
         if taken.is_empty() {
             return;
         }
+
         taken.extend_from_slice(&link.to_server.arrived);
         link.to_server.arrived = taken;
-        let reported_closed = link.socket_mut().is_some_and(|socket| {
-            socket.taken_bytes = 0;
-            socket.reported_closed
-        });
+        let Some(socket) = link.socket_mut() else { return };
+        socket.undelivered_bytes = 0;
+
         // An undelivered close event must come after that data.
-        if reported_closed {
-            self.untell_closed(client);
+        if socket.reported_closed {
+            self.recall_closed(client);
         }
     }
 
-    fn untell_closed(&mut self, client: ClientId) {
-        let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut())
-        else {
-            return;
-        };
+    /// Takes back an undelivered completion that reports the end of the stream.
+    fn recall_closed(&mut self, client: ClientId) {
+        let Some(socket) = self.net.socket_mut(client) else { return };
+
         let ready = &mut self.shards[index(socket.shard)].ready;
         let is_end = |completion: &Completion<M>| {
             matches!(completion, Completion::Closed { socket: other, reason: CloseReason::Eof }
                 if *other == socket.id)
         };
-        if let Some(at) = ready.iter().position(is_end) {
-            ready.remove(at);
+        if let Some(position) = ready.iter().position(is_end) {
+            ready.remove(position);
             socket.reported_closed = false;
         }
     }
 
     fn send(&mut self, shard: ShardId, socket: SocketId, chunks: Vec<Chunk>) {
         let Some(client) = self.net.client_of(shard, socket) else { return };
-        let Some(socket) = self.net.links.get_mut(&client).and_then(|link| link.socket_mut())
-        else {
-            return;
-        };
+        let Some(socket) = self.net.socket_mut(client) else { return };
         assert!(socket.sending.is_none(), "{:?}: one send at a time", socket.id);
         if socket.broken.is_some() {
             self.report_broken(client);
             return;
         }
+
         socket.sending = Some(VecDeque::from(chunks));
         let at = self.time + self.rng.between(500, 20_000);
         self.schedule(at, Event::Net(NetEvent::Pump(client)));
@@ -518,24 +515,26 @@ impl<M> World<M> {
         let Some(client) = self.net.client_of(shard, id) else { return };
         self.net.free_slot(shard, id);
         self.shards[index(shard)].ready.retain(|completion| socket_of(completion) != Some(id));
+
         let Some(link) = self.net.links.get_mut(&client) else { return };
-        let unread = !link.to_server.arrived.is_empty();
+        let has_unread = !link.to_server.arrived.is_empty();
         link.server = Server::Gone;
         link.to_server.arrived.clear();
+
         let delay = self.net_delay();
         if let Some(link) = self.net.links.get_mut(&client) {
-            let at = (self.time + delay).max(link.to_client.until);
-            link.to_client.until = at;
-            let event = if unread { NetEvent::Reset } else { NetEvent::FinToClient };
+            let at = link.to_client.next_arrival(self.time + delay);
+            let event = if has_unread { NetEvent::Reset } else { NetEvent::FinToClient };
             self.schedule(at, Event::Net(event(client)));
         }
-        self.net.forget_if_over(client);
+        self.net.remove_if_closed(client);
     }
 
     fn hand_over(&mut self, shard: ShardId, id: SocketId, to: ShardId) {
         let Some(client) = self.net.client_of(shard, id) else { return };
         self.net.free_slot(shard, id);
         self.shards[index(shard)].ready.retain(|completion| socket_of(completion) != Some(id));
+
         if let Some(link) = self.net.links.get_mut(&client) {
             link.server = Server::Waiting;
         }
@@ -545,18 +544,19 @@ impl<M> World<M> {
 
     /// Ends the connections of a dead process, after delivering some of the data in transit.
     ///
-    /// `on_the_way` holds the pieces that had not reached their clients, in order.
-    pub(super) fn end_connections(&mut self, on_the_way: Vec<(ClientId, Bytes)>) {
-        for (client, bytes) in on_the_way {
+    /// `in_transit` holds the pieces that had not reached their clients, in order.
+    pub(super) fn end_connections(&mut self, in_transit: Vec<(ClientId, Bytes)>) {
+        for (client, bytes) in in_transit {
             let arrives = self.rng.chance(500);
             let Some(link) = self.net.links.get_mut(&client) else { continue };
-            // Once a piece is lost, so is all that follows: marked by a closed window.
+            // Once a piece is lost, so is all that follows. A closed window records that.
             if !arrives {
                 link.to_client.window_bytes = 0;
             } else if link.to_client.window_bytes > 0 {
                 link.to_client.arrived.extend_from_slice(&bytes);
             }
         }
+
         self.net.clear_tables();
         let clients: Vec<_> = self.net.links.keys().copied().collect();
         for client in clients {
@@ -566,9 +566,15 @@ impl<M> World<M> {
                 link.to_server.unsent.clear();
             }
             self.end_client(client, reason);
-            self.net.forget_if_over(client);
+            self.net.remove_if_closed(client);
         }
     }
+}
+
+/// Returns how many of the `available` bytes travel together. With the probability `unsplit`, per
+/// mille, all of them do, as on a fast network.
+fn piece_length(rng: &mut Rng, unsplit: u32, available: usize) -> usize {
+    if rng.chance(unsplit) { available } else { 1 + rng.index(available) }
 }
 
 /// Bytes that fit into the buffer without growing it.

@@ -6,7 +6,7 @@ use millrace_io::{Chunk, Completion, Op, ShardId, SocketId};
 use super::World;
 
 impl<M> World<M> {
-    pub(super) fn note_op(&mut self, shard: ShardId, op: &Op<M>) {
+    pub(super) fn record_op(&mut self, shard: ShardId, op: &Op<M>) {
         let trace = &mut self.trace;
         trace.number(u64::from(shard.0) << 32 | self.time);
         match op {
@@ -67,12 +67,13 @@ impl<M> World<M> {
             | Op::Connect { .. }
             | Op::MessageBatch { .. } => trace.bytes(describe_op(op).as_bytes()),
         }
+
         if trace.reports() {
             trace.line(format_args!("{} {} > {}", self.time, shard.0, describe_op(op)));
         }
     }
 
-    pub(super) fn note_completion(&mut self, shard: ShardId, completion: &Completion<M>) {
+    pub(super) fn record_completion(&mut self, shard: ShardId, completion: &Completion<M>) {
         let trace = &mut self.trace;
         match completion {
             Completion::Received { data, .. } if self.is_veiled => trace.number(data.len() as u64),
@@ -96,9 +97,10 @@ impl<M> World<M> {
             | Completion::MessageBatch { .. }
             | Completion::Stop => trace.bytes(describe_completion(completion).as_bytes()),
         }
+
         if trace.reports() {
-            let what = describe_completion(completion);
-            trace.line(format_args!("{} {} < {what}", self.time, shard.0));
+            let description = describe_completion(completion);
+            trace.line(format_args!("{} {} < {description}", self.time, shard.0));
         }
     }
 }
@@ -147,18 +149,18 @@ fn describe_op<M>(op: &Op<M>) -> String {
         Op::Compute { token, .. } => format!("compute {token:?}"),
         Op::ComputeBulk { token, .. } => format!("compute bulk {token:?}"),
         Op::ComputeAside { token, .. } => format!("compute aside {token:?}"),
-        Op::Receive { socket } => format!("receive {}", name(*socket)),
-        Op::ReceiveStop { socket } => format!("receive stop {}", name(*socket)),
+        Op::Receive { socket } => format!("receive {}", socket_name(*socket)),
+        Op::ReceiveStop { socket } => format!("receive stop {}", socket_name(*socket)),
         Op::ReceiveInto { socket, bytes_min, bytes_max, .. } => {
-            format!("receive into {} {bytes_min}..={bytes_max}", name(*socket))
+            format!("receive into {} {bytes_min}..={bytes_max}", socket_name(*socket))
         }
         Op::Send { socket, chunks } => {
             let length: usize = chunks.iter().map(Chunk::len).sum();
-            format!("send {} {length}", name(*socket))
+            format!("send {} {length}", socket_name(*socket))
         }
-        Op::Close { socket } => format!("close {}", name(*socket)),
-        Op::LimitSocket { socket, limit } => format!("limit {} to {limit:?}", name(*socket)),
-        Op::HandOver { socket, to } => format!("hand over {} to {}", name(*socket), to.0),
+        Op::Close { socket } => format!("close {}", socket_name(*socket)),
+        Op::LimitSocket { socket, limit } => format!("limit {} to {limit:?}", socket_name(*socket)),
+        Op::HandOver { socket, to } => format!("hand over {} to {}", socket_name(*socket), to.0),
         Op::Connect { host, port, .. } => format!("connect {host}:{port}"),
         Op::MessageBatch { to, .. } => format!("mail to {}", to.0),
     }
@@ -182,24 +184,26 @@ fn describe_completion<M>(completion: &Completion<M>) -> String {
             format!("computed {token:?} {}", result.is_ok())
         }
         Completion::Connected { token, result } => {
-            format!("connected {token:?} {:?}", result.map(name))
+            format!("connected {token:?} {:?}", result.map(socket_name))
         }
         Completion::Accepted { socket, listener, peer, .. } => {
-            format!("accepted {} {} {peer}", name(*socket), listener.0)
+            format!("accepted {} {} {peer}", socket_name(*socket), listener.0)
         }
         Completion::Received { socket, data } => {
-            format!("received {} {}", name(*socket), data.len())
+            format!("received {} {}", socket_name(*socket), data.len())
         }
         Completion::Filled { socket, buffer } => {
-            format!("filled {} {}", name(*socket), buffer.len())
+            format!("filled {} {}", socket_name(*socket), buffer.len())
         }
-        Completion::Sent { socket } => format!("sent {}", name(*socket)),
-        Completion::Closed { socket, reason } => format!("closed {} {reason:?}", name(*socket)),
+        Completion::Sent { socket } => format!("sent {}", socket_name(*socket)),
+        Completion::Closed { socket, reason } => {
+            format!("closed {} {reason:?}", socket_name(*socket))
+        }
         Completion::MessageBatch { from, .. } => format!("mail from {}", from.0),
         Completion::Stop => "stop".to_owned(),
     }
 }
 
-fn name(socket: SocketId) -> String {
+fn socket_name(socket: SocketId) -> String {
     format!("{}.{}", socket.slot, socket.generation)
 }

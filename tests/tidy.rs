@@ -139,6 +139,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("docs/deploy", &["millrace", "millrace-cli"]),
     ("tuning", &["millrace-bench", "millrace-io", "millrace-uring"]),
+    (
+        "tests/fuzz",
+        &[
+            "millrace",
+            "millrace-codegen",
+            "millrace-engine",
+            "millrace-io",
+            "millrace-net",
+            "millrace-replication",
+            "millrace-sasl",
+            "millrace-tier",
+            "millrace-tls",
+            "millrace-wire",
+        ],
+    ),
     ("tests/world", &["millrace-io", "millrace-tls"]),
     (
         "tests/sim",

@@ -1,383 +1,100 @@
-//! The fuzz targets. Each function must return for any input, and a panic is a finding.
+//! The fuzz targets. Each must return for any input, and a panic is a finding.
 //!
-//! cargo-fuzz runs them with coverage (`fuzz_targets/`, nightly). This crate's own binary runs them
-//! without coverage on any compiler. Besides the absence of panics, they check that decoding and
-//! re-encoding is stable.
+//! `tests/fuzz.rs` runs all of them on mutated seeds, as an ordinary test. `libfuzzer/` runs one
+//! with coverage guidance, and is not part of the workspace.
 
-use bytes::Bytes;
-use millrace::decoders;
-use millrace_engine::crc::crc32c;
-use millrace_engine::{BatchIter, Codec, OpenBatch, checkpoint_file, partition_metadata};
-use millrace_net::fetch_request::FetchRequestView;
-use millrace_net::header::RequestHeader;
-use millrace_net::message::{Entry, Rewrite};
-use millrace_net::messages::CATALOGUE;
-use millrace_net::messages::fetch::FetchRequest;
-use millrace_net::produce::ProduceRequestView;
-use millrace_replication::{Image, ImageDraft};
-use millrace_sasl::bearer::Bearer;
-use millrace_sasl::jwt::{self, Rules};
-use millrace_sasl::scram::{ClientFirst, Hash};
-use millrace_sasl::{jaas, plain};
-use millrace_tls::keystore::{Passwords, read_key, read_trusted};
-use millrace_tls::{Acceptor, Certificate, ClientAuth, Clock, Settings};
-use millrace_wire::Reader;
-use std::sync::OnceLock;
+#![forbid(unsafe_code)]
 
-use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
+// The broker keeps this module private, and it imports nothing from there.
+#[expect(dead_code, reason = "the target only counts the data points")]
+#[path = "../../../src/telemetry/otlp.rs"]
+mod otlp;
+mod seeds;
+mod targets;
+#[path = "../../../net/tls/tests/tls/differential/script.rs"]
+mod tls_script;
 
-/// A fuzz target's name and function.
-pub type Target = (&'static str, fn(&[u8]));
-
-/// All fuzz targets.
-pub const TARGETS: [Target; 25] = [
-    ("request", fuzz_request),
-    ("response", fuzz_response),
-    ("header", fuzz_header),
-    ("produce", fuzz_produce),
-    ("fetch", fuzz_fetch),
-    ("batch", fuzz_batch),
-    ("unpack", fuzz_unpack),
-    ("records", fuzz_records),
-    ("control_record", fuzz_control_record),
-    ("metadata_record", fuzz_metadata_record),
-    ("metadata_log", fuzz_metadata_log),
-    ("metadata_snapshot", fuzz_metadata_snapshot),
-    ("log_files", fuzz_log_files),
-    ("group_record", fuzz_group_record),
-    ("group_snapshot", fuzz_group_snapshot),
-    ("subscription", fuzz_subscription),
-    ("pattern", fuzz_pattern),
-    ("server_properties", fuzz_server_properties),
-    ("http", fuzz_http),
-    ("keystore", fuzz_keystore),
-    ("mapping_rules", fuzz_mapping_rules),
-    ("jaas", fuzz_jaas),
-    ("sasl", fuzz_sasl),
-    ("token", fuzz_token),
-    ("handshake", fuzz_handshake),
-];
-
-/// Fuzzes every request decoder. The first byte selects the API, and the second the version.
-pub fn fuzz_request(data: &[u8]) {
-    if let Some((entry, version, body)) = choose(data) {
-        check(entry.request, version, body);
-    }
-}
-
-/// Fuzzes every response decoder. The first byte selects the API, and the second the version.
-pub fn fuzz_response(data: &[u8]) {
-    if let Some((entry, version, body)) = choose(data) {
-        check(entry.response, version, body);
-    }
-}
-
-/// Fuzzes a request header and the body that it announces, as a frame without its length.
-pub fn fuzz_header(data: &[u8]) {
-    let mut reader = Reader::new(data);
-    let Ok(header) = RequestHeader::decode(&mut reader) else {
-        return;
-    };
-    let entry = CATALOGUE.iter().find(|entry| entry.key == header.key);
-    if let Some(entry) = entry {
-        let known = (entry.version_min..=entry.version_max).contains(&header.version);
-        let read = (entry.request)(reader.rest(), header.version);
-        assert!(known || read.is_err(), "{:?} in version {}", header.key, header.version);
-    }
-}
-
-/// Fuzzes the Produce request view. The second byte selects the version. The view must accept the
-/// same input as the generated struct, and its ranges must lie within the input.
-pub fn fuzz_produce(data: &[u8]) {
-    let Some((version, body)) = data.get(1).zip(data.get(2..)) else {
-        return;
-    };
-    let version = 3 + i16::from(*version % 11);
-    let entry = CATALOGUE.iter().find(|entry| entry.key == millrace_net::ApiKey::Produce);
-    let plain = entry.map(|entry| (entry.request)(body, version));
-    let view = ProduceRequestView::decode(&mut Reader::new(body), version);
-    assert_eq!(plain.map(|plain| plain.is_ok()), Some(view.is_ok()));
-    let Ok(view) = view else {
-        return;
-    };
-    let mut partitions = 0;
-    for topic in view.topics() {
-        for partition in topic.partitions() {
-            partitions += 1;
-            if let Some(records) = partition.records {
-                assert!(body.get(records).is_some());
-            }
-        }
-    }
-    assert_eq!(partitions, view.partition_count);
-}
-
-/// Fuzzes the Fetch request view. The second byte selects the version. The view must agree with the
-/// generated struct.
-pub fn fuzz_fetch(data: &[u8]) {
-    let Some((version, body)) = data.get(1).zip(data.get(2..)) else {
-        return;
-    };
-    let version = 4 + i16::from(*version % 15);
-    let plain = FetchRequest::decode(&mut Reader::new(body), version);
-    let view = FetchRequestView::decode(&mut Reader::new(body), version);
-    assert_eq!(plain.ok(), view.ok().map(|view| view.to_plain()));
-}
-
-/// Fuzzes batch iteration and the records of uncompressed batches. Decompression would dominate the
-/// run time, so `unpack` and `records` cover compressed data.
-pub fn fuzz_batch(data: &[u8]) {
-    for view in BatchIter::new(data) {
-        assert!(data[view.position..].starts_with(view.bytes));
-        let _ = (view.is_crc_right(), millrace_engine::control::end_txn_of(&view));
-        if view.header.codec() != Ok(Codec::None) {
-            continue;
-        }
-        if let Ok(open) = OpenBatch::open(&view, UNPACKED_BYTES_MAX) {
-            assert!(open.body().len() <= data.len());
-            for record in open.records().flatten() {
-                let _ = record.record.headers.iter().count();
-            }
-        }
-    }
-}
-
-/// Fuzzes decompression. The first byte selects the codec.
-pub fn fuzz_unpack(data: &[u8]) {
-    const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
-    if let Some((codec, packed)) = data.split_first() {
-        let codec = CODECS[usize::from(codec & 3)];
-        if let Ok(plain) =
-            millrace_engine::compression::decompress(codec, packed, UNPACKED_BYTES_MAX)
-        {
-            assert!(plain.len() <= UNPACKED_BYTES_MAX);
-        }
-    }
-}
-
-/// Fuzzes uncompressed records. The first two bytes are the record count.
-pub fn fuzz_records(data: &[u8]) {
-    let Some((count, body)) = data.split_first_chunk::<2>() else { return };
-    let count = i32::from(u16::from_be_bytes(*count));
-    for record in millrace_engine::RecordIter::new(body, count).flatten() {
-        let within = |part: Option<&[u8]>| part.is_none_or(|part| part.len() <= body.len());
-        assert!(within(record.key) && within(record.value));
-        let _ = record.headers.iter().count();
-    }
-}
-
-/// Fuzzes the key and value of transaction, snapshot and quorum control records.
-pub fn fuzz_control_record(data: &[u8]) {
-    let (key, value) = data.split_at(data.len().min(4));
-    let _ = millrace_engine::ControlType::of_key(Some(key));
-    let _ = millrace_replication::control::control_type(key);
-    let _ = millrace_replication::control::read_snapshot_header(value);
-}
-
-/// Fuzzes a metadata record's value, and checks that re-encoding is stable.
-pub fn fuzz_metadata_record(data: &[u8]) {
-    if let Ok(record) = millrace_replication::Record::decode(data) {
-        // Bytes are compared instead of records, because a NaN quota is not equal to itself.
-        let written = record.encode(i16::MAX);
-        let again = millrace_replication::Record::decode(&written);
-        assert_eq!(again.map(|again| again.encode(i16::MAX)), Ok(written));
-    }
-}
-
-/// Fuzzes the replay of metadata records, each with a 16-bit length prefix. The result must be an
-/// image or an error.
-pub fn fuzz_metadata_log(data: &[u8]) {
-    let mut draft = ImageDraft::new(&Image::empty());
-    let (mut rest, mut offset) = (data, 0);
-    while let Some((length, behind)) = rest.split_first_chunk::<2>() {
-        let length = usize::from(u16::from_be_bytes(*length)).min(behind.len());
-        let (value, next) = behind.split_at(length);
-        rest = next;
-        let Ok(record) = millrace_replication::Record::decode(value) else { return };
-        if draft.replay(offset, &record).is_err() {
-            return;
-        }
-        offset += 1;
-    }
-    let (image, _) = draft.finish();
-    if let Ok(records) = image.snapshot() {
-        Image::restore(image.offset(), &records).expect("an image's own records make an image");
-    }
-}
-
-/// Fuzzes a metadata snapshot. The input is a 40-byte file name followed by the content.
-pub fn fuzz_metadata_snapshot(data: &[u8]) {
-    let (name, content) = data.split_at(data.len().min(40));
-    let name = String::from_utf8_lossy(name);
-    decoders::metadata_snapshot(&name, &Bytes::copy_from_slice(content));
-    decoders::metadata_snapshot(&name, &Bytes::from(sealed(content)));
-}
-
-/// Fuzzes a group coordinator's snapshot.
-pub fn fuzz_group_snapshot(data: &[u8]) {
-    decoders::group_snapshot(data);
-    let mut sealed = sealed(data);
-    if let Some(front) = sealed.len().checked_sub(4).filter(|front| *front >= 60) {
-        let crc = crc32c(&sealed[front - 60..front]);
-        sealed[front..].copy_from_slice(&crc.to_be_bytes());
-    }
-    decoders::group_snapshot(&sealed);
-}
-
-/// Returns the data with valid batch checksums, which mutations would almost never produce.
-fn sealed(data: &[u8]) -> Vec<u8> {
-    const CRC_AT: usize = 17;
-    let mut sealed = data.to_vec();
-    for view in BatchIter::new(data) {
-        let at = view.position + CRC_AT;
-        sealed[at..at + 4].copy_from_slice(&view.crc_computed().to_be_bytes());
-    }
-    sealed
-}
-
-/// Fuzzes the offsets topic, both as batches and as one record with a 16-bit key length prefix.
-pub fn fuzz_group_record(data: &[u8]) {
-    decoders::offsets_topic(&Bytes::copy_from_slice(data));
-    let Some((length, behind)) = data.split_first_chunk::<2>() else { return };
-    let length = usize::from(u16::from_be_bytes(*length)).min(behind.len());
-    let (key, value) = behind.split_at(length);
-    decoders::group_record(key, (!value.is_empty()).then_some(value));
-}
-
-/// Fuzzes the consumer subscriptions and assignments of the classic protocol.
-pub fn fuzz_subscription(data: &[u8]) {
-    decoders::subscription(data);
-}
-
-/// Fuzzes the regular expressions that group members subscribe with.
-pub fn fuzz_pattern(data: &[u8]) {
-    decoders::pattern(&String::from_utf8_lossy(data));
-}
-
-/// Fuzzes the parsing of `server.properties`.
-pub fn fuzz_server_properties(data: &[u8]) {
-    decoders::server_properties(&String::from_utf8_lossy(data));
-}
-
-/// Fuzzes HTTP requests to the admin port.
-pub fn fuzz_http(data: &[u8]) {
-    decoders::http_head(data);
-}
-
-/// Fuzzes keystores and truststores of all formats. A JKS store's hash is corrected, because
-/// mutations would almost never produce it.
-pub fn fuzz_keystore(data: &[u8]) {
-    const HASH_BYTES: usize = 20;
-    let passwords = Passwords { store: Some("changeit"), key: None };
-    let mut sealed = data.to_vec();
-    if let Some(front) = data.len().checked_sub(HASH_BYTES).filter(|_| data.starts_with(&[0xfe])) {
-        let mut hash = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
-        "changeit".encode_utf16().for_each(|unit| hash.update(&unit.to_be_bytes()));
-        hash.update(b"Mighty Aphrodite");
-        hash.update(&data[..front]);
-        sealed[front..].copy_from_slice(hash.finish().as_ref());
-    }
-    let _ = read_key(&sealed, passwords);
-    for certificate in read_trusted(&sealed, passwords).unwrap_or_default() {
-        let _ = Certificate::read(&certificate);
-    }
-}
-
-/// Fuzzes principal mapping rules. The first line holds the rules, and the rest is the subject.
-pub fn fuzz_mapping_rules(data: &[u8]) {
-    let text = String::from_utf8_lossy(data);
-    let (rules, subject) = text.split_once('\n').unwrap_or((&text, "CN=a,OU=b"));
-    if let Ok(rules) = millrace_tls::Rules::parse(rules) {
-        rules.name(subject);
-    }
-}
-
-/// Fuzzes the JAAS configuration parser.
-pub fn fuzz_jaas(data: &[u8]) {
-    for entry in jaas::parse(&String::from_utf8_lossy(data)).unwrap_or_default() {
-        assert!(!entry.module.is_empty());
-    }
-}
-
-/// Fuzzes the client messages of each SASL mechanism. A newline separates the first and second
-/// message.
-pub fn fuzz_sasl(data: &[u8]) {
-    let (first, last) = data
-        .iter()
-        .position(|byte| *byte == b'\n')
-        .map_or((data, &[][..]), |end| (&data[..end], &data[end + 1..]));
-    if let Ok(login) = plain::Login::read(first) {
-        assert!(login.check(None).is_err());
-    }
-    if let Some(bearer) = Bearer::read(first) {
-        assert!(!bearer.token.is_empty());
-    }
-    if let Ok(first) = ClientFirst::read(first) {
-        let (_, challenge) = first.challenge(Hash::Sha256, None, "more", b"secret");
-        assert!(challenge.finish(last).is_err(), "nobody is known");
-    }
-}
-
-/// Fuzzes JWT validation. The first line is the provider's key set, and the rest is the token.
-pub fn fuzz_token(data: &[u8]) {
-    let text = String::from_utf8_lossy(data);
-    let (keys, token) = text.split_once('\n').unwrap_or(("", &text));
-    let rules = Rules {
-        audiences: vec!["kafka".to_owned()],
-        issuer: None,
-        subject_claim: "sub".to_owned(),
-        scope_claim: "scope".to_owned(),
-        scopes: Vec::new(),
-        skew_ms: 0,
-    };
-    let keys = jwt::Keys::parse(keys.as_bytes()).unwrap_or_default();
-    let _ = jwt::check(token, &keys, &rules, 0);
-    if let Ok(proven) = jwt::check_unsecured(token, &rules, 0) {
-        assert!(!proven.user.is_empty());
-    }
-}
-
-/// Fuzzes the first bytes of a TLS connection.
-pub fn fuzz_handshake(data: &[u8]) {
-    static ACCEPTOR: OnceLock<Acceptor> = OnceLock::new();
-    let acceptor = ACCEPTOR.get_or_init(|| {
-        let stored = include_bytes!("../../../net/tls/testdata/all.pem");
-        let material = read_key(stored, Passwords::default()).expect("a keystore");
-        let settings = Settings::new(&["TLSv1.2", "TLSv1.3"], &[]).expect("the defaults");
-        let clock = Clock::default();
-        Acceptor::new(&material, &[], ClientAuth::None, &settings, &clock).expect("an acceptor")
-    });
-    let mut session = acceptor.session().expect("a session");
-    let (mut incoming, mut out) = (data.to_vec(), Vec::new());
-    let _ = session.take(&mut incoming, &mut |_| panic!("nobody has a key"), &mut out);
-}
-
-/// Fuzzes the metadata files of a log directory, and segment file names.
-pub fn fuzz_log_files(data: &[u8]) {
-    let _ = millrace_engine::wal::scan::decode(&data.to_vec().into());
-    let _ = checkpoint_file::read_offsets(data);
-    let _ = checkpoint_file::read_epochs(data);
-    let _ = partition_metadata::read_partition_metadata(data);
-    let _ = partition_metadata::read_meta_properties(data);
-    let _ = partition_metadata::read_clean_shutdown(data);
-    let _ = millrace_engine::producer_snapshot::decode(data);
-    let _ = millrace_engine::ShardCheckpoint::decode(data);
-    let _ = std::str::from_utf8(data).map(millrace_engine::segment::parse_file_name);
-}
+use millrace_net::ApiKey;
 
 /// The maximum decompressed size of a batch during fuzzing, in bytes.
-pub const UNPACKED_BYTES_MAX: usize = 64 * 1024;
+const DECOMPRESSED_BYTES_MAX: usize = 64 * 1024;
 
-/// Returns the API, version and body that `data` selects.
-fn choose(data: &[u8]) -> Option<(&'static Entry, i16, &[u8])> {
-    let (api, version, body) = (*data.first()?, *data.get(1)?, data.get(2..)?);
-    let entry = &CATALOGUE[usize::from(api) % CATALOGUE.len()];
-    let versions = entry.version_max - entry.version_min + 1;
-    Some((entry, entry.version_min + i16::from(version) % versions, body))
+/// The fixed memory of a parser without much state, or of a TLS handshake.
+const SMALL: usize = 64 << 10;
+/// The fixed memory for decompression: the output limit and the codecs' state. An LZ4 decoder holds
+/// two blocks of up to 4 MiB.
+const CODEC: usize = 4 * DECOMPRESSED_BYTES_MAX + (9 << 20);
+/// The fixed memory for compiling a regular expression or resolving a configuration.
+const REGEX: usize = 8 << 20;
+/// The fixed memory for a TLS script, each step of which may send 64 KiB.
+const TLS_SCRIPT: usize = 32 << 20;
+
+/// A parser under test.
+#[derive(Debug)]
+pub struct Target {
+    /// The name by which `FUZZ_TARGET` selects it.
+    pub name: &'static str,
+    /// Runs the parser and its checks on one input.
+    pub run: fn(&[u8]),
+    /// Returns the inputs from which mutation starts.
+    pub seeds: fn() -> Vec<Vec<u8>>,
+    /// The bytes that a run may allocate however small its input is.
+    pub fixed_memory: usize,
 }
 
-fn check(rewrite: Rewrite, version: i16, body: &[u8]) {
-    if let Ok(written) = rewrite(body, version) {
-        assert!(rewrite(&written, version).as_ref() == Ok(&written));
+impl Target {
+    /// Returns the target with this name, or panics with the list of names.
+    pub fn named(name: &str) -> &'static Self {
+        TARGETS.iter().find(|target| target.name == name).unwrap_or_else(|| {
+            let names: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
+            panic!("FUZZ_TARGET is '{name}', but must be one of: {}", names.join(", "))
+        })
     }
 }
+
+const fn target(
+    name: &'static str,
+    run: fn(&[u8]),
+    seeds: fn() -> Vec<Vec<u8>>,
+    fixed_memory: usize,
+) -> Target {
+    Target { name, run, seeds, fixed_memory }
+}
+
+/// All fuzz targets.
+pub const TARGETS: &[Target] = &[
+    target("request", targets::request, seeds::messages, SMALL),
+    target("response", targets::response, seeds::messages, SMALL),
+    target("header", targets::header, seeds::frames, SMALL),
+    target("produce", targets::produce, || seeds::messages_of(ApiKey::Produce), SMALL),
+    target("fetch", targets::fetch, || seeds::messages_of(ApiKey::Fetch), SMALL),
+    target("batch", targets::batch, seeds::batches, CODEC),
+    target("decompress", targets::decompress, seeds::compressed_records, CODEC),
+    target("records", targets::records, seeds::plain_records, SMALL),
+    target("control_record", targets::control_record, seeds::plain_records, SMALL),
+    target("metadata_record", targets::metadata_record, seeds::metadata_records, SMALL),
+    target("metadata_log", targets::metadata_log, seeds::metadata_logs, SMALL),
+    target("metadata_snapshot", targets::metadata_snapshot, seeds::metadata_snapshots, SMALL),
+    target("log_files", targets::log_files, seeds::log_files, SMALL),
+    target("group_record", targets::group_record, seeds::group_records, CODEC),
+    target("group_snapshot", targets::group_snapshot, seeds::group_snapshots, SMALL),
+    target("subscription", targets::subscription, seeds::subscriptions, SMALL),
+    target("pattern", targets::pattern, || seeds::copied(seeds::PATTERNS), REGEX),
+    target(
+        "server_properties",
+        targets::server_properties,
+        || seeds::copied(seeds::PROPERTIES),
+        REGEX,
+    ),
+    target("http", targets::http, || seeds::copied(seeds::REQUESTS), SMALL),
+    target("keystore", targets::keystore, || seeds::copied(&seeds::KEYSTORES), SMALL),
+    target("mapping_rules", targets::mapping_rules, || seeds::copied(seeds::RULES), REGEX),
+    target("jaas", targets::jaas, || seeds::copied(seeds::MODULES), SMALL),
+    target("sasl", targets::sasl, || seeds::copied(seeds::LOGINS), SMALL),
+    target("token", targets::token, || seeds::copied(seeds::TOKENS), SMALL),
+    target("handshake", targets::handshake, || seeds::copied(&seeds::HELLOS), SMALL),
+    target("tls_records", targets::tls_records, seeds::tls_scripts, TLS_SCRIPT),
+    target("otlp", targets::otlp, seeds::otlp_metrics, SMALL),
+    target("tier_objects", targets::tier::objects, seeds::tier_objects, SMALL),
+    target("tier_manifest", targets::tier::manifest, seeds::tier_manifests, SMALL),
+];

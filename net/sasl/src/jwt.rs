@@ -333,6 +333,11 @@ pub fn check_unsecured(token: &str, rules: &Rules, now_ms: i64) -> Result<Proven
 fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, Refused> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
     let text = value.as_number().map(ToString::to_string).unwrap_or_default();
+    // Only an absurd time is printed with an exponent, and `1.5e20` must not be read as 1.
+    if text.contains('e') {
+        return Err(Refused::Claim(claim));
+    }
+
     let integer = text.split('.').next().and_then(|integer| integer.parse().ok());
     integer.filter(|seconds| *seconds >= 0).map(Some).ok_or(Refused::Claim(claim))
 }

@@ -98,6 +98,7 @@ fn each_invalid_claim_is_rejected() {
         (json!({"exp": "soon"}), Refused::Claim("exp")),
         (json!({"exp": -1}), Refused::Claim("exp")),
         (json!({"nbf": NOW + 31}), Refused::NotYet),
+        (json!({"nbf": 1.5e20}), Refused::Claim("nbf")),
         (json!({"iat": null}), Refused::Claim("iat")),
         (json!({"aud": "elsewhere"}), Refused::Audience),
         (json!({"aud": null}), Refused::Audience),

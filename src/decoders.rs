@@ -26,10 +26,11 @@ pub fn group_record(key: &[u8], value: Option<&[u8]>) -> bool {
 
 /// Parses record batches of the offsets topic.
 pub fn offsets_topic(bytes: &Bytes) -> bool {
-    let (_, unread) = offsets_topic::decode(bytes, 0, |entry| match entry {
-        Entry::Record { key, value, .. } => GroupRecord::decode(key, value).map(drop),
-        Entry::End { .. } => Ok(()),
-    });
+    let offsets_topic::Decoded { unreadable: unread, .. } =
+        offsets_topic::decode(bytes, 0, |entry| match entry {
+            Entry::Record { key, value, .. } => GroupRecord::decode(key, value).map(drop),
+            Entry::End { .. } => Ok(()),
+        });
     unread == 0
 }
 

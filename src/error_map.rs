@@ -51,9 +51,9 @@ fn rejection_message(reason: RejectionReason, topic: &str, index: i32) -> String
     }
 }
 
-/// Maps the error of a batch that was rejected before it reached a log. `partition` is the topic
-/// and partition index for the message.
-pub(crate) fn produce_error(error: &ProduceError, partition: (&str, i32)) -> AppendFailure {
+/// Maps the error of a batch that was rejected before it reached a log. `topic` and `index` name
+/// the partition in the message.
+pub(crate) fn produce_error(error: &ProduceError, topic: &str, index: i32) -> AppendFailure {
     let code = match error {
         ProduceError::Empty
         | ProduceError::ManyBatches
@@ -81,7 +81,6 @@ pub(crate) fn produce_error(error: &ProduceError, partition: (&str, i32)) -> App
     };
 
     let records = if let ProduceError::Rejected { rejections, .. } = error {
-        let (topic, index) = partition;
         let message = |reason| Some(rejection_message(reason, topic, index));
         rejections.iter().map(|rejected| (rejected.index, message(rejected.reason))).collect()
     } else {

@@ -271,8 +271,9 @@ fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Bo
     let sources = server.sources();
     if let Err(reason) = server.join() {
         // A node also stops when it discovers a cluster that it has to join.
-        let discovered =
-            sources.counters_of_shard_0().and_then(|shard| (*shard.found_cluster.read()).clone());
+        let discovered = sources
+            .counters_of_shard_0()
+            .and_then(|shard| (*shard.discovered_cluster.read()).clone());
         let Some(address) = discovered else { return Err(reason.into()) };
 
         log(&reason.to_string());

@@ -15,7 +15,7 @@ use crate::config::tls::{Store, TlsConfig, TlsContext, TlsError};
 /// The TLS state of one listener.
 #[derive(Debug)]
 pub struct ListenerTls {
-    current: RwLock<Made>,
+    current: RwLock<TlsState>,
     clock: Clock,
 }
 
@@ -48,23 +48,23 @@ impl Files {
 }
 
 /// The TLS configuration with which new connections start.
-pub struct Made {
+pub struct TlsState {
     config: TlsConfig,
     files: Files,
     context: TlsContext,
     rules: Rules,
 }
 
-impl std::fmt::Debug for Made {
+impl std::fmt::Debug for TlsState {
     /// Omits the private keys.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Made({})", self.context.certificate.subject)
+        write!(f, "TlsState({})", self.context.certificate.subject)
     }
 }
 
 /// The differences that are allowed between a certificate and its replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MayDiffer {
+pub struct AllowedChanges {
     /// `ssl.allow.dn.changes`: the subject may differ.
     pub subject: bool,
     /// `ssl.allow.san.changes`: subject alternative names may be removed.
@@ -75,16 +75,16 @@ impl ListenerTls {
     /// Sets up TLS from the settings. The error names the setting and the problem.
     pub fn new(config: TlsConfig, files: Files) -> Result<Self, String> {
         let clock = Clock::default();
-        let state = Made::new(config, files, &clock).map_err(|error| error.to_string())?;
+        let state = TlsState::new(config, files, &clock).map_err(|error| error.to_string())?;
         Ok(Self { current: RwLock::new(state), clock })
     }
 
-    fn current(&self) -> RwLockReadGuard<'_, Made> {
+    fn current(&self) -> RwLockReadGuard<'_, TlsState> {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the certificate that is presented to clients.
-    pub fn shown(&self) -> Certificate {
+    pub fn certificate(&self) -> Certificate {
         self.current().context.certificate.clone()
     }
 
@@ -123,22 +123,22 @@ impl ListenerTls {
 
     /// Builds the replacement for the current state, or returns `None` if nothing changed. As in
     /// Kafka, clients that accepted the old certificate must be able to accept the new one.
-    pub fn renewed(
+    pub fn prepare_reload(
         &self,
         config: &TlsConfig,
         files: Files,
-        may_differ: MayDiffer,
-    ) -> Result<Option<Made>, String> {
+        allowed_changes: AllowedChanges,
+    ) -> Result<Option<TlsState>, String> {
         let current = self.current();
         if current.config == *config && current.files == files {
             return Ok(None);
         }
 
         let replacement =
-            Made::new(config.clone(), files, &self.clock).map_err(|error| error.to_string())?;
+            TlsState::new(config.clone(), files, &self.clock).map_err(|error| error.to_string())?;
         let old = &current.context.certificate;
         let new = &replacement.context.certificate;
-        if !may_differ.subject && old.subject != new.subject {
+        if !allowed_changes.subject && old.subject != new.subject {
             return Err(format!(
                 "the certificate of {} cannot replace that of {}: ssl.allow.dn.changes is false",
                 new.subject, old.subject
@@ -146,7 +146,7 @@ impl ListenerTls {
         }
 
         let lost = old.alternative_names.iter().find(|name| !new.alternative_names.contains(name));
-        if !may_differ.names
+        if !allowed_changes.names
             && let Some(lost) = lost
         {
             return Err(format!(
@@ -158,12 +158,12 @@ impl ListenerTls {
     }
 
     /// Makes new connections use this state.
-    pub fn replace(&self, replacement: Made) {
+    pub fn replace(&self, replacement: TlsState) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = replacement;
     }
 }
 
-impl Made {
+impl TlsState {
     fn new(config: TlsConfig, files: Files, clock: &Clock) -> Result<Self, TlsError> {
         let context =
             config.context(files.keystore.as_deref(), files.truststore.as_deref(), clock)?;
@@ -171,7 +171,7 @@ impl Made {
     }
 
     /// Returns the certificate that will be presented to clients.
-    pub const fn shown(&self) -> &Certificate {
+    pub const fn certificate(&self) -> &Certificate {
         &self.context.certificate
     }
 }

@@ -125,7 +125,7 @@ impl Bound {
     /// Returns each per-shard listener with the broker id that is advertised for it.
     pub fn shard_listeners(&self) -> impl Iterator<Item = (i32, &BoundListener)> {
         let listeners = self.setup.listeners.iter();
-        listeners.filter_map(|listener| Some((self.setup.reported_id(listener.shard?), listener)))
+        listeners.filter_map(|listener| Some((self.setup.advertised_id(listener.shard?), listener)))
     }
 }
 

@@ -292,15 +292,15 @@ impl Setup {
 
     /// Returns the broker id that is advertised for a shard when per-shard listeners are
     /// configured.
-    pub fn reported_id(&self, shard: ShardId) -> i32 {
+    pub fn advertised_id(&self, shard: ShardId) -> i32 {
         self.node_id + i32::from(shard.0) * SHARD_ID_STEP
     }
 
     /// Maps the advertised id of one of this node's shards back to the node id. Other ids are
     /// returned unchanged.
-    pub fn meant_id(&self, id: i32) -> i32 {
+    pub fn node_id_of(&self, id: i32) -> i32 {
         let has_shards = self.listeners.iter().any(|listener| listener.shard.is_some());
-        let is_own = (0..self.shards).any(|shard| self.reported_id(ShardId(shard)) == id);
+        let is_own = (0..self.shards).any(|shard| self.advertised_id(ShardId(shard)) == id);
         if has_shards && is_own { self.node_id } else { id }
     }
 

@@ -25,7 +25,6 @@ mod mirrors;
 pub(crate) mod network;
 pub(crate) mod replicas;
 
-use std::any::Any;
 use std::sync::Arc;
 
 use millrace_engine::Log;
@@ -39,29 +38,61 @@ use millrace_replication::Image;
 use crate::health::Stalls;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
-use crate::shard::api::{Api, Handler};
-use crate::shard::context::tokens::VALIDATION_OWNER;
+use crate::shard::api::{Api, Delegation, Handler};
+use crate::shard::context::messages::Routing;
 use crate::shard::context::{
-    AdminResponse, CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, Context,
-    FetchMessage, GROUP_TASKS_OWNER, GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER,
-    METADATA_OWNER, MIRROR_OWNER, MOVE_OWNER, Message, OwnerResponse, PEERS_OWNER, Phase,
-    QUORUM_OWNER, REPLAY_OWNER, REPORT_OWNER, Recipient, SCRUB_OWNER, SHARE_LOG_OWNER,
-    SHARES_OWNER, TELEMETRY_OWNER, TIER_OWNER, TRANSACTIONS_OWNER,
+    AdminResponse, Context, FetchMessage, LOG_OWNER_BASE, Message, OwnerResponse, Phase, Recipient,
 };
-use crate::shard::coordinators::{Coordinators, CoordinatorsMut};
+use crate::shard::coordinators::{CoordinatorMessage, Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
-use crate::shard::metadata::{Metadata, MetadataEvent, MetadataMut, MetadataNotice};
+use crate::shard::metadata::{
+    Metadata, MetadataEvent, MetadataMessage, MetadataMut, MetadataNotice, MetadataReply,
+};
 use crate::shard::mirrors::{Mirrors, MirrorsMut};
-use crate::shard::network::{Channel, Network, NetworkEvent};
-use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
+use crate::shard::network::{Channel, Network, NetworkEvent, NetworkMessage};
+use crate::shard::replicas::{ReplicaEvent, ReplicaMessage, ReplicaNotice, Replicas};
 
 pub use api::table::HANDLED;
 pub use context::DiskSpace;
 pub use context::messages::MessageBatch;
-pub use context::tokens::WAL_OWNER;
+pub use context::tokens::{TokenOwner, WAL_OWNER};
 pub use coordinators::groups::GroupState;
 pub use network::screening::Restrictions;
 pub use replicas::throttles::ReplicationUse;
+
+/// Defines [`ComponentMessage`], and the conversions that let a component send each of its types.
+macro_rules! component_messages {
+    ($($variant:ident($message:ty),)*) => {
+        /// A message of a type that a component defines. The boxes keep [`Message`] small.
+        #[derive(Debug)]
+        pub(crate) enum ComponentMessage {
+            $($variant(Box<$message>),)*
+        }
+
+        $(impl From<$message> for Message {
+            fn from(message: $message) -> Self {
+                Self::Component(ComponentMessage::$variant(Box::new(message)))
+            }
+        })*
+    };
+}
+
+component_messages! {
+    Delegation(Delegation),
+    Network(NetworkMessage),
+    Replicas(ReplicaMessage),
+    Metadata(MetadataMessage),
+    Coordinators(CoordinatorMessage),
+    Lifecycle(LifecycleMessage),
+    MetadataReply(MetadataReply),
+    ReplicaNotice(ReplicaNotice),
+    MetadataNotice(MetadataNotice),
+    MetadataEvent(MetadataEvent),
+}
+
+impl Routing for Message {
+    type ComponentMessage = ComponentMessage;
+}
 
 /// The state of one shard.
 pub struct Shard {
@@ -234,39 +265,46 @@ impl Shard {
     }
 
     fn on_token_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
-        match token.owner {
-            CERTIFICATES_OWNER => {
-                self.network.on_certificates_completion(&mut self.cx, token, completion);
-            }
-            CHANNEL_OWNER => self.network.on_channel_completion(&self.cx, token, completion),
-            LOGINS_OWNER => self.network.on_token_hashed(&mut self.cx, token, completion),
-            PEERS_OWNER => self.network.on_login_step(&mut self.cx, token, completion),
-            GROUPS_OWNER | GROUP_TASKS_OWNER | TRANSACTIONS_OWNER | SHARE_LOG_OWNER
-            | SHARES_OWNER => {
-                self.coordinators().on_completion(token, completion);
-            }
-            METADATA_OWNER | CONTROLLER_OWNER | QUORUM_OWNER => {
-                self.supervisor().on_metadata_completion(token.owner, completion);
-            }
-            LIFECYCLE_OWNER => self.supervisor().on_lifecycle_completion(completion),
-            REPLAY_OWNER => self.supervisor().on_replay_completion(completion),
-            WAL_OWNER => self.replicas.on_wal_completion(&mut self.cx, token, completion),
-            TIER_OWNER => self.replicas.on_tier_completion(&self.cx, completion),
-            MIRROR_OWNER => self.mirrors().on_completion(completion),
-            SCRUB_OWNER => {
-                self.replicas.on_scrub_completion(&mut self.cx, &mut self.network, completion);
-            }
-            MOVE_OWNER => self.replicas.on_move_completion(&mut self.cx, completion),
-            REPORT_OWNER => self.handler().on_report_built(token, completion),
-            TELEMETRY_OWNER => self.handler().on_push_decoded(token, completion),
-            VALIDATION_OWNER => self.handler().on_offloaded_validation(completion),
-            COMPACTION_OWNER => self.replicas.on_cleaner_completion(&mut self.cx, completion),
-            owner => self.replicas.on_log_completion(
+        let Some(owner) = TokenOwner::of(token) else {
+            let slot = token.owner - LOG_OWNER_BASE;
+            return self.replicas.on_log_completion(
                 &mut self.cx,
                 &mut self.network,
-                owner - LOG_OWNER_BASE,
+                slot,
                 completion,
-            ),
+            );
+        };
+
+        match owner {
+            TokenOwner::Certificates => {
+                self.network.on_certificates_completion(&mut self.cx, token, completion);
+            }
+            TokenOwner::ClientTls => self.network.on_tls_completion(&self.cx, token, completion),
+            TokenOwner::Logins => self.network.on_token_hashed(&mut self.cx, token, completion),
+            TokenOwner::Peers => self.network.on_login_step(&mut self.cx, token, completion),
+            TokenOwner::Groups => self.coordinators().on_group_log_read(completion),
+            TokenOwner::GroupTasks => {
+                self.coordinators().on_group_task_completion(token, completion)
+            }
+            TokenOwner::Transactions => self.coordinators().on_transaction_log_read(completion),
+            TokenOwner::ShareLog => self.coordinators().on_share_log_read(completion),
+            TokenOwner::Shares => self.coordinators().on_share_completion(completion),
+            TokenOwner::Metadata | TokenOwner::Controller | TokenOwner::Quorum => {
+                self.supervisor().on_metadata_completion(owner, completion);
+            }
+            TokenOwner::Lifecycle => self.supervisor().on_lifecycle_completion(completion),
+            TokenOwner::Replay => self.supervisor().on_replay_completion(completion),
+            TokenOwner::Wal => self.replicas.on_wal_completion(&mut self.cx, token, completion),
+            TokenOwner::Tier => self.replicas.on_tier_completion(&self.cx, completion),
+            TokenOwner::Mirror => self.mirrors().on_completion(completion),
+            TokenOwner::Scrub => {
+                self.replicas.on_scrub_completion(&mut self.cx, &mut self.network, completion);
+            }
+            TokenOwner::Move => self.replicas.on_move_completion(&mut self.cx, completion),
+            TokenOwner::Report => self.handler().on_report_built(token, completion),
+            TokenOwner::Telemetry => self.handler().on_push_decoded(token, completion),
+            TokenOwner::Validation => self.handler().on_offloaded_validation(completion),
+            TokenOwner::Compaction => self.replicas.on_cleaner_completion(&mut self.cx, completion),
         }
     }
 
@@ -301,29 +339,26 @@ impl Shard {
         self.deliver_events();
     }
 
-    /// Passes a message to the first receiver that takes its type.
     #[inline(never)]
-    fn on_component_message(&mut self, from: ShardId, message: Box<dyn Any>) {
-        fn route<M: Any>(
-            receive: impl FnOnce(M),
-        ) -> impl FnOnce(Box<dyn Any>) -> Option<Box<dyn Any>> {
-            |message| message.downcast().map(|message| receive(*message)).err()
+    fn on_component_message(&mut self, from: ShardId, message: ComponentMessage) {
+        match message {
+            ComponentMessage::Delegation(message) => self.handler().on_delegation(from, *message),
+            ComponentMessage::Network(message) => {
+                self.network.on_message(&mut self.cx, from, *message);
+            }
+            ComponentMessage::Replicas(message) => self.replicas.on_message(&mut self.cx, *message),
+            ComponentMessage::Metadata(message) => self.metadata().on_message(*message),
+            ComponentMessage::Coordinators(message) => {
+                self.coordinators().on_message(from, *message);
+            }
+            ComponentMessage::Lifecycle(message) => {
+                self.supervisor().on_lifecycle_message(from, *message);
+            }
+            ComponentMessage::MetadataReply(reply) => self.handler().on_metadata_reply(*reply),
+            ComponentMessage::ReplicaNotice(notice) => self.on_replica_notice(from, *notice),
+            ComponentMessage::MetadataNotice(notice) => self.on_metadata_notice(from, *notice),
+            ComponentMessage::MetadataEvent(event) => self.on_metadata_event(*event),
         }
-
-        let unrouted = Some(message)
-            .and_then(route(|message| self.handler().on_delegation(from, message)))
-            .and_then(route(|message| self.network.on_message(&mut self.cx, from, message)))
-            .and_then(route(|message| self.replicas.on_message(&mut self.cx, message)))
-            .and_then(route(|message| self.metadata().on_message(message)))
-            .and_then(route(|message| {
-                self.coordinators().on_message(from, message);
-            }))
-            .and_then(route(|message| self.supervisor().on_lifecycle_message(from, message)))
-            .and_then(route(|message| self.handler().on_metadata_reply(message)))
-            .and_then(route(|notice| self.on_replica_notice(from, notice)))
-            .and_then(route(|notice| self.on_metadata_notice(from, notice)))
-            .and_then(route(|event| self.on_metadata_event(event)));
-        assert!(unrouted.is_none(), "a message type has no receiver");
     }
 
     fn on_replica_notice(&mut self, from: ShardId, notice: ReplicaNotice) {
@@ -415,7 +450,7 @@ impl Shard {
                 }
                 ReplicaEvent::Readable(id) => self.coordinators().on_readable(id),
                 ReplicaEvent::Resigned(id) => self.coordinators().on_resigned(id),
-                ReplicaEvent::InTransaction(id) => self.coordinators().note_transaction(id),
+                ReplicaEvent::InTransaction(id) => self.coordinators().record_open_transaction(id),
                 ReplicaEvent::Truncated(id) => self.supervisor().await_checkpoint(id),
                 ReplicaEvent::LogFailed(dir) => self.supervisor().on_log_failed(dir),
                 ReplicaEvent::Assigned => self.mirrors().apply_image(),
@@ -432,8 +467,8 @@ impl Shard {
                 NetworkEvent::ShareClientGone(client) => {
                     self.handler().close_share_sessions(client);
                 }
-                NetworkEvent::Renewed(request, error) => {
-                    self.handler().on_renewed(request, error.as_deref());
+                NetworkEvent::CertificatesReloaded(request, error) => {
+                    self.handler().on_certificates_reloaded(request, error.as_deref());
                 }
                 NetworkEvent::BrokerGone(broker, client) => {
                     self.metadata().report_lost(broker, client);
@@ -461,8 +496,8 @@ impl Shard {
     /// Works until nothing is left to do in this turn, and sends the responses that are ready.
     fn settle(&mut self) {
         loop {
-            self.network.run_channels(&mut self.cx);
-            self.network.run_secured_peers(&mut self.cx);
+            self.network.run_client_tls(&mut self.cx);
+            self.network.run_peer_tls(&mut self.cx);
             self.deliver_events();
             self.settle_requests();
 
@@ -572,14 +607,14 @@ impl Shard {
         self.replicas.on_accept_paused(&self.cx);
     }
 
-    /// Whether a request time quota is in force, so that [`Self::note_step_time`] must be called.
-    pub const fn wants_step_time(&self) -> bool {
-        self.network.wants_step_time()
+    /// Whether a request time quota is in force, so that [`Self::record_turn_time`] must be called.
+    pub const fn needs_turn_time(&self) -> bool {
+        self.network.needs_turn_time()
     }
 
     /// Reports how long the last turn took.
-    pub fn note_step_time(&mut self, ns: u64) {
-        self.network.note_step_time(ns);
+    pub fn record_turn_time(&mut self, ns: u64) {
+        self.network.record_turn_time(ns);
     }
 
     /// The capacity of the shard's receive and TLS buffers that are in use.

@@ -34,7 +34,7 @@ impl TokenKeys {
     }
 
     /// Requests a refresh because a token matched no key. This never blocks.
-    pub fn request(&self) {
+    pub fn request_refresh(&self) {
         // If the channel is full, a refresh has already been requested.
         let _ = self.requested.try_send(());
     }
@@ -51,7 +51,7 @@ mod tests {
     fn pending_refresh_requests_are_coalesced() {
         let (keys, requests) = TokenKeys::new(Keys::default());
         for _ in 0..3 {
-            keys.request();
+            keys.request_refresh();
         }
 
         assert_eq!((requests.try_recv(), requests.try_recv().is_err()), (Ok(()), true));

@@ -65,7 +65,7 @@ pub(super) fn write(out: &mut String, published: &[Arc<GroupLags>]) {
     }
 
     write_header(out, &omitted);
-    let omitted_count: usize = published.iter().map(|lags| lags.left_out).sum();
+    let omitted_count: usize = published.iter().map(|lags| lags.omitted).sum();
     let _ = writeln!(out, "{} {omitted_count}", omitted.name);
 }
 
@@ -100,7 +100,7 @@ mod tests {
             offsets: vec![(Arc::from("t"), 0, 5), (Arc::from("gone"), 3, 7)],
         };
         let group = GroupLag { report, lags: vec![Some(4), None] };
-        let lags = GroupLags { groups: vec![group], left_out: 9 };
+        let lags = GroupLags { groups: vec![group], omitted: 9 };
 
         let mut out = String::new();
         write(&mut out, &[Arc::new(lags)]);

@@ -86,7 +86,7 @@ pub(super) fn write(out: &mut String, shards: &[&Counters]) {
     });
 
     write_header(out, &omitted);
-    let omitted_count: usize = published.iter().map(|shard| shard.left_out).sum();
+    let omitted_count: usize = published.iter().map(|shard| shard.omitted).sum();
     let _ = writeln!(out, "{} {omitted_count}", omitted.name);
 }
 
@@ -137,10 +137,10 @@ mod tests {
         let busy = holder(QuotaKind::Request, "ANONYMOUS", "");
         let creator = holder(QuotaKind::Mutation, "ANONYMOUS", "c");
         let totals = |used| Totals { used, waits: 1, wait_ms: 1_500 };
-        let shard = |holders: Vec<(&Arc<Holder>, Totals)>, left_out| {
+        let shard = |holders: Vec<(&Arc<Holder>, Totals)>, omitted| {
             let counters = Counters::default();
             let holders = holders.into_iter().map(|(holder, totals)| (Arc::clone(holder), totals));
-            let reported = QuotaUse { holders: holders.collect(), left_out };
+            let reported = QuotaUse { holders: holders.collect(), omitted };
             assert!(counters.quota_use.publish(Arc::new(reported)));
             Box::new(counters)
         };

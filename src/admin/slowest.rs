@@ -38,7 +38,7 @@ mod tests {
     fn the_slowest_of_all_shards_come_first_and_names_are_escaped() {
         let shard = |work_ns, name: &str| {
             let counters = Counters::default();
-            counters.slowest.note(SlowRequest {
+            counters.slowest.record(SlowRequest {
                 api: ApiKey::Fetch,
                 client_id: name.to_owned(),
                 peer: ([127, 0, 0, 1], 5).into(),

@@ -26,7 +26,7 @@ pub struct Synonym {
 
 /// One setting of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
+pub struct SettingDescription {
     /// The name of the setting.
     pub name: String,
     /// The effective value. `None` if it is null or sensitive.
@@ -46,9 +46,9 @@ pub struct Described {
 }
 
 /// The requested setting names. `None` requests all settings.
-pub type Wanted<'a> = Option<&'a [&'a str]>;
+pub type NameFilter<'a> = Option<&'a [&'a str]>;
 
-fn is_wanted(wanted: Wanted<'_>, name: &str) -> bool {
+fn is_wanted(wanted: NameFilter<'_>, name: &str) -> bool {
     wanted.is_none_or(|names| names.contains(&name))
 }
 
@@ -60,8 +60,8 @@ fn is_set(overrides: Option<&Overrides>, name: &str) -> bool {
 pub fn describe_topic(
     view: &View<'_>,
     overrides: Option<&Overrides>,
-    wanted: Wanted<'_>,
-) -> Vec<Described> {
+    wanted: NameFilter<'_>,
+) -> Vec<SettingDescription> {
     TOPIC
         .iter()
         .filter(|key| is_set(overrides, key.name) || is_always_described(key))
@@ -74,7 +74,7 @@ fn describe_topic_setting(
     view: &View<'_>,
     overrides: Option<&Overrides>,
     key: &'static ConfigKey,
-) -> Described {
+) -> SettingDescription {
     let mut layers = view.all_of_topic(overrides, key.name);
     let value = layers.first().map(|layer| layer.value.clone());
 
@@ -92,12 +92,12 @@ fn describe_topic_setting(
         None => layers.retain(|layer| layer.source != Source::Default),
     }
 
-    Described { value, ..describe_known(key, &layers, false) }
+    SettingDescription { value, ..describe_known(key, &layers, false) }
 }
 
 /// Describes the requested settings of this broker, sorted by name. Unknown names that are set are
 /// included.
-pub fn describe_broker(view: &View<'_>, wanted: Wanted<'_>) -> Vec<Described> {
+pub fn describe_broker(view: &View<'_>, wanted: NameFilter<'_>) -> Vec<SettingDescription> {
     let mut names: BTreeSet<&str> =
         BROKER.iter().filter(|key| is_always_described(key)).map(|key| key.name).collect();
     names.extend(view.statics.iter().map(|(name, _)| name));
@@ -133,7 +133,7 @@ fn describe_listener_setting<'a>(
     view: &View<'a>,
     name: &'a str,
     mut layers: Vec<LayerValue<'a>>,
-) -> Described {
+) -> SettingDescription {
     let Some(key) = any_key(name).filter(|key| key.name != name) else {
         return describe_unknown(name, &layers);
     };
@@ -142,7 +142,11 @@ fn describe_listener_setting<'a>(
     let description = describe_known(key, &layers, true);
     let written = layers.first().map(|layer| layer.written.to_owned());
     // A sensitive setting has no value, and must not get one here.
-    Described { name: name.to_owned(), value: description.value.and(written), ..description }
+    SettingDescription {
+        name: name.to_owned(),
+        value: description.value.and(written),
+        ..description
+    }
 }
 
 /// Returns the value under the setting's own name. As in Kafka, it is null if only a synonym is
@@ -155,14 +159,17 @@ fn own_value(layers: &[LayerValue<'_>], name: &str, key: &ConfigKey) -> Option<S
 }
 
 /// Describes the cluster-wide dynamic broker settings. Only those that are set are returned.
-pub fn describe_cluster(cluster: Option<&Overrides>, wanted: Wanted<'_>) -> Vec<Described> {
+pub fn describe_cluster(
+    cluster: Option<&Overrides>,
+    wanted: NameFilter<'_>,
+) -> Vec<SettingDescription> {
     describe_overrides(cluster, wanted, any_key, Source::DynamicDefaultBroker)
 }
 
 /// Describes the requested loggers with their effective levels.
-pub fn describe_loggers(levels: &LogLevels, wanted: Wanted<'_>) -> Vec<Described> {
+pub fn describe_loggers(levels: &LogLevels, wanted: NameFilter<'_>) -> Vec<SettingDescription> {
     let loggers = levels.all().filter(|(name, _)| is_wanted(wanted, name));
-    let descriptions = loggers.map(|(name, level)| Described {
+    let descriptions = loggers.map(|(name, level)| SettingDescription {
         name: name.to_owned(),
         value: Some(level.name().to_owned()),
         source: Source::BrokerLogger,
@@ -179,8 +186,8 @@ pub fn describe_loggers(levels: &LogLevels, wanted: Wanted<'_>) -> Vec<Described
 pub fn describe_group(
     view: &View<'_>,
     overrides: Option<&Overrides>,
-    wanted: Wanted<'_>,
-) -> Vec<Described> {
+    wanted: NameFilter<'_>,
+) -> Vec<SettingDescription> {
     GROUP
         .iter()
         .filter(|key| is_set(overrides, key.name) || is_always_described(key))
@@ -203,8 +210,8 @@ pub fn describe_group(
 /// Describes the requested settings of a client metrics subscription.
 pub fn describe_client_metrics(
     overrides: Option<&Overrides>,
-    wanted: Wanted<'_>,
-) -> Vec<Described> {
+    wanted: NameFilter<'_>,
+) -> Vec<SettingDescription> {
     CLIENT_METRICS
         .iter()
         .filter(|key| is_wanted(wanted, key.name))
@@ -237,10 +244,10 @@ fn layer_value<'a>(name: &'a str, value: &'a str, source: Source) -> LayerValue<
 /// Describes only the settings in `overrides`. `key` looks up the definition of a setting.
 fn describe_overrides(
     overrides: Option<&Overrides>,
-    wanted: Wanted<'_>,
+    wanted: NameFilter<'_>,
     key: impl Fn(&str) -> Option<&'static ConfigKey>,
     source: Source,
-) -> Vec<Described> {
+) -> Vec<SettingDescription> {
     overrides
         .into_iter()
         .flatten()
@@ -249,7 +256,7 @@ fn describe_overrides(
             // The value is reported as written, because nothing has parsed it.
             let layers = [LayerValue { name, written: value, value: value.clone(), source }];
             match key(name) {
-                Some(key) => Described {
+                Some(key) => SettingDescription {
                     name: name.clone(),
                     ..describe_known(key, &layers, key.name != name.as_str())
                 },
@@ -264,9 +271,9 @@ fn describe_known(
     key: &'static ConfigKey,
     layers: &[LayerValue<'_>],
     read_only: bool,
-) -> Described {
+) -> SettingDescription {
     let hidden = key.is_sensitive();
-    Described {
+    SettingDescription {
         name: key.name.to_owned(),
         value: if hidden { None } else { layers.first().map(|layer| layer.value.clone()) },
         source: layers.first().map_or(Source::Default, |layer| layer.source),
@@ -279,8 +286,8 @@ fn describe_known(
 }
 
 /// Describes an unknown setting. It may hold a secret, so its value is hidden.
-fn describe_unknown(name: &str, layers: &[LayerValue<'_>]) -> Described {
-    Described {
+fn describe_unknown(name: &str, layers: &[LayerValue<'_>]) -> SettingDescription {
+    SettingDescription {
         name: name.to_owned(),
         value: None,
         source: layers.first().map_or(Source::Default, |layer| layer.source),

@@ -141,7 +141,7 @@ const DEDUPE_BYTES_MIN: i64 = 1 << 20;
 
 /// Returns a warning for each item that Apache Kafka stored in the metadata and this broker cannot
 /// honor: ACLs without an authorizer, and settings of unsupported features.
-pub fn stored_promises(image: &Image, has_authorizer: bool) -> Vec<String> {
+pub fn unsupported_metadata_warnings(image: &Image, has_authorizer: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let entries = image.acls().count();
     if entries > 0 && !has_authorizer {
@@ -417,8 +417,8 @@ mod tests {
         draft.replay(0, &Record::AccessControlEntry(entry)).unwrap();
         let image = draft.finish().0;
 
-        assert_eq!(stored_promises(&image, true).len(), 1);
-        let warnings = stored_promises(&image, false);
+        assert_eq!(unsupported_metadata_warnings(&image, true).len(), 1);
+        let warnings = unsupported_metadata_warnings(&image, false);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("1 access control entries"), "{warnings:?}");
         assert!(

@@ -13,7 +13,7 @@ use crate::setup::Setup;
 
 /// A topic's configuration in the form that the storage engine uses.
 #[derive(Debug)]
-pub(crate) struct Resolved {
+pub(crate) struct EngineConfig {
     /// The settings of the topic's logs.
     pub log: LogConfig,
     /// The validation rules of the topic's batches.
@@ -34,7 +34,7 @@ pub(crate) fn view<'a>(setup: &'a Setup, image: &'a Image) -> View<'a> {
 }
 
 /// Resolves the configuration of a topic.
-pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
+pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> EngineConfig {
     let view = view(setup, image);
     let config = TopicConfig::resolve(&view, image.topic_config(topic));
     let mut log = log_config(&view, &config);
@@ -55,7 +55,7 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> Resolved {
         log.retention_bytes = None;
     }
 
-    Resolved {
+    EngineConfig {
         log,
         rules: rules(&config),
         min_isr: usize::try_from(config.min_insync_replicas).unwrap_or(1),

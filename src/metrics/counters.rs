@@ -126,7 +126,7 @@ macro_rules! counters {
             /// Why no node of the cluster may be restarted now (shard 0 only).
             pub restart_blocker: Published<Option<String>>,
             /// The address of a cluster that this node has to join (shard 0 only).
-            pub found_cluster: Published<Option<String>>,
+            pub discovered_cluster: Published<Option<String>>,
         }
 
         impl Default for Counters {
@@ -142,7 +142,7 @@ macro_rules! counters {
                     cluster: Published::default(),
                     topics: Published::default(),
                     restart_blocker: Published::default(),
-                    found_cluster: Published::default(),
+                    discovered_cluster: Published::default(),
                 }
             }
         }

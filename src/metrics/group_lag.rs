@@ -11,7 +11,7 @@ pub struct GroupLags {
     /// The groups, ordered by offsets topic partition and name.
     pub groups: Vec<GroupLag>,
     /// The number of groups and partitions that were omitted because of the limit.
-    pub left_out: usize,
+    pub omitted: usize,
 }
 
 /// One group and its lag.

@@ -51,7 +51,7 @@ pub struct QuotaUse {
     /// The tracked entities, sorted.
     pub holders: Vec<(Arc<Holder>, Totals)>,
     /// The number of recently active entities that were omitted because of the limit.
-    pub left_out: usize,
+    pub omitted: usize,
 }
 
 #[derive(Debug)]
@@ -64,24 +64,24 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct QuotaTable {
     holders: BTreeMap<Arc<Holder>, Entry>,
-    left_out: usize,
-    has_news: bool,
+    omitted: usize,
+    has_changed: bool,
 }
 
 impl QuotaTable {
     /// Adds recent usage and removes idle entities.
-    pub fn take_in(&mut self, now_ms: u64, usage: Vec<(Holder, Spent)>) {
-        let previously_left_out = std::mem::take(&mut self.left_out);
+    pub fn record(&mut self, now_ms: u64, usage: Vec<(Holder, Spent)>) {
+        let previously_omitted = std::mem::take(&mut self.omitted);
         let previous_count = self.holders.len();
         self.holders.retain(|_, entry| now_ms.saturating_sub(entry.last_ms) < IDLE_MS);
-        self.has_news |= self.holders.len() < previous_count || !usage.is_empty();
+        self.has_changed |= self.holders.len() < previous_count || !usage.is_empty();
 
         for (holder, spent) in usage {
             let added = Totals::of(spent);
             let has_room = self.holders.len() < HOLDERS_MAX;
             match self.holders.get_mut(&holder) {
                 Some(entry) => *entry = Entry { totals: entry.totals.plus(added), last_ms: now_ms },
-                None if !has_room => self.left_out += 1,
+                None if !has_room => self.omitted += 1,
                 None => {
                     let entry = Entry { totals: added, last_ms: now_ms };
                     self.holders.insert(Arc::new(holder), entry);
@@ -89,12 +89,12 @@ impl QuotaTable {
             }
         }
 
-        self.has_news |= previously_left_out != self.left_out;
+        self.has_changed |= previously_omitted != self.omitted;
     }
 
     /// Whether anything changed since the last published report.
-    pub const fn has_news(&self) -> bool {
-        self.has_news
+    pub const fn has_changed(&self) -> bool {
+        self.has_changed
     }
 
     /// Builds a report. Call [`Self::reported`] once it is published.
@@ -102,13 +102,13 @@ impl QuotaTable {
         let holders = self.holders.iter();
         QuotaUse {
             holders: holders.map(|(holder, entry)| (Arc::clone(holder), entry.totals)).collect(),
-            left_out: self.left_out,
+            omitted: self.omitted,
         }
     }
 
     /// Marks the current state as published.
-    pub const fn reported(&mut self) {
-        self.has_news = false;
+    pub const fn mark_published(&mut self) {
+        self.has_changed = false;
     }
 
     /// Whether no entity is tracked.
@@ -131,23 +131,23 @@ mod tests {
     #[test]
     fn usage_accumulates_until_the_entity_is_idle_for_an_hour() {
         let mut table = QuotaTable::default();
-        table.take_in(0, vec![spent("a", 5), spent("b", 1)]);
-        table.take_in(1_000, vec![spent("a", 6)]);
+        table.record(0, vec![spent("a", 5), spent("b", 1)]);
+        table.record(1_000, vec![spent("a", 6)]);
 
-        assert!(table.has_news());
+        assert!(table.has_changed());
         let sums: Vec<Totals> = table.report().holders.iter().map(|(_, sum)| *sum).collect();
         let totals = |used, waits| Totals { used, waits, wait_ms: waits * 7 };
         assert_eq!(sums, [totals(11, 2), totals(1, 1)]);
 
-        table.reported();
-        table.take_in(IDLE_MS - 1, Vec::new());
-        assert!(!table.has_news());
+        table.mark_published();
+        table.record(IDLE_MS - 1, Vec::new());
+        assert!(!table.has_changed());
 
-        table.take_in(IDLE_MS, Vec::new());
-        assert!(table.has_news());
+        table.record(IDLE_MS, Vec::new());
+        assert!(table.has_changed());
         assert_eq!(table.report().holders.len(), 1, "only the recently active entity remains");
 
-        table.take_in(IDLE_MS + 1_000, vec![]);
+        table.record(IDLE_MS + 1_000, vec![]);
         assert!(table.is_empty());
     }
 
@@ -155,16 +155,16 @@ mod tests {
     fn entities_beyond_the_limit_are_counted_while_active() {
         let mut table = QuotaTable::default();
         let all = (0..HOLDERS_MAX + 3).map(|index| spent(&format!("client-{index:05}"), 1));
-        table.take_in(0, all.collect());
+        table.record(0, all.collect());
         let reported = table.report();
-        assert_eq!((reported.holders.len(), reported.left_out), (HOLDERS_MAX, 3));
+        assert_eq!((reported.holders.len(), reported.omitted), (HOLDERS_MAX, 3));
 
-        table.reported();
-        table.take_in(1_000, vec![spent("client-00000", 1)]);
-        assert_eq!(table.report().left_out, 0, "the others use nothing now");
+        table.mark_published();
+        table.record(1_000, vec![spent("client-00000", 1)]);
+        assert_eq!(table.report().omitted, 0, "the others use nothing now");
 
-        table.take_in(IDLE_MS, Vec::new());
-        table.take_in(IDLE_MS, vec![spent("client-09999", 1)]);
+        table.record(IDLE_MS, Vec::new());
+        table.record(IDLE_MS, vec![spent("client-09999", 1)]);
         assert_eq!(table.report().holders.len(), 2, "there is room again");
     }
 }

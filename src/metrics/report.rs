@@ -54,7 +54,7 @@ pub fn node_report(setup: &Setup) -> NodeReport {
             .unwrap_or_default(),
         topics: topics(&shards),
         groups: lags.iter().flat_map(|lags| &lags.groups).map(group).collect(),
-        has_more_groups: lags.iter().any(|lags| lags.left_out > 0),
+        has_more_groups: lags.iter().any(|lags| lags.omitted > 0),
     }
 }
 

@@ -60,7 +60,7 @@ struct Periods {
 impl Slowest {
     /// Keeps a request if it is among the slowest. Returns the duration below which further
     /// requests need not be recorded until the next period.
-    pub fn note(&self, request: SlowRequest) -> u64 {
+    pub fn record(&self, request: SlowRequest) -> u64 {
         let mut periods = self.lock();
         periods.advance_to(Self::period_of(request.ended));
 
@@ -127,7 +127,7 @@ mod tests {
         };
 
         for work in 0..20 {
-            let bound = slowest.note(request(1, SLOW_NS_MIN + work));
+            let bound = slowest.record(request(1, SLOW_NS_MIN + work));
             let is_full = work + 1 >= SLOWEST_MAX as u64;
             let expected = if is_full { work + 1 - SLOWEST_MAX as u64 } else { 0 };
             assert_eq!(bound, SLOW_NS_MIN + expected);
@@ -136,13 +136,13 @@ mod tests {
         assert_eq!(works(&slowest).first(), Some(&(SLOW_NS_MIN + 19)));
         assert_eq!(works(&slowest).len(), SLOWEST_MAX);
 
-        assert_eq!(slowest.note(request(60_001, 5)), SLOW_NS_MIN, "a new minute begins");
+        assert_eq!(slowest.record(request(60_001, 5)), SLOW_NS_MIN, "a new minute begins");
         assert_eq!(works(&slowest).len(), SLOWEST_MAX + 1);
 
-        slowest.note(request(120_001, 6));
+        slowest.record(request(120_001, 6));
         assert_eq!(works(&slowest), [6, 5], "the first minute is forgotten");
 
-        slowest.note(request(600_001, 8));
+        slowest.record(request(600_001, 8));
         assert_eq!(works(&slowest), [8]);
         assert_eq!(slowest.all(Mono(12 * PERIOD_NS)), [], "an idle shard forgets too");
     }

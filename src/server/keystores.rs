@@ -55,7 +55,7 @@ pub(super) fn open_all(config: &BrokerConfig, now: WallMs) -> Result<Listeners, 
                  used; only TLSv1.2 and TLSv1.3 are supported"
             );
         }
-        warn_about_validity(name, &state.shown(), now);
+        warn_about_validity(name, &state.certificate(), now);
 
         tls_by_name.insert(name.clone(), Arc::new(state));
     }

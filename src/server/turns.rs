@@ -139,14 +139,14 @@ fn timed_step(
     completions: &mut Vec<Completion<MessageBatch>>,
     ops: &mut Vec<Op<MessageBatch>>,
 ) {
-    if !shard.wants_step_time() {
+    if !shard.needs_turn_time() {
         shard.step(now, completions, ops);
         return;
     }
 
     let started = std::time::Instant::now();
     shard.step(now, completions, ops);
-    shard.note_step_time(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
+    shard.record_turn_time(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
 }
 
 /// A thread that runs at most [`QUIET_TURNS_MAX`] turns in this period is idle enough to return

@@ -8,6 +8,8 @@ mod slices;
 pub(crate) mod table;
 mod uncreated;
 
+pub(crate) use handlers::produce::deferred::Delegation;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 

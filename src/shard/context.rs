@@ -23,26 +23,22 @@ pub(crate) use admin::{
     AdminRequest, AdminResponse, BrokerRequest, Charge, ConnectionId, Forwarded, IsrDecision,
 };
 pub(crate) use health::{NodeCondition, NodeHealth};
-pub(crate) use messages::{ComponentMessage, Message, MessageBatch, Recipient};
+pub(crate) use messages::{Message, MessageBatch, Recipient};
 pub(crate) use metadata_log::{
-    Follow, Found, Identity, MetadataLogRequest, MetadataLogResponse, Piece, QuorumStatus, Said,
+    Identity, MetadataFetch, MetadataLogPayload, MetadataLogRequest, MetadataLogResponse,
+    QuorumResponse, QuorumStatus, SnapshotFetch,
 };
 pub(crate) use partition::{
-    Acks, AppendFailure, Appended, EndTransaction, FetchMessage, First, FoundOffset, FutureLog,
-    LOG_END, LogSize, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, Verified,
-    WaiterRef, Watch, owner_of,
+    Acks, AppendFailure, Appended, EndTransaction, FetchMessage, FutureLog, ListedOffset, LogSize,
+    OffsetSpec, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, ReadRedirect,
+    TopicPartition, Verified, WaiterRef, Watch, owner_of,
 };
 pub(crate) use recent_append::RecentAppend;
 pub(crate) use startup_state::{
     Location, LogOffsets, StartupState, add_offsets, checkpoint_name, checkpointed_shard,
     other_replicas,
 };
-pub(crate) use tokens::{
-    CERTIFICATES_OWNER, CHANNEL_OWNER, COMPACTION_OWNER, CONTROLLER_OWNER, GROUP_TASKS_OWNER,
-    GROUPS_OWNER, LIFECYCLE_OWNER, LOG_OWNER_BASE, LOGINS_OWNER, METADATA_OWNER, MIRROR_OWNER,
-    MOVE_OWNER, PEERS_OWNER, QUORUM_OWNER, REPLAY_OWNER, REPORT_OWNER, SCRUB_OWNER,
-    SHARE_LOG_OWNER, SHARES_OWNER, TELEMETRY_OWNER, TIER_OWNER, TRANSACTIONS_OWNER, WAL_OWNER,
-};
+pub(crate) use tokens::{LOG_OWNER_BASE, TokenOwner};
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
 use std::collections::VecDeque;
@@ -237,7 +233,7 @@ impl Context {
     }
 
     /// The indexes of the log directories that are online.
-    pub(crate) fn used_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn online_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
         let dirs = 0..self.directory_ids.len();
         // The indexes are collected so that the caller may change the context while it iterates.
         let online: Vec<_> = dirs.filter(|dir| self.directory_ids[*dir].is_some()).collect();

@@ -37,9 +37,8 @@ use millrace_share::{ClosedSession, SHARE_STATE_TOPIC, ShareKey};
 use millrace_transactions::{Marked, Place, TRANSACTION_TOPIC, TxnCoordinator};
 
 use crate::shard::context::{
-    ComponentMessage, Context, EndTransaction, GROUPS_OWNER, Message, MessageBatch, OFFSETS_TOPIC,
-    OwnerRequest, OwnerResponse, PartitionId, SHARE_LOG_OWNER, SHARES_OWNER, TRANSACTIONS_OWNER,
-    owner_of,
+    Context, EndTransaction, Message, MessageBatch, OFFSETS_TOPIC, OwnerRequest, OwnerResponse,
+    PartitionId, owner_of,
 };
 use crate::shard::coordinators::group_memory::GroupMemory;
 use crate::shard::coordinators::lag::LagRounds;
@@ -80,8 +79,6 @@ pub(crate) enum CoordinatorMessage {
     /// A share session has ended.
     ShareSessionClosed(ClosedSession),
 }
-
-impl ComponentMessage for CoordinatorMessage {}
 
 /// Work in flight, other than the runtime's reads and appends.
 #[derive(Debug)]
@@ -195,7 +192,7 @@ impl CoordinatorsMut<'_> {
             OwnerRequest::GroupInTransaction { request, producer, verified } => {
                 let partition = self.replicas.partitions().get(id);
                 match partition
-                    .and_then(|partition| partition.refuses_transaction(producer, None, verified))
+                    .and_then(|partition| partition.transaction_refusal(producer, None, verified))
                 {
                     Some(response) => self.cx.respond(ticket, response),
                     None => self.run_group_request(id, ticket, *request),
@@ -309,19 +306,23 @@ impl CoordinatorsMut<'_> {
         }
     }
 
-    pub(crate) fn on_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
-        match token.owner {
-            GROUPS_OWNER => self.state.groups.on_completion(self.cx, self.replicas, completion),
-            SHARE_LOG_OWNER => {
-                self.state.shares.coordinators.on_completion(self.cx, self.replicas, completion);
-            }
-            SHARES_OWNER => self.on_share_completion(completion),
-            TRANSACTIONS_OWNER => self.state.txns.on_completion(self.cx, self.replicas, completion),
-            _ => self.on_group_task_completion(token, completion),
-        }
+    pub(crate) fn on_group_log_read(&mut self, completion: Completion<MessageBatch>) {
+        self.state.groups.on_completion(self.cx, self.replicas, completion);
     }
 
-    fn on_group_task_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
+    pub(crate) fn on_transaction_log_read(&mut self, completion: Completion<MessageBatch>) {
+        self.state.txns.on_completion(self.cx, self.replicas, completion);
+    }
+
+    pub(crate) fn on_share_log_read(&mut self, completion: Completion<MessageBatch>) {
+        self.state.shares.coordinators.on_completion(self.cx, self.replicas, completion);
+    }
+
+    pub(crate) fn on_group_task_completion(
+        &mut self,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
         // The removal of a snapshot may have no entry, because nothing waits for it.
         let Some(key) = self.state.requests.key_at(token.seq) else { return };
 

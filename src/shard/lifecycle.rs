@@ -55,8 +55,7 @@ use millrace_io::{Completion, Mono, Op, OpenMode, ShardId, Token};
 use millrace_replication::{Image, ImageDelta};
 
 use crate::shard::context::{
-    CONTROLLER_OWNER, ComponentMessage, Context, LIFECYCLE_OWNER, LogOffsets, MessageBatch,
-    PartitionId, Phase, QUORUM_OWNER, StartupState,
+    Context, LogOffsets, MessageBatch, PartitionId, Phase, StartupState, TokenOwner,
 };
 use crate::shard::coordinators::{Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::start::Start;
@@ -108,8 +107,6 @@ pub(crate) enum LifecycleMessage {
     /// The sender's logs are closed. The next startup must recover the `unclean` log directories.
     Stopped { logs: Vec<LogOffsets>, unclean: BTreeSet<usize> },
 }
-
-impl ComponentMessage for LifecycleMessage {}
 
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
@@ -436,11 +433,11 @@ impl Supervisor<'_> {
     /// replayed, and shutdown waits for it to close.
     pub(crate) fn on_metadata_completion(
         &mut self,
-        owner: u32,
+        owner: TokenOwner,
         completion: Completion<MessageBatch>,
     ) {
-        let is_stale = owner == CONTROLLER_OWNER && self.metadata.has_quorum();
-        if self.lifecycle.start.is_reading_metadata() && owner != QUORUM_OWNER && !is_stale {
+        let is_stale = owner == TokenOwner::Controller && self.metadata.has_quorum();
+        if self.lifecycle.start.is_reading_metadata() && owner != TokenOwner::Quorum && !is_stale {
             return self.on_metadata_opening(completion);
         }
 
@@ -464,7 +461,7 @@ impl Supervisor<'_> {
 
 /// Returns a token for a lifecycle operation.
 const fn token(seq: u32) -> Token {
-    Token { owner: LIFECYCLE_OWNER, seq }
+    TokenOwner::Lifecycle.token(seq)
 }
 
 /// Returns the operation that creates a file.

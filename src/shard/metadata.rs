@@ -36,8 +36,8 @@ use millrace_net::messages::api_versions::{ApiVersion, Caller};
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 
 use crate::shard::context::{
-    ComponentMessage, Context, Control, Forwarded, Identity, IsrDecision, MetadataLogRequest,
-    MetadataLogResponse, NodeCondition, PartitionId,
+    Context, Control, Forwarded, Identity, IsrDecision, MetadataLogRequest, MetadataLogResponse,
+    NodeCondition, PartitionId,
 };
 use crate::shard::metadata::controller::Controller;
 use crate::shard::metadata::forward::RemoteRequest;
@@ -88,8 +88,6 @@ pub(crate) enum MetadataMessage {
     Witnessed,
 }
 
-impl ComponentMessage for MetadataMessage {}
-
 /// The response to a [`MetadataMessage`], for the request that waits with the ticket.
 #[derive(Debug)]
 pub(crate) enum MetadataReply {
@@ -97,8 +95,6 @@ pub(crate) enum MetadataReply {
     Forwarded(Ticket, Option<Bytes>),
     Log(Ticket, MetadataLogResponse),
 }
-
-impl ComponentMessage for MetadataReply {}
 
 /// A change in the cluster that the lifecycle of a shard must follow.
 #[derive(Debug)]
@@ -118,8 +114,6 @@ pub(crate) enum MetadataNotice {
     Leave,
 }
 
-impl ComponentMessage for MetadataNotice {}
-
 /// What other components must react to.
 #[derive(Debug)]
 pub(crate) enum MetadataEvent {
@@ -132,8 +126,6 @@ pub(crate) enum MetadataEvent {
     /// The controller has decided on an ISR proposal. This is sent to the shard that made it.
     IsrDecision(PartitionId, IsrDecision),
 }
-
-impl ComponentMessage for MetadataEvent {}
 
 pub(crate) struct Metadata {
     /// The controller, while this node is the active one.

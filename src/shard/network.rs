@@ -31,7 +31,7 @@ mod unsent;
 
 pub(crate) use authorization::Need;
 pub(crate) use certificates::{ReloadRequest, desired_tls};
-pub(crate) use channels::{Channel, Route, Sent, SourceChannel, greeting};
+pub(crate) use channels::{Channel, InFlightRequest, Route, SourceChannel, greeting};
 pub(crate) use login::Handshake;
 pub(crate) use logins::scram_id;
 pub(crate) use peer_security::{ClientSecurity, can_dial};
@@ -54,7 +54,7 @@ use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Names;
 
 use crate::metrics::slowest::SLOW_NS_MIN;
-use crate::shard::context::{CHANNEL_OWNER, ComponentMessage, Context};
+use crate::shard::context::{Context, TokenOwner};
 use crate::shard::network::acceptor::Acceptor;
 use crate::shard::network::audit::Audit;
 use crate::shard::network::authorization::Authorization;
@@ -123,8 +123,6 @@ pub(crate) enum NetworkMessage {
     Granted(Key),
 }
 
-impl ComponentMessage for NetworkMessage {}
-
 /// An event that other components must handle.
 #[derive(Debug)]
 pub(crate) enum NetworkEvent {
@@ -137,7 +135,7 @@ pub(crate) enum NetworkEvent {
     /// A connection that had opened a share session was closed.
     ShareClientGone(Key),
     /// The certificate reload that a request waited for has ended, with this error if it failed.
-    Renewed(Key, Option<String>),
+    CertificatesReloaded(Key, Option<String>),
     /// An event occurred on a channel to another node.
     Peer(Channel, PeerEvent),
 }
@@ -148,7 +146,7 @@ pub(crate) enum PeerEvent {
     NeedsRoute,
     /// The channel is connected and authenticated.
     Ready,
-    Response(Sent, Bytes),
+    Response(InFlightRequest, Bytes),
     /// The connection failed, and the requests in flight get no responses. The channel reconnects.
     Lost,
 }
@@ -232,7 +230,7 @@ impl Network {
             quota_use: QuotaReport::default(),
             frames: Vec::new(),
             active_tls: Vec::new(),
-            tls_tokens: Names::new(CHANNEL_OWNER),
+            tls_tokens: Names::new(TokenOwner::ClientTls.id()),
             tls_shutdowns: BTreeMap::new(),
             reloads: Slab::new(REQUESTS_MAX),
             logged_reload_error: None,

@@ -30,13 +30,13 @@ mod verification;
 mod waiters;
 mod wal;
 
-pub(crate) use following::batches;
+pub(crate) use following::valid_batches;
 pub(crate) use partitions::{Partition, refuse};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use millrace_engine::{Log, Offset, Shedding};
+use millrace_engine::{Offset, Shedding};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, FileRef, IoError, Mono, Token};
 use millrace_replication::BrokerId;
@@ -44,7 +44,7 @@ use millrace_replication::isr::Proposal;
 use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
-use crate::shard::context::{ComponentMessage, Context, MessageBatch, PartitionId};
+use crate::shard::context::{Context, MessageBatch, PartitionId, TopicPartition};
 use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::compaction::checkpoints::{CleanerCheckpoints, CleanerKey};
 use crate::shard::replicas::compaction::{Compactions, CompactionsMut};
@@ -106,10 +106,8 @@ pub(crate) enum ReplicaMessage {
     /// A stray directory was renamed, so a partition of that name can be created.
     Vacated { dir: usize, directory: String },
     /// These replicas, by topic and index, are to be created in these log directories.
-    Preferences(Arc<[(Arc<str>, i32, usize)]>),
+    Preferences(Arc<[(TopicPartition, usize)]>),
 }
-
-impl ComponentMessage for ReplicaMessage {}
 
 /// What the replicas of a shard report to the controller's client on shard 0.
 #[derive(Debug)]
@@ -127,8 +125,6 @@ pub(crate) enum ReplicaNotice {
     /// A replica is out of disk space and holds up its ISR.
     FencingNeeded,
 }
-
-impl ComponentMessage for ReplicaNotice {}
 
 /// An event that other components must react to.
 #[derive(Clone, Copy, Debug)]
@@ -230,8 +226,18 @@ impl Replicas {
         &self.partitions
     }
 
-    pub(crate) fn log_mut(&mut self, id: PartitionId) -> Option<&mut Log> {
-        self.partitions.get_mut(id).map(|partition| &mut partition.log)
+    /// Keeps compaction from removing a partition's tombstones at or after `offset`.
+    pub(crate) fn keep_tombstones_from(&mut self, id: PartitionId, offset: Offset) {
+        if let Some(partition) = self.partitions.get_mut(id) {
+            partition.log.keep_tombstones_from(Some(offset));
+        }
+    }
+
+    /// Calls [`millrace_engine::Log::demand_sync`] on a partition's log, if this shard has it.
+    pub(crate) fn demand_sync(&mut self, id: PartitionId) {
+        if let Some(partition) = self.partitions.get_mut(id) {
+            partition.log.demand_sync();
+        }
     }
 
     /// Starts replication and the periodic tasks, once the shard serves clients.
@@ -440,7 +446,11 @@ impl Replicas {
 
     /// Charges the bytes of each partition in a response to a follower to the leader throttle.
     #[inline]
-    pub(crate) fn note_sent(&self, cx: &Context, sent: impl Iterator<Item = (PartitionId, usize)>) {
+    pub(crate) fn charge_sent(
+        &self,
+        cx: &Context,
+        sent: impl Iterator<Item = (PartitionId, usize)>,
+    ) {
         self.throttles.charge_sent(cx, sent);
     }
 

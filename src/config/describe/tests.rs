@@ -49,7 +49,7 @@ fn source_name(source: Source) -> &'static str {
     }
 }
 
-fn line(resource: &str, described: &Described) -> (String, String) {
+fn line(resource: &str, described: &SettingDescription) -> (String, String) {
     const KINDS: [&str; 10] = [
         "UNKNOWN", "BOOLEAN", "STRING", "INT", "SHORT", "LONG", "DOUBLE", "LIST", "CLASS",
         "PASSWORD",

@@ -94,7 +94,7 @@ impl Handler<'_> {
     }
 
     /// Continues an AlterConfigs request whose certificates were loaded or rejected.
-    pub(crate) fn on_renewed(&mut self, key: Key, error: Option<&str>) {
+    pub(crate) fn on_certificates_reloaded(&mut self, key: Key, error: Option<&str>) {
         if let Some(Pending::Certificates(altering)) = self.api.requests.remove(key) {
             self.alter(*altering, error);
         }

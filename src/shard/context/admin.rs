@@ -91,7 +91,7 @@ pub(crate) enum AdminResponse {
     LogFailed,
     /// This node is not the active controller, so the request must be retried on the node that is.
     /// The change may or may not have been committed.
-    Elsewhere,
+    NotController,
 }
 
 /// A controller request about brokers or replicas, sent by a node or by an administrator.

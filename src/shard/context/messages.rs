@@ -1,7 +1,6 @@
 //! The messages that shards exchange. Those that several components send, and those of the produce
 //! and fetch paths, are defined here. Each component defines all others itself.
 
-use std::any::Any;
 use std::fmt::Debug;
 
 use millrace_io::ticket::{ITEMS_MAX, Ticket};
@@ -34,7 +33,7 @@ pub(crate) enum Message {
     /// The receiver's thread ends.
     Exit,
     /// A message of a type that a component defines.
-    Component(Box<dyn ComponentMessage>),
+    Component(<Self as Routing>::ComponentMessage),
 }
 
 impl From<FetchMessage> for Message {
@@ -43,13 +42,10 @@ impl From<FetchMessage> for Message {
     }
 }
 
-/// A message type that a component defines. The receiving shard routes it by its type.
-pub(crate) trait ComponentMessage: Any + Debug + Send {}
-
-impl<M: ComponentMessage> From<M> for Message {
-    fn from(message: M) -> Self {
-        Self::Component(Box::new(message))
-    }
+/// Names the enum of the message types that components define. This module may import no component,
+/// so the shard, which routes those messages, implements this trait for [`Message`].
+pub(crate) trait Routing {
+    type ComponentMessage: Debug + Send;
 }
 
 /// The part of a shard that waits for the response to a ticket. Each has its own slab of requests.

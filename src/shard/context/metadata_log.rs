@@ -9,7 +9,6 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::describe_quorum::{Node, ReplicaState};
 use millrace_quorum::wire::responses::Content;
 use millrace_quorum::{Fetch, Known, LogEnd, Request, Response, VoterKey};
-use millrace_replication::BrokerId;
 use millrace_replication::random::Random;
 use millrace_wire::Uuid;
 
@@ -17,9 +16,9 @@ use millrace_wire::Uuid;
 #[derive(Clone, Debug)]
 pub(crate) enum MetadataLogRequest {
     /// Reads records from an offset.
-    Log(Follow),
+    Log(MetadataFetch),
     /// Reads a chunk of a snapshot.
-    Snapshot(Piece),
+    Snapshot(SnapshotFetch),
     /// Lists the nodes that replicate the log, with their offsets.
     Observers,
     /// Carries an election, an epoch change or a change of voters.
@@ -29,22 +28,21 @@ pub(crate) enum MetadataLogRequest {
 impl MetadataLogRequest {
     /// Converts the request to its quorum form. Returns `None` if it has none.
     pub(crate) fn for_quorum(self, now: Mono) -> Option<Request> {
-        let key = |(id, directory_id)| VoterKey { id: BrokerId(id), directory_id };
         match self {
-            Self::Log(follow) => Some(Request::Fetch(Fetch {
-                replica: key(follow.node),
-                epoch: follow.epoch,
-                last: LogEnd { epoch: follow.last_epoch.max(0), offset: follow.offset },
-                high_watermark: follow.high_watermark,
-                wait_ms: follow.until.since(now) / 1_000_000,
+            Self::Log(fetch) => Some(Request::Fetch(Fetch {
+                replica: fetch.node,
+                epoch: fetch.epoch,
+                last: LogEnd { epoch: fetch.last_epoch.max(0), offset: fetch.offset },
+                high_watermark: fetch.high_watermark,
+                wait_ms: fetch.until.since(now) / 1_000_000,
             })),
-            Self::Snapshot(piece) => Some(Request::FetchSnapshot {
-                replica: key(piece.node),
-                epoch: piece.epoch,
-                snapshot: LogEnd { epoch: piece.id.1, offset: piece.id.0 },
+            Self::Snapshot(fetch) => Some(Request::FetchSnapshot {
+                replica: fetch.node,
+                epoch: fetch.epoch,
+                snapshot: fetch.id,
                 // A negative position is also out of range.
-                position: u64::try_from(piece.position).unwrap_or(u64::MAX),
-                bytes_max: piece.bytes_max,
+                position: u64::try_from(fetch.position).unwrap_or(u64::MAX),
+                bytes_max: fetch.bytes_max,
             }),
             Self::Quorum(request) => Some(*request),
             Self::Observers => None,
@@ -54,9 +52,9 @@ impl MetadataLogRequest {
 
 /// A fetch of the metadata log.
 #[derive(Clone, Debug)]
-pub(crate) struct Follow {
+pub(crate) struct MetadataFetch {
     /// The fetching node's id and the id of its metadata directory.
-    pub node: (i32, Uuid),
+    pub node: VoterKey,
     /// The quorum epoch known to the fetching node.
     pub epoch: i32,
     /// The fetch offset. The node has all records below it.
@@ -71,18 +69,18 @@ pub(crate) struct Follow {
     /// When the fetch responds with whatever is available.
     pub until: Mono,
     /// Whether the fetch arrived on a controller listener.
-    pub is_at_controller: bool,
+    pub is_on_controller_listener: bool,
 }
 
 /// A fetch of one chunk of a snapshot.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Piece {
+pub(crate) struct SnapshotFetch {
     /// The fetching node's id and the id of its metadata directory.
-    pub node: (i32, Uuid),
+    pub node: VoterKey,
     /// The quorum epoch known to the fetching node.
     pub epoch: i32,
     /// The snapshot id: its exclusive end offset and its epoch.
-    pub id: (i64, i32),
+    pub id: LogEnd,
     /// The number of bytes that the node already has.
     pub position: i64,
     /// The most bytes to return.
@@ -93,23 +91,25 @@ pub(crate) struct Piece {
 #[derive(Debug)]
 pub(crate) struct MetadataLogResponse {
     pub error: ErrorCode,
-    /// The id and epoch of the active controller, or -1 if unknown.
-    pub leader: (i32, i32),
+    /// The id of the active controller, or -1 if unknown.
+    pub leader_id: i32,
+    /// The epoch of the active controller, or -1 if unknown.
+    pub leader_epoch: i32,
     /// The controller's address, if it is another node.
     pub address: Option<(String, u16)>,
-    pub found: Found,
+    pub payload: MetadataLogPayload,
 }
 
 impl MetadataLogResponse {
     /// Wraps a payload that needs no separate error or leader fields.
-    pub(crate) const fn of(found: Found) -> Self {
-        Self { error: ErrorCode::None, leader: (-1, -1), address: None, found }
+    pub(crate) const fn of(payload: MetadataLogPayload) -> Self {
+        Self { error: ErrorCode::None, leader_id: -1, leader_epoch: -1, address: None, payload }
     }
 }
 
 /// The payload of a [`MetadataLogResponse`].
 #[derive(Debug, Default)]
-pub(crate) enum Found {
+pub(crate) enum MetadataLogPayload {
     #[default]
     Nothing,
     Log {
@@ -124,11 +124,11 @@ pub(crate) enum Found {
     /// The requested records are only in a snapshot. Holds its end offset and epoch.
     InSnapshot(i64, i32),
     /// Holds a chunk of a snapshot and the snapshot's total size.
-    Piece(Bytes, i64),
+    SnapshotChunk(Bytes, i64),
     /// Holds the state of the quorum. A single node reports itself as the only voter.
     Quorum(Box<QuorumStatus>),
     /// Holds the response to a quorum request.
-    Said(Box<Said>),
+    QuorumResponse(Box<QuorumResponse>),
 }
 
 /// The state of a quorum as its leader sees it.
@@ -146,7 +146,7 @@ pub(crate) struct QuorumStatus {
 
 /// The response to a quorum request.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct QuorumResponse {
     /// The current leader and the error, if any.
     pub known: Known,
     pub response: Response,

@@ -16,12 +16,67 @@ use millrace_replication::isr::Fetched;
 use millrace_share::{StateRequest, StateResult};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::Uuid;
+use std::sync::Arc;
 
 use crate::shard::context::recent_append::RecentAppend;
 use crate::shard::context::shares::{ShareRequest, ShareResponse};
 
-/// The timestamp that looks up the log end offset. The protocol has no such value.
-pub(crate) const LOG_END: i64 = i64::MIN;
+/// The offset that a look-up asks for. Source: KIP-79, KIP-405, KIP-734, KIP-1005.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OffsetSpec {
+    /// The first record with at least this timestamp, which is not negative.
+    Timestamp(i64),
+    /// The log end offset, which a follower gets when it asks for the latest offset.
+    LogEnd,
+    /// The offset after the last record that the client may read.
+    Latest,
+    /// The log start offset.
+    Earliest,
+    /// The record with the largest timestamp.
+    MaxTimestamp,
+    /// The first offset on the local disk.
+    EarliestLocal,
+    /// The last offset in the tier.
+    LastTiered,
+    /// The first offset that is not in the tier yet.
+    PendingUpload,
+}
+
+impl OffsetSpec {
+    /// Decodes the timestamp field of ListOffsets. Returns `None` if `version` does not define it.
+    pub(crate) const fn from_wire(timestamp: i64, version: i16) -> Option<Self> {
+        match timestamp {
+            0.. => Some(Self::Timestamp(timestamp)),
+            -1 => Some(Self::Latest),
+            -2 => Some(Self::Earliest),
+            -3 if version >= 7 => Some(Self::MaxTimestamp),
+            -4 if version >= 8 => Some(Self::EarliestLocal),
+            -5 if version >= 9 => Some(Self::LastTiered),
+            -6 if version >= 11 => Some(Self::PendingUpload),
+            _ => None,
+        }
+    }
+
+    /// Returns the timestamp field of ListOffsets.
+    pub(crate) const fn to_wire(self) -> i64 {
+        match self {
+            Self::Timestamp(timestamp) => timestamp,
+            Self::LogEnd | Self::Latest => -1,
+            Self::Earliest => -2,
+            Self::MaxTimestamp => -3,
+            Self::EarliestLocal => -4,
+            Self::LastTiered => -5,
+            Self::PendingUpload => -6,
+        }
+    }
+}
+
+/// Identifies a partition by its topic's name and its index. The topic need not exist.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TopicPartition {
+    pub topic: Arc<str>,
+    pub index: i32,
+}
 
 /// Identifies a partition by its immutable topic id and index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,8 +107,8 @@ pub(crate) enum OwnerRequest {
     Read(PartitionRead),
     /// Looks up an offset by timestamp or by one of the special ListOffsets values.
     Offset {
-        /// A timestamp, a negative special value of the protocol, or [`LOG_END`].
-        timestamp: i64,
+        /// The offset to look up.
+        spec: OffsetSpec,
         /// True if the result must stay below the last stable offset.
         read_committed: bool,
         /// The leader epoch known to the client, or -1.
@@ -131,11 +186,11 @@ pub(crate) struct PartitionRead {
     /// Whether to register a waiter for new records.
     pub watch: Watch,
     /// The follower's fetch state, if a follower is reading. It may read past the high watermark.
-    pub fetched: Option<Fetched>,
+    pub follower: Option<Fetched>,
     /// True if the read follows a wake-up, and therefore does not show that a follower is alive.
     pub is_repeated: bool,
     /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
-    pub near: BrokerId,
+    pub nearby_broker: BrokerId,
 }
 
 impl PartitionRead {
@@ -148,9 +203,9 @@ impl PartitionRead {
             current_leader_epoch: -1,
             last_fetched_epoch: -1,
             watch: Watch::No,
-            fetched: None,
+            follower: None,
             is_repeated: false,
-            near: BrokerId::NONE,
+            nearby_broker: BrokerId::NONE,
         }
     }
 }
@@ -170,7 +225,7 @@ pub(crate) enum Watch {
 pub(crate) enum OwnerResponse {
     Appended(Result<Appended, AppendFailure>),
     Read(Result<ReadDone, ErrorCode>),
-    Offset(Result<FoundOffset, ErrorCode>),
+    Offset(Result<ListedOffset, ErrorCode>),
     /// Holds the epoch that was found and its end offset, or -1 for both.
     EpochEnd(Result<(i32, i64), ErrorCode>),
     /// Holds the new log start offset.
@@ -226,7 +281,7 @@ pub(crate) struct ReadDone {
     /// The waiter that was registered, if any.
     pub waiter: Option<WaiterRef>,
     /// What the client must do before it continues reading.
-    pub first: Option<First>,
+    pub redirect: Option<ReadRedirect>,
     /// True if the reader has all records that it may read.
     pub is_at_end: bool,
     /// A small number that no other replica on this node has now.
@@ -257,7 +312,7 @@ pub(crate) enum FetchMessage {
 
 /// An instruction that a client receives instead of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum First {
+pub(crate) enum ReadRedirect {
     /// The client's log diverges from the leader's. Holds the epoch and its end offset.
     Diverging(i32, i64),
     /// The client should fetch from this nearby replica.
@@ -273,7 +328,7 @@ pub(crate) struct WaiterRef {
 
 /// The result of an offset lookup. All fields are -1 if no record matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FoundOffset {
+pub(crate) struct ListedOffset {
     pub offset: i64,
     /// The record's timestamp, or -1 for the special lookups.
     pub timestamp: i64,

@@ -11,7 +11,7 @@ use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Op, OpenMode, Token
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Context, GROUP_TASKS_OWNER, MessageBatch, OFFSETS_TOPIC, PartitionId};
+use crate::shard::context::{Context, MessageBatch, OFFSETS_TOPIC, PartitionId, TokenOwner};
 use crate::shard::coordinators::group_snapshot::snapshot_path;
 use crate::shard::coordinators::groups::new_coordinator;
 use crate::shard::coordinators::runtime::{LOAD_BYTES, Load, Progress};
@@ -152,9 +152,7 @@ impl CoordinatorsMut<'_> {
         self.cx.counters.group_records_loaded.add(reading.records);
         let bytes = reading.bytes;
         hosted.snapshots.on_loaded(bytes, trailer.at.0);
-        if let Some(log) = self.replicas.log_mut(id) {
-            log.keep_tombstones_from(Some(Offset(trailer.from)));
-        }
+        self.replicas.keep_tombstones_from(id, Offset(trailer.from));
         self.cx.counters.group_snapshots_loaded.add(1);
 
         self.load_log(id);
@@ -229,7 +227,7 @@ impl CoordinatorsMut<'_> {
     fn load_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
         let key = self.state.requests.insert(Pending::GroupLoad(hosted.instance(id)));
-        self.cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
+        self.cx.ops.push(op(TokenOwner::GroupTasks.token(key.slot)));
     }
 
     fn reading_snapshot(&mut self, id: PartitionId) -> Option<&mut ReadingSnapshot> {
@@ -305,7 +303,7 @@ fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), Snaps
 /// Removes a snapshot that does not match the log, so that it cannot appear valid later.
 pub(super) fn remove_snapshot(cx: &mut Context, replicas: &Replicas, id: PartitionId) {
     if let Some(path) = snapshot_path(replicas, id) {
-        let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };
+        let token = TokenOwner::GroupTasks.token(u32::MAX);
         cx.ops.push(Op::Remove { token, path });
     }
 }

@@ -27,7 +27,7 @@ use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{GROUP_TASKS_OWNER, MessageBatch, OFFSETS_TOPIC, PartitionId};
+use crate::shard::context::{MessageBatch, OFFSETS_TOPIC, PartitionId, TokenOwner};
 use crate::shard::coordinators::group_loading::ReadingSnapshot;
 use crate::shard::coordinators::{CoordinatorsMut, Pending, Timer};
 use crate::shard::replicas::Replicas;
@@ -146,24 +146,19 @@ impl CoordinatorsMut<'_> {
 
     fn begin_snapshot(&mut self, id: PartitionId) {
         let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) else { return };
-        let Some(log) = self.replicas.log_mut(id) else { return };
+        let Some(partition) = self.replicas.partitions().get(id) else { return };
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
 
         // Records of open transactions are not in the coordinator's state yet.
-        let from = hosted.next_offset.min(log.last_stable_offset().0);
+        let from = hosted.next_offset.min(partition.log.last_stable_offset().0);
+        let log_start = partition.log.log_start_offset().0;
         if hosted.snapshots.stored.is_none() {
-            log.keep_tombstones_from(Some(Offset(from)));
+            self.replicas.keep_tombstones_from(id, Offset(from));
         }
 
         hosted.snapshots.tail_bytes = 0;
         hosted.snapshots.writing = Some(Box::new(WritingSnapshot {
-            trailer: Trailer {
-                from,
-                until: from,
-                log_start: log.log_start_offset().0,
-                at: self.cx.now.wall,
-                records: 0,
-            },
+            trailer: Trailer { from, until: from, log_start, at: self.cx.now.wall, records: 0 },
             stage: Stage::Opening,
             walk: SnapshotWalk::default(),
             file: None,
@@ -180,7 +175,7 @@ impl CoordinatorsMut<'_> {
     fn snapshot_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
         let key = self.state.requests.insert(Pending::GroupSnapshot(hosted.instance(id)));
-        self.cx.ops.push(op(Token { owner: GROUP_TASKS_OWNER, seq: key.slot }));
+        self.cx.ops.push(op(TokenOwner::GroupTasks.token(key.slot)));
     }
 
     /// Handles the completion of a snapshot's file operation.
@@ -250,9 +245,7 @@ impl CoordinatorsMut<'_> {
                 hosted.snapshots.stored =
                     Some(StoredSnapshot { bytes: writing.bytes, at_ms: at.0 });
                 hosted.snapshots.writing = None;
-                if let Some(log) = self.replicas.log_mut(id) {
-                    log.keep_tombstones_from(Some(Offset(from)));
-                }
+                self.replicas.keep_tombstones_from(id, Offset(from));
                 self.cx.counters.group_snapshots.add(1);
                 self.begin_next_snapshot();
             }
@@ -351,7 +344,7 @@ impl CoordinatorsMut<'_> {
 
         if let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) {
             // The result is ignored, because the next snapshot overwrites the file.
-            let token = Token { owner: GROUP_TASKS_OWNER, seq: u32::MAX };
+            let token = TokenOwner::GroupTasks.token(u32::MAX);
             self.cx.ops.push(Op::Remove { token, path });
         }
         self.begin_next_snapshot();

@@ -10,15 +10,14 @@ use millrace_coordinator::{
 };
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
-use millrace_io::{Completion, Computed, Mono, Now, Op, Token, Work};
+use millrace_io::{Completion, Computed, Mono, Now, Op, Work};
 use millrace_net::ErrorCode;
 use millrace_share::{ShareKey, StateOperation, StateRequest};
 use millrace_wire::WireError;
 
 use crate::metrics::counters::Counters;
 use crate::shard::context::{
-    Context, GROUP_TASKS_OWNER, GROUPS_OWNER, MessageBatch, OFFSETS_TOPIC, OwnerResponse,
-    PartitionId, Recipient,
+    Context, MessageBatch, OFFSETS_TOPIC, OwnerResponse, PartitionId, Recipient, TokenOwner,
 };
 use crate::shard::coordinators::group_config::group_config;
 use crate::shard::coordinators::group_loading::remove_snapshot;
@@ -46,7 +45,7 @@ impl StateMachine for GroupCoordinator {
     const TOPIC: &'static str = OFFSETS_TOPIC;
     const CONTENT: &'static str = "groups";
     const RECIPIENT: Recipient = Recipient::Groups;
-    const OWNER: u32 = GROUPS_OWNER;
+    const OWNER: TokenOwner = TokenOwner::Groups;
     type Append = AppendId;
     type Snapshots = Snapshots;
 
@@ -144,7 +143,7 @@ impl CoordinatorsMut<'_> {
         };
 
         if result.is_err()
-            && self.replicas.partitions().get(id).is_some_and(|partition| partition.has_failed)
+            && self.replicas.partitions().get(id).is_some_and(|partition| partition.has_failed())
         {
             // Waiting requests must not be served from state that the log may not have.
             self.with_groups(id, GroupCoordinator::resign);
@@ -226,7 +225,7 @@ impl CoordinatorsMut<'_> {
                 }
                 Output::Resolve { group, requested } => {
                     let key = self.state.requests.insert(Pending::GroupResolve(instance, group));
-                    let token = Token { owner: GROUP_TASKS_OWNER, seq: key.slot };
+                    let token = TokenOwner::GroupTasks.token(key.slot);
                     let work = Work::new(requested, resolve);
                     self.cx.ops.push(Op::Compute { token, work });
                 }

@@ -21,7 +21,7 @@ use crate::shard::coordinators::{CoordinatorMessage, CoordinatorsMut, Timer};
 struct Round {
     number: u64,
     reports: Vec<GroupReport>,
-    left_out: usize,
+    omitted: usize,
     watermarks: BTreeMap<PartitionId, Range<i64>>,
     pending_shards: usize,
 }
@@ -61,10 +61,10 @@ impl CoordinatorsMut<'_> {
 
         let mut series_left = series_max;
         let mut reports = Vec::new();
-        let mut left_out = 0;
+        let mut omitted = 0;
         if series_max > 0 {
             for coordinator in self.state.groups.all() {
-                left_out +=
+                omitted +=
                     coordinator.report(&mut series_left, &mut reports, |group, topic, index| {
                         self.state.shares.progress.look_up(group, topic, index)
                     });
@@ -77,7 +77,7 @@ impl CoordinatorsMut<'_> {
         let number = self.state.lag.number;
         let pending_shards = requests.len();
         self.state.lag.round =
-            Some(Round { number, reports, left_out, watermarks: BTreeMap::new(), pending_shards });
+            Some(Round { number, reports, omitted, watermarks: BTreeMap::new(), pending_shards });
 
         if pending_shards == 0 {
             self.publish_lag();
@@ -109,7 +109,7 @@ impl CoordinatorsMut<'_> {
     pub(super) fn report_watermarks(&mut self, to: ShardId, number: u64, ids: &[PartitionId]) {
         let watermark = |id: &PartitionId| {
             let log =
-                &self.replicas.partitions().get(*id).filter(|partition| partition.is_ready)?.log;
+                &self.replicas.partitions().get(*id).filter(|partition| partition.is_ready())?.log;
             Some((*id, log.log_start_offset().0..log.high_watermark().0))
         };
         let watermarks = ids.iter().filter_map(watermark).collect();
@@ -128,7 +128,7 @@ impl CoordinatorsMut<'_> {
         };
 
         let groups = round.reports.into_iter().map(lag).collect();
-        let lags = GroupLags { groups, left_out: round.left_out };
+        let lags = GroupLags { groups, omitted: round.omitted };
         // If a reader holds the lock right now, the next round publishes the lag.
         let _ = self.cx.counters.group_lags.publish(Arc::new(lags));
     }

@@ -123,6 +123,14 @@ pub(crate) enum Entry<'a> {
     End { producer_id: i64, is_committed: bool },
 }
 
+/// The result of [`decode`].
+pub(crate) struct Decoded {
+    /// The offset after the last batch.
+    pub next_offset: i64,
+    /// The number of records and batches that could not be read.
+    pub unreadable: u64,
+}
+
 /// Passes the entries of complete batches to `replay`, starting at offset `from`.
 ///
 /// Returns the offset after the last complete batch and the number of unreadable records, which are
@@ -131,11 +139,11 @@ pub(crate) fn decode(
     bytes: &Bytes,
     from: i64,
     mut replay: impl FnMut(Entry<'_>) -> Result<(), WireError>,
-) -> (i64, u64) {
-    let mut next = from;
+) -> Decoded {
+    let mut next_offset = from;
     let mut unreadable = 0;
     for batch in BatchIter::new(bytes) {
-        next = batch.header.next_offset().0;
+        next_offset = batch.header.next_offset().0;
         let producer_id = batch.header.producer_id.0;
         if batch.header.is_control() {
             if batch.header.base_offset.0 >= from
@@ -169,7 +177,7 @@ pub(crate) fn decode(
             }
         }
     }
-    (next, unreadable)
+    Decoded { next_offset, unreadable }
 }
 
 #[cfg(test)]
@@ -188,7 +196,7 @@ mod tests {
         let batch = encode(Now::default(), &records, None).unwrap();
 
         let mut read = Vec::new();
-        let (next, unreadable) = decode(&batch.bytes, 1, |entry| {
+        let Decoded { next_offset, unreadable } = decode(&batch.bytes, 1, |entry| {
             let Entry::Record { producer_id: None, key, value } = entry else {
                 panic!("{entry:?}")
             };
@@ -196,7 +204,7 @@ mod tests {
             Ok(())
         });
 
-        assert_eq!((next, unreadable), (4, 0));
+        assert_eq!((next_offset, unreadable), (4, 0));
         assert_eq!(read, records[1..]);
     }
 

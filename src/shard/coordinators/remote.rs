@@ -23,10 +23,10 @@ use millrace_replication::BrokerId;
 use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::context::{
-    Appended, Context, FoundOffset, OwnerRequest, OwnerResponse, PartitionId,
+    Appended, Context, ListedOffset, OwnerRequest, OwnerResponse, PartitionId,
 };
 use crate::shard::coordinators::CoordinatorsMut;
-use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::network::{Channel, InFlightRequest, Network};
 use crate::shard::replicas::refuse;
 
 /// The request timeout.
@@ -112,7 +112,12 @@ impl CoordinatorsMut<'_> {
         });
     }
 
-    pub(super) fn on_broker_response(&mut self, broker: BrokerId, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_broker_response(
+        &mut self,
+        broker: BrokerId,
+        sent: InFlightRequest,
+        frame: &Bytes,
+    ) {
         let requests = self.state.remotes.by_broker.get_mut(&broker);
         let Some(remote) = requests.and_then(|requests| requests.remove(&sent.number)) else {
             return;
@@ -139,7 +144,7 @@ impl CoordinatorsMut<'_> {
     }
 }
 
-fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+fn marker_response(remote: &Remote, sent: InFlightRequest, frame: &Bytes) -> Option<OwnerResponse> {
     let response = sent.response::<WriteTxnMarkersRequest>(frame)?;
     let code = response.markers.first()?.topics.first()?.partitions.first()?.error_code;
     let error = ErrorCode::from_code(code)?;
@@ -151,9 +156,9 @@ fn marker_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerRe
     Some(OwnerResponse::Appended(Ok(unknown)))
 }
 
-fn offset_response(sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+fn offset_response(sent: InFlightRequest, frame: &Bytes) -> Option<OwnerResponse> {
     let partition = sent.response::<ListOffsetsRequest>(frame)?.topics.pop()?.partitions.pop()?;
-    let found = FoundOffset {
+    let found = ListedOffset {
         offset: partition.offset,
         timestamp: partition.timestamp,
         leader_epoch: partition.leader_epoch,
@@ -162,7 +167,11 @@ fn offset_response(sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
     Some(OwnerResponse::Offset(if error.is_none() { Ok(found) } else { Err(error) }))
 }
 
-fn membership_response(remote: &Remote, sent: Sent, frame: &Bytes) -> Option<OwnerResponse> {
+fn membership_response(
+    remote: &Remote,
+    sent: InFlightRequest,
+    frame: &Bytes,
+) -> Option<OwnerResponse> {
     let response = sent.response::<AddPartitionsToTxnRequest>(frame)?;
     let OwnerRequest::Transaction(request) = &remote.request else { return None };
 
@@ -221,21 +230,25 @@ fn send_remote(
             cx,
             channel,
             &WriteTxnMarkersRequest { markers: vec![marker] },
-            (number, TIMEOUT_MS),
+            number,
+            TIMEOUT_MS,
         );
-    } else if let OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } =
+    } else if let OwnerRequest::Offset { spec, read_committed, current_leader_epoch } =
         remote.request
     {
         let partition_index = remote.partition.index;
-        let partitions =
-            vec![ListOffsetsPartition { partition_index, current_leader_epoch, timestamp }];
+        let partitions = vec![ListOffsetsPartition {
+            partition_index,
+            current_leader_epoch,
+            timestamp: spec.to_wire(),
+        }];
         let request = ListOffsetsRequest {
             replica_id: -1,
             isolation_level: read_committed.into(),
             topics: vec![ListOffsetsTopic { name: topic.to_owned(), partitions }],
             ..Default::default()
         };
-        network.call(cx, channel, &request, (number, TIMEOUT_MS));
+        network.call(cx, channel, &request, number, TIMEOUT_MS);
     } else if let OwnerRequest::Transaction(query) = &remote.request
         && let TxnRequest::Add { transactional_id, producer, partitions, .. }
         | TxnRequest::Verify { transactional_id, producer, partitions } = &**query
@@ -255,6 +268,6 @@ fn send_remote(
             transactions: vec![transaction],
             ..AddPartitionsToTxnRequest::default()
         };
-        network.call(cx, channel, &request, (number, TIMEOUT_MS));
+        network.call(cx, channel, &request, number, TIMEOUT_MS);
     }
 }

@@ -12,7 +12,7 @@ use millrace_engine::{ReadPlan, ValidatedBatch};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};
-use millrace_io::{Completion, Mono, Now, Op, Token};
+use millrace_io::{Completion, Mono, Now, Op};
 use millrace_net::ErrorCode;
 use millrace_wire::WireError;
 use tracing::{info, warn};
@@ -21,7 +21,7 @@ use crate::logging::target;
 use crate::metrics::counters::Counters;
 use crate::shard::context::{
     Acks, Context, MessageBatch, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone,
-    Recipient,
+    Recipient, TokenOwner,
 };
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::replicas::Replicas;
@@ -44,7 +44,7 @@ pub(super) trait StateMachine {
     /// The shard routes responses with this recipient to [`Runtime::on_response`].
     const RECIPIENT: Recipient;
     /// The shard routes completions with this token owner to [`Runtime::on_completion`].
-    const OWNER: u32;
+    const OWNER: TokenOwner;
     /// How the state machine identifies an append.
     type Append;
     /// What is kept about the state machine's snapshots, if it has any.
@@ -256,7 +256,7 @@ impl<M: StateMachine> Runtime<M> {
         let result = match response {
             OwnerResponse::Read(Ok(ReadDone { plan: Some(plan), .. })) => {
                 let ReadPlan { file, position, length, .. } = plan;
-                let token = Token { owner: M::OWNER, seq: key.slot };
+                let token = M::OWNER.token(key.slot);
                 cx.ops.push(Op::Read { token, file, position, length });
                 return None;
             }
@@ -334,10 +334,11 @@ impl<M: StateMachine> Runtime<M> {
         };
 
         let from = *next_offset;
-        let (next, unreadable) = offsets_topic::decode(bytes, from, |entry| {
-            progress.records += 1;
-            coordinator.replay_entry(cx.now, entry)
-        });
+        let offsets_topic::Decoded { next_offset: next, unreadable } =
+            offsets_topic::decode(bytes, from, |entry| {
+                progress.records += 1;
+                coordinator.replay_entry(cx.now, entry)
+            });
         if next <= from {
             return Err(NoCompleteBatch(from));
         }

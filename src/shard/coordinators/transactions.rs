@@ -22,7 +22,7 @@ use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Context, EndTransaction, OwnerRequest, OwnerResponse, PartitionId,
-    Recipient, TRANSACTIONS_OWNER,
+    Recipient, TokenOwner,
 };
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, StateMachine};
@@ -52,7 +52,7 @@ impl StateMachine for TxnCoordinator {
     const TOPIC: &'static str = TRANSACTION_TOPIC;
     const CONTENT: &'static str = "transactions";
     const RECIPIENT: Recipient = Recipient::Transactions;
-    const OWNER: u32 = TRANSACTIONS_OWNER;
+    const OWNER: TokenOwner = TokenOwner::Transactions;
     /// A transactional id has at most one append in flight.
     type Append = Arc<str>;
     type Snapshots = ();
@@ -94,7 +94,7 @@ impl CoordinatorsMut<'_> {
         self.state.transactions.is_begun = true;
 
         let open = self.replicas.partitions().iter().filter(|partition| {
-            !partition.has_failed && partition.log.producers().first_undecided_offset().is_some()
+            !partition.has_failed() && partition.log.producers().first_undecided_offset().is_some()
         });
         self.state.transactions.open = open.map(|partition| partition.id).collect();
 
@@ -218,8 +218,8 @@ impl CoordinatorsMut<'_> {
                     .any(is_synced)
         };
 
-        if needs_sync && let Some(log) = self.replicas.log_mut(id) {
-            log.demand_sync();
+        if needs_sync {
+            self.replicas.demand_sync(id);
         }
     }
 

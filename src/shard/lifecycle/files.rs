@@ -57,7 +57,7 @@ impl Supervisor<'_> {
         }
 
         self.lifecycle.checkpoint_bytes = 0;
-        for dir in self.cx.used_log_dirs() {
+        for dir in self.cx.online_log_dirs() {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
             self.lifecycle.checkpoint_bytes += content.len() as u64;
@@ -68,7 +68,7 @@ impl Supervisor<'_> {
 
     /// Starts writing the shard's checkpoints with fsync, so that they survive a power failure.
     pub(super) fn begin_synced_checkpoints(&mut self) {
-        for dir in self.cx.used_log_dirs() {
+        for dir in self.cx.online_log_dirs() {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
             let token = token(SEQ_BASE + job(dir, 0) * STEPS + STEP_RENAME);
@@ -79,7 +79,7 @@ impl Supervisor<'_> {
 
     /// Whether a write of this shard's checkpoints is in flight.
     pub(super) fn is_writing_checkpoints(&self) -> bool {
-        self.cx.used_log_dirs().any(|dir| self.lifecycle.writes.contains_key(&job(dir, 0)))
+        self.cx.online_log_dirs().any(|dir| self.lifecycle.writes.contains_key(&job(dir, 0)))
     }
 
     /// Starts writing a temporary file that is then renamed to `path`. If the job is already in

@@ -123,7 +123,7 @@ impl Supervisor<'_> {
             let reason = format!(
                 "the node at {address} knows this address as node {id} of cluster {cluster}"
             );
-            self.cx.counters.found_cluster.publish(Arc::new(Some(address)));
+            self.cx.counters.discovered_cluster.publish(Arc::new(Some(address)));
             self.cx.fail_all(reason);
         }
     }

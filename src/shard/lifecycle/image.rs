@@ -7,7 +7,7 @@ use millrace_replication::image::QuotaEntity;
 use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType};
 use tracing::warn;
 
-use crate::config::resources::{overridden_settings, stored_promises};
+use crate::config::resources::{overridden_settings, unsupported_metadata_warnings};
 use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::StartupState;
@@ -47,7 +47,8 @@ impl Supervisor<'_> {
 
         if self.cx.id == ShardId(0) {
             self.cx.setup.telemetry.update(&self.cx.image);
-            let unsupported = stored_promises(&self.cx.image, self.network.has_authorizer());
+            let unsupported =
+                unsupported_metadata_warnings(&self.cx.image, self.network.has_authorizer());
             let overridden =
                 overridden_settings(&topic_config::view(&self.cx.setup, &self.cx.image));
             for warning in unsupported.iter().chain(&overridden) {

@@ -66,8 +66,8 @@ impl Supervisor<'_> {
         let is_read_only = |dir: &usize| {
             self.cx.disk_space.get(*dir).copied().flatten().is_some_and(|space| space.is_read_only)
         };
-        let avoided: BTreeSet<usize> = self.cx.used_log_dirs().filter(is_read_only).collect();
-        if avoided == self.lifecycle.avoided || avoided.len() == self.cx.used_log_dirs().count() {
+        let avoided: BTreeSet<usize> = self.cx.online_log_dirs().filter(is_read_only).collect();
+        if avoided == self.lifecycle.avoided || avoided.len() == self.cx.online_log_dirs().count() {
             return;
         }
 
@@ -85,7 +85,8 @@ impl Supervisor<'_> {
 
     /// Reports to the controller which log directories accept new partitions.
     fn register_log_dirs(&mut self) {
-        let writable = self.cx.used_log_dirs().filter(|dir| !self.lifecycle.avoided.contains(dir));
+        let writable =
+            self.cx.online_log_dirs().filter(|dir| !self.lifecycle.avoided.contains(dir));
         let ids = writable.filter_map(|dir| self.cx.directory_ids[dir]).collect();
         self.metadata().register_again(ids);
     }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use millrace_engine::{
     LeaderEpoch, Log, LogEvent, LogSpec, Offset, Opening, ReadOutcome, ReadRequest,
 };
-use millrace_io::{Completion, IoError, Op, Token};
+use millrace_io::{Completion, IoError, Op};
 use millrace_quorum::wire::TOPIC;
 use millrace_replication::{Image, ImageDraft};
 use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
-use crate::shard::context::{CONTROLLER_OWNER, METADATA_OWNER, MessageBatch};
+use crate::shard::context::{MessageBatch, TokenOwner};
 use crate::shard::lifecycle::membership::StartMode;
 use crate::shard::lifecycle::start::StartupOp;
 use crate::shard::lifecycle::{Supervisor, Timer};
@@ -40,7 +40,7 @@ impl Supervisor<'_> {
 
     pub(super) fn open_metadata(&mut self) {
         let spec = LogSpec {
-            owner: METADATA_OWNER,
+            owner: TokenOwner::Metadata.id(),
             dir: self.cx.metadata_directory(),
             topic_id: TOPIC.1,
             config: Arc::new(metadata_log_config()),
@@ -62,7 +62,7 @@ impl Supervisor<'_> {
     /// Handles a completion while the metadata log is being opened and replayed.
     pub(super) fn on_metadata_opening(&mut self, completion: Completion<MessageBatch>) {
         if let Completion::Read { token, result } = &completion
-            && token.owner == CONTROLLER_OWNER
+            && token.owner == TokenOwner::Controller.id()
         {
             self.replay_metadata(result.clone());
             return;
@@ -181,7 +181,7 @@ impl Supervisor<'_> {
     fn on_metadata_plan(&mut self, outcome: ReadOutcome) {
         match outcome {
             ReadOutcome::Ready(plan) => self.cx.ops.push(Op::Read {
-                token: Token { owner: CONTROLLER_OWNER, seq: 0 },
+                token: TokenOwner::Controller.token(0),
                 file: plan.file,
                 position: plan.position,
                 length: plan.length,

@@ -172,7 +172,7 @@ impl Supervisor<'_> {
         }
 
         let logs = files.by_shard.concat();
-        for dir in self.cx.used_log_dirs() {
+        for dir in self.cx.online_log_dirs() {
             for file in &due {
                 let content = file.content(dir, &logs);
                 let previous = &mut self.lifecycle.offset_files.contents[dir][file.index()];
@@ -201,7 +201,7 @@ fn offsets_of(partition: &Partition) -> LogOffsets {
         recovery_point,
         log_start,
         high_watermark,
-        is_failed: partition.has_failed || log.has_failed(),
+        is_failed: partition.has_failed() || log.has_failed(),
     }
 }
 

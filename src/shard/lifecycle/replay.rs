@@ -11,11 +11,11 @@ use millrace_io::{Completion, FileRef, IoError, Op, OpenMode, Token};
 use tracing::error;
 
 use crate::logging::target;
-use crate::shard::context::{MessageBatch, REPLAY_OWNER};
+use crate::shard::context::{MessageBatch, TokenOwner};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::start::advice_for;
 
-const TOKEN: Token = Token { owner: REPLAY_OWNER, seq: 0 };
+const TOKEN: Token = TokenOwner::Replay.token(0);
 
 /// The progress of the scans.
 #[derive(Debug, Default)]

@@ -91,7 +91,7 @@ impl Supervisor<'_> {
 
     /// Writes the final checkpoints of the closed logs, for the next startup.
     fn write_last_checkpoints(&mut self) {
-        for dir in self.cx.used_log_dirs() {
+        for dir in self.cx.online_log_dirs() {
             let content = self.shard_checkpoint(dir);
             self.write_at_stop(dir, &checkpoint_name(self.cx.id.0), content);
         }
@@ -170,7 +170,7 @@ impl Supervisor<'_> {
         let failed = logs.iter().filter(|log| log.is_failed).map(|log| log.log_dir);
         self.lifecycle.stop.unclean.extend(failed);
 
-        for dir in self.cx.used_log_dirs() {
+        for dir in self.cx.online_log_dirs() {
             for file in OFFSET_FILES {
                 self.write_at_stop(dir, file.name(), file.content(dir, &logs));
             }
@@ -179,7 +179,7 @@ impl Supervisor<'_> {
 
     fn write_markers(&mut self) {
         let epoch = self.cx.broker_epoch();
-        for dir in self.cx.used_log_dirs() {
+        for dir in self.cx.online_log_dirs() {
             if self.lifecycle.stop.unclean.contains(&dir) {
                 // Without a marker, the next startup recovers this directory.
                 continue;

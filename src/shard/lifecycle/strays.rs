@@ -15,14 +15,14 @@
 //! Source: Kafka's `LogManager.isStrayKraftReplica`, KIP-858.
 
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
-use millrace_io::{Details, IoError, Op, Token};
+use millrace_io::{Details, IoError, Op};
 use millrace_replication::{BrokerId, Image};
 use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::context::move_id::{DELETE, split_suffixed, suffixed_name};
-use crate::shard::context::{LIFECYCLE_OWNER, PartitionId};
+use crate::shard::context::{PartitionId, TokenOwner};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::postponed::Job;
@@ -97,7 +97,7 @@ impl Supervisor<'_> {
                 DirectoryKind::Other => {}
                 DirectoryKind::Leftover => {
                     let path = self.cx.setup.log_dirs[dir].path.join(&directory);
-                    let token = Token { owner: LIFECYCLE_OWNER, seq: SEQ_REMOVAL };
+                    let token = TokenOwner::Lifecycle.token(SEQ_REMOVAL);
                     self.cx.ops.push(Op::Remove { token, path });
                 }
                 DirectoryKind::Stray => {

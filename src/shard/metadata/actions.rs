@@ -10,7 +10,7 @@ use millrace_replication::Image;
 use millrace_replication::image::QuotaEntity;
 use millrace_wire::Uuid;
 
-use crate::shard::context::{AdminRequest, CONTROLLER_OWNER, Charge, MessageBatch, QUORUM_OWNER};
+use crate::shard::context::{AdminRequest, Charge, MessageBatch, TokenOwner};
 use crate::shard::metadata::controller::{
     Controller, ControllerAction, PendingResponse, Registration,
 };
@@ -78,7 +78,7 @@ impl MetadataMut<'_> {
                 let spent = || {
                     self.state.controller.as_mut().map(Controller::take_spent).unwrap_or_default()
                 };
-                self.network.note_mutations(self.cx.now.mono, spent);
+                self.network.record_mutations(self.cx.now.mono, spent);
                 self.cx.respond_admin(ticket, response, wait_ms);
             }
             ControllerAction::Publish(image, delta) => {
@@ -147,15 +147,15 @@ impl MetadataMut<'_> {
     /// Handles the completion of an operation on the metadata log or on the files beside it.
     pub(crate) fn on_controller_completion(
         &mut self,
-        owner: u32,
+        owner: TokenOwner,
         completion: Completion<MessageBatch>,
     ) {
-        if !self.state.has_quorum() && owner != QUORUM_OWNER {
+        if !self.state.has_quorum() && owner != TokenOwner::Quorum {
             if let Some(controller) = &mut self.state.controller {
                 controller.on_completion(self.cx.now, completion, &mut self.cx.ops);
             }
             self.execute_actions();
-        } else if owner != CONTROLLER_OWNER {
+        } else if owner != TokenOwner::Controller {
             // A standalone controller's I/O may complete after the quorum has adopted its log.
             self.on_quorum_completion(completion);
         }

@@ -28,7 +28,7 @@ use millrace_engine::{
     ReadRequest, ValidatedBatch,
 };
 use millrace_io::ticket::Ticket;
-use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, Token, WallMs};
+use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, WallMs};
 use millrace_net::quota::{Buckets, Holder, Overdrawn, Rules, Spent};
 use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
@@ -41,7 +41,7 @@ use millrace_wire::Uuid;
 use crate::config::View;
 use crate::setup::Setup;
 use crate::shard::context::{
-    AdminRequest, AdminResponse, CONTROLLER_OWNER, Charge, MessageBatch, PartitionId,
+    AdminRequest, AdminResponse, Charge, MessageBatch, PartitionId, TokenOwner,
 };
 use crate::shard::metadata::controller::brokers::Brokers;
 use crate::shard::metadata::controller::lead::Lead;
@@ -313,7 +313,7 @@ impl Controller {
                 let path = log.spec().dir.join(quorum::STATE_FILE);
                 let epoch = log.spec().leader_epoch;
                 let content = quorum::state(&self.setup, epoch, self.image.quorum());
-                let token = Token { owner: CONTROLLER_OWNER, seq: SEQ_QUORUM_STATE };
+                let token = TokenOwner::Controller.token(SEQ_QUORUM_STATE);
                 ops.push(Op::WriteWhole { token, path, content });
                 self.append_registration(now, ops, bootstrap_records);
             }
@@ -638,7 +638,7 @@ impl Controller {
         ops: &mut Ops,
     ) {
         if let Completion::Done { token, result } = &completion
-            && token.owner == CONTROLLER_OWNER
+            && token.owner == TokenOwner::Controller.id()
         {
             if token.seq == SEQ_SNAPSHOT {
                 self.on_snapshot(now, ops, result.is_ok());
@@ -646,7 +646,7 @@ impl Controller {
             return;
         }
         if let Completion::Read { token, result } = &completion
-            && token.owner == CONTROLLER_OWNER
+            && token.owner == TokenOwner::Controller.id()
         {
             self.on_bootstrap(now, ops, token.seq, result.clone());
             return;
@@ -690,7 +690,7 @@ impl Controller {
 
         self.bytes_since_snapshot = 0;
         self.snapshot = Some(end);
-        let token = Token { owner: CONTROLLER_OWNER, seq: SEQ_SNAPSHOT };
+        let token = TokenOwner::Controller.token(SEQ_SNAPSHOT);
         ops.push(Op::WriteWhole { token, path, content });
     }
 
@@ -830,7 +830,7 @@ fn items<T>(decision: controller::Decision<T>) -> Planned {
 }
 
 fn read_bootstrap(seq: u32, path: PathBuf) -> Op<MessageBatch> {
-    let token = Token { owner: CONTROLLER_OWNER, seq };
+    let token = TokenOwner::Controller.token(seq);
     Op::ReadWhole { token, path, length_max: BOOTSTRAP_BYTES_MAX }
 }
 

@@ -49,7 +49,7 @@ impl MetadataMut<'_> {
             listeners: listeners.collect(),
             features: features.collect(),
         };
-        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS))
+        self.network.call(self.cx, Channel::Controller, &request, 0, TIMEOUT_MS)
     }
 
     /// Moves the voter set into the log if `request` raises `kraft.version`, a feature that Raft

@@ -25,7 +25,7 @@ use millrace_wire::Writer;
 
 use crate::shard::context::{AdminRequest, AdminResponse, Context, Forwarded};
 use crate::shard::metadata::{MetadataMut, MetadataReply, Timer};
-use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::network::{Channel, InFlightRequest, Network};
 
 /// How long a request is retried. It matches the `request.timeout.ms` of Kafka's brokers.
 const TIMEOUT_MS: u64 = 30_000;
@@ -67,7 +67,7 @@ impl MetadataMut<'_> {
             self.request_remotely(ticket, RemoteRequest::Topics(topics, mode));
         } else {
             // The request was accepted while this node was still the active controller.
-            self.cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
+            self.cx.respond_admin(ticket, AdminResponse::NotController, 0);
         }
     }
 
@@ -101,7 +101,7 @@ impl MetadataMut<'_> {
             if matches!(content, RemoteRequest::Client(_)) {
                 self.cx.send(ticket.origin, MetadataReply::Forwarded(ticket, None));
             } else {
-                self.cx.respond_admin(ticket, AdminResponse::Elsewhere, 0);
+                self.cx.respond_admin(ticket, AdminResponse::NotController, 0);
             }
         }
 
@@ -140,7 +140,7 @@ impl MetadataMut<'_> {
     }
 
     /// Handles the controller's response to a forwarded request.
-    pub(super) fn on_forwarded(&mut self, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_forwarded(&mut self, sent: InFlightRequest, frame: &Bytes) {
         let Some(member) = &mut self.state.member else { return };
         // The request may have timed out in the meantime.
         let Some(request) = member.requests.remove(&sent.number) else { return };
@@ -183,7 +183,7 @@ impl MetadataMut<'_> {
         if is_elsewhere && self.cx.now.mono < request.until {
             member.requests.insert(sent.number, ForwardedRequest { is_sent: false, ..request });
             self.forget_controller();
-            return self.network.lose_channel(self.cx, Channel::Forwarding);
+            return self.network.reset_channel(self.cx, Channel::Forwarding);
         }
 
         let ticket = request.ticket;
@@ -319,8 +319,6 @@ fn send_forwarded(
     broker_epoch: i64,
 ) {
     const TO: Channel = Channel::Forwarding;
-    let call = (number, TIMEOUT_MS);
-
     match content {
         RemoteRequest::Client(Forwarded { frame, principal, peer }) => {
             let address = match peer {
@@ -332,7 +330,7 @@ fn send_forwarded(
                 request_principal: Some(principal_bytes(principal)),
                 client_host_address: address,
             };
-            network.call(cx, TO, &request, call);
+            network.call(cx, TO, &request, number, TIMEOUT_MS);
         }
         RemoteRequest::Topics(topics, mode) => {
             let request = CreateTopicsRequest {
@@ -340,15 +338,15 @@ fn send_forwarded(
                 timeout_ms: i32::try_from(TIMEOUT_MS).unwrap_or(i32::MAX),
                 validate_only: *mode == Mode::Validate,
             };
-            network.call(cx, TO, &request, call);
+            network.call(cx, TO, &request, number, TIMEOUT_MS);
         }
         RemoteRequest::ProducerIds => {
             let broker_id = cx.setup.node_id;
             let request = AllocateProducerIdsRequest { broker_id, broker_epoch };
-            network.call(cx, TO, &request, call);
+            network.call(cx, TO, &request, number, TIMEOUT_MS);
         }
         RemoteRequest::MirrorReport(request) => {
-            network.call(cx, TO, request, call);
+            network.call(cx, TO, request, number, TIMEOUT_MS);
         }
         RemoteRequest::Created(_) => {}
     }

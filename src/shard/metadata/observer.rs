@@ -34,7 +34,7 @@ use crate::shard::context::Context;
 use crate::shard::metadata::controller::{replay, snapshot};
 use crate::shard::metadata::registration::Phase;
 use crate::shard::metadata::{MetadataEvent, MetadataMut};
-use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::network::{Channel, InFlightRequest, Network};
 
 /// The endpoint types of DescribeCluster.
 const BROKERS: i8 = 1;
@@ -254,7 +254,7 @@ impl MetadataMut<'_> {
                     partitions: vec![partition],
                 }],
             };
-            self.network.call(self.cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
+            self.network.call(self.cx, Channel::Metadata, &request, 0, TIMEOUT_MS);
             return;
         }
 
@@ -283,11 +283,11 @@ impl MetadataMut<'_> {
             }],
             ..FetchRequest::default()
         };
-        self.network.call(self.cx, Channel::Metadata, &request, (0, TIMEOUT_MS));
+        self.network.call(self.cx, Channel::Metadata, &request, 0, TIMEOUT_MS);
     }
 
     /// Handles a DescribeCluster, Fetch or FetchSnapshot response.
-    pub(super) fn on_metadata_response(&mut self, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_metadata_response(&mut self, sent: InFlightRequest, frame: &Bytes) {
         if sent.key == ApiKey::DescribeCluster {
             return self.on_cluster_described(sent, frame);
         }
@@ -307,7 +307,7 @@ impl MetadataMut<'_> {
 
         match result.unwrap_or(Next::Elsewhere) {
             Next::More => self.fetch_metadata(),
-            Next::Elsewhere => self.network.lose_channel(self.cx, Channel::Metadata),
+            Next::Elsewhere => self.network.reset_channel(self.cx, Channel::Metadata),
             Next::End(reason) => self.cx.fail(reason),
         }
 
@@ -316,7 +316,7 @@ impl MetadataMut<'_> {
     }
 
     /// Takes the cluster id from a DescribeCluster response. The request's number is its endpoint type.
-    fn on_cluster_described(&mut self, sent: Sent, frame: &Bytes) {
+    fn on_cluster_described(&mut self, sent: InFlightRequest, frame: &Bytes) {
         let response = sent.response::<DescribeClusterRequest>(frame);
         let describes_brokers = sent.number == u64::from(BROKERS.unsigned_abs());
 
@@ -328,7 +328,7 @@ impl MetadataMut<'_> {
             return describe_cluster(self.cx, self.network, BROKERS);
         }
         let Some(response) = response.filter(|response| response.error_code == 0) else {
-            return self.network.lose_channel(self.cx, Channel::Metadata);
+            return self.network.reset_channel(self.cx, Channel::Metadata);
         };
 
         if stored_cluster_id(self.cx).is_some_and(|id| id != response.cluster_id) {
@@ -534,8 +534,8 @@ fn stored_cluster_id(cx: &Context) -> Option<String> {
 fn describe_cluster(cx: &mut Context, network: &mut Network, endpoint_type: i8) {
     let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
     let number = u64::from(endpoint_type.unsigned_abs());
-    if !network.call(cx, Channel::Metadata, &request, (number, TIMEOUT_MS)) {
-        network.lose_channel(cx, Channel::Metadata);
+    if !network.call(cx, Channel::Metadata, &request, number, TIMEOUT_MS) {
+        network.reset_channel(cx, Channel::Metadata);
     }
 }
 

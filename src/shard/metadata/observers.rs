@@ -14,12 +14,13 @@ use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_quorum::{Listener, Node, ReplicaState};
-use millrace_quorum::{Ack, Fault, Request, VOTERS_MAX};
+use millrace_quorum::{Ack, Fault, Request, VOTERS_MAX, VoterKey};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{
-    Context, Follow, Found, MetadataLogRequest, MetadataLogResponse, Piece, QuorumStatus,
+    Context, MetadataFetch, MetadataLogPayload, MetadataLogRequest, MetadataLogResponse,
+    QuorumStatus, SnapshotFetch,
 };
 use crate::shard::metadata::controller::snapshot;
 use crate::shard::metadata::quorum::{QuorumListener, refuse_node};
@@ -60,11 +61,11 @@ impl Progress {
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     /// The progress of each observer, by node id and metadata directory id.
-    progress: BTreeMap<(i32, Uuid), Progress>,
+    progress: BTreeMap<VoterKey, Progress>,
     /// The parked fetches of observers that have caught up.
-    waiting: Vec<(Ticket, Follow)>,
+    waiting: Vec<(Ticket, MetadataFetch)>,
     /// The fetches that wait for a disk read.
-    reading: Vec<(Ticket, Follow)>,
+    reading: Vec<(Ticket, MetadataFetch)>,
     snapshot: Option<CachedSnapshot>,
     deadline: Option<Mono>,
     /// The high watermark when parked fetches were last woken.
@@ -101,20 +102,22 @@ impl MetadataMut<'_> {
         }
 
         match request {
-            MetadataLogRequest::Log(follow) if self.needs_controller_quorum(&follow) => {
+            MetadataLogRequest::Log(fetch) if self.needs_controller_quorum(&fetch) => {
                 if self.begin_quorum(QuorumListener::Controller) {
                     self.release_observers();
                 }
                 // The node retries.
                 refuse_node(self.cx, ticket, Fault::BrokerNotAvailable);
             }
-            MetadataLogRequest::Log(follow) => self.serve_observer(ticket, follow),
-            MetadataLogRequest::Snapshot(piece) => {
-                let response = self.snapshot_piece(piece);
+            MetadataLogRequest::Log(fetch) => self.serve_observer(ticket, fetch),
+            MetadataLogRequest::Snapshot(fetch) => {
+                let response = self.snapshot_chunk(fetch);
                 respond_to_observer(self.cx, ticket, response);
             }
             MetadataLogRequest::Observers => {
-                let payload = Found::Quorum(Box::new(self.state.observers.quorum_status(self.cx)));
+                let payload = MetadataLogPayload::Quorum(Box::new(
+                    self.state.observers.quorum_status(self.cx),
+                ));
                 respond_to_observer(self.cx, ticket, Ok(payload));
             }
             MetadataLogRequest::Quorum(_) => {}
@@ -125,11 +128,11 @@ impl MetadataMut<'_> {
 
     /// Whether a fetch shows that this node is the first controller of a cluster with Kafka's
     /// settings. A quorum at the controller listener would exclude nodes that have used `--join`.
-    fn needs_controller_quorum(&self, follow: &Follow) -> bool {
-        follow.is_at_controller
-            && follow.node.0 >= 0
+    fn needs_controller_quorum(&self, fetch: &MetadataFetch) -> bool {
+        fetch.is_on_controller_listener
+            && fetch.node.id.0 >= 0
             && self.cx.setup.controller_quorum.membership.is_ok()
-            && self.state.observers.progress.keys().all(|(id, _)| *id < 0)
+            && self.state.observers.progress.keys().all(|node| node.id.0 < 0)
     }
 
     /// Handles a Raft request about the voter set or the leadership.
@@ -205,9 +208,15 @@ impl MetadataMut<'_> {
     }
 
     fn refer_to_controller(&mut self, ticket: Ticket) {
-        let (leader, address) = self.known_controller();
+        let ((leader_id, leader_epoch), address) = self.known_controller();
         let error = ErrorCode::NotLeaderOrFollower;
-        let response = MetadataLogResponse { error, leader, address, found: Found::Nothing };
+        let response = MetadataLogResponse {
+            error,
+            leader_id,
+            leader_epoch,
+            address,
+            payload: MetadataLogPayload::Nothing,
+        };
         self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
@@ -242,14 +251,16 @@ impl MetadataMut<'_> {
             observers: described.observers.into_iter().map(replica_state).collect(),
             nodes: nodes.collect(),
         };
-        let leader = (described.leader.0, described.epoch);
-        let found = Found::Quorum(Box::new(status));
-        let response = MetadataLogResponse { leader, ..MetadataLogResponse::of(found) };
+        let leader_id = described.leader.0;
+        let leader_epoch = described.epoch;
+        let payload = MetadataLogPayload::Quorum(Box::new(status));
+        let response =
+            MetadataLogResponse { leader_id, leader_epoch, ..MetadataLogResponse::of(payload) };
         self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
-    fn serve_observer(&mut self, ticket: Ticket, follow: Follow) {
-        if let Err(error) = check_epoch(self.cx, follow.epoch) {
+    fn serve_observer(&mut self, ticket: Ticket, fetch: MetadataFetch) {
+        if let Err(error) = check_epoch(self.cx, fetch.epoch) {
             return respond_to_observer(self.cx, ticket, Err(error));
         }
 
@@ -257,35 +268,41 @@ impl MetadataMut<'_> {
         let Some(log) = controller.log() else { return };
         let log_start = log.log_start_offset().0;
         let high_watermark = log.high_watermark().0;
-        self.state.observers.record_fetch(self.cx, &follow, high_watermark);
+        self.state.observers.record_fetch(self.cx, &fetch, high_watermark);
 
-        if follow.offset < log_start {
-            let payload = self.snapshot_to_read().map(|(end, epoch)| Found::InSnapshot(end, epoch));
+        if fetch.offset < log_start {
+            let payload = self
+                .snapshot_to_read()
+                .map(|(end, epoch)| MetadataLogPayload::InSnapshot(end, epoch));
             return respond_to_observer(self.cx, ticket, payload);
         }
-        if let Some((epoch, end)) = divergence(log, &follow) {
-            return respond_to_observer(self.cx, ticket, Ok(Found::Diverging(epoch, end)));
+        if let Some((epoch, end)) = divergence(log, &fetch) {
+            return respond_to_observer(
+                self.cx,
+                ticket,
+                Ok(MetadataLogPayload::Diverging(epoch, end)),
+            );
         }
 
-        if follow.offset >= high_watermark {
-            let has_advanced = follow.high_watermark < high_watermark;
-            if !has_advanced && self.cx.now.mono < follow.until && !self.cx.is_stopping() {
-                return self.state.observers.waiting.push((ticket, follow));
+        if fetch.offset >= high_watermark {
+            let has_advanced = fetch.high_watermark < high_watermark;
+            if !has_advanced && self.cx.now.mono < fetch.until && !self.cx.is_stopping() {
+                return self.state.observers.waiting.push((ticket, fetch));
             }
-            let payload = Found::Log { plan: None, high_watermark, log_start };
+            let payload = MetadataLogPayload::Log { plan: None, high_watermark, log_start };
             return respond_to_observer(self.cx, ticket, Ok(payload));
         }
 
         let request = ReadRequest {
-            offset: Offset(follow.offset),
+            offset: Offset(fetch.offset),
             limit: Offset(high_watermark),
-            bytes_max: follow.bytes_max,
+            bytes_max: fetch.bytes_max,
             at_least_one_batch: true,
             skips_aborted: false,
             ticket: ticket.pack(),
         };
         match controller.read_log(self.cx.now, &mut self.cx.ops, request) {
-            Some(ReadOutcome::Pending) => self.state.observers.reading.push((ticket, follow)),
+            Some(ReadOutcome::Pending) => self.state.observers.reading.push((ticket, fetch)),
             Some(outcome) => self.respond_to_metadata_read(ticket, outcome),
             None => debug_assert!(false, "the controller owns the log"),
         }
@@ -303,7 +320,11 @@ impl MetadataMut<'_> {
                 return respond_to_observer(self.cx, ticket, Err(ErrorCode::KafkaStorageError));
             }
         };
-        respond_to_observer(self.cx, ticket, Ok(Found::Log { plan, high_watermark, log_start }));
+        respond_to_observer(
+            self.cx,
+            ticket,
+            Ok(MetadataLogPayload::Log { plan, high_watermark, log_start }),
+        );
     }
 
     /// Responds to the fetch whose disk read has completed.
@@ -329,11 +350,11 @@ impl MetadataMut<'_> {
         }
     }
 
-    fn retry_observer_requests(&mut self, is_due: impl Fn(&Follow) -> bool) {
+    fn retry_observer_requests(&mut self, is_due: impl Fn(&MetadataFetch) -> bool) {
         let due: Vec<_> =
-            self.state.observers.waiting.extract_if(.., |(_, follow)| is_due(follow)).collect();
-        for (ticket, follow) in due {
-            self.serve_observer(ticket, follow);
+            self.state.observers.waiting.extract_if(.., |(_, fetch)| is_due(fetch)).collect();
+        for (ticket, fetch) in due {
+            self.serve_observer(ticket, fetch);
         }
         self.set_observers_deadline();
     }
@@ -346,11 +367,11 @@ impl MetadataMut<'_> {
             .observers
             .snapshot
             .take_if(|snapshot| snapshot.used_at.plus_ms(SNAPSHOT_MS_MAX) <= now);
-        self.retry_observer_requests(|follow| follow.until <= now);
+        self.retry_observer_requests(|fetch| fetch.until <= now);
     }
 
     fn set_observers_deadline(&mut self) {
-        let waiting = self.state.observers.waiting.iter().map(|(_, follow)| follow.until);
+        let waiting = self.state.observers.waiting.iter().map(|(_, fetch)| fetch.until);
         let cached = self
             .state
             .observers
@@ -386,48 +407,53 @@ impl MetadataMut<'_> {
         Ok(id)
     }
 
-    fn snapshot_piece(&mut self, piece: Piece) -> Result<Found, ErrorCode> {
-        check_epoch(self.cx, piece.epoch)?;
-        let cached = self.state.observers.snapshot.as_mut().filter(|cached| cached.id == piece.id);
+    fn snapshot_chunk(&mut self, fetch: SnapshotFetch) -> Result<MetadataLogPayload, ErrorCode> {
+        check_epoch(self.cx, fetch.epoch)?;
+        let cached = self
+            .state
+            .observers
+            .snapshot
+            .as_mut()
+            .filter(|cached| cached.id == (fetch.id.offset, fetch.id.epoch));
         let cached = cached.ok_or(ErrorCode::SnapshotNotFound)?;
         cached.used_at = self.cx.now.mono;
 
-        let from = usize::try_from(piece.position).ok().filter(|from| *from < cached.bytes.len());
+        let from = usize::try_from(fetch.position).ok().filter(|from| *from < cached.bytes.len());
         let from = from.ok_or(ErrorCode::PositionOutOfRange)?;
-        let length = piece.bytes_max as usize;
+        let length = fetch.bytes_max as usize;
         let to = from.saturating_add(length.max(1)).min(cached.bytes.len());
         let size = i64::try_from(cached.bytes.len()).unwrap_or(i64::MAX);
-        Ok(Found::Piece(cached.bytes.slice(from..to), size))
+        Ok(MetadataLogPayload::SnapshotChunk(cached.bytes.slice(from..to), size))
     }
 }
 
 impl Observers {
     /// Records an observer's fetch offset.
-    fn record_fetch(&mut self, cx: &Context, follow: &Follow, high_watermark: i64) {
+    fn record_fetch(&mut self, cx: &Context, fetch: &MetadataFetch, high_watermark: i64) {
         if self.progress.len() >= OBSERVERS_MAX {
             self.progress.retain(|_, progress| progress.is_recent(cx.now.mono));
         }
-        if self.progress.len() >= OBSERVERS_MAX && !self.progress.contains_key(&follow.node) {
+        if self.progress.len() >= OBSERVERS_MAX && !self.progress.contains_key(&fetch.node) {
             return;
         }
 
         let now_ms = cx.now.wall.0;
         let caught_up_ms = self
             .progress
-            .get(&follow.node)
+            .get(&fetch.node)
             .map_or(-1, |progress| progress.state.last_caught_up_timestamp);
         let state = ReplicaState {
-            replica_id: follow.node.0,
-            replica_directory_id: follow.node.1,
-            log_end_offset: follow.offset,
+            replica_id: fetch.node.id.0,
+            replica_directory_id: fetch.node.directory_id,
+            log_end_offset: fetch.offset,
             last_fetch_timestamp: now_ms,
-            last_caught_up_timestamp: if follow.offset >= high_watermark {
+            last_caught_up_timestamp: if fetch.offset >= high_watermark {
                 now_ms
             } else {
                 caught_up_ms
             },
         };
-        self.progress.insert(follow.node, Progress { fetched_at: cx.now.mono, state });
+        self.progress.insert(fetch.node, Progress { fetched_at: cx.now.mono, state });
     }
 
     /// Describes a single node as a quorum. Its image holds only committed records.
@@ -457,23 +483,28 @@ impl Observers {
 }
 
 /// Returns the epoch and its end offset at which an observer's log diverges, if it does.
-fn divergence(log: &Log, follow: &Follow) -> Option<(i32, i64)> {
-    if follow.offset == 0 || follow.last_epoch < 0 {
+fn divergence(log: &Log, fetch: &MetadataFetch) -> Option<(i32, i64)> {
+    if fetch.offset == 0 || fetch.last_epoch < 0 {
         return None;
     }
     // A log that starts after a snapshot has no epochs before its first record.
-    let end = log.epoch_end(LeaderEpoch(follow.last_epoch))?;
-    let has_diverged = end.epoch.0 < follow.last_epoch || end.end_offset.0 < follow.offset;
+    let end = log.epoch_end(LeaderEpoch(fetch.last_epoch))?;
+    let has_diverged = end.epoch.0 < fetch.last_epoch || end.end_offset.0 < fetch.offset;
     has_diverged.then_some((end.epoch.0, end.end_offset.0))
 }
 
-fn respond_to_observer(cx: &mut Context, ticket: Ticket, result: Result<Found, ErrorCode>) {
-    let leader = (cx.setup.node_id, cx.metadata_epoch.0);
-    let (error, found) = match result {
+fn respond_to_observer(
+    cx: &mut Context,
+    ticket: Ticket,
+    result: Result<MetadataLogPayload, ErrorCode>,
+) {
+    let leader_id = cx.setup.node_id;
+    let leader_epoch = cx.metadata_epoch.0;
+    let (error, payload) = match result {
         Ok(payload) => (ErrorCode::None, payload),
-        Err(error) => (error, Found::Nothing),
+        Err(error) => (error, MetadataLogPayload::Nothing),
     };
-    let response = MetadataLogResponse { error, leader, address: None, found };
+    let response = MetadataLogResponse { error, leader_id, leader_epoch, address: None, payload };
     cx.send(ticket.origin, MetadataReply::Log(ticket, response));
 }
 

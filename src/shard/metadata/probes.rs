@@ -30,7 +30,7 @@ use crate::shard::context::Identity;
 use crate::shard::metadata::identity::own_route;
 use crate::shard::metadata::quorum::is_joined_quorum;
 use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
-use crate::shard::network::{Channel, Network, Route, Sent, can_dial, greeting};
+use crate::shard::network::{Channel, InFlightRequest, Network, Route, can_dial, greeting};
 
 /// The interval between the requests of a probe, ms.
 const INTERVAL_MS: u64 = 500;
@@ -218,7 +218,7 @@ impl MetadataMut<'_> {
         else {
             return;
         };
-        if !self.network.peers().is_quiet(channel) {
+        if !self.network.peers().is_idle(channel) {
             return;
         }
 
@@ -236,13 +236,13 @@ impl MetadataMut<'_> {
         };
         let request = ApiVersionsRequest { caller, ..greeting() };
         if self.network.peers().is_ready(channel) {
-            self.network.send_request(self.cx, channel, (&request, 3), (REQUEST, TIMEOUT_MS));
+            self.network.send_request(self.cx, channel, &request, 3, REQUEST, TIMEOUT_MS);
         }
     }
 
-    pub(super) fn on_probe_reply(&mut self, number: u32, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_probe_reply(&mut self, number: u32, sent: InFlightRequest, frame: &Bytes) {
         let Some(reply) = sent.response::<ApiVersionsRequest>(frame) else {
-            return self.network.lose_channel(self.cx, Channel::Probe(number));
+            return self.network.reset_channel(self.cx, Channel::Probe(number));
         };
 
         let responder = reply.responder;

@@ -14,7 +14,7 @@ use millrace_replication::isr::Proposal;
 use crate::shard::context::{IsrDecision, PartitionId};
 use crate::shard::metadata::local_controller::Proposed;
 use crate::shard::metadata::{MetadataEvent, MetadataMut};
-use crate::shard::network::{Channel, Sent};
+use crate::shard::network::{Channel, InFlightRequest};
 
 /// The request timeout.
 const TIMEOUT_MS: u64 = 30_000;
@@ -70,7 +70,7 @@ impl MetadataMut<'_> {
             broker_epoch: member.epoch,
             topics,
         };
-        if !self.network.call(self.cx, Channel::Isr, &request, (0, TIMEOUT_MS)) {
+        if !self.network.call(self.cx, Channel::Isr, &request, 0, TIMEOUT_MS) {
             self.propose_again();
         }
     }
@@ -84,11 +84,11 @@ impl MetadataMut<'_> {
     }
 
     /// Passes the controller's decisions to the shards that proposed the changes.
-    pub(super) fn on_proposals_response(&mut self, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_proposals_response(&mut self, sent: InFlightRequest, frame: &Bytes) {
         let response = sent.response::<AlterPartitionRequest>(frame);
         let Some(response) = response.filter(|response| response.error_code == 0) else {
             self.forget_controller();
-            return self.network.lose_channel(self.cx, Channel::Isr);
+            return self.network.reset_channel(self.cx, Channel::Isr);
         };
 
         let Some(member) = &mut self.state.member else { return };

@@ -35,7 +35,8 @@ use crate::config::View;
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
-    Context, Control, Found, METADATA_OWNER, MessageBatch, MetadataLogResponse, QUORUM_OWNER, Said,
+    Context, Control, MessageBatch, MetadataLogPayload, MetadataLogResponse, QuorumResponse,
+    TokenOwner,
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::controller_role::configured_voters;
@@ -43,7 +44,7 @@ use crate::shard::metadata::member::Member;
 use crate::shard::metadata::{
     Metadata, MetadataEvent, MetadataMessage, MetadataMut, MetadataNotice, MetadataReply, Timer,
 };
-use crate::shard::network::{Channel, Sent};
+use crate::shard::network::{Channel, InFlightRequest};
 
 /// The connection's request timeout. Raft tries another node sooner.
 const TIMEOUT_MS: u64 = 5_000;
@@ -249,8 +250,8 @@ impl MetadataMut<'_> {
         };
         let spec = Spec {
             directory: self.cx.metadata_directory(),
-            log_owner: METADATA_OWNER,
-            files_owner: QUORUM_OWNER,
+            log_owner: TokenOwner::Metadata.id(),
+            files_owner: TokenOwner::Quorum.id(),
             log: metadata_log_config(),
             quorum,
             configured,
@@ -388,7 +389,11 @@ impl MetadataMut<'_> {
                 self.request_from_node(call, to, address, request);
             }
             Event::Reply { ticket, known, response, content } => {
-                respond_to_node(self.cx, Ticket::unpack(ticket), Said { known, response, content });
+                respond_to_node(
+                    self.cx,
+                    Ticket::unpack(ticket),
+                    QuorumResponse { known, response, content },
+                );
             }
             Event::Loaded(id, bytes) => self.load_snapshot(id, &bytes),
             Event::Committed(batch) => {
@@ -500,7 +505,7 @@ impl MetadataMut<'_> {
         if member.observer.follow(leader, epoch) {
             self.cx.send_all(|| MetadataMessage::ActiveController(id));
             for channel in CONTROLLER_CHANNELS {
-                self.network.lose_channel(self.cx, channel);
+                self.network.reset_channel(self.cx, channel);
                 self.network.set_channel_deadline(channel, Some(self.cx.now.mono));
             }
         }
@@ -645,31 +650,36 @@ impl MetadataMut<'_> {
         let is_pre_vote = matches!(request, Request::Vote { kind: VoteKind::Pre, .. });
         let knows_pre_votes =
             self.network.version_for::<VoteRequest>(channel) >= Some(PRE_VOTE_FROM);
-        let options = (call, TIMEOUT_MS);
         let listener = self.cx.setup.quorum_listener();
         let is_sent = match requests::write(&cluster_id, listener, request) {
             _ if is_pre_vote && !knows_pre_votes => false,
-            Message::Vote(request) => self.network.call(self.cx, channel, &request, options),
+            Message::Vote(request) => {
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
+            }
             Message::BeginQuorumEpoch(request) => {
-                self.network.call(self.cx, channel, &request, options)
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
             }
             Message::EndQuorumEpoch(request) => {
-                self.network.call(self.cx, channel, &request, options)
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
             }
-            Message::Fetch(request) => self.network.call(self.cx, channel, &request, options),
+            Message::Fetch(request) => {
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
+            }
             Message::FetchSnapshot(request) => {
-                self.network.call(self.cx, channel, &request, options)
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
             }
             Message::AddRaftVoter(request) => {
-                self.network.call(self.cx, channel, &request, options)
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
             }
             Message::RemoveRaftVoter(request) => {
-                self.network.call(self.cx, channel, &request, options)
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
             }
             Message::UpdateRaftVoter(request) => {
-                self.network.call(self.cx, channel, &request, options)
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
             }
-            Message::ApiVersions(request) => self.network.call(self.cx, channel, &request, options),
+            Message::ApiVersions(request) => {
+                self.network.call(self.cx, channel, &request, call, TIMEOUT_MS)
+            }
         };
 
         if !is_sent {
@@ -680,10 +690,15 @@ impl MetadataMut<'_> {
         }
     }
 
-    pub(super) fn on_node_response(&mut self, channel: Channel, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_node_response(
+        &mut self,
+        channel: Channel,
+        sent: InFlightRequest,
+        frame: &Bytes,
+    ) {
         match responses::read(frame, (sent.key, sent.version)) {
             Ok((known, body)) => self.deliver_response(channel, sent.number, known, body),
-            Err(_) => self.network.lose_channel(self.cx, channel),
+            Err(_) => self.network.reset_channel(self.cx, channel),
         }
     }
 
@@ -762,13 +777,13 @@ pub(crate) fn metadata_log_config() -> LogConfig {
     }
 }
 
-fn respond_to_node(cx: &mut Context, ticket: Ticket, response: Said) {
-    let response = MetadataLogResponse::of(Found::Said(Box::new(response)));
+fn respond_to_node(cx: &mut Context, ticket: Ticket, response: QuorumResponse) {
+    let response = MetadataLogResponse::of(MetadataLogPayload::QuorumResponse(Box::new(response)));
     cx.send(ticket.origin, MetadataReply::Log(ticket, response));
 }
 
 pub(super) fn refuse_node(cx: &mut Context, ticket: Ticket, fault: Fault) {
     let known = Known { fault: Some(fault), epoch: -1, leader: None, address: None };
-    let response = Said { known, response: Response::Nothing, content: <_>::default() };
+    let response = QuorumResponse { known, response: Response::Nothing, content: <_>::default() };
     respond_to_node(cx, ticket, response);
 }

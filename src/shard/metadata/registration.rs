@@ -33,7 +33,7 @@ use crate::shard::context::{Context, PartitionId};
 use crate::shard::metadata::controller::Registration;
 use crate::shard::metadata::health::is_last_replica;
 use crate::shard::metadata::{MetadataMut, MetadataNotice, Timer};
-use crate::shard::network::{Channel, Sent};
+use crate::shard::network::{Channel, InFlightRequest};
 
 /// The timeout of registration and heartbeat requests, which is half of a session.
 pub(super) const TIMEOUT_MS: u64 = 4_500;
@@ -85,7 +85,7 @@ impl MetadataMut<'_> {
     /// Sends the next registration, directory assignment or heartbeat, if the channel is idle.
     pub(super) fn notify_controller(&mut self) {
         if !self.network.peers().is_ready(Channel::Controller)
-            || !self.network.peers().is_quiet(Channel::Controller)
+            || !self.network.peers().is_idle(Channel::Controller)
             || self.maybe_register_controller()
         {
             return;
@@ -128,7 +128,7 @@ impl MetadataMut<'_> {
             log_dirs: member.own.log_dirs.clone(),
             previous_broker_epoch: member.own.previous_epoch,
         };
-        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS));
+        self.network.call(self.cx, Channel::Controller, &request, 0, TIMEOUT_MS);
     }
 
     /// Reports partitions whose log directory differs from the metadata. Returns true if sent.
@@ -161,7 +161,7 @@ impl MetadataMut<'_> {
             broker_epoch: member.epoch,
             directories,
         };
-        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS))
+        self.network.call(self.cx, Channel::Controller, &request, 0, TIMEOUT_MS)
     }
 
     fn send_heartbeat(&mut self) {
@@ -182,7 +182,7 @@ impl MetadataMut<'_> {
             is_sick: health.is_sick,
             unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),
         };
-        self.network.call(self.cx, Channel::Controller, &request, (0, TIMEOUT_MS));
+        self.network.call(self.cx, Channel::Controller, &request, 0, TIMEOUT_MS);
     }
 
     /// Reports a failed log directory in the next heartbeat, so that its leaderships move. As in
@@ -190,7 +190,7 @@ impl MetadataMut<'_> {
     pub(crate) fn report_lost_dir(&mut self, id: Uuid) {
         let Some(member) = &mut self.state.member else { return };
         member.lost_dirs.push(id);
-        if self.cx.used_log_dirs().next().is_none() {
+        if self.cx.online_log_dirs().next().is_none() {
             self.cx.fail_all("all log directories are offline".to_owned());
         }
     }
@@ -241,18 +241,18 @@ impl MetadataMut<'_> {
     }
 
     /// Handles the response to a registration, directory assignment or heartbeat.
-    pub(super) fn on_controller_response(&mut self, sent: Sent, frame: &Bytes) {
+    pub(super) fn on_controller_response(&mut self, sent: InFlightRequest, frame: &Bytes) {
         let error = self.apply_controller_response(sent, frame);
 
         match error.and_then(ErrorCode::from_code) {
             Some(ErrorCode::None) => {}
             Some(error) => self.on_controller_refusal(sent.key, error),
-            None => self.network.lose_channel(self.cx, Channel::Controller),
+            None => self.network.reset_channel(self.cx, Channel::Controller),
         }
     }
 
     /// Applies a response and returns its error code, or `None` if it cannot be decoded.
-    fn apply_controller_response(&mut self, sent: Sent, frame: &Bytes) -> Option<i16> {
+    fn apply_controller_response(&mut self, sent: InFlightRequest, frame: &Bytes) -> Option<i16> {
         if sent.key == ApiKey::BrokerRegistration {
             let response = sent.response::<BrokerRegistrationRequest>(frame)?;
             if response.error_code == 0 {
@@ -291,7 +291,7 @@ impl MetadataMut<'_> {
         match error {
             ErrorCode::NotController => {
                 self.forget_controller();
-                self.network.lose_channel(self.cx, Channel::Controller);
+                self.network.reset_channel(self.cx, Channel::Controller);
             }
             // The session of this broker's previous incarnation has not expired yet.
             ErrorCode::DuplicateBrokerRegistration => {

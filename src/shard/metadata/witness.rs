@@ -35,7 +35,7 @@ impl Check {
             Self::Large => 1_500,
         };
         let request = ApiVersionsRequest { padding: " ".repeat(padding_bytes), ..greeting() };
-        network.send_request(cx, Channel::Witness(broker), (&request, 3), (self as u64, REDIAL_MS));
+        network.send_request(cx, Channel::Witness(broker), &request, 3, self as u64, REDIAL_MS);
     }
 }
 
@@ -67,8 +67,8 @@ impl Witness {
             let channel = Channel::Witness(broker);
             if target.responded_at.max(target.dialed_at).plus_ms(REDIAL_MS) <= now {
                 target.dialed_at = now;
-                network.lose_channel(cx, channel);
-            } else if network.peers().is_ready(channel) && network.peers().is_quiet(channel) {
+                network.reset_channel(cx, channel);
+            } else if network.peers().is_ready(channel) && network.peers().is_idle(channel) {
                 Check::Large.send(cx, network, broker);
             }
 

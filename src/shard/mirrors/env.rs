@@ -51,7 +51,7 @@ impl Env<'_> {
     pub(super) fn is_free(&mut self, channel: SourceChannel) -> bool {
         let channel = self.channel(channel);
         self.network.open_channel(self.cx, channel);
-        self.network.peers().is_ready(channel) && self.network.peers().is_quiet(channel)
+        self.network.peers().is_ready(channel) && self.network.peers().is_idle(channel)
     }
 
     pub(super) fn close(&mut self, channel: SourceChannel) {
@@ -62,7 +62,7 @@ impl Env<'_> {
     pub(super) fn reject(&mut self, channel: SourceChannel, reason: &str) {
         let channel = self.channel(channel);
         self.network.log_failure(channel, reason);
-        self.network.lose_channel(self.cx, channel);
+        self.network.reset_channel(self.cx, channel);
     }
 
     /// Sends a request on a ready channel, in a version up to `version_max`. The connection is
@@ -72,7 +72,7 @@ impl Env<'_> {
         let timeout_ms = self.cx.setup.replicas.timeout_ms;
         match self.network.version_for::<R>(channel).map(|version| version.min(version_max)) {
             Some(version) => {
-                self.network.send_request(self.cx, channel, (request, version), (0, timeout_ms));
+                self.network.send_request(self.cx, channel, request, version, 0, timeout_ms);
             }
             None if self.network.peers().is_ready(channel) => {
                 self.reject(to, &format!("it does not support {}", R::KEY.name()));

@@ -14,10 +14,10 @@ use millrace_net::messages::list_offsets::{
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_wire::Uuid;
 
-use crate::shard::context::PartitionId;
+use crate::shard::context::{OffsetSpec, PartitionId};
 use crate::shard::mirrors::env::Env;
-use crate::shard::mirrors::partition::{LATEST, Mirrored, Want};
-use crate::shard::network::{Sent, SourceChannel};
+use crate::shard::mirrors::partition::{Mirrored, Want};
+use crate::shard::network::{InFlightRequest, SourceChannel};
 
 /// How long a fetch waits for a partition that is not ready to be part of it.
 const RECHECK_MS: u16 = 100;
@@ -67,8 +67,8 @@ pub(super) struct Fetcher {
     /// The members that the next fetch examines. All others are fetched from unchanged offsets.
     active: BTreeSet<PartitionId>,
     requested: BTreeMap<PartitionId, FetchPartition>,
-    /// The partitions and timestamps of the ListOffsets request in flight.
-    seeking: Vec<(PartitionId, i64)>,
+    /// The partitions and look-ups of the ListOffsets request in flight.
+    seeking: Vec<(PartitionId, OffsetSpec)>,
     /// Whether that request only refreshes the source's ends.
     is_refreshing: bool,
     refreshed_at: Mono,
@@ -166,7 +166,7 @@ impl Fetcher {
         self.is_refreshing = throttled_ms > 0 && is_refresh_due && !self.is_empty();
         if self.is_refreshing {
             self.refreshed_at = now;
-            self.seeking = self.members.iter().map(|id| (*id, LATEST)).collect();
+            self.seeking = self.members.iter().map(|id| (*id, OffsetSpec::Latest)).collect();
             return env.call(self.channel, &list_offsets(partitions, &self.seeking), i16::MAX);
         }
 
@@ -191,7 +191,7 @@ impl Fetcher {
                 Some(Want::Records(position)) => {
                     self.requested.insert(*id, position);
                 }
-                Some(Want::Offset(timestamp)) => self.seeking.push((*id, timestamp)),
+                Some(Want::Offset(spec)) => self.seeking.push((*id, spec)),
                 Some(Want::Replication(since)) => {
                     held_until = held_until.max(since.plus_ms(RECHECK_MS.into()));
                 }
@@ -256,7 +256,7 @@ impl Fetcher {
         env: &mut Env<'_>,
         partitions: &mut Partitions,
         throttle: &mut Throttle,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) -> bool {
         if sent.key == ApiKey::ListOffsets {
@@ -314,7 +314,7 @@ impl Fetcher {
         &self,
         env: &Env<'_>,
         partitions: &Partitions,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) -> Option<ReplicaResponse> {
         if sent.version >= TOPIC_IDS_FROM {
@@ -332,7 +332,7 @@ impl Fetcher {
         &self,
         env: &mut Env<'_>,
         partitions: &mut Partitions,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         let response = sent.response::<ListOffsetsRequest>(frame).unwrap_or_default();
@@ -372,11 +372,11 @@ impl Fetcher {
     }
 }
 
-fn list_offsets(partitions: &Partitions, ids: &[(PartitionId, i64)]) -> ListOffsetsRequest {
-    let partition = |(id, timestamp): &(PartitionId, i64)| ListOffsetsPartition {
+fn list_offsets(partitions: &Partitions, ids: &[(PartitionId, OffsetSpec)]) -> ListOffsetsRequest {
+    let partition = |(id, spec): &(PartitionId, OffsetSpec)| ListOffsetsPartition {
         partition_index: id.index,
         current_leader_epoch: partitions[id].leader.map_or(-1, |leader| leader.epoch),
-        timestamp: *timestamp,
+        timestamp: spec.to_wire(),
     };
 
     let topics = ids.chunk_by(|a, b| a.0.topic == b.0.topic).map(|ids| ListOffsetsTopic {

@@ -35,7 +35,7 @@ use crate::shard::mirrors::env::{Env, Pending};
 use crate::shard::mirrors::partition::Leader;
 use crate::shard::mirrors::source::{Source, metadata_request};
 use crate::shard::mirrors::source_ends::EndsQuery;
-use crate::shard::network::{Sent, SourceChannel};
+use crate::shard::network::{InFlightRequest, SourceChannel};
 
 /// The last version of OffsetFetch for a single group, which all supported sources have in common.
 const OFFSET_FETCH_VERSION: i16 = 7;
@@ -315,7 +315,7 @@ impl Round {
         env: &mut Env<'_>,
         node: i32,
         filter: &Filter,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         let Some(mut queue) = self.queues.remove(&node) else {

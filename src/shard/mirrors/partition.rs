@@ -17,7 +17,7 @@ use millrace_engine::batch::{HEADER_BYTES, MAGIC, MAGIC_AT};
 use millrace_engine::catch_up::CatchUp;
 use millrace_engine::{BatchEnd, BatchHeader, BatchIter, Log, Offset, ValidatedBatch};
 use millrace_io::slab::Key;
-use millrace_io::{Mono, Op, Token, WallMs};
+use millrace_io::{Mono, Op, WallMs};
 use millrace_mirror::protocol::{Progress, Stage};
 use millrace_net::ErrorCode;
 use millrace_net::fetch_response::ReplicaData;
@@ -26,12 +26,13 @@ use millrace_wire::Uuid;
 use tracing::{error, warn};
 
 use crate::logging::target;
-use crate::shard::context::tokens::MIRROR_OWNER;
-use crate::shard::context::{OwnerRequest, PartitionId, PartitionRead, ReadDone};
+use crate::shard::context::{
+    OffsetSpec, OwnerRequest, PartitionId, PartitionRead, ReadDone, TokenOwner,
+};
 use crate::shard::mirrors::env::{Env, Pending};
 use crate::shard::mirrors::seal::Seal;
 use crate::shard::mirrors::source::Source;
-use crate::shard::replicas::batches;
+use crate::shard::replicas::valid_batches;
 
 /// The first pause after an error. It doubles up to 32 times this.
 const BACKOFF_MS: u64 = 100;
@@ -39,9 +40,6 @@ const BACKOFF_MS: u64 = 100;
 const BLOCKED_MS_MAX: u64 = 5_000;
 /// The source's end is outdated when its confirmation is overdue by this long.
 const OVERDUE_MS_MAX: u64 = 1_500;
-/// The special timestamps of ListOffsets.
-pub(super) const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
 /// The limit on the source's offsets. It leaves room for the records after a promotion.
 const OFFSET_MAX: i64 = i64::MAX / 2;
 
@@ -71,8 +69,8 @@ enum GapCheck {
 /// What a partition needs from the source's leader next.
 pub(super) enum Want {
     Records(FetchPartition),
-    /// The result of ListOffsets for this timestamp.
-    Offset(i64),
+    /// The result of ListOffsets for this look-up.
+    Offset(OffsetSpec),
     /// The ISR lacks the batches that were appended at this time and those before them.
     Replication(Mono),
     Nothing,
@@ -290,12 +288,12 @@ impl Mirrored {
                 return Want::Nothing;
             }
             State::Unverified | State::Reading(_) => return Want::Nothing,
-            State::Seeking(_) => return Want::Offset(EARLIEST),
+            State::Seeking(_) => return Want::Offset(OffsetSpec::Earliest),
             State::Copying if let Some((_, GapCheck::Search(timestamp))) = self.gap_check => {
-                return Want::Offset(timestamp);
+                return Want::Offset(OffsetSpec::Timestamp(timestamp));
             }
             State::Copying if !self.is_source_settled && self.is_connected && has_all => {
-                return Want::Offset(LATEST);
+                return Want::Offset(OffsetSpec::Latest);
             }
             State::Verifying(..) if self.is_leader_older(log) => (end - 1, -1),
             State::Verifying(_, epoch) => (end - 1, epoch),
@@ -331,7 +329,7 @@ impl Mirrored {
             Some(Some(plan)) => {
                 let key = env.ticket(Pending::Tail(self.id)).request;
                 self.state = State::Reading(key);
-                let token = Token { owner: MIRROR_OWNER, seq: key.slot };
+                let token = TokenOwner::Mirror.token(key.slot);
                 let length = u32::try_from(HEADER_BYTES).expect("a header is small");
                 env.cx.ops.push(Op::Read {
                     token,
@@ -427,7 +425,7 @@ impl Mirrored {
         self.source_end = Some(data.high_watermark);
         self.source_end_at = now;
 
-        let valid = batches(&data.records).take_while(is_current_format);
+        let valid = valid_batches(&data.records).take_while(is_current_format);
         let mut new_batches: Vec<_> =
             valid.skip_while(|batch| batch.header.next_offset() <= end).collect();
         let Some(first) = new_batches.first().map(|batch| batch.header) else {

@@ -12,10 +12,10 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
 
+use crate::shard::context::OffsetSpec;
 use crate::shard::mirrors::env::Env;
-use crate::shard::mirrors::partition::LATEST;
 use crate::shard::mirrors::source::metadata_request;
-use crate::shard::network::{Sent, SourceChannel};
+use crate::shard::network::{InFlightRequest, SourceChannel};
 
 #[derive(Debug, Default)]
 pub(super) struct EndsQuery {
@@ -63,7 +63,7 @@ impl EndsQuery {
         env: &mut Env<'_>,
         node: i32,
         filter: &Filter,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         if !self.awaited.remove(&node) {
@@ -98,7 +98,7 @@ impl EndsQuery {
                 topics.entry(name.clone()).or_default().push(ListOffsetsPartition {
                     partition_index: partition.partition_index,
                     current_leader_epoch: partition.leader_epoch,
-                    timestamp: LATEST,
+                    timestamp: OffsetSpec::Latest.to_wire(),
                 });
             }
         }

@@ -25,7 +25,7 @@ use crate::shard::mirrors::fetcher::{Fetcher, Partitions, Throttle};
 use crate::shard::mirrors::groups::{History, Round};
 use crate::shard::mirrors::partition::{Leader, Mirrored};
 use crate::shard::mirrors::source::{MetadataError, Source, metadata_request};
-use crate::shard::network::{PeerEvent, Sent, SourceChannel};
+use crate::shard::network::{InFlightRequest, PeerEvent, SourceChannel};
 
 /// The longest interval between two reports.
 const REPORT_MS: u64 = 1_000;
@@ -377,7 +377,7 @@ impl Task {
     fn on_metadata(
         &mut self,
         env: &mut Env<'_>,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) -> Result<(), MetadataError> {
         let now = env.now();

@@ -21,9 +21,9 @@ use tracing::{info, warn};
 use crate::config::tls::TlsConfig;
 use crate::config::{ConfigError, ListenerSecurity, PeerConfig, View, topic_config};
 use crate::logging::target;
-use crate::secured::{Files, ListenerTls, Made, MayDiffer};
+use crate::secured::{AllowedChanges, Files, ListenerTls, TlsState};
 use crate::setup::Setup;
-use crate::shard::context::{CERTIFICATES_OWNER, Context, MessageBatch};
+use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::network::{Network, NetworkEvent, Timer};
 
 /// The interval between checks of the certificate files, in ms.
@@ -36,7 +36,7 @@ pub(crate) struct DesiredTls {
     listener: String,
     tls: Arc<ListenerTls>,
     config: TlsConfig,
-    may_differ: MayDiffer,
+    allowed_changes: AllowedChanges,
 }
 
 /// The AlterConfigs request that waits for a reload.
@@ -55,7 +55,7 @@ struct Reloaded {
     listener: String,
     tls: Arc<ListenerTls>,
     /// The new TLS configuration, or `None` if it is unchanged.
-    result: Result<Option<Made>, String>,
+    result: Result<Option<TlsState>, String>,
 }
 
 /// The listeners of a reload, and their files.
@@ -101,7 +101,7 @@ pub(crate) fn desired_tls(
 
         let is_on =
             |name| view.at_listener(&listener.name, name).is_some_and(|value| value == "true");
-        let may_differ = MayDiffer {
+        let allowed_changes = AllowedChanges {
             subject: is_on("ssl.allow.dn.changes"),
             names: is_on("ssl.allow.san.changes"),
         };
@@ -109,7 +109,7 @@ pub(crate) fn desired_tls(
             listener: name.clone(),
             tls: Arc::clone(tls),
             config,
-            may_differ,
+            allowed_changes,
         });
     }
 
@@ -117,12 +117,12 @@ pub(crate) fn desired_tls(
         let PeerConfig { listener, protocol, .. } = &membership.to_controllers;
         let config = TlsConfig::resolve(view, listener, *protocol)?;
         // This certificate is only used for outgoing connections, so its names may change.
-        let may_differ = MayDiffer { subject: true, names: true };
+        let allowed_changes = AllowedChanges { subject: true, names: true };
         desired.push(DesiredTls {
             listener: listener.clone(),
             tls: Arc::clone(tls),
             config,
-            may_differ,
+            allowed_changes,
         });
     }
 
@@ -178,7 +178,7 @@ impl Network {
     ) {
         let mut register = |reload| {
             let key = self.reloads.insert(reload);
-            Token { owner: CERTIFICATES_OWNER, seq: key.slot }
+            TokenOwner::Certificates.token(key.slot)
         };
 
         if let Some(path) = input.unread.pop() {
@@ -235,7 +235,7 @@ impl Network {
         let is_dry_run = requested.is_some_and(|request| request.is_dry_run);
         if error.is_none() && !is_dry_run {
             for (tls, listener, rebuilt) in changed {
-                let certificate = rebuilt.shown();
+                let certificate = rebuilt.certificate();
                 let until = format_timestamp(certificate.not_after.0);
                 info!(
                     target: target::SECURITY,
@@ -250,7 +250,7 @@ impl Network {
 
         match (requested, error) {
             (Some(requested), error) => {
-                self.events.push_back(NetworkEvent::Renewed(requested.request, error));
+                self.events.push_back(NetworkEvent::CertificatesReloaded(requested.request, error));
             }
             (None, Some(reason)) => self.report_reload_failure(reason),
             (None, None) => {}
@@ -275,9 +275,10 @@ fn build_configs(input: ReloadInput) -> Vec<Reloaded> {
     input
         .desired
         .into_iter()
-        .map(|DesiredTls { listener, tls, config, may_differ }| {
+        .map(|DesiredTls { listener, tls, config, allowed_changes }| {
             let files = Files::read(&config, |path| input.contents[path].clone());
-            let result = files.and_then(|files| tls.renewed(&config, files, may_differ));
+            let result =
+                files.and_then(|files| tls.prepare_reload(&config, files, allowed_changes));
             Reloaded { listener, tls, result }
         })
         .collect()

@@ -26,7 +26,7 @@ use tracing::warn;
 
 use crate::config::membership::host_and_port;
 use crate::logging::target;
-use crate::shard::context::{Context, PEERS_OWNER};
+use crate::shard::context::{Context, TokenOwner};
 use crate::shard::network::peer_security::{ClientSecurity, PeerSecurity};
 use crate::shard::network::{Network, NetworkEvent, PeerEvent, Timer};
 
@@ -117,7 +117,7 @@ enum Stage {
 
 /// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sent {
+pub(crate) struct InFlightRequest {
     pub key: ApiKey,
     pub version: i16,
     /// The number that the caller assigned to the request.
@@ -126,7 +126,7 @@ pub(crate) struct Sent {
     due: Mono,
 }
 
-impl Sent {
+impl InFlightRequest {
     /// Decodes the response to this request. Returns `None` if it is malformed.
     pub(crate) fn response<R: Request>(self, frame: &Bytes) -> Option<R::Response> {
         read_response::<R>(frame, self.version).ok().map(|(_, response)| response)
@@ -148,7 +148,7 @@ pub(super) struct Link {
     pub(super) route: Route,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
-    sent: VecDeque<Sent>,
+    sent: VecDeque<InFlightRequest>,
     deadline: Option<Mono>,
     /// The number of consecutive failures.
     failures: u32,
@@ -195,7 +195,7 @@ impl Channels {
     }
 
     /// Returns true if the channel has no requests in flight.
-    pub(crate) fn is_quiet(&self, channel: Channel) -> bool {
+    pub(crate) fn is_idle(&self, channel: Channel) -> bool {
         self.links.get(&channel).is_none_or(|link| link.sent.is_empty())
     }
 
@@ -352,7 +352,7 @@ impl Network {
 
         link.drive(&mut cx.ops, Connection::start);
         let wait_ms = self.greeting_ms(cx, channel);
-        self.send_request(cx, channel, (&greeting(), API_VERSIONS), (GREETING, wait_ms));
+        self.send_request(cx, channel, &greeting(), API_VERSIONS, GREETING, wait_ms);
     }
 
     /// Returns the greeting timeout. A join address may be this node itself or another joining
@@ -378,10 +378,11 @@ impl Network {
         cx: &mut Context,
         channel: Channel,
         request: &R,
-        (number, wait_ms): (u64, u64),
+        number: u64,
+        wait_ms: u64,
     ) -> bool {
         let Some(version) = self.version_for::<R>(channel) else { return false };
-        self.send_request(cx, channel, (request, version), (number, wait_ms));
+        self.send_request(cx, channel, request, version, number, wait_ms);
         true
     }
 
@@ -397,8 +398,10 @@ impl Network {
         &mut self,
         cx: &mut Context,
         channel: Channel,
-        (request, version): (&R, i16),
-        (number, wait_ms): (u64, u64),
+        request: &R,
+        version: i16,
+        number: u64,
+        wait_ms: u64,
     ) {
         let client_id =
             self.peers.client_id.get_or_insert_with(|| format!("broker-{}", cx.setup.node_id));
@@ -410,7 +413,7 @@ impl Network {
         link.correlation_id = link.correlation_id.wrapping_add(1) & i32::MAX;
         let due = cx.now.mono.plus_ms(wait_ms);
         let correlation_id = link.correlation_id;
-        link.sent.push_back(Sent { key: R::KEY, version, number, correlation_id, due });
+        link.sent.push_back(InFlightRequest { key: R::KEY, version, number, correlation_id, due });
 
         let client_id = if link.client.is_some() { MIRROR_CLIENT_ID } else { client_id.as_str() };
         let header =
@@ -634,7 +637,7 @@ impl Network {
         let port = route.port;
         link.route = route;
         link.cause = None;
-        cx.ops.push(Op::Connect { token: Token { owner: PEERS_OWNER, seq }, host, port });
+        cx.ops.push(Op::Connect { token: TokenOwner::Peers.token(seq), host, port });
 
         let is_probe = matches!(channel, Channel::Probe(_));
         let timeout_ms = if is_probe { PROBE_CONNECT_MS } else { GREETING_MS };
@@ -643,7 +646,7 @@ impl Network {
 
     /// Drops a channel's connection because its user rejects a response or the node. Responses
     /// that were received but not delivered are discarded, and the channel reconnects.
-    pub(crate) fn lose_channel(&mut self, cx: &mut Context, channel: Channel) {
+    pub(crate) fn reset_channel(&mut self, cx: &mut Context, channel: Channel) {
         self.discard_events(channel);
         self.fail_channel(cx, channel);
     }

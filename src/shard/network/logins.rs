@@ -189,7 +189,7 @@ fn read_bearer(
                 jwt::check(bearer.token, &keys.current(), rules, now.0)
             });
             if let (Err(jwt::Refused::NoKey), Some(keys)) = (&verified, keys) {
-                keys.request();
+                keys.request_refresh();
             }
             verified
         }

@@ -18,9 +18,9 @@ use millrace_sasl::client::{Login, LoginError};
 use millrace_tls::{Channel as TlsChannel, Clock, Connector, Ended, Event};
 
 use crate::config::{PeerConfig, PeerLogin};
-use crate::shard::context::{Context, MessageBatch, PEERS_OWNER};
+use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::network::Network;
-use crate::shard::network::channels::{Channel, GREETING_MS, Link, Sent};
+use crate::shard::network::channels::{Channel, GREETING_MS, InFlightRequest, Link};
 
 /// The SaslHandshake and SaslAuthenticate versions. Every broker with KIP-152 supports them.
 const HANDSHAKE: i16 = 1;
@@ -180,7 +180,7 @@ impl Network {
     }
 
     /// Runs the TLS layers of peer connections until none has work left.
-    pub(crate) fn run_secured_peers(&mut self, cx: &mut Context) {
+    pub(crate) fn run_peer_tls(&mut self, cx: &mut Context) {
         while let Some(channel) = self.peers.active_tls.pop() {
             while let Some(event) = self.peers.links.get_mut(&channel).and_then(|link| {
                 let tls = link.security.tls.as_mut()?;
@@ -232,7 +232,7 @@ impl Network {
         };
 
         let handshake = SaslHandshakeRequest { mechanism };
-        self.send_request(cx, channel, (&handshake, HANDSHAKE), (0, GREETING_MS));
+        self.send_request(cx, channel, &handshake, HANDSHAKE, 0, GREETING_MS);
         true
     }
 
@@ -241,7 +241,7 @@ impl Network {
         &mut self,
         cx: &mut Context,
         channel: Channel,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         let result = if sent.key == ApiKey::SaslHandshake {
@@ -286,7 +286,7 @@ impl Network {
             link.security.login = Some(login);
         }
         let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-        self.send_request(cx, channel, (&request, AUTHENTICATE), (0, GREETING_MS));
+        self.send_request(cx, channel, &request, AUTHENTICATE, 0, GREETING_MS);
     }
 
     fn on_authenticate_response(
@@ -306,7 +306,7 @@ impl Network {
         link.security.lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
         let login = link.security.login.take().ok_or(PeerSecurityError::UnexpectedResponse)?;
 
-        let token = Token { owner: PEERS_OWNER, seq: link.seq };
+        let token = TokenOwner::Peers.token(link.seq);
         let step = Step { login, server_message: response.auth_bytes, result: Ok(None) };
         let work = Work::new(step, Step::compute).with_class(WorkClass::OutgoingHandshake);
         cx.ops.push(Op::ComputeAside { token, work });

@@ -44,15 +44,15 @@ impl Network {
             return;
         }
 
-        if self.quota_use.table.has_news() {
+        if self.quota_use.table.has_changed() {
             let report = Arc::new(self.quota_use.table.report());
             // Publishing fails while a reader holds the lock. The next report retries.
             if cx.counters.quota_use.publish(report) {
-                self.quota_use.table.reported();
+                self.quota_use.table.mark_published();
             }
         }
 
-        if self.quota_use.table.has_news() || !self.quotas.meters.is_empty() {
+        if self.quota_use.table.has_changed() || !self.quotas.meters.is_empty() {
             self.set_quota_use_deadline(now.plus_ms(REPORT_MS));
         } else if !self.quota_use.table.is_empty() {
             self.set_quota_use_deadline(now.plus_ms(CHECK_INTERVAL_MS));
@@ -62,17 +62,17 @@ impl Network {
     /// Moves the accumulated usage from the meters into the table.
     pub(super) fn gather_quota_use(&mut self, now: Mono) {
         let spent = self.quotas.meters.take_spent();
-        self.quota_use.table.take_in(ms(now), spent);
+        self.quota_use.table.record(ms(now), spent);
     }
 
     /// Adds what clients used of their controller mutation quotas to the next report.
-    pub(crate) fn note_mutations(
+    pub(crate) fn record_mutations(
         &mut self,
         now: Mono,
         spent: impl FnOnce() -> Vec<(Holder, Spent)>,
     ) {
         if self.quotas.is_active {
-            self.quota_use.table.take_in(ms(now), spent());
+            self.quota_use.table.record(ms(now), spent());
             self.report_quota_use_soon(now);
         }
     }

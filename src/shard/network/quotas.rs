@@ -390,8 +390,8 @@ impl Network {
     }
 
     /// Divides a completed turn's duration, in ns, among the clients whose requests it ran. It is
-    /// called only by a driver that has a clock, and only while [`Self::wants_step_time`] is true.
-    pub(crate) fn note_step_time(&mut self, ns: u64) {
+    /// called only by a driver that has a clock, and only while [`Self::needs_turn_time`] is true.
+    pub(crate) fn record_turn_time(&mut self, ns: u64) {
         let turn_requests = std::mem::take(&mut self.quotas.turn_requests);
         let weights: u64 = turn_requests.iter().map(|request| request.weight).sum();
         let now_ms = ms(self.quotas.turn_started);
@@ -408,7 +408,7 @@ impl Network {
     }
 
     /// Returns true if a request time quota is configured.
-    pub(crate) const fn wants_step_time(&self) -> bool {
+    pub(crate) const fn needs_turn_time(&self) -> bool {
         self.quotas.meters.limits(QuotaKind::Request)
     }
 

@@ -243,7 +243,7 @@ impl Network {
         }
 
         let client_id = client.client_id().unwrap_or_default();
-        self.slow_ns_min = cx.counters.slowest.note(SlowRequest {
+        self.slow_ns_min = cx.counters.slowest.record(SlowRequest {
             api: to.api,
             client_id: client_id.chars().take(CLIENT_ID_CHARS_MAX).collect(),
             peer: client.peer,

@@ -45,7 +45,7 @@ impl ListenerView<'_> {
         let node = BrokerId(self.setup.node_id);
         let id = PartitionId { topic: topic.id, index: partition.index };
         let own = if self.has_shards {
-            self.setup.reported_id(owner_of(id, self.setup.shards))
+            self.setup.advertised_id(owner_of(id, self.setup.shards))
         } else {
             node.0
         };

@@ -46,7 +46,7 @@ impl Network {
         clippy::wildcard_enum_match_arm,
         reason = "TLS channels issue only reads and computations"
     )]
-    pub(crate) fn on_channel_completion(
+    pub(crate) fn on_tls_completion(
         &mut self,
         cx: &Context,
         token: Token,
@@ -68,7 +68,7 @@ impl Network {
     }
 
     /// Runs the TLS channels until none has work left.
-    pub(crate) fn run_channels(&mut self, cx: &mut Context) {
+    pub(crate) fn run_client_tls(&mut self, cx: &mut Context) {
         while let Some(key) = self.active_tls.pop() {
             while let Some(event) = self.clients.get_mut(key).and_then(|client| {
                 let channel = client.tls.as_mut()?;

@@ -9,7 +9,7 @@ use millrace_replication::controller::is_token_over;
 use millrace_sasl::delegation;
 use millrace_sasl::scram::{ClientFirst, Credential, Hash};
 
-use crate::shard::context::{Context, LOGINS_OWNER, MessageBatch};
+use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::{Network, PendingLogin};
 
@@ -57,7 +57,7 @@ impl Network {
 
         let login = TokenLogin { to, first, hash, nonce };
         let key = self.pending_logins.insert(PendingLogin::TokenLogin(Box::new(login)));
-        let token = Token { owner: LOGINS_OWNER, seq: key.slot };
+        let token = TokenOwner::Logins.token(key.slot);
         cx.ops.push(Op::ComputeAside { token, work: Work::new(hashing, Hashing::run) });
     }
 

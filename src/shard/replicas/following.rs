@@ -32,8 +32,8 @@ use millrace_replication::BrokerId;
 use tracing::error;
 
 use crate::logging::target;
-use crate::shard::context::{Context, NodeCondition, PartitionId, Recipient};
-use crate::shard::network::{Channel, Network, Sent};
+use crate::shard::context::{Context, NodeCondition, OffsetSpec, PartitionId, Recipient};
+use crate::shard::network::{Channel, InFlightRequest, Network};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::rebuild::Mismatch;
@@ -48,9 +48,6 @@ use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 const SOON_MS: u64 = 20;
 /// How often the pause after a corrupt batch doubles, starting from `replica.fetch.backoff.ms`.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
-/// The special timestamps of ListOffsets.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
 
 /// The fetch state of a followed partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,9 +56,9 @@ enum State {
     Fetching,
     /// The log is being truncated.
     Truncating,
-    /// The log end offset is out of the leader's range. ListOffsets is sent with this timestamp,
+    /// The log end offset is out of the leader's range. ListOffsets asks for this offset:
     /// first for the leader's start offset and then for its end offset.
-    Seeking(i64),
+    Seeking(OffsetSpec),
     /// The replica cannot write or is incomplete, so only the leader's start offset is requested.
     Trimming,
     /// The partition backs off until this time.
@@ -258,7 +255,7 @@ impl Replicas {
                 *state = State::Trimming;
             }
 
-            match (*state, self.partitions.get(id).filter(|partition| !partition.has_failed)) {
+            match (*state, self.partitions.get(id).filter(|partition| !partition.has_failed())) {
                 (State::Fetching, Some(partition))
                     if throttle_ms > 0 && partition.is_throttled() =>
                 {
@@ -275,8 +272,8 @@ impl Replicas {
                     continue;
                 }
                 (State::BackingOff(until), _) => wake_by(until),
-                (State::Seeking(timestamp), _) => seeking.push((id, timestamp)),
-                (State::Trimming, _) => seeking.push((id, EARLIEST)),
+                (State::Seeking(spec), _) => seeking.push((id, spec)),
+                (State::Trimming, _) => seeking.push((id, OffsetSpec::Earliest)),
                 (State::Truncating | State::Fetching, _) => {}
             }
             fetcher.requested.remove(&id);
@@ -305,7 +302,7 @@ impl Replicas {
             fetcher.wake_at = None;
             if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_requesting {
                 // Closing the connection is the only way to cancel a parked fetch.
-                network.lose_channel(cx, Channel::Leader(leader));
+                network.reset_channel(cx, Channel::Leader(leader));
                 network.set_channel_deadline(Channel::Leader(leader), Some(cx.now.mono));
             }
         }
@@ -317,7 +314,7 @@ impl Replicas {
         cx: &mut Context,
         network: &mut Network,
         leader: BrokerId,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
@@ -331,7 +328,7 @@ impl Replicas {
         let spare = std::mem::take(&mut self.followers.spare);
         let version = sent.version.max(TOPIC_IDS_FROM);
         let Ok(mut response) = ReplicaResponse::read_into(spare, frame, version) else {
-            return network.lose_channel(cx, Channel::Leader(leader));
+            return network.reset_channel(cx, Channel::Leader(leader));
         };
 
         let session = self.followers.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.session);
@@ -342,7 +339,7 @@ impl Replicas {
             return self.follow(cx, network, leader);
         }
         if response.error_code != 0 {
-            return network.lose_channel(cx, Channel::Leader(leader));
+            return network.reset_channel(cx, Channel::Leader(leader));
         }
 
         let is_refused = response.partitions.iter().any(|data| data.error_code != 0);
@@ -387,7 +384,7 @@ impl Replicas {
         let pause_ms = fetcher.backoff_ms.min(backoff_ms);
         let is_expected =
             fetcher.requested.get(&id).is_some_and(|position| position.fetch_offset == end.0);
-        if *state != State::Fetching || partition.has_failed || !is_expected {
+        if *state != State::Fetching || partition.has_failed() || !is_expected {
             return;
         }
 
@@ -398,7 +395,11 @@ impl Replicas {
         let out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
         if data.error_code != 0 {
             let until = cx.now.mono.plus_ms(pause_ms);
-            *state = if out_of_range { State::Seeking(EARLIEST) } else { State::BackingOff(until) };
+            *state = if out_of_range {
+                State::Seeking(OffsetSpec::Earliest)
+            } else {
+                State::BackingOff(until)
+            };
             return;
         }
         if let Some((epoch, end)) = data.diverging {
@@ -416,7 +417,7 @@ impl Replicas {
         }
 
         let mut appended = 0;
-        for batch in batches(&data.records) {
+        for batch in valid_batches(&data.records) {
             let is_next = partition.log.takes(&batch.header);
             // A batch from a later epoch than the request's is another leader's. It is refetched.
             let is_from_leader = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
@@ -533,11 +534,11 @@ impl Replicas {
         cx: &mut Context,
         network: &mut Network,
         leader: BrokerId,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         let Ok((_, response)) = read_response::<ListOffsetsRequest>(frame, sent.version) else {
-            return network.lose_channel(cx, Channel::Leader(leader));
+            return network.reset_channel(cx, Channel::Leader(leader));
         };
         for topic in response.topics {
             let Some(topic_id) = cx.image.topic(&topic.name).map(|topic| topic.id) else {
@@ -561,13 +562,13 @@ impl Replicas {
                     *state = State::BackingOff(backoff_deadline(cx));
                     let log_start = offset.min(partition.log.high_watermark());
                     self.follow_log_start(cx, id, log_start.0);
-                } else if *state == State::Seeking(EARLIEST) && offset > end {
+                } else if *state == State::Seeking(OffsetSpec::Earliest) && offset > end {
                     *state = State::Truncating;
                     partition.begin_truncation();
                     partition.log.restart_at(offset, &mut cx.ops);
                     self.assign_to_tier(cx, id);
-                } else if *state == State::Seeking(EARLIEST) {
-                    *state = State::Seeking(LATEST);
+                } else if *state == State::Seeking(OffsetSpec::Earliest) {
+                    *state = State::Seeking(OffsetSpec::Latest);
                 } else if offset < end {
                     let offset = offset.0;
                     self.truncate(cx, id, Divergence { offset, leader_high_watermark: offset });
@@ -645,7 +646,7 @@ impl Fetcher {
         request.max_bytes = network.peers().fetch_bytes_max(cx);
 
         let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
-        network.call(cx, channel, request, (0, timeout_ms))
+        network.call(cx, channel, request, 0, timeout_ms)
     }
 }
 
@@ -685,7 +686,7 @@ fn stays_out_of_isr(
     let own_id = BrokerId(cx.setup.node_id);
     partitions
         .get(id)
-        .is_some_and(|partition| !partition.has_failed && reports.is_unwritable(partition))
+        .is_some_and(|partition| !partition.has_failed() && reports.is_unwritable(partition))
         && cx.partition_metadata(id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
 }
 
@@ -714,7 +715,7 @@ fn position_of(cx: &Context, id: PartitionId, log: &Log) -> FetchPartition {
 }
 
 /// Returns the longest prefix of `records` that consists of complete, valid batches.
-pub(crate) fn batches(records: &Bytes) -> impl Iterator<Item = ValidatedBatch> {
+pub(crate) fn valid_batches(records: &Bytes) -> impl Iterator<Item = ValidatedBatch> {
     let mut valid = BatchIter::new(records).take_while(BatchView::is_crc_right).peekable();
     std::iter::from_fn(move || {
         let BatchView { header, position, .. } = valid.next()?;
@@ -739,10 +740,10 @@ fn seek(
     cx: &mut Context,
     network: &mut Network,
     leader: BrokerId,
-    ids: &[(PartitionId, i64)],
+    ids: &[(PartitionId, OffsetSpec)],
 ) -> bool {
     let mut topics = Vec::new();
-    for (id, timestamp) in ids {
+    for (id, spec) in ids {
         let Some(topic) = cx.image.topic_by_id(id.topic) else { continue };
         let epoch = topic.partition(id.index).map_or(-1, |partition| partition.leader_epoch);
         topics.push(ListOffsetsTopic {
@@ -750,7 +751,7 @@ fn seek(
             partitions: vec![ListOffsetsPartition {
                 partition_index: id.index,
                 current_leader_epoch: epoch,
-                timestamp: *timestamp,
+                timestamp: spec.to_wire(),
             }],
         });
     }
@@ -761,5 +762,5 @@ fn seek(
         topics,
         ..ListOffsetsRequest::default()
     };
-    network.call(cx, Channel::Leader(leader), &request, (0, cx.setup.replicas.timeout_ms))
+    network.call(cx, Channel::Leader(leader), &request, 0, cx.setup.replicas.timeout_ms)
 }

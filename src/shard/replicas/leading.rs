@@ -115,10 +115,12 @@ impl Replica {
         read: &PartitionRead,
     ) -> Result<Option<BrokerId>, ErrorCode> {
         match &self.role {
-            Role::Leading(_) if read.near == BrokerId::NONE => Ok(None),
-            Role::Leading(leading) => Ok(leading.replica_near(image, read.near, read.offset)),
+            Role::Leading(_) if read.nearby_broker == BrokerId::NONE => Ok(None),
+            Role::Leading(leading) => {
+                Ok(leading.replica_near(image, read.nearby_broker, read.offset))
+            }
             // Consumers may read from a follower, up to the high watermark that it knows.
-            Role::Following { .. } if read.fetched.is_none() => Ok(None),
+            Role::Following { .. } if read.follower.is_none() => Ok(None),
             Role::Following { .. } | Role::Waiting => Err(ErrorCode::NotLeaderOrFollower),
         }
     }

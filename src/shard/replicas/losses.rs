@@ -295,7 +295,7 @@ fn final_result(response: &AdminResponse) -> Option<Result<(), i16>> {
 fn measure(cx: &Context, partition: &Partition, suspect: &mut Suspect) -> bool {
     let Partition { id, log, .. } = partition;
     // A mirror copies the same records again, and a forced promotion suspects the loss again.
-    if partition.has_failed || log.spec().config.is_mirrored {
+    if partition.has_failed() || log.spec().config.is_mirrored {
         return false;
     }
     let Some(metadata) = cx.partition_metadata(*id) else { return false };

@@ -21,15 +21,15 @@ use tracing::{error, info, warn};
 use crate::logging::target;
 use crate::shard::context::move_id::{FUTURE, MoveId, suffixed_name};
 use crate::shard::context::{
-    Context, FutureLog, LOG_OWNER_BASE, LogSize, MOVE_OWNER, MessageBatch, PartitionId, Phase,
-    StartupState, owner_of,
+    Context, FutureLog, LOG_OWNER_BASE, LogSize, MessageBatch, PartitionId, Phase, StartupState,
+    TokenOwner, TopicPartition, owner_of,
 };
 use crate::shard::replicas::compaction::checkpoints::CleanerKey;
 use crate::shard::replicas::moves::active::{Active, End, Progress};
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::{ReplicaMessage, ReplicaNotice, Replicas, Timer};
 
-const TOKEN: Token = Token { owner: MOVE_OWNER, seq: 0 };
+const TOKEN: Token = TokenOwner::Move.token(0);
 /// The most log directories that are remembered for replicas that do not exist yet.
 const PREFERENCES_MAX: usize = 100_000;
 /// The longest time that a replaced directory is kept while the metadata still names its disk.
@@ -84,13 +84,13 @@ pub(crate) struct Moves {
     former_dirs: BTreeMap<PartitionId, usize>,
     /// The log directories of replicas that do not exist yet. Every shard has all of them, because
     /// the owner depends on the topic id.
-    preferences: BTreeMap<(Arc<str>, i32), usize>,
+    preferences: BTreeMap<TopicPartition, usize>,
     deadline: Option<Mono>,
 }
 
 impl Moves {
     pub(super) fn take_preference(&mut self, topic: &Arc<str>, index: i32) -> Option<usize> {
-        self.preferences.remove(&(Arc::clone(topic), index))
+        self.preferences.remove(&TopicPartition { topic: Arc::clone(topic), index })
     }
 
     /// Records that a log's segments were rewritten from `offset` on.
@@ -167,9 +167,10 @@ impl Moves {
         &mut self,
         cx: &mut Context,
         partitions: &Partitions,
-        preferences: &[(Arc<str>, i32, usize)],
+        preferences: &[(TopicPartition, usize)],
     ) {
-        for (topic, index, dir) in preferences {
+        for (partition, dir) in preferences {
+            let TopicPartition { topic, index } = partition;
             let metadata = cx.image.partition(topic, *index);
             if !metadata
                 .is_some_and(|metadata| metadata.replicas.contains(&BrokerId(cx.setup.node_id)))
@@ -177,7 +178,7 @@ impl Moves {
                 if self.preferences.len() >= PREFERENCES_MAX {
                     self.preferences.pop_first();
                 }
-                self.preferences.insert((Arc::clone(topic), *index), *dir);
+                self.preferences.insert(partition.clone(), *dir);
             } else if let Ok(id) = cx.partition_id(topic, *index) {
                 // This fails on all shards but the owner.
                 let _ = self.request(cx, partitions, id, *dir);
@@ -244,7 +245,7 @@ impl Moves {
     fn restart_interrupted(&mut self, cx: &mut Context, partitions: &Partitions) {
         for (id, dir, name) in std::mem::take(&mut self.interrupted) {
             if let Some(partition) = id.and_then(|id| partitions.get(id))
-                && partition.has_failed
+                && partition.has_failed()
             {
                 // The partial copy may be all that can be saved.
                 continue;
@@ -339,7 +340,7 @@ impl Moves {
         later.into_iter().flatten().chain(&self.requested).find_map(|(id, future)| {
             let partition = partitions
                 .get(*id)
-                .filter(|partition| partition.is_ready() || partition.has_failed)?;
+                .filter(|partition| partition.is_ready() || partition.has_failed())?;
             Some(Box::new(Active::new(cx, partition, future.clone())))
         })
     }

@@ -342,7 +342,7 @@ impl Replicas {
             return Location::Offline;
         }
 
-        let mut open: Vec<usize> = cx.used_log_dirs().collect();
+        let mut open: Vec<usize> = cx.online_log_dirs().collect();
         if open.len() > 1 {
             let cordoned = cx.cordoned_log_dirs();
             open.retain(|dir| !cordoned.contains(dir));
@@ -354,7 +354,7 @@ impl Replicas {
         named
             .or(any)
             .or(chosen)
-            .or_else(|| cx.used_log_dirs().next())
+            .or_else(|| cx.online_log_dirs().next())
             .map_or(Location::Offline, Location::New)
     }
 }

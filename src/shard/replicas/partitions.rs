@@ -69,8 +69,6 @@ pub(crate) struct Partition {
     touched: bool,
     deadline: Option<Mono>,
     readiness: Readiness,
-    /// The result of [`Self::is_ready`], which the coordinators read.
-    pub is_ready: bool,
     /// Whether requests are rejected, because the log may have to continue at the end of the tier.
     pub(super) waits_for_tier: bool,
     /// The recovery input from the previous process. It is kept until the log is open.
@@ -79,8 +77,7 @@ pub(crate) struct Partition {
     is_awaited: bool,
     /// Whether shutdown waits for the log to close or fail.
     is_closing: bool,
-    /// Whether the log rejects requests until the next startup.
-    pub has_failed: bool,
+    has_failed: bool,
     /// Whether the log has run out of disk space.
     is_full: bool,
     /// Whether the log is being deleted. Requests no longer find it.
@@ -100,9 +97,10 @@ impl Partition {
         matches!(self.readiness, Readiness::Ready)
     }
 
-    const fn set_readiness(&mut self, readiness: Readiness) {
-        self.readiness = readiness;
-        self.is_ready = self.is_ready();
+    /// Whether the log rejects requests until the next startup.
+    #[inline]
+    pub(crate) const fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Whether the log can be read and appended to right now.
@@ -133,11 +131,7 @@ impl Partition {
     /// replicated nor mirrored only waits until it has reopened.
     pub(super) fn begin_truncation(&mut self) {
         let needs_checkpoint = self.replica.is_some() || self.log.spec().config.is_mirrored;
-        self.set_readiness(if needs_checkpoint {
-            Readiness::Truncating
-        } else {
-            Readiness::Opening
-        });
+        self.readiness = if needs_checkpoint { Readiness::Truncating } else { Readiness::Opening };
     }
 
     /// Lets the partition take a role again. Returns false if it was not being truncated.
@@ -145,7 +139,7 @@ impl Partition {
         if self.readiness != Readiness::Truncating {
             return false;
         }
-        self.set_readiness(Readiness::Ready);
+        self.readiness = Readiness::Ready;
         true
     }
 }
@@ -419,7 +413,6 @@ impl Replicas {
             committed_searches: Vec::new(),
             touched: false,
             deadline: None,
-            is_ready: false,
             readiness: Readiness::Opening,
             waits_for_tier: false,
             opening: opening.map(Box::new),
@@ -639,7 +632,7 @@ impl Replicas {
             OwnerRequest::AppendInTransaction { batch, verified } => {
                 let header = &batch.header;
                 let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
-                match partition.refuses_transaction(producer, Some(header.base_sequence), verified)
+                match partition.transaction_refusal(producer, Some(header.base_sequence), verified)
                 {
                     Some(refusal) => {
                         partition.log.note_refused(header);
@@ -657,16 +650,16 @@ impl Replicas {
             OwnerRequest::Read(read) => {
                 self.read_locally(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
             }
-            OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch } => {
+            OwnerRequest::Offset { spec, read_committed, current_leader_epoch } => {
                 if let Err(error) = partition.check_epoch(current_leader_epoch) {
                     Some(OwnerResponse::Offset(Err(error)))
-                } else if let Some(lookup) = partition.tier_lookup(timestamp) {
+                } else if let Some(lookup) = partition.tier_lookup(spec) {
                     if read_committed {
                         partition.committed_searches.push(ticket);
                     }
                     return self.look_up_in_tier(cx, id, ticket, lookup);
                 } else {
-                    partition.find_offset(cx, timestamp, read_committed, ticket)
+                    partition.find_offset(cx, spec, read_committed, ticket)
                 }
             }
             OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {

@@ -10,7 +10,7 @@ use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_replication::BrokerId;
 
 use crate::shard::context::Context;
-use crate::shard::network::{Channel, Network, PeerEvent, Sent};
+use crate::shard::network::{Channel, InFlightRequest, Network, PeerEvent};
 use crate::shard::replicas::scrub::ScrubberMut;
 
 /// The most bytes that one request fetches, unless a batch is larger.
@@ -51,7 +51,7 @@ impl ScrubberMut<'_> {
             topics: vec![FetchTopic { topic_id: id.topic, partitions, ..FetchTopic::default() }],
             ..FetchRequest::default()
         };
-        if !network.call(cx, Channel::Repair(source), &request, (0, cx.setup.replicas.timeout_ms)) {
+        if !network.call(cx, Channel::Repair(source), &request, 0, cx.setup.replicas.timeout_ms) {
             self.on_repair_fetched(cx, network, source, Bytes::new());
         }
     }
@@ -61,7 +61,7 @@ impl ScrubberMut<'_> {
         cx: &mut Context,
         network: &mut Network,
         source: BrokerId,
-        sent: Sent,
+        sent: InFlightRequest,
         frame: &Bytes,
     ) {
         let data = ReplicaResponse::read(frame, sent.version)

@@ -98,7 +98,7 @@ impl Reports {
 
     /// Whether appends to the replica would fail.
     pub(super) fn is_unwritable(&self, partition: &Partition) -> bool {
-        partition.has_failed
+        partition.has_failed()
             || partition.is_full()
             || self.unwritable_dirs.contains(&partition.log_dir)
     }
@@ -170,7 +170,7 @@ impl Reports {
         let replica = partition.replica.as_ref()?;
         let metadata = cx.partition_metadata(id)?;
 
-        let is_readable = partition.is_ready() && !partition.has_failed && log.is_running();
+        let is_readable = partition.is_ready() && !partition.has_failed() && log.is_running();
         let is_stable = is_readable && log.committed_offset() == log.log_end_offset();
         let is_ahead = matches!(replica.role, Role::Following { is_ahead: true, .. });
         let condition = if is_stable && metadata.leader == BrokerId::NONE {

@@ -28,7 +28,7 @@ use tracing::{error, info};
 
 use super::damage::{Attempt, DamagedSegments, Remedy, STUCK_READS, SegmentKey};
 use crate::logging::target;
-use crate::shard::context::{Context, MessageBatch, PartitionId, SCRUB_OWNER};
+use crate::shard::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::shard::network::Network;
 use crate::shard::replicas::Timer;
 use crate::shard::replicas::compaction::Compactions;
@@ -119,7 +119,7 @@ impl Job {
     }
 }
 
-const TOKEN: Token = Token { owner: SCRUB_OWNER, seq: 0 };
+const TOKEN: Token = TokenOwner::Scrub.token(0);
 
 impl Scrubber {
     pub(super) const fn damaged(&self) -> &DamagedSegments {
@@ -202,7 +202,7 @@ impl ScrubberMut<'_> {
         let segment = self
             .partitions
             .get(id)
-            .filter(|partition| !partition.has_failed)
+            .filter(|partition| !partition.has_failed())
             .and_then(|partition| partition.log.extent_from(offset));
         let Some(segment) = segment else { return };
 
@@ -242,7 +242,7 @@ impl ScrubberMut<'_> {
 
     /// Returns a job's log, unless its segment has changed or is gone.
     fn log_of(&self, job: &Job) -> Option<&Log> {
-        let log = &self.partitions.get(job.id).filter(|partition| !partition.has_failed)?.log;
+        let log = &self.partitions.get(job.id).filter(|partition| !partition.has_failed())?.log;
         (log.has_extent(job.scrub.segment()) && !job.is_cancelled).then_some(log)
     }
 

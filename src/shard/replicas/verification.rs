@@ -27,7 +27,7 @@ use crate::shard::replicas::partitions::Partition;
 impl Partition {
     /// Returns the response that rejects a transactional write or demands its verification, if any.
     /// `base_sequence` is that of the batch, or `None` for a group's offset commit.
-    pub(crate) fn refuses_transaction(
+    pub(crate) fn transaction_refusal(
         &self,
         producer: Producer,
         base_sequence: Option<i32>,

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::logging::target;
 use crate::metrics::counters::Stage;
-use crate::shard::context::{Context, MessageBatch, PartitionId, WAL_OWNER};
+use crate::shard::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::shard::network::Network;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::{ReplicaNotice, Replicas, Timer};
@@ -222,7 +222,7 @@ impl Wals {
         let (high, low) = cx.setup.secret.split_at(16);
         let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
         let spec = WalSpec {
-            token: Token { owner: WAL_OWNER, seq: u32::try_from(dir).expect("index fits in u32") },
+            token: TokenOwner::Wal.token(u32::try_from(dir).expect("index fits in u32")),
             dir: cx.setup.log_dirs[dir].path.clone(),
             unique: cx.random.u64(),
             salt,

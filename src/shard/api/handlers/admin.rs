@@ -56,7 +56,7 @@ impl AdminResponse {
         match self {
             Self::Refused(refusal) => outcome_of(Err(refusal.clone())),
             Self::LogFailed => (ErrorCode::KafkaStorageError.code(), None),
-            Self::Elsewhere => (ErrorCode::NotController.code(), None),
+            Self::NotController => (ErrorCode::NotController.code(), None),
             _ => (0, None),
         }
     }
@@ -98,7 +98,7 @@ impl Handler<'_> {
         then: impl Then<AdminResponse>,
     ) {
         if self.cx.control == Control::Elsewhere {
-            return then(self, to, AdminResponse::Elsewhere);
+            return then(self, to, AdminResponse::NotController);
         }
         self.change_metadata(to, AdminRequest::Brokers(request), then);
     }
@@ -157,8 +157,8 @@ impl Handler<'_> {
         let Waiting { mut to, is_for_broker, then } = *waiting;
 
         if is_for_broker && matches!(result, AdminResponse::LogFailed) {
-            result = AdminResponse::Elsewhere;
-        } else if !is_for_broker && matches!(result, AdminResponse::Elsewhere) {
+            result = AdminResponse::NotController;
+        } else if !is_for_broker && matches!(result, AdminResponse::NotController) {
             // A broker that forwarded the request retries it on the next controller. A directly
             // connected client must retry by itself.
             if self.network.refuse_in_envelope(self.cx, &to) {

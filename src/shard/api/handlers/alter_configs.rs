@@ -284,7 +284,8 @@ impl Handler<'_> {
             // A forwarding broker has already validated the change against its listeners and files.
             // With --bootstrap-controller, clients send every node's changes to the active
             // controller.
-            if !resource.name.is_empty() && !self.network.is_at_controller(self.cx, client) {
+            if !resource.name.is_empty() && !self.network.is_on_controller_listener(self.cx, client)
+            {
                 self.check_broker_id(&resource.name)?;
             }
             check_security(resource)?;
@@ -375,7 +376,7 @@ impl Handler<'_> {
             Some(AlterOp::Append) => entries.extend(view.list(CORDONED)),
             Some(AlterOp::Delete | AlterOp::Subtract) | None => entries.clear(),
         }
-        if !entries.is_empty() && self.network.is_at_controller(self.cx, to.client) {
+        if !entries.is_empty() && self.network.is_on_controller_listener(self.cx, to.client) {
             return Err(invalid_config(format!("{CORDONED} must be set through its broker")));
         }
 
@@ -458,7 +459,7 @@ impl Handler<'_> {
     pub(super) fn check_broker_id(&self, name: &str) -> Result<(), Outcome> {
         let own = self.cx.setup.node_id;
         let reason = match name.parse::<i32>() {
-            Ok(id) if self.cx.setup.meant_id(id) == own => return Ok(()),
+            Ok(id) if self.cx.setup.node_id_of(id) == own => return Ok(()),
             Ok(id) => format!("Unexpected broker id, expected {own}, but received {id}"),
             Err(_) => format!("Node id must be an integer, but it is: {name}"),
         };

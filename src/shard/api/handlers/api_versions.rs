@@ -32,7 +32,7 @@ impl Handler<'_> {
                 && self.network.is_offered(self.cx, request.to.client, *row)
         });
         // A controller advertises its own versions: brokers cache them, and it may lead next.
-        let api_keys = if self.network.is_at_controller(self.cx, request.to.client) {
+        let api_keys = if self.network.is_on_controller_listener(self.cx, request.to.client) {
             api_keys
         } else {
             self.restrict_to_controller(api_keys)
@@ -141,7 +141,7 @@ impl Handler<'_> {
             (None, _) | (Some(_), ANY_NODE) => Err(ErrorCode::InvalidRequest),
             (Some(cluster_id), node_id) => {
                 let is_here = cluster_id == self.cx.cluster_id.to_string()
-                    && self.cx.setup.meant_id(node_id) == self.cx.setup.node_id;
+                    && self.cx.setup.node_id_of(node_id) == self.cx.setup.node_id;
                 if is_here { Ok(()) } else { Err(ErrorCode::RebootstrapRequired) }
             }
         }

@@ -42,7 +42,7 @@ impl Handler<'_> {
     }
 
     fn check_endpoint_type(&self, to: &ReplyTo, endpoint_type: i8) -> Result<(), Outcome> {
-        let at_controller = self.network.is_at_controller(self.cx, to.client);
+        let at_controller = self.network.is_on_controller_listener(self.cx, to.client);
         if at_controller && !self.network.may_cluster(to.client, Operation::Alter) {
             let reason = "Cluster authorization failed.";
             return Err(failure(ErrorCode::ClusterAuthorizationFailed, reason));

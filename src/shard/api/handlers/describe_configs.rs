@@ -14,7 +14,7 @@ use millrace_net::messages::list_config_resources::{
 use millrace_replication::controller::topic_name_check;
 use millrace_replication::{ConfigResource, ResourceType};
 
-use crate::config::describe::{self, Described, Wanted};
+use crate::config::describe::{self, NameFilter, SettingDescription};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::MALFORMED;
 use crate::shard::api::handlers::admin::{Outcome, failure};
@@ -65,14 +65,14 @@ impl Handler<'_> {
     fn describe_resource(
         &self,
         resource: &DescribeConfigsResource,
-    ) -> Result<Vec<Described>, Outcome> {
+    ) -> Result<Vec<SettingDescription>, Outcome> {
         let name = resource.resource_name.as_str();
         let keys: Option<Vec<&str>> = resource
             .configuration_keys
             .as_ref()
             .filter(|keys| !keys.is_empty())
             .map(|keys| keys.iter().map(String::as_str).collect());
-        let wanted: Wanted<'_> = keys.as_deref();
+        let wanted: NameFilter<'_> = keys.as_deref();
         let view = self.cx.view();
         let overrides =
             |kind| self.cx.image.config(&ConfigResource { kind, name: name.to_owned() });
@@ -174,7 +174,10 @@ fn is_excessive(resources: &[DescribeConfigsResource]) -> bool {
         )
 }
 
-fn config_entry(config: Described, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+fn config_entry(
+    config: SettingDescription,
+    body: &DescribeConfigsRequest,
+) -> DescribeConfigsResourceResult {
     let synonyms = config.synonyms.into_iter().map(|synonym| DescribeConfigsSynonym {
         name: synonym.name,
         value: synonym.value,

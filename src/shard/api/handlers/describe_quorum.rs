@@ -8,7 +8,7 @@ use millrace_net::messages::describe_quorum::{
 use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 
 use crate::shard::api::Handler;
-use crate::shard::context::{Found, MetadataLogRequest, MetadataLogResponse};
+use crate::shard::context::{MetadataLogPayload, MetadataLogRequest, MetadataLogResponse};
 use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
@@ -39,12 +39,13 @@ impl Handler<'_> {
 /// Builds the response. One with an error refers the client to the current leader.
 fn describe(reply: MetadataLogResponse) -> DescribeQuorumResponse {
     let error_code = reply.error.code();
-    let (leader_id, leader_epoch) = reply.leader;
+    let leader_id = reply.leader_id;
+    let leader_epoch = reply.leader_epoch;
     let mut partition =
         ResponsePartitionData { error_code, leader_id, leader_epoch, ..Default::default() };
     let mut response = DescribeQuorumResponse::default();
 
-    if let Found::Quorum(quorum) = reply.found {
+    if let MetadataLogPayload::Quorum(quorum) = reply.payload {
         partition.high_watermark = quorum.high_watermark;
         partition.current_voters = quorum.voters;
         partition.observers = quorum.observers;

@@ -145,7 +145,7 @@ impl Handler<'_> {
         let client = request.to.client;
         let replica = BrokerId(body.replica.replica_id);
         // Quotas and reading from a nearby replica apply only to consumers.
-        let (bytes_max, near) = if replica.0 < 0 {
+        let (bytes_max, nearby_broker) = if replica.0 < 0 {
             (self.network.fetch_bytes_max(self.cx, request), self.broker_in(body.rack_id))
         } else {
             (self.cx.setup.fetch_bytes_max, BrokerId::NONE)
@@ -166,7 +166,7 @@ impl Handler<'_> {
                 client,
                 replica,
                 replica_epoch: body.replica.replica_epoch,
-                near,
+                nearby_broker,
                 read_committed: body.isolation_level == 1,
                 access_version: self.cx.access_version,
             },
@@ -400,8 +400,9 @@ impl Handler<'_> {
             return BrokerId::NONE;
         }
 
-        let near = self.cx.image.brokers().find(|broker| broker.rack.as_deref() == Some(rack));
-        near.map_or(BrokerId::NONE, |broker| broker.id)
+        let nearby_broker =
+            self.cx.image.brokers().find(|broker| broker.rack.as_deref() == Some(rack));
+        nearby_broker.map_or(BrokerId::NONE, |broker| broker.id)
     }
 }
 

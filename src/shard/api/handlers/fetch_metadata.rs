@@ -12,14 +12,18 @@ use millrace_net::messages::fetch::{
     SnapshotId,
 };
 use millrace_net::{ApiKey, ErrorCode};
+use millrace_quorum::VoterKey;
 use millrace_quorum::wire::{TOPIC, responses};
+use millrace_replication::BrokerId;
 use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::{Uuid, WireError};
 
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};
 use crate::shard::api::table::Handled;
-use crate::shard::context::{Follow, Found, MetadataLogRequest, MetadataLogResponse};
+use crate::shard::context::{
+    MetadataFetch, MetadataLogPayload, MetadataLogRequest, MetadataLogResponse,
+};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
 
@@ -83,18 +87,18 @@ impl Handler<'_> {
         let is_old = to.version <= REPLICA_ID_UNTIL;
         let node = if is_old { body.replica_id } else { body.replica_state.replica_id };
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
-        let follow = Follow {
-            node: (node, partition.replica_directory_id),
+        let fetch = MetadataFetch {
+            node: VoterKey { id: BrokerId(node), directory_id: partition.replica_directory_id },
             epoch: partition.current_leader_epoch,
             offset: partition.fetch_offset,
             last_epoch: partition.last_fetched_epoch,
             high_watermark: partition.high_watermark,
             bytes_max: u32::try_from(body.max_bytes).unwrap_or(0).max(1),
             until: self.cx.now.mono.plus_ms(wait_ms),
-            is_at_controller: self.network.is_at_controller(self.cx, to.client),
+            is_on_controller_listener: self.network.is_on_controller_listener(self.cx, to.client),
         };
 
-        self.request_metadata(&to, MetadataLogRequest::Log(follow), |handler, to, result| {
+        self.request_metadata(&to, MetadataLogRequest::Log(fetch), |handler, to, result| {
             handler.finish_fetch_metadata_log(to, result);
         });
         Ok(())
@@ -107,7 +111,9 @@ impl Handler<'_> {
 
         // A fetch of the metadata log is a long poll.
         let to = if to.api == ApiKey::Fetch { to.parked_until(self.cx.now.mono) } else { *to };
-        let Found::Said(quorum) = response.found else { return then(self, &to, response) };
+        let MetadataLogPayload::QuorumResponse(quorum) = response.payload else {
+            return then(self, &to, response);
+        };
         self.network.reply_with(self.cx, &to, |writer, version| {
             responses::write(
                 writer,
@@ -119,7 +125,8 @@ impl Handler<'_> {
     }
 
     fn finish_fetch_metadata_log(&mut self, to: &ReplyTo, response: MetadataLogResponse) {
-        let (leader_id, leader_epoch) = response.leader;
+        let leader_id = response.leader_id;
+        let leader_epoch = response.leader_epoch;
         let mut data = PartitionData {
             error_code: response.error.code(),
             high_watermark: -1,
@@ -130,14 +137,14 @@ impl Handler<'_> {
         };
 
         let mut records = None;
-        if let Found::Log { plan, high_watermark, log_start } = response.found {
+        if let MetadataLogPayload::Log { plan, high_watermark, log_start } = response.payload {
             data.high_watermark = high_watermark;
             data.last_stable_offset = high_watermark;
             data.log_start_offset = log_start;
             records = plan.map(chunk);
-        } else if let Found::Diverging(epoch, end_offset) = response.found {
+        } else if let MetadataLogPayload::Diverging(epoch, end_offset) = response.payload {
             data.diverging_epoch = EpochEndOffset { epoch, end_offset };
-        } else if let Found::InSnapshot(end_offset, epoch) = response.found {
+        } else if let MetadataLogPayload::InSnapshot(end_offset, epoch) = response.payload {
             data.snapshot_id = SnapshotId { end_offset, epoch };
         }
 

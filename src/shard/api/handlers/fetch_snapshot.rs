@@ -6,10 +6,12 @@ use millrace_net::messages::fetch_snapshot::{
     FetchSnapshotRequest, FetchSnapshotResponse, LeaderIdAndEpoch, NodeEndpoint,
     ResponsePartitionSnapshot, ResponseTopicSnapshot,
 };
+use millrace_quorum::{LogEnd, VoterKey};
+use millrace_replication::BrokerId;
 use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 
 use crate::shard::api::Handler;
-use crate::shard::context::{Found, MetadataLogRequest, Piece};
+use crate::shard::context::{MetadataLogPayload, MetadataLogRequest, SnapshotFetch};
 use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
@@ -30,10 +32,16 @@ impl Handler<'_> {
             return self.reply(to, &FetchSnapshotResponse { error_code, ..Default::default() });
         };
 
-        let piece = Piece {
-            node: (body.replica_id, requested.replica_directory_id),
+        let fetch = SnapshotFetch {
+            node: VoterKey {
+                id: BrokerId(body.replica_id),
+                directory_id: requested.replica_directory_id,
+            },
             epoch: requested.current_leader_epoch,
-            id: (requested.snapshot_id.end_offset, requested.snapshot_id.epoch),
+            id: LogEnd {
+                offset: requested.snapshot_id.end_offset,
+                epoch: requested.snapshot_id.epoch,
+            },
             position: requested.position,
             bytes_max: u32::try_from(body.max_bytes).unwrap_or(0),
         };
@@ -46,12 +54,13 @@ impl Handler<'_> {
 
         self.request_metadata(
             to,
-            MetadataLogRequest::Snapshot(piece),
+            MetadataLogRequest::Snapshot(fetch),
             move |handler, to, reply| {
-                let (node_id, leader_epoch) = reply.leader;
+                let node_id = reply.leader_id;
+                let leader_epoch = reply.leader_epoch;
                 part.error_code = reply.error.code();
                 part.current_leader = LeaderIdAndEpoch { leader_id: node_id, leader_epoch };
-                if let Found::Piece(bytes, size) = reply.found {
+                if let MetadataLogPayload::SnapshotChunk(bytes, size) = reply.payload {
                     part.unaligned_records = bytes;
                     part.size = size;
                 }

@@ -17,11 +17,9 @@ use millrace_replication::BrokerId;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
-use crate::shard::context::{FoundOffset, LOG_END, OwnerRequest, OwnerResponse};
+use crate::shard::context::{ListedOffset, OffsetSpec, OwnerRequest, OwnerResponse};
 use crate::shard::network::ReplyTo;
 
-/// The special timestamps and the first version of each. Source: KIP-734, KIP-405, KIP-1005.
-const SPECIAL_TIMESTAMPS: [(i64, i16); 4] = [(-3, 7), (-4, 8), (-5, 9), (-6, 11)];
 /// The first version of ListOffsets that supports OFFSET_NOT_AVAILABLE.
 const NOT_AVAILABLE_FROM: i16 = 5;
 
@@ -54,26 +52,25 @@ impl Handler<'_> {
             let partitions = distinct.map(|partition| {
                 let ListOffsetsPartition { partition_index, timestamp, current_leader_epoch } =
                     *partition;
-                let is_too_new = SPECIAL_TIMESTAMPS
-                    .iter()
-                    .any(|&(special, since)| special == timestamp && to.version < since);
-                let id = if repeated
-                    .get(&topic.name)
-                    .is_some_and(|indexes| indexes.contains(&partition_index))
-                {
-                    Err(ErrorCode::InvalidRequest)
-                } else if is_too_new || timestamp < -6 {
-                    Err(ErrorCode::UnsupportedVersion)
-                } else {
-                    find(partition_index)
+                let spec = match OffsetSpec::from_wire(timestamp, to.version) {
+                    // A follower truncates its log to this offset, so it must not get the high watermark.
+                    Some(OffsetSpec::Latest) if is_follower(&topic.name, partition_index) => {
+                        Some(OffsetSpec::LogEnd)
+                    }
+                    spec => spec,
                 };
+                let is_repeated = repeated
+                    .get(&topic.name)
+                    .is_some_and(|indexes| indexes.contains(&partition_index));
 
-                // A follower truncates its log to this offset, so it must not get the high watermark.
-                let is_log_end = timestamp == -1 && is_follower(&topic.name, partition_index);
-                let timestamp = if is_log_end { LOG_END } else { timestamp };
-                let query =
-                    OwnerRequest::Offset { timestamp, read_committed, current_leader_epoch };
-                let error_code = gather.try_add(id, query);
+                let error_code = if is_repeated {
+                    ErrorCode::InvalidRequest.code()
+                } else if let Some(spec) = spec {
+                    let query = OwnerRequest::Offset { spec, read_committed, current_leader_epoch };
+                    gather.try_add(find(partition_index), query)
+                } else {
+                    ErrorCode::UnsupportedVersion.code()
+                };
                 ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() }
             });
             let partitions = partitions.collect();
@@ -89,7 +86,7 @@ impl Handler<'_> {
             {
                 let OwnerResponse::Offset(result) = result else { continue };
                 match result {
-                    Ok(FoundOffset { offset, timestamp, leader_epoch }) => {
+                    Ok(ListedOffset { offset, timestamp, leader_epoch }) => {
                         partition.offset = offset;
                         partition.timestamp = timestamp;
                         partition.leader_epoch = leader_epoch;

@@ -16,7 +16,7 @@ use millrace_net::messages::describe_log_dirs::{
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
-use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId, TopicPartition};
 use crate::shard::network::ReplyTo;
 use crate::shard::replicas::ReplicaMessage;
 
@@ -97,7 +97,7 @@ impl Handler<'_> {
     }
 
     fn describe_log_dir(&self, dir: usize) -> DescribeLogDirsResult {
-        let is_online = self.cx.used_log_dirs().any(|used| used == dir);
+        let is_online = self.cx.online_log_dirs().any(|used| used == dir);
         let space = if is_online { self.cx.disk_space.get(dir).copied().flatten() } else { None };
         DescribeLogDirsResult {
             error_code: if is_online { 0 } else { ErrorCode::KafkaStorageError.code() },
@@ -138,7 +138,7 @@ impl Handler<'_> {
                 Ok(id) => gather.add(id, OwnerRequest::Move(dir)),
                 Err(error) => gather.add_result(OwnerResponse::Size(Err(error))),
             }
-            requested.push((Arc::from(topic), index, dir));
+            requested.push((TopicPartition { topic: Arc::from(topic), index }, dir));
             0
         });
 

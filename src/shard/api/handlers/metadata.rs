@@ -210,7 +210,7 @@ impl Handler<'_> {
             if is_self {
                 let shards = self.cx.setup.shard_ports(&listener.name);
                 nodes.extend(shards.map(|(shard, port)| Node {
-                    broker_id: self.cx.setup.reported_id(shard),
+                    broker_id: self.cx.setup.advertised_id(shard),
                     port: i32::from(port),
                     ..node.clone()
                 }));

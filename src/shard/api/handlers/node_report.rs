@@ -11,8 +11,7 @@ use millrace_wire::Writer;
 
 use crate::metrics::report::node_report;
 use crate::shard::api::Handler;
-use crate::shard::context::MessageBatch;
-use crate::shard::context::tokens::REPORT_OWNER;
+use crate::shard::context::{MessageBatch, TokenOwner};
 use crate::shard::network::ReplyTo;
 
 /// The most reports that a shard has built at a time.
@@ -51,10 +50,7 @@ impl Handler<'_> {
                 .encode(&mut body, version);
             body.into_vec()
         });
-        self.cx.ops.push(Op::ComputeAside {
-            token: Token { owner: REPORT_OWNER, seq: reports.seq },
-            work,
-        });
+        self.cx.ops.push(Op::ComputeAside { token: TokenOwner::Report.token(reports.seq), work });
     }
 
     pub(crate) fn on_report_built(&mut self, token: Token, completion: Completion<MessageBatch>) {

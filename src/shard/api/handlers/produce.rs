@@ -33,7 +33,7 @@ use crate::shard::api::handlers::produce::deferred::{Delegate, Unvalidated};
 use crate::shard::api::handlers::produce::transaction::InTransaction;
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{
-    Acks, AppendFailure, Appended, OwnerRequest, OwnerResponse, PartitionId, TopicInfo,
+    Acks, AppendFailure, Appended, OffsetSpec, OwnerRequest, OwnerResponse, PartitionId, TopicInfo,
 };
 use crate::shard::network::{ReplyTo, Request, TURN_NS};
 
@@ -292,7 +292,7 @@ impl Handler<'_> {
                     waiting.outstanding += 1;
                     self.request(id, ticket, LOG_START_LOOKUP);
                 }
-                return Err(error_map::produce_error(&error, (&info.topic.name, id.index)));
+                return Err(error_map::produce_error(&error, &info.topic.name, id.index));
             }
         };
 
@@ -465,8 +465,11 @@ fn is_found_by_the_log(error: &ProduceError, version: i16) -> bool {
 }
 
 /// The request that looks up a partition's log start offset.
-const LOG_START_LOOKUP: OwnerRequest =
-    OwnerRequest::Offset { timestamp: -2, read_committed: false, current_leader_epoch: -1 };
+const LOG_START_LOOKUP: OwnerRequest = OwnerRequest::Offset {
+    spec: OffsetSpec::Earliest,
+    read_committed: false,
+    current_leader_epoch: -1,
+};
 
 const fn failure(error: ErrorCode) -> AppendFailure {
     AppendFailure { error, message: None, records: Vec::new(), log_start_offset: -1 }

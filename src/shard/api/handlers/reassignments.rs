@@ -79,7 +79,7 @@ impl Handler<'_> {
 
     /// Converts the node ids that a client knows, which may be those of shards, to broker ids.
     pub(super) fn resolve_broker_ids(&self, ids: &[i32]) -> Vec<BrokerId> {
-        ids.iter().map(|id| BrokerId(self.cx.setup.meant_id(*id))).collect()
+        ids.iter().map(|id| BrokerId(self.cx.setup.node_id_of(*id))).collect()
     }
 
     /// Responds from the image. Even on a single node, a metadata log written by a larger cluster

@@ -28,13 +28,16 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::failure;
 use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::api::handlers::gather::Gather;
-use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::{OffsetSpec, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::network::ReplyTo;
 
 const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
 const DENIED_MESSAGE: &str = "Topic authorization failed.";
-const LATEST: OwnerRequest =
-    OwnerRequest::Offset { timestamp: -1, read_committed: false, current_leader_epoch: -1 };
+const LATEST: OwnerRequest = OwnerRequest::Offset {
+    spec: OffsetSpec::Latest,
+    read_committed: false,
+    current_leader_epoch: -1,
+};
 
 impl Handler<'_> {
     pub(crate) fn alter_share_group_offsets(

@@ -12,7 +12,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_wire::Uuid;
 
 use crate::shard::api::Handler;
-use crate::shard::context::{MessageBatch, TELEMETRY_OWNER};
+use crate::shard::context::{MessageBatch, TokenOwner};
 use crate::shard::network::ReplyTo;
 use crate::telemetry::series::{Decoded, Push};
 use crate::telemetry::subscriptions::Identity;
@@ -80,7 +80,7 @@ impl Handler<'_> {
             Ok((codec, Some(previous))) if !body.metrics.is_empty() => {
                 pushes.seq = pushes.seq.wrapping_add(1);
                 pushes.waiting.insert(pushes.seq, (*to, body.client_instance_id));
-                let token = Token { owner: TELEMETRY_OWNER, seq: pushes.seq };
+                let token = TokenOwner::Telemetry.token(pushes.seq);
                 let push = Push { codec, payload: body.metrics, bytes_max, previous };
                 let work = Work::new(push, Push::decode);
                 return self.cx.ops.push(Op::ComputeAside { token, work });

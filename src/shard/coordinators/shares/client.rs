@@ -21,7 +21,8 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::Mode;
 use millrace_share::{
-    ShareError, ShareState, StateApi, StateOperation, StateRequest, StateResult, TopicPartition,
+    ShareError, ShareState, StateApi, StateOperation, StateRequest, StateResult,
+    TopicPartition as ResultKey,
 };
 
 use super::coordinator::{new_topic, partition_exists, share_coordinator_of};
@@ -31,7 +32,7 @@ use crate::shard::context::{
 };
 use crate::shard::coordinators::runtime::append_result;
 use crate::shard::coordinators::{CoordinatorsMut, Timer};
-use crate::shard::network::{Channel, Network, PeerEvent, Sent};
+use crate::shard::network::{Channel, InFlightRequest, Network, PeerEvent};
 
 /// How long a call is retried, ms. With its last attempt, it stays below the clients' 30 s timeout.
 const RETRY_MS: u64 = 15_000;
@@ -90,14 +91,14 @@ struct Call {
     backoff_ms: u64,
 }
 
-type Results = BTreeMap<TopicPartition, StateResult>;
-type Decode = fn(Sent, &Bytes) -> Option<Results>;
+type Results = BTreeMap<ResultKey, StateResult>;
+type Decode = fn(InFlightRequest, &Bytes) -> Option<Results>;
 type Transmit = fn(&mut Context, &mut Network, Channel, u64, &[&StateRequest]) -> Option<Decode>;
 
 /// The calls of one group and operation that go into one request.
 struct CallBatch<'a> {
     transmit: Transmit,
-    keys: BTreeMap<TopicPartition, Key>,
+    keys: BTreeMap<ResultKey, Key>,
     requests: Vec<&'a StateRequest>,
 }
 
@@ -106,7 +107,7 @@ struct CallBatch<'a> {
 struct Peer {
     queued: Vec<Key>,
     /// The requests in flight, by number. Each has its calls under the keys of their results.
-    sent: BTreeMap<u64, (Decode, BTreeMap<TopicPartition, Key>)>,
+    sent: BTreeMap<u64, (Decode, BTreeMap<ResultKey, Key>)>,
 }
 
 impl Peer {
@@ -233,7 +234,7 @@ impl CoordinatorsMut<'_> {
             let Payload::State(request) = payload else {
                 let decode =
                     produce(self.cx, self.network, channel, attempts.len() as u64, payload);
-                attempts.push((decode, BTreeMap::from([(TopicPartition::default(), key)])));
+                attempts.push((decode, BTreeMap::from([(ResultKey::default(), key)])));
                 continue;
             };
 
@@ -326,7 +327,7 @@ fn api_of(operation: &StateOperation) -> (ApiKey, Transmit) {
         (R::KEY, |cx, network, channel, number, requests| {
             let decode: Decode = |sent, frame| sent.response::<R>(frame).map(R::results);
             network
-                .call(cx, channel, &R::from_requests(requests), (number, TIMEOUT_MS.into()))
+                .call(cx, channel, &R::from_requests(requests), number, TIMEOUT_MS.into())
                 .then_some(decode)
         })
     }
@@ -369,7 +370,7 @@ fn produce(
             sent.response::<ProduceRequest>(frame)?.responses.pop()?.partition_responses.pop()?;
         let result = ShareError::check(partition.error_code, partition.error_message)
             .map(|()| ShareState::default());
-        Some(Results::from([(TopicPartition::default(), result)]))
+        Some(Results::from([(ResultKey::default(), result)]))
     };
-    network.call(cx, channel, &request, (number, TIMEOUT_MS.into())).then_some(decode)
+    network.call(cx, channel, &request, number, TIMEOUT_MS.into()).then_some(decode)
 }

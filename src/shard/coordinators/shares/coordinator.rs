@@ -18,7 +18,7 @@ use millrace_wire::WireError;
 
 use crate::config::View;
 use crate::shard::context::{
-    Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, SHARE_LOG_OWNER,
+    Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, TokenOwner,
 };
 use crate::shard::coordinators::offsets_topic::{
     Entry, SizeSettings, coordinator_partition_of, internal_topic,
@@ -30,7 +30,7 @@ impl StateMachine for ShareCoordinator {
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
     const CONTENT: &'static str = "share group state";
     const RECIPIENT: Recipient = Recipient::ShareLog;
-    const OWNER: u32 = SHARE_LOG_OWNER;
+    const OWNER: TokenOwner = TokenOwner::ShareLog;
     /// A share partition has at most one append in flight.
     type Append = ShareKey;
     type Snapshots = ();
@@ -184,10 +184,8 @@ impl CoordinatorsMut<'_> {
                     let topic = cx.topics.by_id(&cx.setup, &cx.image, share_key.topic);
                     let is_synced = topic
                         .is_some_and(|topic| topic.log_config.contract() != Durability::PageCache);
-                    if (needs_sync || is_synced)
-                        && let Some(log) = replicas.log_mut(id)
-                    {
-                        log.demand_sync();
+                    if needs_sync || is_synced {
+                        replicas.demand_sync(id);
                     }
 
                     cx.counters.share_state_writes.add(1);

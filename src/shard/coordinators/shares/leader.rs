@@ -188,10 +188,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
-    pub(in crate::shard::coordinators) fn on_share_completion(
-        &mut self,
-        completion: Completion<MessageBatch>,
-    ) {
+    pub(crate) fn on_share_completion(&mut self, completion: Completion<MessageBatch>) {
         let tasks = &mut self.state.shares.tasks;
         if let Completion::Read { token, result } = completion
             && let Some((key, task)) = tasks.key_at(token.seq).and_then(|task| tasks.remove(task))

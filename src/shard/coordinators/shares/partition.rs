@@ -13,7 +13,7 @@ use std::sync::Arc;
 use millrace_io::deadlines::earliest;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
-use millrace_io::{FileRef, Mono, Op, Token};
+use millrace_io::{FileRef, Mono, Op};
 use millrace_net::ErrorCode;
 use millrace_share::{
     DeadLetter, ShareError, ShareKey, ShareState, StateOperation, StateRequest, Tally, Window,
@@ -29,7 +29,7 @@ use crate::config::offset_reset::OffsetReset;
 use crate::logging::target;
 use crate::shard::context::shares::{ShareAction, ShareRequest, ShareResponse};
 use crate::shard::context::{
-    Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, SHARES_OWNER,
+    Context, OffsetSpec, OwnerRequest, OwnerResponse, PartitionId, Recipient, TokenOwner,
 };
 use crate::shard::replicas::Replicas;
 
@@ -82,7 +82,7 @@ impl Env<'_> {
     }
 
     pub(super) fn read_file(&mut self, task: Task, file: FileRef, position: u64, length: u32) {
-        let token = Token { owner: SHARES_OWNER, seq: self.ticket(task).request.slot };
+        let token = TokenOwner::Shares.token(self.ticket(task).request.slot);
         self.cx.ops.push(Op::Read { token, file, position, length });
     }
 
@@ -260,7 +260,7 @@ impl SharePartition {
             if let OffsetReset::ByDuration(ms) = self.settings.reset {
                 let timestamp = env.cx.now.wall.0.saturating_sub(ms).max(0);
                 let request = OwnerRequest::Offset {
-                    timestamp,
+                    spec: OffsetSpec::Timestamp(timestamp),
                     read_committed: false,
                     current_leader_epoch: -1,
                 };
@@ -358,12 +358,12 @@ impl SharePartition {
         match env.replicas.partitions().get(env.id) {
             _ if self.failure.is_some() => {}
             None => self.fail(ErrorCode::NotLeaderOrFollower.into()),
-            Some(partition) if partition.has_failed => {
+            Some(partition) if partition.has_failed() => {
                 self.fail(ErrorCode::KafkaStorageError.into());
             }
             Some(partition) => {
                 // A new leader's high watermark may be below records that were delivered.
-                let is_readable = partition.is_ready
+                let is_readable = partition.is_ready()
                     && partition.replica.as_ref().is_none_or(|replica| replica.is_settled);
                 if let Some(window) = &mut self.window {
                     window.skip_to(partition.log.log_start_offset().0);

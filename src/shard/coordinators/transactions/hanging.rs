@@ -32,7 +32,7 @@ pub(super) struct Inquiry {
 
 impl CoordinatorsMut<'_> {
     /// Records that a partition of this shard may have an open transaction.
-    pub(crate) fn note_transaction(&mut self, id: PartitionId) {
+    pub(crate) fn record_open_transaction(&mut self, id: PartitionId) {
         if self.state.transactions.open.insert(id) {
             self.schedule_hanging_check(self.cx.now);
         }
@@ -96,7 +96,7 @@ impl CoordinatorsMut<'_> {
 
         let mut late = BTreeMap::new();
         transactions.open.retain(|id| {
-            let Some(partition) = partitions.get(*id).filter(|partition| !partition.has_failed)
+            let Some(partition) = partitions.get(*id).filter(|partition| !partition.has_failed())
             else {
                 return false;
             };

@@ -211,7 +211,7 @@ impl Controller {
     /// not be committed.
     pub(crate) fn resign(&mut self) -> Vec<ControllerAction> {
         let redirect =
-            |ticket| ControllerAction::unthrottled_response(ticket, AdminResponse::Elsewhere);
+            |ticket| ControllerAction::unthrottled_response(ticket, AdminResponse::NotController);
 
         let change = std::mem::replace(&mut self.change, Change::None);
         if let Change::Appending { requester, .. } | Change::Applying { requester, .. } = change

@@ -45,7 +45,7 @@ impl Network {
         let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) else {
             return NodeAccess::WrongListener;
         };
-        if self.is_at_controller(cx, key) {
+        if self.is_on_controller_listener(cx, key) {
             return NodeAccess::Granted;
         }
         if cx.setup.controller_role().is_some() || !is_node_listener(cx, &listener.name) {
@@ -60,7 +60,7 @@ impl Network {
         let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) else {
             return false;
         };
-        let is_granted = self.is_at_controller(cx, key)
+        let is_granted = self.is_on_controller_listener(cx, key)
             || is_node_listener(cx, &listener.name)
                 && self.access_by_identity(cx, key, client, listener) == NodeAccess::Granted;
         is_granted
@@ -146,7 +146,7 @@ impl Network {
     }
 
     /// Returns true if the connection arrived on a controller listener.
-    pub(crate) fn is_at_controller(&self, cx: &Context, client: Key) -> bool {
+    pub(crate) fn is_on_controller_listener(&self, cx: &Context, client: Key) -> bool {
         !cx.setup.controller_endpoints.is_empty()
             && self
                 .listener_of(cx, client)
@@ -158,11 +158,11 @@ impl Network {
     pub(crate) fn is_served(&self, cx: &Context, client: Key, api: Advertised) -> bool {
         match api.listeners {
             Listeners::All => true,
-            Listeners::Broker => !self.is_at_controller(cx, client),
+            Listeners::Broker => !self.is_on_controller_listener(cx, client),
             Listeners::Controller => {
                 api.key != ApiKey::ControllerRegistration
                     || cx.setup.controller_role().is_some()
-                    || self.is_at_controller(cx, client)
+                    || self.is_on_controller_listener(cx, client)
             }
         }
     }
@@ -202,7 +202,7 @@ impl Network {
     pub(crate) fn is_node_connection(&self, cx: &Context, to: &ReplyTo) -> bool {
         let listener = self.listener_of(cx, to.client);
         (listener.is_some_and(|listener| listener.name == cx.setup.quorum_listener())
-            || self.is_at_controller(cx, to.client))
+            || self.is_on_controller_listener(cx, to.client))
             && self.node_access(cx, to.client) == NodeAccess::Granted
             && self.refusal_of_node(cx, to, None).is_none()
     }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_engine::Offset;
 use millrace_engine::checkpoint_file::{CLEANER_FILE, OffsetEntry, write_offsets};
-use millrace_io::{Completion, Op, Token};
+use millrace_io::{Completion, Op};
 use millrace_replication::Image;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{COMPACTION_OWNER, Context, MessageBatch, StartupState};
+use crate::shard::context::{Context, MessageBatch, StartupState, TokenOwner};
 use crate::shard::replicas::Partition;
 
 /// The key of a checkpoint entry.
@@ -56,7 +56,7 @@ impl CleanerCheckpoints {
     /// Records that a log is compacted up to `offset`.
     pub(crate) fn record(&mut self, cx: &mut Context, key: CleanerKey, offset: Offset) {
         // A log that was moved has an entry in another log directory.
-        for log_dir in cx.used_log_dirs() {
+        for log_dir in cx.online_log_dirs() {
             if self.cleaned.remove(&CleanerKey { log_dir, ..key.clone() }).is_some() {
                 self.unwritten.insert(log_dir);
             }
@@ -98,7 +98,7 @@ impl CleanerCheckpoints {
 
         self.is_writing = true;
         cx.ops.push(Op::WriteWhole {
-            token: Token { owner: COMPACTION_OWNER, seq: 0 },
+            token: TokenOwner::Compaction.token(0),
             path: cx.setup.log_dirs[log_dir].path.join(CLEANER_FILE),
             content: Bytes::from(write_offsets(entries.iter())),
         });

@@ -162,7 +162,7 @@ impl Active {
         {
             return Progress::End(end);
         }
-        let is_offline = partition.has_failed || cx.directory_ids[self.future.dir].is_none();
+        let is_offline = partition.has_failed() || cx.directory_ids[self.future.dir].is_none();
         if is_offline && !self.is_switching() {
             return Progress::End(End::Failed("the log or the destination is offline".to_owned()));
         }

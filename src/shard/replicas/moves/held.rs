@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use millrace_engine::relocation::rebase;
 use millrace_io::Op;
 
-use crate::shard::context::{MOVE_OWNER, MessageBatch};
+use crate::shard::context::{MessageBatch, TokenOwner};
 
 type Ops = Vec<Op<MessageBatch>>;
 
@@ -16,8 +16,9 @@ impl HeldOps {
     /// Takes the operations on `directory` and its files out of `ops`, except those of the move.
     pub(super) fn take_from(&mut self, ops: &mut Ops, directory: &Path) {
         self.0.extend(ops.extract_if(.., |op| {
-            paths(op)
-                .is_some_and(|(owner, path, _)| owner != MOVE_OWNER && path.starts_with(directory))
+            paths(op).is_some_and(|(owner, path, _)| {
+                owner != TokenOwner::Move.id() && path.starts_with(directory)
+            })
         }));
     }
 

@@ -140,7 +140,7 @@ impl Replicas {
                 let position = searches.iter().position(|search| *search == ticket);
                 let read_committed = position.map(|index| searches.swap_remove(index)).is_some();
                 let response =
-                    OwnerResponse::Offset(partition.found_offset(outcome, read_committed));
+                    OwnerResponse::Offset(partition.listed_offset(outcome, read_committed));
                 cx.respond(ticket, response);
             }
             LogEvent::Wrote { place, chunks, end } => {
@@ -199,7 +199,7 @@ impl Replicas {
         // A running log recovers by itself when it finds its active segment changed.
         let was_changed = partition.is_ready();
         if !was_truncated {
-            partition.set_readiness(Readiness::Ready);
+            partition.readiness = Readiness::Ready;
         }
 
         let opening = partition.opening.take();

@@ -9,8 +9,8 @@ use millrace_net::ErrorCode;
 
 use super::Partition;
 use crate::shard::context::{
-    Context, FetchMessage, First, OwnerRequest, PartitionId, PartitionRead, ReadDone, WaiterRef,
-    Watch,
+    Context, FetchMessage, OwnerRequest, PartitionId, PartitionRead, ReadDone, ReadRedirect,
+    WaiterRef, Watch,
 };
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::throttles::Side;
@@ -45,11 +45,14 @@ impl Replicas {
     ) -> Option<Result<ReadDone, ErrorCode>> {
         let partition = self.partitions.slab.at(slot)?;
         let id = partition.id;
-        if let Some(first) = partition.check_read(cx, read).transpose() {
-            return Some(first.map(|first| ReadDone { first: Some(first), ..partition.offsets() }));
+        if let Some(redirect) = partition.check_read(cx, read).transpose() {
+            return Some(
+                redirect
+                    .map(|redirect| ReadDone { redirect: Some(redirect), ..partition.offsets() }),
+            );
         }
 
-        let is_throttled = match (read.fetched, &partition.replica) {
+        let is_throttled = match (read.follower, &partition.replica) {
             (Some(follower), Some(replica)) => {
                 replica.throttles(follower.broker) && self.throttles.delay_ms(cx, Side::Leader) > 0
             }
@@ -67,7 +70,7 @@ impl Replicas {
             outcome
         };
 
-        if let Some(fetched) = read.fetched
+        if let Some(fetched) = read.follower
             && !read.is_repeated
             && !matches!(outcome, ReadOutcome::OutOfRange)
         {
@@ -116,7 +119,7 @@ impl Replicas {
         }
 
         // A reader that keeps requesting the same offset may have received corrupt batches.
-        if let Some(follower) = read.fetched
+        if let Some(follower) = read.follower
             && done.plan.is_some()
             && partition.log.is_sealed_at(offset)
         {
@@ -160,7 +163,7 @@ impl Replicas {
         if log.spec().config.tier.is_none() || !remote.contains(&request.offset) {
             return Some(Err(ErrorCode::OffsetOutOfRange));
         }
-        if read.fetched.is_some() {
+        if read.follower.is_some() {
             return Some(Err(ErrorCode::OffsetMovedToTieredStorage));
         }
 
@@ -203,11 +206,15 @@ impl Replicas {
 
 impl Partition {
     /// Returns the error or the instruction that a reader gets instead of records, if any.
-    fn check_read(&self, cx: &Context, read: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+    fn check_read(
+        &self,
+        cx: &Context,
+        read: &PartitionRead,
+    ) -> Result<Option<ReadRedirect>, ErrorCode> {
         if let Some(replica) = &self.replica
             && let Some(broker) = replica.read_replica(&cx.image, read)?
         {
-            return Ok(Some(First::ReadAt(broker)));
+            return Ok(Some(ReadRedirect::ReadAt(broker)));
         }
         self.check_epoch(read.current_leader_epoch)?;
         self.diverging(read)
@@ -227,7 +234,7 @@ impl Partition {
 
     /// Followers read past the high watermark, which advances once they have the records.
     fn read_limit(&self, read: &PartitionRead) -> Offset {
-        if read.fetched.is_some() {
+        if read.follower.is_some() {
             self.log.written_offset()
         } else {
             self.limit(read.read_committed)

@@ -13,8 +13,8 @@ use millrace_tier::Lookup;
 use super::Partition;
 use crate::error_map;
 use crate::shard::context::{
-    Acks, AppendFailure, Appended, Context, First, FoundOffset, LOG_END, OwnerResponse,
-    PartitionRead,
+    Acks, AppendFailure, Appended, Context, ListedOffset, OffsetSpec, OwnerResponse, PartitionRead,
+    ReadRedirect,
 };
 
 impl Partition {
@@ -76,7 +76,10 @@ impl Partition {
 
     /// Returns where the fetcher's log diverges from this one, if it does so before the fetch
     /// offset. An epoch that this log has not reached is out of range. Source: KIP-595.
-    pub(super) fn diverging(&self, request: &PartitionRead) -> Result<Option<First>, ErrorCode> {
+    pub(super) fn diverging(
+        &self,
+        request: &PartitionRead,
+    ) -> Result<Option<ReadRedirect>, ErrorCode> {
         if request.last_fetched_epoch < 0 {
             return Ok(None);
         }
@@ -86,7 +89,7 @@ impl Partition {
         if epoch < 0 {
             return Err(ErrorCode::OffsetOutOfRange);
         }
-        Ok(has_diverged.then_some(First::Diverging(epoch, end)))
+        Ok(has_diverged.then_some(ReadRedirect::Diverging(epoch, end)))
     }
 
     /// Returns the latest epoch up to `epoch` and its end offset, or -1 for both.
@@ -105,16 +108,21 @@ impl Partition {
     }
 
     /// Returns the query of ListOffsets, if its result depends on the tier.
-    pub(super) fn tier_lookup(&self, timestamp: i64) -> Option<Lookup> {
+    pub(super) fn tier_lookup(&self, spec: OffsetSpec) -> Option<Lookup> {
         self.log.spec().config.tier?;
         let is_searched = self.log.log_start_offset() < self.log.local_start_offset()
             && self.replica.as_ref().is_none_or(|replica| replica.is_settled);
-        match timestamp {
-            LAST_TIERED => Some(Lookup::LastTiered),
-            PENDING_UPLOAD => Some(Lookup::FirstPending),
-            MAX_TIMESTAMP if is_searched => Some(Lookup::MaxTimestamp),
-            0.. if is_searched => Some(Lookup::Timestamp(timestamp)),
-            _ => None,
+        match spec {
+            OffsetSpec::LastTiered => Some(Lookup::LastTiered),
+            OffsetSpec::PendingUpload => Some(Lookup::FirstPending),
+            OffsetSpec::MaxTimestamp if is_searched => Some(Lookup::MaxTimestamp),
+            OffsetSpec::Timestamp(timestamp) if is_searched => Some(Lookup::Timestamp(timestamp)),
+            OffsetSpec::Timestamp(_)
+            | OffsetSpec::MaxTimestamp
+            | OffsetSpec::LogEnd
+            | OffsetSpec::Latest
+            | OffsetSpec::Earliest
+            | OffsetSpec::EarliestLocal => None,
         }
     }
 
@@ -122,13 +130,13 @@ impl Partition {
     pub(super) fn find_offset(
         &mut self,
         cx: &mut Context,
-        timestamp: i64,
+        spec: OffsetSpec,
         read_committed: bool,
         ticket: Ticket,
     ) -> Option<OwnerResponse> {
         let epoch = self.log.spec().leader_epoch.0;
         let response_with = |offset: Offset| {
-            OwnerResponse::Offset(Ok(FoundOffset {
+            OwnerResponse::Offset(Ok(ListedOffset {
                 offset: offset.0,
                 timestamp: -1,
                 leader_epoch: epoch,
@@ -136,24 +144,25 @@ impl Partition {
         };
 
         let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
-        match timestamp {
+        match spec {
             // The previous leader may have returned a higher offset. Source: KIP-207.
-            LATEST | MAX_TIMESTAMP | 0.. if is_unsettled => {
+            OffsetSpec::Latest | OffsetSpec::MaxTimestamp | OffsetSpec::Timestamp(_)
+                if is_unsettled =>
+            {
                 Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
             }
-            LATEST => Some(response_with(self.limit(read_committed))),
-            LOG_END => Some(response_with(self.log.log_end_offset())),
-            EARLIEST => Some(response_with(self.log.log_start_offset())),
-            EARLIEST_LOCAL => Some(response_with(self.log.local_start_offset())),
-            LAST_TIERED | PENDING_UPLOAD => Some(OwnerResponse::Offset(Ok(NOTHING_FOUND))),
-            MAX_TIMESTAMP => {
+            OffsetSpec::Latest => Some(response_with(self.limit(read_committed))),
+            OffsetSpec::LogEnd => Some(response_with(self.log.log_end_offset())),
+            OffsetSpec::Earliest => Some(response_with(self.log.log_start_offset())),
+            OffsetSpec::EarliestLocal => Some(response_with(self.log.local_start_offset())),
+            OffsetSpec::LastTiered | OffsetSpec::PendingUpload => {
+                Some(OwnerResponse::Offset(Ok(NOTHING_FOUND)))
+            }
+            OffsetSpec::MaxTimestamp => {
                 let outcome = self.log.offset_of_max_timestamp(cx.now, ticket.pack(), &mut cx.ops);
                 self.timestamp_response(outcome, read_committed, ticket)
             }
-            timestamp if timestamp < 0 => {
-                Some(OwnerResponse::Offset(Err(ErrorCode::UnsupportedVersion)))
-            }
-            timestamp => {
+            OffsetSpec::Timestamp(timestamp) => {
                 let number = ticket.pack();
                 let outcome = self.log.offset_for_timestamp(cx.now, timestamp, number, &mut cx.ops);
                 self.timestamp_response(outcome, read_committed, ticket)
@@ -174,17 +183,17 @@ impl Partition {
             }
             return None;
         }
-        Some(OwnerResponse::Offset(self.found_offset(outcome, read_committed)))
+        Some(OwnerResponse::Offset(self.listed_offset(outcome, read_committed)))
     }
 
-    pub(super) fn found_offset(
+    pub(super) fn listed_offset(
         &self,
         outcome: TimestampOutcome,
         read_committed: bool,
-    ) -> Result<FoundOffset, ErrorCode> {
+    ) -> Result<ListedOffset, ErrorCode> {
         match outcome {
             TimestampOutcome::Found(record) if record.offset < self.limit(read_committed) => {
-                Ok(FoundOffset {
+                Ok(ListedOffset {
                     offset: record.offset.0,
                     timestamp: record.timestamp,
                     leader_epoch: record.leader_epoch.0,
@@ -231,15 +240,7 @@ impl Partition {
     }
 }
 
-/// The special timestamps of ListOffsets. Source: KIP-79, KIP-405, KIP-734, KIP-1005.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
-const EARLIEST_LOCAL: i64 = -4;
-const LAST_TIERED: i64 = -5;
-const PENDING_UPLOAD: i64 = -6;
-
-const NOTHING_FOUND: FoundOffset = FoundOffset { offset: -1, timestamp: -1, leader_epoch: -1 };
+const NOTHING_FOUND: ListedOffset = ListedOffset { offset: -1, timestamp: -1, leader_epoch: -1 };
 
 pub(super) fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
     // Kafka returns the log start offset only if the producer state rejected the batch.

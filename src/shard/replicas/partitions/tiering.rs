@@ -22,11 +22,11 @@ use tracing::{info, warn};
 use super::Partition;
 use crate::config::tier::{broker_defaults, is_secret};
 use crate::logging::target;
-use crate::shard::context::tokens::TIER_OWNER;
 use crate::shard::context::{
-    Context, Control, FoundOffset, MessageBatch, OwnerResponse, PartitionId, Phase, Recipient,
+    Context, Control, ListedOffset, MessageBatch, OwnerResponse, PartitionId, Phase, Recipient,
+    TokenOwner,
 };
-use crate::shard::replicas::following::batches;
+use crate::shard::replicas::following::valid_batches;
 use crate::shard::replicas::mirrored::NO_REQUEST;
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer, leading};
 
@@ -59,7 +59,8 @@ enum Origin {
 impl Tiering {
     /// Returns `None` if no store is configured.
     pub(crate) fn new(cx: &mut Context) -> Option<Box<Self>> {
-        let tier = Tier::new(cx.setup.tier.clone()?, cx.id.0, TIER_OWNER, cx.random.u64());
+        let tier =
+            Tier::new(cx.setup.tier.clone()?, cx.id.0, TokenOwner::Tier.id(), cx.random.u64());
         Some(Box::new(Self {
             tier,
             wake_at: None,
@@ -88,7 +89,7 @@ fn is_stored(topic: &str, config: &LogConfig) -> bool {
 /// Appends batches unchanged, as far as the log takes them.
 fn append_unchanged(cx: &mut Context, log: &mut Log, records: &bytes::Bytes) {
     let ticket = cx.ticket(NO_REQUEST, Recipient::Followers.item()).pack();
-    for batch in batches(records) {
+    for batch in valid_batches(records) {
         if !log.takes(&batch.header)
             || log.append_replica(cx.now, &batch, ticket, &mut cx.ops).is_err()
         {
@@ -494,7 +495,7 @@ impl Replicas {
         let outcome = match result {
             Found::Boundary(offset) => {
                 let leader_epoch = log.epoch_of(offset).map_or(-1, |epoch| epoch.0);
-                let boundary = FoundOffset { offset: offset.0, timestamp: -1, leader_epoch };
+                let boundary = ListedOffset { offset: offset.0, timestamp: -1, leader_epoch };
                 return cx.respond(ticket, OwnerResponse::Offset(Ok(boundary)));
             }
             Found::Record(record) => TimestampOutcome::Found(record),

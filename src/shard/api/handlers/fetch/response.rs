@@ -20,7 +20,7 @@ use super::subscription::{Fetch, FetchKind, Part};
 use crate::metrics::counters::Stage;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::{Context, First, ReadDone};
+use crate::shard::context::{Context, ReadDone, ReadRedirect};
 use crate::shard::network::{Network, ReplyTo};
 
 /// The first version that returns the current leader to a client that used the wrong broker.
@@ -49,7 +49,7 @@ impl Handler<'_> {
 
         let mut session_id = if let FetchKind::Incremental(id) = fetch.kind { id } else { 0 };
         if fetch.requester.replica != BrokerId::NONE {
-            self.replicas.note_sent(self.cx, sent);
+            self.replicas.charge_sent(self.cx, sent);
         } else if let Some(throttle_time_ms) =
             self.network.throttle_consumer(self.cx, to, || sent.map(|(_, bytes)| bytes).sum())
         {
@@ -240,12 +240,12 @@ fn partition_data(
     if let Some(done) = entry.state.done() {
         (data.high_watermark, data.log_start_offset) = done.offsets();
         data.last_stable_offset = done.last_stable_offset;
-        match done.first {
+        match done.redirect {
             None => {}
-            Some(First::Diverging(epoch, end_offset)) => {
+            Some(ReadRedirect::Diverging(epoch, end_offset)) => {
                 data.diverging_epoch = EpochEndOffset { epoch, end_offset };
             }
-            Some(First::ReadAt(broker)) => data.preferred_read_replica = broker.0,
+            Some(ReadRedirect::ReadAt(broker)) => data.preferred_read_replica = broker.0,
         }
         let aborted = done.plan.iter().flat_map(|plan| &plan.aborted).map(aborted_transaction);
         data.aborted_transactions = if read_committed { Some(aborted.collect()) } else { None };

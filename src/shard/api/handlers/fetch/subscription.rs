@@ -54,7 +54,7 @@ pub(super) struct Requester {
     /// The follower's broker epoch, or -1.
     pub replica_epoch: i64,
     /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
-    pub near: BrokerId,
+    pub nearby_broker: BrokerId,
     pub read_committed: bool,
     /// See [`Context::access_version`].
     pub access_version: u64,
@@ -117,7 +117,7 @@ impl Part {
 
     /// Whether the result is an error or an instruction, which the client must get at once.
     pub(super) fn is_urgent(&self) -> bool {
-        self.result.is_some() && self.done().is_none_or(|done| done.first.is_some())
+        self.result.is_some() && self.done().is_none_or(|done| done.redirect.is_some())
     }
 }
 
@@ -139,9 +139,9 @@ impl Fetch {
         };
 
         PartitionRead {
-            fetched: (requester.replica != BrokerId::NONE).then_some(fetched),
+            follower: (requester.replica != BrokerId::NONE).then_some(fetched),
             is_repeated: self.has_read,
-            near: requester.near,
+            nearby_broker: requester.nearby_broker,
             offset: request.fetch_offset,
             bytes_max: self.bytes_max(entry),
             read_committed: requester.read_committed,

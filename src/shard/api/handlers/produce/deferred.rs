@@ -15,7 +15,7 @@ use millrace_engine::validate::{Effort, Keys, Strictness, validate_within};
 use millrace_engine::{BatchHeader, Codec, Origin, ProduceError, ValidatedBatch};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
-use millrace_io::{Completion, Computed, Op, ShardId, Token, WallMs, Work};
+use millrace_io::{Completion, Computed, Op, ShardId, WallMs, Work};
 use millrace_net::ErrorCode;
 
 use super::balancer::{Balancer, decompression_ns};
@@ -23,8 +23,7 @@ use super::{Waiting, failure};
 use crate::metrics::backpressure::Resource;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
-use crate::shard::context::tokens::VALIDATION_OWNER;
-use crate::shard::context::{ComponentMessage, Context, MessageBatch, TopicInfo};
+use crate::shard::context::{Context, MessageBatch, TokenOwner, TopicInfo};
 use crate::shard::network::{Request, TURN_NS};
 
 /// The key of the timer for the next turn. No request has it.
@@ -96,8 +95,6 @@ pub(crate) enum Delegation {
     },
 }
 
-impl ComponentMessage for Delegation {}
-
 /// A request that waits for a turn of this shard.
 #[derive(Debug)]
 enum Queued {
@@ -135,7 +132,7 @@ impl Handler<'_> {
         // A request quota measures only the time of the connection's shard.
         if codec == Codec::None
             || topic.rules.strictness != Strictness::Full
-            || self.network.wants_step_time()
+            || self.network.needs_turn_time()
         {
             return None;
         }
@@ -234,7 +231,7 @@ impl Handler<'_> {
         let work = Work::new((batch, self.cx.now.wall, effort), |(batch, now, mut effort)| {
             batch.validate(now, &mut effort)
         });
-        let token = Token { owner: VALIDATION_OWNER, seq: 0 };
+        let token = TokenOwner::Validation.token(0);
         self.cx.ops.push(Op::ComputeAside { token, work });
     }
 

@@ -12,7 +12,8 @@
 //!
 //! An unknown name is a warning in a file and an error in a flag. An invalid value is always an
 //! error. [`View`] resolves one name over all layers, [`BrokerConfig`] and [`TopicConfig`] are the
-//! typed results, and [`describe`] builds the results of DescribeConfigs.
+//! typed results, and [`describe`] builds the results of DescribeConfigs. Code names a setting
+//! with a typed [`key`].
 
 mod assumed;
 mod authorization;
@@ -23,6 +24,7 @@ pub mod delegation;
 pub mod describe;
 pub mod env;
 mod jaas_file;
+pub mod key;
 pub mod layers;
 pub mod listeners;
 mod logging;
@@ -32,6 +34,7 @@ pub mod offset_reset;
 pub mod peers;
 mod providers;
 pub mod resources;
+mod runtime;
 pub mod sasl;
 pub mod security;
 pub mod tables;
@@ -44,6 +47,7 @@ pub mod view;
 pub use bearer::{BearerConfig, KeyLocation, KeySource};
 pub use broker::{BrokerConfig, Replicas, connections};
 pub use delegation::DelegationConfig;
+pub(crate) use key::setting;
 pub(crate) use layers::base_name;
 pub use layers::{ConfigError, Flags, Inputs, Loaded, Origin, Setting, Statics, load};
 pub use listeners::{AdvertisedHost, Listener, Listeners};
@@ -51,6 +55,7 @@ pub use logging::logging_despite_errors;
 pub use membership::{ControllerQuorum, ControllerRole, Membership};
 pub use millrace_properties::{self as properties, decode};
 pub use peers::{PeerConfig, PeerLogin};
+pub(crate) use runtime::RuntimeSettings;
 pub use sasl::SaslConfig;
 pub use security::ListenerSecurity;
 pub use tables::TABLES;

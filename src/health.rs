@@ -10,7 +10,7 @@ use std::sync::Arc;
 use millrace_io::Mono;
 use tracing::{error, info};
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::logging::target;
 use crate::setup::Setup;
 
@@ -28,7 +28,7 @@ pub struct StallTimeout(u64);
 impl StallTimeout {
     /// Returns `None` if the detection is disabled.
     pub fn of(setup: &Setup) -> Option<Self> {
-        let ms = View::of(&setup.statics).unsigned("millrace.stall.timeout.ms");
+        let ms = View::of(&setup.statics).unsigned(setting!("millrace.stall.timeout.ms"));
         (ms > 0).then_some(Self(ms))
     }
 

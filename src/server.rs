@@ -34,7 +34,7 @@ use self::token_keys::JwksError;
 use self::turns::ShardSlots;
 use self::watchdog::Observations;
 use crate::admin::MetricSources;
-use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View};
+use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View, setting};
 use crate::descriptors::Descriptors;
 use crate::logging::{self, target};
 use crate::memory::Memory;
@@ -298,22 +298,22 @@ fn driver_config(
 
     DriverConfig {
         shards,
-        backend: match view.text_not_empty("millrace.io.backend").as_deref() {
+        backend: match view.text_not_empty(setting!("millrace.io.backend")).as_deref() {
             Some("uring") => Backend::Uring,
             Some("epoll") => Backend::Epoll,
             _ => Backend::Auto,
         },
-        append_policy: match view.text_not_empty("millrace.io.appends").as_deref() {
+        append_policy: match view.text_not_empty(setting!("millrace.io.appends")).as_deref() {
             Some("call") => AppendPolicy::Inline,
             Some("ring") => AppendPolicy::Ring,
             _ => AppendPolicy::Auto,
         },
         batch_wait_us: view
-            .number("millrace.io.batch.wait.us")
+            .number(setting!("millrace.io.batch.wait.us"))
             .try_into()
             .unwrap_or(defaults.batch_wait_us),
         receive_buffer_bytes: view
-            .number("millrace.io.buffer.bytes")
+            .number(setting!("millrace.io.buffer.bytes"))
             .try_into()
             .unwrap_or(defaults.receive_buffer_bytes),
         receive_buffer_count: defaults.receive_buffer_count.min(buffer_count_max),
@@ -444,16 +444,18 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         log_levels: logging::levels(),
         tables: TABLES,
         statics: loaded.statics.clone(),
-        partitions_default: view.int("num.partitions"),
-        replication_factor_default: i16::try_from(view.number("default.replication.factor"))
-            .unwrap_or(i16::MAX),
-        auto_create_topics: view.flag("auto.create.topics.enable"),
-        delete_topics: view.flag("delete.topic.enable"),
-        request_bytes_max: count("socket.request.max.bytes"),
-        small_request_bytes_max: count("millrace.small.request.max.bytes"),
+        partitions_default: view.int(setting!("num.partitions")),
+        replication_factor_default: i16::try_from(
+            view.number(setting!("default.replication.factor")),
+        )
+        .unwrap_or(i16::MAX),
+        auto_create_topics: view.flag(setting!("auto.create.topics.enable")),
+        delete_topics: view.flag(setting!("delete.topic.enable")),
+        request_bytes_max: count(setting!("socket.request.max.bytes")),
+        small_request_bytes_max: count(setting!("millrace.small.request.max.bytes")),
         memory: Arc::clone(memory),
-        fetch_bytes_max: u32::try_from(view.int("fetch.max.bytes")).unwrap_or(0),
-        fetch_sessions_max: count("max.incremental.fetch.session.cache.slots"),
+        fetch_bytes_max: u32::try_from(view.int(setting!("fetch.max.bytes"))).unwrap_or(0),
+        fetch_sessions_max: count(setting!("max.incremental.fetch.session.cache.slots")),
         hosts: config
             .connections
             .per_ip_overrides
@@ -461,19 +463,21 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
             .map(|host| (host.clone(), addresses_of(host)))
             .collect(),
         connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
-        retention_check_ms: unsigned("log.retention.check.interval.ms"),
-        initial_task_delay_ms: unsigned("log.initial.task.delay.ms"),
-        metadata_snapshot_bytes: unsigned("metadata.log.max.record.bytes.between.snapshots"),
+        retention_check_ms: unsigned(setting!("log.retention.check.interval.ms")),
+        initial_task_delay_ms: unsigned(setting!("log.initial.task.delay.ms")),
+        metadata_snapshot_bytes: unsigned(setting!(
+            "metadata.log.max.record.bytes.between.snapshots"
+        )),
         group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
-        wal_bytes: unsigned("millrace.wal.bytes"),
+        wal_bytes: unsigned(setting!("millrace.wal.bytes")),
         logs_awaited: LOGS_AWAITED,
         // After a crash, the log start offsets come from the shard's checkpoint.
-        checkpoint_ms: unsigned("log.flush.start.offset.checkpoint.interval.ms")
+        checkpoint_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms"))
             .clamp(CHECKPOINT_MS_MIN, CHECKPOINT_MS_MAX),
         offset_files_ms: [
-            unsigned("log.flush.offset.checkpoint.interval.ms"),
-            unsigned("log.flush.start.offset.checkpoint.interval.ms"),
-            unsigned("replica.high.watermark.checkpoint.interval.ms"),
+            unsigned(setting!("log.flush.offset.checkpoint.interval.ms")),
+            unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms")),
+            unsigned(setting!("replica.high.watermark.checkpoint.interval.ms")),
         ],
         stop_grace_ms: STOP_GRACE_MS,
         boot_id: machine.boot_id,

@@ -8,7 +8,7 @@ use millrace_uring::sys;
 
 use super::MetricSources;
 use super::metrics::{COUNTER, Family, GAUGE, Label, write_header};
-use crate::config::topic_config;
+use crate::config::{setting, topic_config};
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::topics::{TopicTotals, totals};
 use crate::setup::Setup;
@@ -200,7 +200,8 @@ pub(super) fn write(out: &mut String, sources: &MetricSources) {
     let has_stall = sources.sum(|shard| shard.log_dirs_stalled.get()) > 0;
     let dirs = measure_dirs(setup, view, has_stall);
 
-    let limit = topic_config::view(setup, &view.image).int("millrace.topic.metrics.max") as usize;
+    let limit =
+        topic_config::view(setup, &view.image).int(setting!("millrace.topic.metrics.max")) as usize;
     let mut topics = totals(&sources.counters());
     let topics_left_out = topics.len().saturating_sub(limit);
     topics.sort_by_key(|(_, totals)| Reverse(totals.bytes + totals.bytes_in + totals.bytes_out));

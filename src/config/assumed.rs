@@ -1,6 +1,7 @@
 //! Warnings about security settings that are missing but that this broker can do without. Such a
 //! setting may have been lost by accident, and Apache Kafka or a second node would need it.
 
+use super::key::setting;
 use super::sasl::entries;
 use super::{BrokerConfig, View};
 
@@ -29,8 +30,8 @@ pub(super) fn missing_security_settings(view: &View<'_>, config: &BrokerConfig) 
 fn missing_store_types(view: &View<'_>, listener: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     for (kind, location) in [
-        ("ssl.keystore.type", "ssl.keystore.location"),
-        ("ssl.truststore.type", "ssl.truststore.location"),
+        ("ssl.keystore.type", setting!("ssl.keystore.location")),
+        ("ssl.truststore.type", setting!("ssl.truststore.location")),
     ] {
         let is_set = view.statics.get(kind).is_some() || view.of_listener(listener, kind).is_some();
         if !is_set

@@ -11,11 +11,12 @@ use millrace_authorizer::AuthorizerConfig;
 use millrace_replication::config_key::parse_bool;
 use millrace_replication::{Principal, SecurityProtocol};
 
+use super::key::{TextKey, setting};
 use super::layers::ConfigError;
 use super::listeners::Listeners;
 use super::view::View;
 
-const CLASS: &str = "authorizer.class.name";
+const CLASS: TextKey = setting!("authorizer.class.name");
 const STANDARD: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const SUPER_USERS: &str = "super.users";
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
@@ -44,7 +45,7 @@ pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, Co
             let expected = format!(
                 "{STANDARD}; Millrace cannot load another authorizer, so its rules would not be enforced"
             );
-            return Err(view.statics.refuse(CLASS, &expected));
+            return Err(view.statics.refuse(CLASS.name(), &expected));
         }
     }
 
@@ -99,20 +100,21 @@ mod tests {
 
     #[test]
     fn super_users_are_whole_principals() {
-        let config = resolve(&[(CLASS, STANDARD), (SUPER_USERS, " User:a; User:CN=b,O=c ;")]);
+        let config =
+            resolve(&[(CLASS.name(), STANDARD), (SUPER_USERS, " User:a; User:CN=b,O=c ;")]);
         let config = config.unwrap().unwrap();
         assert_eq!(config.super_users.iter().collect::<Vec<_>>(), ["User:CN=b,O=c", "User:a"]);
         assert!(!config.allows_if_no_entry);
-        assert!(resolve(&[(CLASS, STANDARD), (SUPER_USERS, "admin")]).is_err());
+        assert!(resolve(&[(CLASS.name(), STANDARD), (SUPER_USERS, "admin")]).is_err());
     }
 
     #[test]
     fn rules_without_an_authorizer_are_rejected() {
         assert_eq!(resolve(&[]), Ok(None));
         assert_eq!(resolve(&[(ALLOW_EVERYONE, "true")]), Ok(None));
-        assert!(resolve(&[(SUPER_USERS, "User:a")]).unwrap_err().contains(CLASS));
-        assert!(resolve(&[(ALLOW_EVERYONE, "false")]).unwrap_err().contains(CLASS));
-        let other = resolve(&[(CLASS, "com.example.Own")]).unwrap_err();
+        assert!(resolve(&[(SUPER_USERS, "User:a")]).unwrap_err().contains(CLASS.name()));
+        assert!(resolve(&[(ALLOW_EVERYONE, "false")]).unwrap_err().contains(CLASS.name()));
+        let other = resolve(&[(CLASS.name(), "com.example.Own")]).unwrap_err();
         assert!(other.contains(STANDARD), "{other}");
     }
 

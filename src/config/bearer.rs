@@ -12,12 +12,13 @@ use millrace_sasl::jaas::Entry;
 use millrace_sasl::jwt::Rules;
 use millrace_sasl::{Mechanism, Secret};
 
+use super::key::{FlagKey, NumberKey, SettingKey, TextKey, setting};
 use super::layers::ConfigError;
 use super::sasl::at_mechanism;
 use super::view::View;
 
-const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
-const HANDLER: &str = "sasl.server.callback.handler.class";
+const URL: TextKey = setting!("sasl.oauthbearer.jwks.endpoint.url");
+const HANDLER: TextKey = setting!("sasl.server.callback.handler.class");
 /// Kafka's callback handlers that validate tokens. The second is the name before Kafka 3.4.
 const VALIDATING_HANDLERS: [&str; 2] = [
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
@@ -102,13 +103,13 @@ struct ListenerSettings<'a> {
 }
 
 impl ListenerSettings<'_> {
-    fn text(&self, name: &'static str) -> Option<String> {
-        let value = at_mechanism(self.view, self.listener, Mechanism::Bearer, name)?;
+    fn text<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> Option<String> {
+        let value = at_mechanism(self.view, self.listener, Mechanism::Bearer, key)?;
         Some(value.trim().to_owned()).filter(|value| !value.is_empty())
     }
 
-    fn number(&self, name: &'static str) -> u64 {
-        self.text(name).and_then(|text| text.parse().ok()).unwrap_or(0)
+    fn number(&self, key: NumberKey) -> u64 {
+        self.text(key).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     fn option(&self, name: &str) -> Option<&Secret> {
@@ -143,18 +144,19 @@ impl ListenerSettings<'_> {
         let truststore = self.option("ssl.truststore.location");
         Ok(KeySource {
             location,
-            refresh_ms: self.number("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
-            backoff_ms: self.number("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
-            backoff_ms_max: self.number("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
+            refresh_ms: self.number(setting!("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
+            backoff_ms: self.number(setting!("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms")),
+            backoff_ms_max: self
+                .number(setting!("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms")),
             truststore: truststore.map(|path| (path.reveal().into(), password)),
         })
     }
 
     /// Returns the expected values of a claim, unless its verification is disabled.
-    fn expected(
+    fn expected<const TYPE: u8>(
         &self,
-        name: &'static str,
-        opt_out: &'static str,
+        name: SettingKey<TYPE>,
+        opt_out: FlagKey,
     ) -> Result<Option<String>, ConfigError> {
         let expected = self.text(name);
         let allows_unverified = self.text(opt_out).and_then(|text| parse_bool(&text)) == Some(true);
@@ -168,7 +170,7 @@ impl ListenerSettings<'_> {
     }
 
     fn signed(&self, url: &str) -> Result<BearerConfig, ConfigError> {
-        const VALIDATOR: &str = "sasl.oauthbearer.jwt.validator.class";
+        const VALIDATOR: TextKey = setting!("sasl.oauthbearer.jwt.validator.class");
         const VALIDATORS: [&str; 2] = ["DefaultJwtValidator", "BrokerJwtValidator"];
         let package = "org.apache.kafka.common.security.oauthbearer.";
         let class = self.text(VALIDATOR).unwrap_or_default();
@@ -177,21 +179,21 @@ impl ListenerSettings<'_> {
         }
 
         let audiences = self.expected(
-            "sasl.oauthbearer.expected.audience",
-            "sasl.oauthbearer.allow.unverified.audience",
+            setting!("sasl.oauthbearer.expected.audience"),
+            setting!("sasl.oauthbearer.allow.unverified.audience"),
         )?;
         let audiences = audiences.unwrap_or_default();
 
-        let text = |name: &'static str| self.text(name).unwrap_or_default();
-        let skew_s = self.number("sasl.oauthbearer.clock.skew.seconds");
+        let text = |name| self.text(name).unwrap_or_default();
+        let skew_s = self.number(setting!("sasl.oauthbearer.clock.skew.seconds"));
         let rules = Rules {
             audiences: split_list(&audiences).into_iter().map(str::to_owned).collect(),
             issuer: self.expected(
-                "sasl.oauthbearer.expected.issuer",
-                "sasl.oauthbearer.allow.unverified.issuer",
+                setting!("sasl.oauthbearer.expected.issuer"),
+                setting!("sasl.oauthbearer.allow.unverified.issuer"),
             )?,
-            subject_claim: text("sasl.oauthbearer.sub.claim.name"),
-            scope_claim: text("sasl.oauthbearer.scope.claim.name"),
+            subject_claim: text(setting!("sasl.oauthbearer.sub.claim.name")),
+            scope_claim: text(setting!("sasl.oauthbearer.scope.claim.name")),
             scopes: Vec::new(),
             // The setting was validated as a 32-bit integer.
             skew_ms: i64::try_from(skew_s).unwrap_or(0).saturating_mul(1000),
@@ -234,8 +236,8 @@ impl BearerConfig {
                 "tokens must be verified with their provider's keys: set {} to the JWKS location \
                  (https:, http: or file:). Without it and without {HANDLER}, Apache Kafka accepts \
                  any unsigned token; to allow that in a test, set {}={UNSECURED}",
-                settings.own_name(URL),
-                settings.own_name(HANDLER)
+                settings.own_name(URL.name()),
+                settings.own_name(HANDLER.name())
             ))),
         }
     }
@@ -292,29 +294,31 @@ mod tests {
     #[test]
     fn files_are_named_by_urls() {
         for url in ["file:/a/keys", "file:///a/keys", "file://localhost/a/keys"] {
-            let config = resolve(&[OPEN[0], OPEN[1], (URL, url)]).unwrap();
+            let config = resolve(&[OPEN[0], OPEN[1], (URL.name(), url)]).unwrap();
             assert_eq!(config.keys.unwrap().location, KeyLocation::File("/a/keys".into()), "{url}");
         }
-        assert!(resolve(&[OPEN[0], OPEN[1], (URL, "ftp://a")]).unwrap_err().contains("https:"));
+        assert!(
+            resolve(&[OPEN[0], OPEN[1], (URL.name(), "ftp://a")]).unwrap_err().contains("https:")
+        );
     }
 
     /// Covers CVE-2026-33557, CVE-2026-110985 and CVE-2026-110952, in which checks were skipped
     /// unless they were configured.
     #[test]
     fn token_checks_are_skipped_only_if_explicitly_disabled() {
-        let url = (URL, "https://a/keys");
+        let url = (URL.name(), "https://a/keys");
         for (settings, part) in [
             (&[][..], "accepts any unsigned token"),
-            (&[(HANDLER, VALIDATING_HANDLERS[0])], "provider's keys"),
+            (&[(HANDLER.name(), VALIDATING_HANDLERS[0])], "provider's keys"),
             (&[url], "expected.audience is not set"),
             (&[url, OPEN[0]], "expected.issuer is not set"),
-            (&[url, (HANDLER, "com.example.Own")], "com.example.Own is not supported"),
+            (&[url, (HANDLER.name(), "com.example.Own")], "com.example.Own is not supported"),
         ] {
             let refused = resolve(settings).unwrap_err();
             assert!(refused.contains(part), "{refused}");
         }
 
-        let config = resolve(&[(HANDLER, UNSECURED)]).unwrap();
+        let config = resolve(&[(HANDLER.name(), UNSECURED)]).unwrap();
         assert_eq!((config.keys, config.rules.skew_ms), (None, 0));
         assert!(resolve(&[url, OPEN[0], OPEN[1]]).unwrap().keys.is_some());
     }

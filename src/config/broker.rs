@@ -9,6 +9,7 @@ use millrace_sasl::Secret;
 use super::authorization::authorizer;
 use super::cordon::{self, CORDONED};
 use super::delegation::DelegationConfig;
+use super::key::{NumberKey, TextKey, setting};
 use super::layers::ConfigError;
 use super::listeners::Listeners;
 use super::membership::{ControllerQuorum, Membership};
@@ -90,10 +91,10 @@ impl BrokerConfig {
 
         let log_dirs = log_dirs(view)?;
         cordon::check(view, &[], &view.list(CORDONED))
-            .map_err(|expected| view.statics.refuse(CORDONED, &expected))?;
+            .map_err(|expected| view.statics.refuse(CORDONED.name(), &expected))?;
 
         // The table's rule keeps the value within 16 bits.
-        let shards = u16::try_from(view.number("millrace.shards")).unwrap_or(0);
+        let shards = u16::try_from(view.number(setting!("millrace.shards"))).unwrap_or(0);
         let listeners = Listeners::resolve(view)?;
         if !listeners.per_shard.is_empty() && node_id >= SHARD_ID_STEP {
             return Err(ConfigError::Invalid(format!(
@@ -109,17 +110,17 @@ impl BrokerConfig {
             to_brokers: listeners.to_brokers(view).map_err(|error| error.to_string()),
             discovery: listeners.discovery(view),
             replicas: replicas(view),
-            rack: view.text_not_empty("broker.rack"),
+            rack: view.text_not_empty(setting!("broker.rack")),
             listeners,
             metadata_log_dir: view
-                .text_not_empty("metadata.log.dir")
+                .text_not_empty(setting!("metadata.log.dir"))
                 .unwrap_or_else(|| log_dirs[0].clone()),
             log_dirs,
             authorizer: authorizer(view)?,
             delegation: DelegationConfig::resolve(view),
             connections: connections(view)?,
             shards: Some(shards).filter(|shards| *shards > 0),
-            wants_kernel_tls: view.flag("millrace.tls.kernel"),
+            wants_kernel_tls: view.flag(setting!("millrace.tls.kernel")),
             logging: super::logging::resolve(view)?,
             admin: admin(view)?,
             admin_password: admin_password(view)?,
@@ -130,15 +131,15 @@ impl BrokerConfig {
 
 fn node_id(view: &View<'_>) -> Result<i32, ConfigError> {
     let has_node_id = view.statics.get("node.id").is_some();
-    let broker_id = view.int("broker.id");
+    let broker_id = view.int(setting!("broker.id"));
     if view.statics.get("broker.id").is_none() || broker_id == -1 {
-        return Ok(view.int("node.id"));
+        return Ok(view.int(setting!("node.id")));
     }
 
-    if has_node_id && view.int("node.id") != broker_id {
+    if has_node_id && view.int(setting!("node.id")) != broker_id {
         return Err(ConfigError::Invalid(format!(
             "node.id {} and broker.id {broker_id} must agree",
-            view.int("node.id")
+            view.int(setting!("node.id"))
         )));
     }
     if broker_id < 0 {
@@ -173,15 +174,15 @@ pub struct Replicas {
 fn replicas(view: &View<'_>) -> Replicas {
     let time = |name| view.unsigned(name);
     Replicas {
-        lag_ms_max: time("replica.lag.time.max.ms"),
-        wait_ms_max: view.int("replica.fetch.wait.max.ms"),
-        backoff_ms: time("replica.fetch.backoff.ms"),
-        timeout_ms: time("replica.socket.timeout.ms"),
-        bytes_min: view.int("replica.fetch.min.bytes"),
-        bytes_max: view.int("replica.fetch.max.bytes"),
-        response_bytes_max: view.int("replica.fetch.response.max.bytes"),
+        lag_ms_max: time(setting!("replica.lag.time.max.ms")),
+        wait_ms_max: view.int(setting!("replica.fetch.wait.max.ms")),
+        backoff_ms: time(setting!("replica.fetch.backoff.ms")),
+        timeout_ms: time(setting!("replica.socket.timeout.ms")),
+        bytes_min: view.int(setting!("replica.fetch.min.bytes")),
+        bytes_max: view.int(setting!("replica.fetch.max.bytes")),
+        response_bytes_max: view.int(setting!("replica.fetch.response.max.bytes")),
         is_rack_aware: view
-            .text("replica.selector.class")
+            .text(setting!("replica.selector.class"))
             .is_some_and(|class| class.trim() == RACK_AWARE_SELECTOR),
     }
 }
@@ -190,9 +191,9 @@ fn replicas(view: &View<'_>) -> Replicas {
 const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
 pub(super) fn log_dirs(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
-    let mut dirs = view.list("log.dirs");
+    let mut dirs = view.list(setting!("log.dirs"));
     if dirs.is_empty() {
-        dirs = view.list("log.dir");
+        dirs = view.list(setting!("log.dir"));
     }
     if dirs.is_empty() || dirs.iter().any(String::is_empty) {
         return Err(view
@@ -225,11 +226,20 @@ fn check_times(view: &View<'_>) -> Result<(), ConfigError> {
     }
 
     for (min, max) in [
-        ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
-        ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
-        ("group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
-        ("group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
-        ("broker.heartbeat.interval.ms", "broker.session.timeout.ms"),
+        (
+            setting!("log.cleaner.min.compaction.lag.ms"),
+            setting!("log.cleaner.max.compaction.lag.ms"),
+        ),
+        (setting!("group.min.session.timeout.ms"), setting!("group.max.session.timeout.ms")),
+        (
+            setting!("group.consumer.min.session.timeout.ms"),
+            setting!("group.consumer.max.session.timeout.ms"),
+        ),
+        (
+            setting!("group.consumer.min.heartbeat.interval.ms"),
+            setting!("group.consumer.max.heartbeat.interval.ms"),
+        ),
+        (setting!("broker.heartbeat.interval.ms"), setting!("broker.session.timeout.ms")),
     ] {
         let low = view.number(min);
         let high = view.number(max);
@@ -242,7 +252,7 @@ fn check_times(view: &View<'_>) -> Result<(), ConfigError> {
 
 /// Resolves the connection limits. The error names the invalid value.
 pub fn connections(view: &View<'_>) -> Result<ConnectionLimits, ConfigError> {
-    const OVERRIDES: &str = "max.connections.per.ip.overrides";
+    const OVERRIDES: TextKey = setting!("max.connections.per.ip.overrides");
     let mut per_ip_overrides = BTreeMap::new();
     for entry in view.pairs(OVERRIDES) {
         // An IPv6 address contains colons, so the count follows the last one.
@@ -251,12 +261,12 @@ pub fn connections(view: &View<'_>) -> Result<ConnectionLimits, ConfigError> {
             .and_then(|(host, count)| Some((host.trim(), count.trim().parse::<i32>().ok()?)))
             .filter(|(host, count)| !host.is_empty() && *count >= 0);
         let Some((host, count)) = parsed else {
-            return Err(view.statics.refuse(OVERRIDES, "comma-separated host:count pairs"));
+            return Err(view.statics.refuse(OVERRIDES.name(), "comma-separated host:count pairs"));
         };
         per_ip_overrides.insert(host.to_owned(), count);
     }
 
-    let per_ip_max = view.int("max.connections.per.ip");
+    let per_ip_max = view.int(setting!("max.connections.per.ip"));
     if per_ip_max == 0 && per_ip_overrides.values().all(|count| *count == 0) {
         return Err(ConfigError::Invalid(format!(
             "max.connections.per.ip may be 0 only if {OVERRIDES} admits a host; otherwise no client \
@@ -264,47 +274,47 @@ pub fn connections(view: &View<'_>) -> Result<ConnectionLimits, ConfigError> {
         )));
     }
 
-    const IDLE: &str = "connections.max.idle.ms";
+    const IDLE: NumberKey = setting!("connections.max.idle.ms");
     let idle_ms_max = view.number(IDLE);
-    let delay_ms = view.number("connection.failed.authentication.delay.ms");
+    let delay_ms = view.number(setting!("connection.failed.authentication.delay.ms"));
     if (0..=delay_ms).contains(&idle_ms_max) {
         let expected = format!(
             "above connection.failed.authentication.delay.ms, {delay_ms}, or -1 for unlimited"
         );
-        return Err(view.statics.refuse(IDLE, &expected));
+        return Err(view.statics.refuse(IDLE.name(), &expected));
     }
 
     Ok(ConnectionLimits {
         idle_ms_max,
-        count_max: view.int("max.connections"),
+        count_max: view.int(setting!("max.connections")),
         per_ip_max,
         per_ip_overrides,
-        backlog: view.int("socket.listen.backlog.size"),
-        send_buffer_bytes: socket_buffer(view, "socket.send.buffer.bytes")?,
-        receive_buffer_bytes: socket_buffer(view, "socket.receive.buffer.bytes")?,
+        backlog: view.int(setting!("socket.listen.backlog.size")),
+        send_buffer_bytes: socket_buffer(view, setting!("socket.send.buffer.bytes"))?,
+        receive_buffer_bytes: socket_buffer(view, setting!("socket.receive.buffer.bytes"))?,
     })
 }
 
-fn socket_buffer<'a>(view: &View<'a>, name: &'a str) -> Result<Option<i32>, ConfigError> {
-    match view.int(name) {
+fn socket_buffer(view: &View<'_>, key: NumberKey) -> Result<Option<i32>, ConfigError> {
+    match view.int(key) {
         -1 => Ok(None),
         bytes if bytes > 0 => Ok(Some(bytes)),
-        _ => Err(view.statics.refuse(name, "above 0, or -1 for the OS default")),
+        _ => Err(view.statics.refuse(key.name(), "above 0, or -1 for the OS default")),
     }
 }
 
 fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
-    const FRAME: &str = "socket.request.max.bytes";
+    const FRAME: NumberKey = setting!("socket.request.max.bytes");
     /// No client's requests fit in a smaller frame.
     const FRAME_BYTES_MIN: i32 = 1024;
 
     let frame_bytes_max = view.int(FRAME);
     if frame_bytes_max < FRAME_BYTES_MIN {
         let expected = format!("at least {FRAME_BYTES_MIN}, or no client's requests would fit");
-        return Err(view.statics.refuse(FRAME, &expected));
+        return Err(view.statics.refuse(FRAME.name(), &expected));
     }
 
-    let queued = view.number("queued.max.request.bytes");
+    let queued = view.number(setting!("queued.max.request.bytes"));
     if queued > 0 && queued < frame_bytes_max.into() {
         return Err(view.statics.refuse(
             "queued.max.request.bytes",
@@ -312,10 +322,12 @@ fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
         ));
     }
 
-    const MEMORY: &str = "millrace.memory.bytes";
+    const MEMORY: NumberKey = setting!("millrace.memory.bytes");
     const MEMORY_BYTES_MIN: i64 = 32 << 20;
     if (0..MEMORY_BYTES_MIN).contains(&view.number(MEMORY)) {
-        return Err(view.statics.refuse(MEMORY, &format!("-1, or at least {MEMORY_BYTES_MIN}")));
+        return Err(view
+            .statics
+            .refuse(MEMORY.name(), &format!("-1, or at least {MEMORY_BYTES_MIN}")));
     }
     Ok(())
 }
@@ -323,9 +335,9 @@ fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
 /// Rejects an empty password, which most likely comes from an unset variable and would leave the
 /// port unprotected.
 fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
-    const NAME: &str = "millrace.admin.password";
+    const NAME: TextKey = setting!("millrace.admin.password");
     match view.text_not_empty(NAME) {
-        None if view.statics.get(NAME).is_some() => Err(ConfigError::Invalid(format!(
+        None if view.statics.get(NAME.name()).is_some() => Err(ConfigError::Invalid(format!(
             "{NAME} is empty; remove it to run the admin port without authentication"
         ))),
         password => Ok(password.map(Secret::new)),
@@ -333,7 +345,7 @@ fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
 }
 
 fn admin(view: &View<'_>) -> Result<Option<(String, u16)>, ConfigError> {
-    const NAME: &str = "millrace.admin.listener";
+    const NAME: TextKey = setting!("millrace.admin.listener");
     let Some(text) = view.text_not_empty(NAME) else {
         return Ok(None);
     };
@@ -344,6 +356,6 @@ fn admin(view: &View<'_>) -> Result<Option<(String, u16)>, ConfigError> {
             let host = host.trim_start_matches('[').trim_end_matches(']');
             Ok(Some((host.to_owned(), port)))
         }
-        None => Err(view.statics.refuse(NAME, "host:port, or empty")),
+        None => Err(view.statics.refuse(NAME.name(), "host:port, or empty")),
     }
 }

@@ -7,10 +7,11 @@ use millrace_replication::Image;
 use millrace_replication::controller::can_cordon;
 
 use super::broker::log_dirs;
+use super::key::{ListKey, setting};
 use super::{View, topic_config};
 use crate::setup::{LogDir, Setup};
 
-pub(crate) const CORDONED: &str = "cordoned.log.dirs";
+pub(crate) const CORDONED: ListKey = setting!("cordoned.log.dirs");
 const ALL: &str = "*";
 
 /// Returns the indexes of the cordoned log directories.

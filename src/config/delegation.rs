@@ -8,6 +8,7 @@ use millrace_replication::controller::TokenLifetimes;
 use millrace_sasl::Secret;
 use millrace_sasl::delegation::TokenKey;
 
+use super::key::setting;
 use super::view::View;
 
 /// The delegation token settings.
@@ -22,10 +23,10 @@ pub struct DelegationConfig {
 impl DelegationConfig {
     /// Reads the settings. Returns `None` if tokens are disabled.
     pub fn resolve(view: &View<'_>) -> Option<Self> {
-        let key = view.text_not_empty("delegation.token.secret.key")?;
+        let key = view.text_not_empty(setting!("delegation.token.secret.key"))?;
         let lifetimes = TokenLifetimes {
-            lifetime_ms_max: view.number("delegation.token.max.lifetime.ms"),
-            renewal_ms_max: view.number("delegation.token.expiry.time.ms"),
+            lifetime_ms_max: view.number(setting!("delegation.token.max.lifetime.ms")),
+            renewal_ms_max: view.number(setting!("delegation.token.expiry.time.ms")),
         };
         Some(Self { key: TokenKey::new(Secret::new(key)), lifetimes })
     }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use millrace_replication::SecurityProtocol;
 use millrace_replication::config_key::split_list;
 
+use super::key::{ListKey, SettingKey, TextKey, setting};
 use super::layers::ConfigError;
 use super::membership::has_role;
 use super::peers::PeerConfig;
@@ -110,9 +111,9 @@ impl Listeners {
     /// Reads and validates the listener settings.
     pub fn resolve(view: &View<'_>) -> Result<Self, ConfigError> {
         let map = ProtocolMap::resolve(view)?;
-        let all = endpoints(view, "listeners", &map)?;
+        let all = endpoints(view, setting!("listeners"), &map)?;
         distinct_ports(&all)?;
-        let controller_names = upper_list(view, "controller.listener.names");
+        let controller_names = upper_list(view, setting!("controller.listener.names"));
         let (controller, mut bound): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|listener| controller_names.contains(&listener.name));
 
@@ -135,7 +136,7 @@ impl Listeners {
         let per_shard = resolve_shard_listeners(view, &map, &advertised)?;
 
         if has_role(view, "controller") {
-            let configured = endpoints(view, "advertised.listeners", &map)?;
+            let configured = endpoints(view, setting!("advertised.listeners"), &map)?;
             for listener in &controller {
                 let address = configured.iter().find(|address| address.name == listener.name);
                 advertised.push(Advertised::of(address.unwrap_or(listener)));
@@ -154,22 +155,22 @@ impl Listeners {
     /// Returns the settings for connections to the controllers. The settings for connections to
     /// other brokers must be valid too.
     pub(super) fn to_controllers(&self, view: &View<'_>) -> Result<PeerConfig, ConfigError> {
-        const NAME: &str = "controller.listener.names";
+        const NAME: ListKey = setting!("controller.listener.names");
         // With `--join`, the controllers are reached through the inter-broker listener.
-        if !view.list("millrace.join").is_empty() {
+        if !view.list(setting!("millrace.join")).is_empty() {
             return self.to_brokers(view);
         }
 
         let Some(name) = upper_list(view, NAME).into_iter().next() else {
-            return Err(view.statics.refuse(NAME, "the name of the controller listener"));
+            return Err(view.statics.refuse(NAME.name(), "the name of the controller listener"));
         };
         self.to_brokers(view)?;
-        peer_config(view, &name, "sasl.mechanism.controller.protocol")
+        peer_config(view, &name, setting!("sasl.mechanism.controller.protocol"))
     }
 
     /// Returns the settings for connections to other brokers.
     pub(super) fn to_brokers(&self, view: &View<'_>) -> Result<PeerConfig, ConfigError> {
-        peer_config(view, &self.inter_broker, "sasl.mechanism.inter.broker.protocol")
+        peer_config(view, &self.inter_broker, setting!("sasl.mechanism.inter.broker.protocol"))
     }
 
     /// Returns the settings for discovering other nodes. A listener whose settings do not allow
@@ -179,20 +180,21 @@ impl Listeners {
         // A controller-only node has no inter-broker listener, but its admin port calls the brokers.
         if self.inter_broker.is_empty() {
             let configured = view
-                .text_not_empty("inter.broker.listener.name")
-                .or_else(|| view.text_not_empty("security.inter.broker.protocol"));
+                .text_not_empty(setting!("inter.broker.listener.name"))
+                .or_else(|| view.text_not_empty(setting!("security.inter.broker.protocol")));
             names.extend(configured.map(|name| name.to_ascii_uppercase()));
         }
 
         let listeners = names.into_iter().filter_map(|name| {
-            let config = peer_config(view, &name, "sasl.mechanism.inter.broker.protocol").ok()?;
+            let config =
+                peer_config(view, &name, setting!("sasl.mechanism.inter.broker.protocol")).ok()?;
             Some((name, config))
         });
 
         // No cluster can know a port that the kernel has yet to choose.
         let has_port =
             self.advertised(&self.inter_broker).is_some_and(|advertised| advertised.port.is_some());
-        let wait_ms = view.unsigned("millrace.discovery.ms");
+        let wait_ms = view.unsigned(setting!("millrace.discovery.ms"));
         Discovery {
             wait_ms: if has_port { wait_ms } else { 0 },
             founding_peers: 0,
@@ -225,15 +227,15 @@ impl Listeners {
 fn peer_config(
     view: &View<'_>,
     name: &str,
-    mechanism_setting: &'static str,
+    mechanism_setting: TextKey,
 ) -> Result<PeerConfig, ConfigError> {
     let protocol =
         ProtocolMap::resolve(view)?.protocol(name).unwrap_or(SecurityProtocol::Plaintext);
     PeerConfig::resolve(view, name, protocol, mechanism_setting)
 }
 
-fn upper_list<'a>(view: &View<'a>, name: &'a str) -> Vec<String> {
-    let text = view.text(name).unwrap_or_default();
+fn upper_list(view: &View<'_>, key: ListKey) -> Vec<String> {
+    let text = view.text(key).unwrap_or_default();
     split_list(&text).into_iter().map(str::to_ascii_uppercase).collect()
 }
 
@@ -243,7 +245,7 @@ struct ProtocolMap {
 }
 
 impl ProtocolMap {
-    const NAME: &'static str = "listener.security.protocol.map";
+    const NAME: TextKey = setting!("listener.security.protocol.map");
 
     fn resolve(view: &View<'_>) -> Result<Self, ConfigError> {
         let mut entries: Vec<(String, SecurityProtocol)> = Vec::new();
@@ -257,19 +259,19 @@ impl ProtocolMap {
                     "NAME:PROTOCOL pairs, PROTOCOL one of PLAINTEXT, SSL, SASL_PLAINTEXT, \
                          SASL_SSL; not '{entry}'"
                 );
-                return Err(view.statics.refuse(Self::NAME, &expected));
+                return Err(view.statics.refuse(Self::NAME.name(), &expected));
             };
 
             if entries.iter().any(|(other, _)| *other == name) {
                 let expected = format!("free of duplicates, but repeats '{name}'");
-                return Err(view.statics.refuse(Self::NAME, &expected));
+                return Err(view.statics.refuse(Self::NAME.name(), &expected));
             }
             entries.push((name, protocol));
         }
 
         // As in Kafka on a combined node, a controller listener needs no entry in the default map.
-        if view.statics.get(Self::NAME).is_none() {
-            for name in upper_list(view, "controller.listener.names") {
+        if view.statics.get(Self::NAME.name()).is_none() {
+            for name in upper_list(view, setting!("controller.listener.names")) {
                 if entries.iter().all(|(other, _)| *other != name) {
                     entries.push((name, SecurityProtocol::Plaintext));
                 }
@@ -297,9 +299,9 @@ fn split_endpoint(text: &str) -> Option<(&str, &str, u16)> {
     Some((name, host, port.parse().ok()?))
 }
 
-fn endpoints<'a>(
-    view: &View<'a>,
-    setting: &'a str,
+fn endpoints<const TYPE: u8>(
+    view: &View<'_>,
+    setting: SettingKey<TYPE>,
     map: &ProtocolMap,
 ) -> Result<Vec<Listener>, ConfigError> {
     let mut listeners: Vec<Listener> = Vec::new();
@@ -309,19 +311,19 @@ fn endpoints<'a>(
             let expected = format!(
                 "comma-separated NAME://host:port entries with a port from 0 to 65535; not '{endpoint}'"
             );
-            return Err(view.statics.refuse(setting, &expected));
+            return Err(view.statics.refuse(setting.name(), &expected));
         };
 
         let name = name.to_ascii_uppercase();
         let Some(protocol) = map.protocol(&name) else {
             let expected =
                 format!("names from listener.security.protocol.map; '{name}' is missing there");
-            return Err(view.statics.refuse(setting, &expected));
+            return Err(view.statics.refuse(setting.name(), &expected));
         };
 
         if listeners.iter().any(|other| other.name == name) {
             let expected = format!("a list of unique names; '{name}' appears twice");
-            return Err(view.statics.refuse(setting, &expected));
+            return Err(view.statics.refuse(setting.name(), &expected));
         }
 
         listeners.push(Listener { name, protocol, host: host.to_owned(), port });
@@ -356,7 +358,7 @@ fn resolve_advertised(
     bound: &[Listener],
     controller_names: &[String],
 ) -> Result<Vec<Advertised>, ConfigError> {
-    const NAME: &str = "advertised.listeners";
+    const NAME: ListKey = setting!("advertised.listeners");
     if view.text_not_empty(NAME).is_none() {
         return Ok(bound.iter().map(Advertised::of).collect());
     }
@@ -368,12 +370,12 @@ fn resolve_advertised(
     for listener in all {
         if bound.iter().all(|other| other.name != listener.name) {
             let expected = format!("names from listeners; '{}' is missing there", listener.name);
-            return Err(view.statics.refuse(NAME, &expected));
+            return Err(view.statics.refuse(NAME.name(), &expected));
         }
         if listener.is_wildcard() && !listener.host.is_empty() {
             let expected =
                 format!("addresses that clients can reach; {} is not routable", listener.host);
-            return Err(view.statics.refuse(NAME, &expected));
+            return Err(view.statics.refuse(NAME.name(), &expected));
         }
         advertised.push(Advertised::of(&listener));
     }
@@ -381,7 +383,7 @@ fn resolve_advertised(
     if advertised.is_empty() {
         return Err(view
             .statics
-            .refuse(NAME, "at least one listener that is not a controller listener"));
+            .refuse(NAME.name(), "at least one listener that is not a controller listener"));
     }
     Ok(advertised)
 }
@@ -391,42 +393,42 @@ fn resolve_shard_listeners(
     map: &ProtocolMap,
     advertised: &[Advertised],
 ) -> Result<Vec<Listener>, ConfigError> {
-    const NAME: &str = "millrace.shard.listeners";
+    const NAME: TextKey = setting!("millrace.shard.listeners");
     let listeners = endpoints(view, NAME, map)?;
 
     for Listener { name, .. } in &listeners {
         if !advertised.iter().any(|listener| listener.name == *name) {
             let expected = format!("names that are advertised; '{name}' is not");
-            return Err(view.statics.refuse(NAME, &expected));
+            return Err(view.statics.refuse(NAME.name(), &expected));
         }
     }
     Ok(listeners)
 }
 
 fn resolve_inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, ConfigError> {
-    const NAME: &str = "inter.broker.listener.name";
-    const PROTOCOL: &str = "security.inter.broker.protocol";
+    const NAME: TextKey = setting!("inter.broker.listener.name");
+    const PROTOCOL: TextKey = setting!("security.inter.broker.protocol");
 
     let named = |name: &str| advertised.iter().find(|listener| listener.name == name);
     let Some(name) = view.text_not_empty(NAME) else {
         let protocol = view.text(PROTOCOL).unwrap_or_default();
         // Kafka does not start if no listener is named after the protocol. A single node does not
         // use this listener, so the first one is chosen unless the protocol is set explicitly.
-        if view.statics.get(PROTOCOL).is_some() && named(&protocol).is_none() {
-            return Err(view.statics.refuse(PROTOCOL, "the name of an advertised listener"));
+        if view.statics.get(PROTOCOL.name()).is_some() && named(&protocol).is_none() {
+            return Err(view.statics.refuse(PROTOCOL.name(), "the name of an advertised listener"));
         }
         let listener = named(&protocol).or(advertised.first());
         return Ok(listener.map(|listener| listener.name.clone()).unwrap_or_default());
     };
 
-    if view.statics.get(PROTOCOL).is_some() {
+    if view.statics.get(PROTOCOL.name()).is_some() {
         return Err(ConfigError::Invalid(format!("only one of {NAME} and {PROTOCOL} may be set")));
     }
 
     let name = name.to_ascii_uppercase();
     match named(&name) {
         Some(_) => Ok(name),
-        None => Err(view.statics.refuse(NAME, "the name of an advertised listener")),
+        None => Err(view.statics.refuse(NAME.name(), "the name of an advertised listener")),
     }
 }
 

@@ -1,12 +1,13 @@
 //! The `millrace.logging.*` settings.
 
+use super::key::{TextKey, setting};
 use super::layers::{ConfigError, Inputs, Origin, Statics};
 use super::view::View;
 use super::{env, properties};
 use crate::logging::{Format, LogLevels, LoggingConfig, target};
 
-const LEVEL: &str = "millrace.logging.level";
-const FORMAT: &str = "millrace.logging.format";
+const LEVEL: TextKey = setting!("millrace.logging.level");
+const FORMAT: TextKey = setting!("millrace.logging.format");
 
 pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
     let filter = view.text(LEVEL).unwrap_or_default();
@@ -16,14 +17,14 @@ pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
              info, debug and trace, and the loggers are {}",
             target::ALL.join(", ")
         );
-        return Err(view.statics.refuse(LEVEL, &expected));
+        return Err(view.statics.refuse(LEVEL.name(), &expected));
     }
 
     let is_json = view.text(FORMAT).is_some_and(|format| format.trim() == "json");
     Ok(LoggingConfig {
         filter,
         format: if is_json { Format::Json } else { Format::Text },
-        repeats_max: u32::try_from(view.int("millrace.logging.repeats.max")).unwrap_or(0),
+        repeats_max: u32::try_from(view.int(setting!("millrace.logging.repeats.max"))).unwrap_or(0),
     })
 }
 
@@ -39,9 +40,9 @@ pub fn logging_despite_errors(inputs: &Inputs<'_>) -> LoggingConfig {
                 .filter_map(|(variable, value)| Some((env::config_name(variable)?, value.clone()))),
         )
         .chain(inputs.flags.set.clone())
-        .rfind(|(name, _)| name == FORMAT);
+        .rfind(|(name, _)| name == FORMAT.name());
 
-    let statics = Statics::of(format.iter().map(|(_, value)| (FORMAT, value.as_str())));
+    let statics = Statics::of(format.iter().map(|(_, value)| (FORMAT.name(), value.as_str())));
     resolve(&View::of(&statics)).unwrap_or_default()
 }
 
@@ -55,13 +56,13 @@ pub(super) fn apply_rust_log(
     let find =
         |name| environment.iter().find(|(variable, value)| variable == name && !value.is_empty());
     let (variable, filter) = find("RUST_LOG").or_else(|| find("KAFKA_LOG4J_ROOT_LOGLEVEL"))?;
-    if statics.get(LEVEL).is_some() {
+    if statics.get(LEVEL.name()).is_some() {
         return None;
     }
 
     let (valid, invalid): (Vec<_>, Vec<_>) =
         filter.split(',').partition(|directive| LogLevels::parse(directive).is_some());
-    statics.set(LEVEL, &valid.join(","), Origin::Environment { variable: variable.clone() });
+    statics.set(LEVEL.name(), &valid.join(","), Origin::Environment { variable: variable.clone() });
 
     if invalid.is_empty() {
         return None;

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
+use super::key::{ListKey, setting};
 use super::layers::ConfigError;
 use super::listeners::Listeners;
 use super::peers::PeerConfig;
@@ -13,9 +14,9 @@ use super::view::View;
 
 pub use millrace_text::host_and_port;
 
-const VOTERS: &str = "controller.quorum.voters";
-const JOIN: &str = "millrace.join";
-const SERVERS: &str = "controller.quorum.bootstrap.servers";
+const VOTERS: ListKey = setting!("controller.quorum.voters");
+const JOIN: ListKey = setting!("millrace.join");
+const SERVERS: ListKey = setting!("controller.quorum.bootstrap.servers");
 
 /// The id, host and port of each voter.
 pub type StaticVoters = Vec<(BrokerId, (String, u16))>;
@@ -127,7 +128,7 @@ impl Membership {
         if is_controller && !voters.is_empty() && voters.iter().all(|(id, _)| *id != node) {
             let expected =
                 format!("a list of voters that includes this controller, whose node.id is {node}");
-            return Err(view.statics.refuse(VOTERS, &expected));
+            return Err(view.statics.refuse(VOTERS.name(), &expected));
         }
 
         let is_named = naming_setting(view).is_some();
@@ -154,7 +155,7 @@ impl Membership {
         let controllers: Option<Vec<_>> =
             view.list(name).iter().map(|entry| address(entry)).collect();
         let controllers = controllers
-            .ok_or_else(|| view.statics.refuse(name, "comma-separated host:port pairs"))?;
+            .ok_or_else(|| view.statics.refuse(name.name(), "comma-separated host:port pairs"))?;
 
         let to_controllers = listeners.to_controllers(view)?;
         if !listeners.per_shard.is_empty() {
@@ -178,7 +179,7 @@ impl Membership {
         Ok(Self {
             controllers,
             to_controllers,
-            heartbeat_ms: view.unsigned("broker.heartbeat.interval.ms"),
+            heartbeat_ms: view.unsigned(setting!("broker.heartbeat.interval.ms")),
             incarnation: None,
             is_joining,
             controller_role: is_controller.then_some(ControllerRole {
@@ -195,8 +196,8 @@ impl Membership {
 }
 
 /// Returns the setting through which the node finds its controllers.
-fn naming_setting(view: &View<'_>) -> Option<&'static str> {
-    [JOIN, SERVERS, VOTERS].into_iter().find(|name| !view.list(name).is_empty())
+fn naming_setting(view: &View<'_>) -> Option<ListKey> {
+    [JOIN, SERVERS, VOTERS].into_iter().find(|key| !view.list(*key).is_empty())
 }
 
 /// Returns the first entry of `controller.quorum.bootstrap.servers`.
@@ -206,7 +207,7 @@ pub(crate) fn bootstrap_server(view: &View<'_>) -> Option<(String, u16)> {
 
 /// Whether `process.roles` includes a role.
 pub(super) fn has_role(view: &View<'_>, role: &str) -> bool {
-    view.list("process.roles").iter().any(|configured| configured == role)
+    view.list(setting!("process.roles")).iter().any(|configured| configured == role)
 }
 
 fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
@@ -219,7 +220,7 @@ fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
             }
             _ => {
                 let expected = "comma-separated id@host:port entries with unique IDs";
-                return Err(view.statics.refuse(VOTERS, expected));
+                return Err(view.statics.refuse(VOTERS.name(), expected));
             }
         }
     }

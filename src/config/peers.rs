@@ -8,6 +8,7 @@
 use millrace_replication::SecurityProtocol;
 use millrace_sasl::{Mechanism, Secret};
 
+use super::key::{TextKey, setting};
 use super::layers::ConfigError;
 use super::sasl::entries;
 use super::tls::TlsConfig;
@@ -50,7 +51,7 @@ impl PeerConfig {
         view: &View<'_>,
         listener: &str,
         protocol: SecurityProtocol,
-        mechanism_setting: &'static str,
+        mechanism_setting: TextKey,
     ) -> Result<Self, ConfigError> {
         let tls = if protocol.has_tls() {
             Some(TlsConfig::resolve(view, listener, protocol)?)
@@ -74,15 +75,13 @@ impl PeerConfig {
 }
 
 impl PeerLogin {
-    fn resolve(
-        view: &View<'_>,
-        listener: &str,
-        setting: &'static str,
-    ) -> Result<Self, ConfigError> {
+    fn resolve(view: &View<'_>, listener: &str, setting: TextKey) -> Result<Self, ConfigError> {
         let name = view.text(setting).unwrap_or_default();
         let mechanism = Mechanism::from_name(&name.trim().to_ascii_uppercase());
         let Some(mechanism) = mechanism.filter(|mechanism| *mechanism != Mechanism::Bearer) else {
-            return Err(view.statics.refuse(setting, "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"));
+            return Err(view
+                .statics
+                .refuse(setting.name(), "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"));
         };
 
         let entries = entries(view, listener, mechanism)?;
@@ -106,7 +105,7 @@ mod tests {
     use super::*;
     use crate::config::Statics;
 
-    const MECHANISM: &str = "sasl.mechanism.controller.protocol";
+    const MECHANISM: TextKey = setting!("sasl.mechanism.controller.protocol");
     const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 
     fn resolve(
@@ -124,7 +123,7 @@ mod tests {
         let config = resolve(
             SecurityProtocol::SaslPlaintext,
             &[
-                (MECHANISM, "SCRAM-SHA-512"),
+                (MECHANISM.name(), "SCRAM-SHA-512"),
                 ("listener.name.ctl.scram-sha-512.sasl.jaas.config", &jaas),
             ],
         );
@@ -143,11 +142,11 @@ mod tests {
 
         for (protocol, settings, part) in [
             (SecurityProtocol::SaslPlaintext, &[][..], "PLAIN, SCRAM-SHA-256"),
-            (SecurityProtocol::SaslPlaintext, &[(MECHANISM, "OAUTHBEARER")], "PLAIN, SCRAM"),
-            (SecurityProtocol::SaslPlaintext, &[(MECHANISM, "PLAIN")], "username=\"NAME\""),
+            (SecurityProtocol::SaslPlaintext, &[(MECHANISM.name(), "OAUTHBEARER")], "PLAIN, SCRAM"),
+            (SecurityProtocol::SaslPlaintext, &[(MECHANISM.name(), "PLAIN")], "username=\"NAME\""),
             (
                 SecurityProtocol::SaslPlaintext,
-                &[(MECHANISM, "SCRAM-SHA-256"), ("sasl.jaas.config", &module)],
+                &[(MECHANISM.name(), "SCRAM-SHA-256"), ("sasl.jaas.config", &module)],
                 "username=\"NAME\"",
             ),
             (SecurityProtocol::Ssl, &[pem, keystore], "ssl.truststore.location must be set"),

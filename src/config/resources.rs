@@ -5,75 +5,80 @@ use millrace_replication::controller::tier;
 use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
 
+use super::key::{NumberKey, setting};
 use super::layers::any_key;
 use super::sasl::check_jaas;
 use super::tables::topic_key;
 use super::view::{Source, View};
 
 /// Each bounded group setting, with the broker settings that hold its minimum and maximum.
-const GROUP_BOUNDS: &[(&str, Option<&str>, Option<&str>)] = &[
+const GROUP_BOUNDS: &[(&str, Option<NumberKey>, Option<NumberKey>)] = &[
     (
         "consumer.assignment.interval.ms",
-        Some("group.consumer.min.assignment.interval.ms"),
-        Some("group.consumer.max.assignment.interval.ms"),
+        Some(setting!("group.consumer.min.assignment.interval.ms")),
+        Some(setting!("group.consumer.max.assignment.interval.ms")),
     ),
     (
         "consumer.heartbeat.interval.ms",
-        Some("group.consumer.min.heartbeat.interval.ms"),
-        Some("group.consumer.max.heartbeat.interval.ms"),
+        Some(setting!("group.consumer.min.heartbeat.interval.ms")),
+        Some(setting!("group.consumer.max.heartbeat.interval.ms")),
     ),
     (
         "consumer.session.timeout.ms",
-        Some("group.consumer.min.session.timeout.ms"),
-        Some("group.consumer.max.session.timeout.ms"),
+        Some(setting!("group.consumer.min.session.timeout.ms")),
+        Some(setting!("group.consumer.max.session.timeout.ms")),
     ),
     (
         "share.assignment.interval.ms",
-        Some("group.share.min.assignment.interval.ms"),
-        Some("group.share.max.assignment.interval.ms"),
+        Some(setting!("group.share.min.assignment.interval.ms")),
+        Some(setting!("group.share.max.assignment.interval.ms")),
     ),
     (
         "share.delivery.count.limit",
-        Some("group.share.min.delivery.count.limit"),
-        Some("group.share.max.delivery.count.limit"),
+        Some(setting!("group.share.min.delivery.count.limit")),
+        Some(setting!("group.share.max.delivery.count.limit")),
     ),
     (
         "share.heartbeat.interval.ms",
-        Some("group.share.min.heartbeat.interval.ms"),
-        Some("group.share.max.heartbeat.interval.ms"),
+        Some(setting!("group.share.min.heartbeat.interval.ms")),
+        Some(setting!("group.share.max.heartbeat.interval.ms")),
     ),
     (
         "share.partition.max.record.locks",
-        Some("group.share.min.partition.max.record.locks"),
-        Some("group.share.max.partition.max.record.locks"),
+        Some(setting!("group.share.min.partition.max.record.locks")),
+        Some(setting!("group.share.max.partition.max.record.locks")),
     ),
     (
         "share.record.lock.duration.ms",
-        Some("group.share.min.record.lock.duration.ms"),
-        Some("group.share.max.record.lock.duration.ms"),
+        Some(setting!("group.share.min.record.lock.duration.ms")),
+        Some(setting!("group.share.max.record.lock.duration.ms")),
     ),
     (
         "share.session.timeout.ms",
-        Some("group.share.min.session.timeout.ms"),
-        Some("group.share.max.session.timeout.ms"),
+        Some(setting!("group.share.min.session.timeout.ms")),
+        Some(setting!("group.share.max.session.timeout.ms")),
     ),
     (
         "streams.assignment.interval.ms",
-        Some("group.streams.min.assignment.interval.ms"),
-        Some("group.streams.max.assignment.interval.ms"),
+        Some(setting!("group.streams.min.assignment.interval.ms")),
+        Some(setting!("group.streams.max.assignment.interval.ms")),
     ),
     (
         "streams.heartbeat.interval.ms",
-        Some("group.streams.min.heartbeat.interval.ms"),
-        Some("group.streams.max.heartbeat.interval.ms"),
+        Some(setting!("group.streams.min.heartbeat.interval.ms")),
+        Some(setting!("group.streams.max.heartbeat.interval.ms")),
     ),
-    ("streams.num.standby.replicas", None, Some("group.streams.max.standby.replicas")),
-    ("streams.num.warmup.replicas", None, Some("group.streams.max.warmup.replicas")),
-    ("streams.task.offset.interval.ms", Some("group.streams.min.task.offset.interval.ms"), None),
+    ("streams.num.standby.replicas", None, Some(setting!("group.streams.max.standby.replicas"))),
+    ("streams.num.warmup.replicas", None, Some(setting!("group.streams.max.warmup.replicas"))),
+    (
+        "streams.task.offset.interval.ms",
+        Some(setting!("group.streams.min.task.offset.interval.ms")),
+        None,
+    ),
     (
         "streams.session.timeout.ms",
-        Some("group.streams.min.session.timeout.ms"),
-        Some("group.streams.max.session.timeout.ms"),
+        Some(setting!("group.streams.min.session.timeout.ms")),
+        Some(setting!("group.streams.max.session.timeout.ms")),
     ),
 ];
 
@@ -94,7 +99,7 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
     }
 
     let bounds = GROUP_BOUNDS.iter().find(|(bounded, ..)| *bounded == name);
-    let (Some((_, min, max)), Ok(number)) = (bounds, value.trim().parse::<i64>()) else {
+    let (Some(&(_, min, max)), Ok(number)) = (bounds, value.trim().parse::<i64>()) else {
         return Ok(());
     };
     if let Some(min) = min
@@ -112,15 +117,25 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
 
 /// Checks that a group's own settings leave its members time for a heartbeat in each session.
 pub fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), String> {
-    for kind in ["consumer", "share", "streams"] {
-        let names = ["session.timeout.ms", "heartbeat.interval.ms"]
-            .map(|suffix| format!("{kind}.{suffix}"));
-        let [session, heartbeat] = names.each_ref().map(|name| {
-            let own = own.get(name).and_then(|value| value.trim().parse().ok());
-            own.unwrap_or_else(|| view.number(&format!("group.{name}")))
+    for keys in [
+        [
+            setting!("group.consumer.session.timeout.ms"),
+            setting!("group.consumer.heartbeat.interval.ms"),
+        ],
+        [setting!("group.share.session.timeout.ms"), setting!("group.share.heartbeat.interval.ms")],
+        [
+            setting!("group.streams.session.timeout.ms"),
+            setting!("group.streams.heartbeat.interval.ms"),
+        ],
+    ] {
+        let own_name = |key: NumberKey| key.name().trim_start_matches("group.");
+        let names = keys.map(own_name);
+        let [session, heartbeat] = keys.map(|key| {
+            let own = own.get(own_name(key)).and_then(|value| value.trim().parse().ok());
+            own.unwrap_or_else(|| view.number(key))
         });
 
-        if session <= heartbeat && names.iter().any(|name| own.contains_key(name)) {
+        if session <= heartbeat && names.iter().any(|name| own.contains_key(*name)) {
             return Err(names.join(" must be greater than "));
         }
     }
@@ -128,13 +143,13 @@ pub fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), String>
 }
 
 /// The thread counts, which one dynamic change may at most double or halve.
-const THREADS: [&str; 6] = [
-    "background.threads",
-    "log.cleaner.threads",
-    "num.io.threads",
-    "num.network.threads",
-    "num.recovery.threads.per.data.dir",
-    "num.replica.fetchers",
+const THREADS: [NumberKey; 6] = [
+    setting!("background.threads"),
+    setting!("log.cleaner.threads"),
+    setting!("num.io.threads"),
+    setting!("num.network.threads"),
+    setting!("num.recovery.threads.per.data.dir"),
+    setting!("num.replica.fetchers"),
 ];
 /// The minimum size of the key map of each cleaner thread.
 const DEDUPE_BYTES_MIN: i64 = 1 << 20;
@@ -226,8 +241,8 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
     }
 
     let Ok(number) = value.trim().parse::<i64>() else { return Ok(()) };
-    if let Some(name) = THREADS.iter().copied().find(|threads| *threads == name) {
-        let current = view.number(name);
+    if let Some(key) = THREADS.iter().copied().find(|threads| threads.name() == name) {
+        let current = view.number(key);
         let min = (current / 2).max(1);
         let max = current.saturating_mul(2);
         if !(min..=max).contains(&number) {
@@ -237,7 +252,7 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
 
     let min = match name {
         "log.cleaner.dedupe.buffer.size" => {
-            DEDUPE_BYTES_MIN.saturating_mul(view.number("log.cleaner.threads"))
+            DEDUPE_BYTES_MIN.saturating_mul(view.number(setting!("log.cleaner.threads")))
         }
         // Negative values mean unlimited.
         "log.retention.ms" if number == 0 => 1,
@@ -337,15 +352,12 @@ mod tests {
 
     use super::*;
     use crate::config::Statics;
-    use crate::config::tables::{GROUP, broker_key};
+    use crate::config::tables::GROUP;
 
     #[test]
     fn every_bound_is_a_configuration_that_exists() {
-        for (name, min, max) in GROUP_BOUNDS {
+        for (name, ..) in GROUP_BOUNDS {
             assert!(GROUP.iter().any(|key| key.name == *name), "{name}");
-            for bound in [min, max].into_iter().flatten() {
-                assert!(broker_key(bound).is_some(), "{bound}");
-            }
         }
     }
 

@@ -13,6 +13,7 @@ use millrace_sasl::{Mechanism, Secret};
 
 use super::bearer::{BearerConfig, check_handler};
 use super::jaas_file::JaasConfigError;
+use super::key::{ListKey, SettingKey, TextKey, setting};
 use super::layers::ConfigError;
 use super::view::View;
 
@@ -63,7 +64,8 @@ impl SaslConfig {
                 }
             }
 
-            let lifetime = at_mechanism(view, listener, *mechanism, "connections.max.reauth.ms");
+            let lifetime =
+                at_mechanism(view, listener, *mechanism, setting!("connections.max.reauth.ms"));
             let lifetime = lifetime.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
             if lifetime > 0 {
                 lifetimes_ms.insert(*mechanism, lifetime);
@@ -74,7 +76,7 @@ impl SaslConfig {
             let text = view.at_listener(listener, name).unwrap_or_default();
             text.trim().parse::<u64>().unwrap_or(0)
         };
-        let frame_bytes_max = number("sasl.server.max.receive.size");
+        let frame_bytes_max = number(setting!("sasl.server.max.receive.size"));
 
         Ok(Self {
             mechanisms,
@@ -82,24 +84,24 @@ impl SaslConfig {
             bearer,
             frame_bytes_max: usize::try_from(frame_bytes_max).unwrap_or(usize::MAX),
             lifetimes_ms,
-            failure_delay_ms: number("connection.failed.authentication.delay.ms"),
+            failure_delay_ms: number(setting!("connection.failed.authentication.delay.ms")),
         })
     }
 }
 
 /// Returns the most specific value of a setting: that of the mechanism, the listener or the broker.
-pub(super) fn at_mechanism(
+pub(super) fn at_mechanism<const TYPE: u8>(
     view: &View<'_>,
     listener: &str,
     mechanism: Mechanism,
-    name: &'static str,
+    key: SettingKey<TYPE>,
 ) -> Option<String> {
-    let own = format!("{}.{name}", mechanism.name().to_ascii_lowercase());
-    view.of_listener(listener, &own).or_else(|| view.at_listener(listener, name))
+    let own = format!("{}.{key}", mechanism.name().to_ascii_lowercase());
+    view.of_listener(listener, &own).or_else(|| view.at_listener(listener, key))
 }
 
 fn mechanisms(view: &View<'_>, listener: &str) -> Result<Vec<Mechanism>, ConfigError> {
-    const NAME: &str = "sasl.enabled.mechanisms";
+    const NAME: ListKey = setting!("sasl.enabled.mechanisms");
     let text = view.at_listener(listener, NAME).unwrap_or_default();
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
     let mechanisms: Result<Vec<_>, _> = names
@@ -124,12 +126,13 @@ pub(super) fn entries(
     listener: &str,
     mechanism: Mechanism,
 ) -> Result<Vec<Entry>, ConfigError> {
-    const NAME: &str = "sasl.jaas.config";
+    const NAME: TextKey = setting!("sasl.jaas.config");
     let is_set = |text: &String| !text.trim().is_empty();
     let text = at_mechanism(view, listener, mechanism, NAME).filter(is_set);
-    let is_set_for_listener = [&format!("{}.{NAME}", mechanism.name().to_ascii_lowercase()), NAME]
-        .iter()
-        .any(|name| view.of_listener(listener, name).as_ref().is_some_and(is_set));
+    let is_set_for_listener =
+        [&format!("{}.{NAME}", mechanism.name().to_ascii_lowercase()), NAME.name()]
+            .iter()
+            .any(|name| view.of_listener(listener, name).as_ref().is_some_and(is_set));
 
     let mut entries = Vec::new();
     if !is_set_for_listener && let Some(file) = view.statics.jaas_file() {

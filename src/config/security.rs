@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use millrace_replication::SecurityProtocol;
 
+use super::key::setting;
 use super::layers::ConfigError;
 use super::sasl::SaslConfig;
 use super::tls::TlsConfig;
@@ -58,7 +59,8 @@ mod tests {
             ("listener.name.inside.sasl.server.max.receive.size", "2000"),
         ]);
         let view = View::of(&statics);
-        let value_at = |listener| view.at_listener(listener, "sasl.server.max.receive.size");
+        let value_at =
+            |listener| view.at_listener(listener, setting!("sasl.server.max.receive.size"));
         assert_eq!(value_at("INSIDE").as_deref(), Some("2000"));
         assert_eq!(value_at("OUTSIDE").as_deref(), Some("1000"));
     }

@@ -6,6 +6,7 @@ use millrace_store::{Location, URL};
 use millrace_tier::defaults::{DELETING, Defaults};
 use millrace_tier::{Quota, Settings};
 
+use super::key::{FlagKey, setting};
 use super::layers::{ConfigError, any_key};
 use super::tables::TOPIC;
 use super::view::{Source, View};
@@ -14,9 +15,9 @@ use crate::setup::Setup;
 
 /// Checks the settings that enable tiered storage.
 pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
-    const SWITCH: &str = "remote.log.storage.system.enable";
-    match view.text_not_empty(URL) {
-        Some(_) if view.statics.get(SWITCH).is_some() && !view.flag(SWITCH) => {
+    const SWITCH: FlagKey = setting!("remote.log.storage.system.enable");
+    match view.text_not_empty(setting!(URL)) {
+        Some(_) if view.statics.get(SWITCH.name()).is_some() && !view.flag(SWITCH) => {
             Err(ConfigError::Invalid(format!(
                 "{URL} is set, but {SWITCH} is false; remove one of them"
             )))
@@ -31,30 +32,33 @@ pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
 
 /// Returns the settings of each of `shards` shards, if a store is configured.
 pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Settings> {
-    view.text_not_empty(URL)?;
+    view.text_not_empty(setting!(URL))?;
 
-    let uploads =
-        view.unsigned("remote.log.manager.copier.thread.pool.size").div_ceil(2 * u64::from(shards));
+    let uploads = view
+        .unsigned(setting!("remote.log.manager.copier.thread.pool.size"))
+        .div_ceil(2 * u64::from(shards));
     Some(Settings {
         chunk_bytes: millrace_tier::CHUNK_BYTES,
         part_bytes: millrace_tier::PART_BYTES,
-        object_bytes: view.unsigned("millrace.tier.object.bytes"),
+        object_bytes: view.unsigned(setting!("millrace.tier.object.bytes")),
         provisional_bytes: 1 << 20,
-        provisional_max: usize::try_from(view.unsigned("millrace.tier.provisional.segments.max"))
-            .unwrap_or(0),
-        audit_interval_ms: view.unsigned("millrace.tier.audit.interval.ms"),
+        provisional_max: usize::try_from(
+            view.unsigned(setting!("millrace.tier.provisional.segments.max")),
+        )
+        .unwrap_or(0),
+        audit_interval_ms: view.unsigned(setting!("millrace.tier.audit.interval.ms")),
         page_entries: millrace_tier::PAGE_ENTRIES,
         uploads_max: usize::try_from(uploads).unwrap_or(1),
-        cache_bytes: view.unsigned("millrace.tier.cache.bytes") / u64::from(shards),
-        upload_interval_ms: view.unsigned("millrace.tier.upload.interval.ms"),
-        task_interval_ms: view.unsigned("remote.log.manager.task.interval.ms"),
+        cache_bytes: view.unsigned(setting!("millrace.tier.cache.bytes")) / u64::from(shards),
+        upload_interval_ms: view.unsigned(setting!("millrace.tier.upload.interval.ms")),
+        task_interval_ms: view.unsigned(setting!("remote.log.manager.task.interval.ms")),
         backoff_ms: (
-            view.unsigned("remote.log.manager.task.retry.backoff.ms"),
-            view.unsigned("remote.log.manager.task.retry.backoff.max.ms"),
+            view.unsigned(setting!("remote.log.manager.task.retry.backoff.ms")),
+            view.unsigned(setting!("remote.log.manager.task.retry.backoff.max.ms")),
         ),
-        sweep_delay_ms: view.unsigned("millrace.tier.sweep.delay.ms"),
-        backup_retention_ms: view.unsigned("millrace.tier.backup.retention.ms"),
-        lookup_timeout_ms: view.unsigned("remote.list.offsets.request.timeout.ms"),
+        sweep_delay_ms: view.unsigned(setting!("millrace.tier.sweep.delay.ms")),
+        backup_retention_ms: view.unsigned(setting!("millrace.tier.backup.retention.ms")),
+        lookup_timeout_ms: view.unsigned(setting!("remote.list.offsets.request.timeout.ms")),
         upload_quota: Quota::default(),
         fetch_quota: Quota::default(),
         upload_memory: memory.tier_uploads.clone(),

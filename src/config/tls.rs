@@ -15,6 +15,7 @@ use millrace_tls::{
     Acceptor, AcceptorError, Certificate, ClientAuth, Clock, Connector, HostCheck, Rules, Settings,
 };
 
+use super::key::{ListKey, SettingKey, TextKey, setting};
 use super::layers::ConfigError;
 use super::view::View;
 
@@ -95,25 +96,25 @@ struct ListenerSettings<'a> {
 }
 
 impl ListenerSettings<'_> {
-    fn text(&self, name: &'static str) -> Option<String> {
-        let value = self.view.at_listener(self.listener, name)?;
+    fn text<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> Option<String> {
+        let value = self.view.at_listener(self.listener, key)?;
         Some(value.trim().to_owned()).filter(|value| !value.is_empty())
     }
 
     /// Returns a value without trimming it, because a password may begin or end with spaces and PEM
     /// text has line breaks.
-    fn secret(&self, name: &'static str) -> Option<Secret> {
-        let value = self.view.at_listener(self.listener, name)?;
+    fn secret<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> Option<Secret> {
+        let value = self.view.at_listener(self.listener, key)?;
         Some(value).filter(|value| !value.is_empty()).map(Secret::new)
     }
 
-    fn list(&self, name: &'static str) -> Vec<String> {
-        let value = self.text(name).unwrap_or_default();
+    fn list(&self, key: ListKey) -> Vec<String> {
+        let value = self.text(key).unwrap_or_default();
         split_list(&value).into_iter().map(str::to_owned).collect()
     }
 
-    fn is_pem(&self, name: &'static str) -> bool {
-        self.text(name).is_some_and(|kind| kind.eq_ignore_ascii_case("PEM"))
+    fn is_pem(&self, key: TextKey) -> bool {
+        self.text(key).is_some_and(|kind| kind.eq_ignore_ascii_case("PEM"))
     }
 
     fn refuse(&self, problem: impl std::fmt::Display) -> ConfigError {
@@ -121,7 +122,7 @@ impl ListenerSettings<'_> {
     }
 
     fn check_types(&self) -> Result<(), ConfigError> {
-        for name in ["ssl.keystore.type", "ssl.truststore.type"] {
+        for name in [setting!("ssl.keystore.type"), setting!("ssl.truststore.type")] {
             let kind = self.text(name).unwrap_or_default();
             if !["JKS", "PKCS12", "PEM"]
                 .iter()
@@ -132,7 +133,9 @@ impl ListenerSettings<'_> {
             }
         }
 
-        if self.is_pem("ssl.keystore.type") && self.secret("ssl.keystore.password").is_some() {
+        if self.is_pem(setting!("ssl.keystore.type"))
+            && self.secret(setting!("ssl.keystore.password")).is_some()
+        {
             return Err(self.refuse(
                 "ssl.keystore.password does not apply to ssl.keystore.type=PEM; the password of its key \
                  is ssl.key.password",
@@ -142,10 +145,10 @@ impl ListenerSettings<'_> {
     }
 
     fn keystore(&self, protocol: SecurityProtocol) -> Result<Store, ConfigError> {
-        let key = self.secret("ssl.keystore.key");
-        let chain = self.secret("ssl.keystore.certificate.chain");
+        let key = self.secret(setting!("ssl.keystore.key"));
+        let chain = self.secret(setting!("ssl.keystore.certificate.chain"));
 
-        let problem = match (self.text("ssl.keystore.location"), key, chain) {
+        let problem = match (self.text(setting!("ssl.keystore.location")), key, chain) {
             (Some(path), None, None) => return Ok(Store::File(path.into())),
             (None, Some(key), Some(chain)) => {
                 let text = format!("{}\n{}", chain.reveal(), key.reveal());
@@ -167,7 +170,10 @@ impl ListenerSettings<'_> {
     }
 
     fn truststore(&self) -> Result<Option<Store>, ConfigError> {
-        match (self.text("ssl.truststore.location"), self.secret("ssl.truststore.certificates")) {
+        match (
+            self.text(setting!("ssl.truststore.location")),
+            self.secret(setting!("ssl.truststore.certificates")),
+        ) {
             (Some(_), Some(_)) => Err(self.refuse(
                 "ssl.truststore.location cannot be combined with ssl.truststore.certificates",
             )),
@@ -179,9 +185,9 @@ impl ListenerSettings<'_> {
     /// SASL already identifies the client, so a SASL listener requests a certificate only if that
     /// is set for the listener itself.
     fn client_auth(&self, protocol: SecurityProtocol) -> ClientAuth {
-        const NAME: &str = "ssl.client.auth";
+        const NAME: TextKey = setting!("ssl.client.auth");
         let name = if protocol.has_sasl() {
-            self.view.of_listener(self.listener, NAME)
+            self.view.of_listener(self.listener, NAME.name())
         } else {
             self.text(NAME)
         };
@@ -201,19 +207,19 @@ impl TlsConfig {
 
         let config = Self {
             keystore: source.keystore(protocol)?,
-            key_file: source.text("millrace.tls.key.location").map(PathBuf::from),
-            keystore_password: source.secret("ssl.keystore.password"),
-            key_password: source.secret("ssl.key.password"),
+            key_file: source.text(setting!("millrace.tls.key.location")).map(PathBuf::from),
+            keystore_password: source.secret(setting!("ssl.keystore.password")),
+            key_password: source.secret(setting!("ssl.key.password")),
             truststore: source.truststore()?,
-            truststore_password: source.secret("ssl.truststore.password"),
+            truststore_password: source.secret(setting!("ssl.truststore.password")),
             client_auth: source.client_auth(protocol),
-            host_check: match source.text("ssl.endpoint.identification.algorithm") {
+            host_check: match source.text(setting!("ssl.endpoint.identification.algorithm")) {
                 Some(_) => HostCheck::Https,
                 None => HostCheck::Off,
             },
-            protocols: source.list("ssl.enabled.protocols"),
-            suites: source.list("ssl.cipher.suites"),
-            rules: source.text("ssl.principal.mapping.rules").unwrap_or_default(),
+            protocols: source.list(setting!("ssl.enabled.protocols")),
+            suites: source.list(setting!("ssl.cipher.suites")),
+            rules: source.text(setting!("ssl.principal.mapping.rules")).unwrap_or_default(),
         };
 
         if config.client_auth != ClientAuth::None && config.truststore.is_none() {

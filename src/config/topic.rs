@@ -3,7 +3,8 @@
 use millrace_replication::config_key::{parse_bool, split_list};
 use millrace_replication::image::Overrides;
 
-use super::tables::topic_key;
+use super::key::{FLAG, FRACTION, NUMBER, value_type};
+use super::tables::{TOPIC, topic_key};
 use super::view::{Source, View, clamp, number, scaled};
 
 /// The cleanup policy. If neither flag is set, all data is kept.
@@ -114,6 +115,17 @@ pub struct TopicConfig {
     pub validation: Validation,
 }
 
+/// The typed key of a topic setting. See [`super::key`].
+#[derive(Clone, Copy)]
+struct TopicKey<const TYPE: u8>(&'static str);
+
+/// Returns the key of the topic setting with this name.
+macro_rules! key {
+    ($name:literal) => {
+        TopicKey::<{ value_type(TOPIC, $name) }>($name)
+    };
+}
+
 impl TopicConfig {
     /// Resolves a topic's configuration. `overrides` are the topic's own settings.
     ///
@@ -123,44 +135,44 @@ impl TopicConfig {
         let topic = Topic { view, overrides };
         Self {
             cleanup_policy: topic.cleanup_policy(),
-            retention_ms: topic.number("retention.ms"),
-            retention_bytes: topic.number("retention.bytes"),
-            local_retention_ms: topic.number("local.retention.ms"),
-            local_retention_bytes: topic.number("local.retention.bytes"),
-            copy_lag_ms: topic.number("remote.copy.lag.ms"),
-            copy_lag_bytes: topic.number("remote.copy.lag.bytes"),
-            is_copy_disabled: topic.flag("remote.log.copy.disable"),
-            segment_bytes: match topic.text("internal.segment.bytes").parse() {
+            retention_ms: topic.number(key!("retention.ms")),
+            retention_bytes: topic.number(key!("retention.bytes")),
+            local_retention_ms: topic.number(key!("local.retention.ms")),
+            local_retention_bytes: topic.number(key!("local.retention.bytes")),
+            copy_lag_ms: topic.number(key!("remote.copy.lag.ms")),
+            copy_lag_bytes: topic.number(key!("remote.copy.lag.bytes")),
+            is_copy_disabled: topic.flag(key!("remote.log.copy.disable")),
+            segment_bytes: match topic.text(key!("internal.segment.bytes")).parse() {
                 Ok(bytes @ 1..) => bytes,
-                _ => topic.int("segment.bytes"),
+                _ => topic.int(key!("segment.bytes")),
             },
-            segment_ms: topic.number("segment.ms"),
-            segment_jitter_ms: topic.number("segment.jitter.ms"),
-            segment_index_bytes: topic.int("segment.index.bytes"),
-            index_interval_bytes: topic.int("index.interval.bytes"),
-            max_message_bytes: topic.int("max.message.bytes"),
-            max_decompressed_message_bytes: topic.int("max.decompressed.message.bytes"),
-            timestamp_type: match topic.text("message.timestamp.type").trim() {
+            segment_ms: topic.number(key!("segment.ms")),
+            segment_jitter_ms: topic.number(key!("segment.jitter.ms")),
+            segment_index_bytes: topic.int(key!("segment.index.bytes")),
+            index_interval_bytes: topic.int(key!("index.interval.bytes")),
+            max_message_bytes: topic.int(key!("max.message.bytes")),
+            max_decompressed_message_bytes: topic.int(key!("max.decompressed.message.bytes")),
+            timestamp_type: match topic.text(key!("message.timestamp.type")).trim() {
                 "LogAppendTime" => TimestampType::LogAppendTime,
                 _ => TimestampType::CreateTime,
             },
-            timestamp_before_max_ms: topic.number("message.timestamp.before.max.ms"),
-            timestamp_after_max_ms: topic.number("message.timestamp.after.max.ms"),
-            flush_messages: topic.number("flush.messages"),
-            flush_ms: topic.number("flush.ms"),
-            file_delete_delay_ms: topic.number("file.delete.delay.ms"),
+            timestamp_before_max_ms: topic.number(key!("message.timestamp.before.max.ms")),
+            timestamp_after_max_ms: topic.number(key!("message.timestamp.after.max.ms")),
+            flush_messages: topic.number(key!("flush.messages")),
+            flush_ms: topic.number(key!("flush.ms")),
+            file_delete_delay_ms: topic.number(key!("file.delete.delay.ms")),
 
-            min_insync_replicas: topic.int("min.insync.replicas"),
-            compression_type: topic.text("compression.type").trim().to_owned(),
-            gzip_level: topic.int("compression.gzip.level"),
-            zstd_level: topic.int("compression.zstd.level"),
-            delete_retention_ms: topic.number("delete.retention.ms"),
-            min_cleanable_dirty_ratio_ppm: topic.millionths("min.cleanable.dirty.ratio"),
-            min_compaction_lag_ms: topic.number("min.compaction.lag.ms"),
-            max_compaction_lag_ms: topic.number("max.compaction.lag.ms"),
-            unclean_leader_election: topic.flag("unclean.leader.election.enable"),
+            min_insync_replicas: topic.int(key!("min.insync.replicas")),
+            compression_type: topic.text(key!("compression.type")).trim().to_owned(),
+            gzip_level: topic.int(key!("compression.gzip.level")),
+            zstd_level: topic.int(key!("compression.zstd.level")),
+            delete_retention_ms: topic.number(key!("delete.retention.ms")),
+            min_cleanable_dirty_ratio_ppm: topic.millionths(key!("min.cleanable.dirty.ratio")),
+            min_compaction_lag_ms: topic.number(key!("min.compaction.lag.ms")),
+            max_compaction_lag_ms: topic.number(key!("max.compaction.lag.ms")),
+            unclean_leader_election: topic.flag(key!("unclean.leader.election.enable")),
             durability: topic.durability(),
-            validation: match topic.text("millrace.validation").trim() {
+            validation: match topic.text(key!("millrace.validation")).trim() {
                 "header" => Validation::Header,
                 _ => Validation::Full,
             },
@@ -174,30 +186,30 @@ struct Topic<'a> {
 }
 
 impl Topic<'_> {
-    fn text(&self, name: &'static str) -> String {
-        let layers = self.view.all_of_topic(self.overrides, name);
+    fn text<const TYPE: u8>(&self, key: TopicKey<TYPE>) -> String {
+        let layers = self.view.all_of_topic(self.overrides, key.0);
         layers.into_iter().next().map(|layer| layer.value).unwrap_or_default()
     }
 
-    fn number(&self, name: &'static str) -> i64 {
-        number(Some(self.text(name)), topic_key(name), name)
+    fn number(&self, key: TopicKey<NUMBER>) -> i64 {
+        number(Some(self.text(key)), topic_key(key.0), key.0)
     }
 
-    fn int(&self, name: &'static str) -> i32 {
-        clamp(self.number(name))
+    fn int(&self, key: TopicKey<NUMBER>) -> i32 {
+        clamp(self.number(key))
     }
 
-    fn millionths(&self, name: &'static str) -> u32 {
+    fn millionths(&self, key: TopicKey<FRACTION>) -> u32 {
         // A fraction is at most 1, so the product fits.
-        u32::try_from(scaled(&self.text(name), 1_000_000)).unwrap_or(u32::MAX)
+        u32::try_from(scaled(&self.text(key), 1_000_000)).unwrap_or(u32::MAX)
     }
 
-    fn flag(&self, name: &'static str) -> bool {
-        parse_bool(&self.text(name)).unwrap_or_default()
+    fn flag(&self, key: TopicKey<FLAG>) -> bool {
+        parse_bool(&self.text(key)).unwrap_or_default()
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        let text = self.text("cleanup.policy");
+        let text = self.text(key!("cleanup.policy"));
         let policies = split_list(&text);
         CleanupPolicy {
             delete: policies.contains(&"delete"),
@@ -216,7 +228,7 @@ impl Topic<'_> {
         match effective.map(|layer| layer.value.trim()) {
             Some("group-commit") => Durability::GroupCommit,
             Some("every-batch") => Durability::EveryBatch,
-            Some(_) | None if !is_set && self.number("flush.messages") == 1 => {
+            Some(_) | None if !is_set && self.number(key!("flush.messages")) == 1 => {
                 Durability::GroupCommit
             }
             Some(_) | None => Durability::PageCache,

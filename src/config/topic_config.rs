@@ -8,7 +8,7 @@ use millrace_engine::{
 use millrace_replication::controller::{mirror, tier};
 use millrace_replication::{BrokerId, Image};
 
-use crate::config::{self, TopicConfig, View};
+use crate::config::{self, TopicConfig, View, setting};
 use crate::setup::Setup;
 
 /// A topic's configuration in the form that the storage engine uses.
@@ -93,8 +93,9 @@ fn log_config(view: &View<'_>, config: &TopicConfig) -> LogConfig {
             config::Durability::GroupCommit => Durability::GroupCommit,
             config::Durability::EveryBatch => Durability::EveryBatch,
         },
-        producer_id_expiration_ms: unsigned(view.number("producer.id.expiration.ms")),
-        producers_max: usize::try_from(view.number("millrace.producer.ids.max")).unwrap_or(1),
+        producer_id_expiration_ms: unsigned(view.number(setting!("producer.id.expiration.ms"))),
+        producers_max: usize::try_from(view.number(setting!("millrace.producer.ids.max")))
+            .unwrap_or(1),
         is_copy_disabled: config.is_copy_disabled,
         ..LogConfig::default()
     }

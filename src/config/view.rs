@@ -3,6 +3,7 @@
 use millrace_replication::config_key::{ConfigKey, parse_bool, split_list};
 use millrace_replication::image::Overrides;
 
+use super::key::{FlagKey, FractionKey, ListKey, NumberKey, SettingKey, TextKey};
 use super::layers::{Statics, any_key};
 use super::tables::{broker_key, broker_synonyms, topic_key, topic_synonym};
 use millrace_net::quota::WindowConfig;
@@ -107,12 +108,16 @@ impl<'a> View<'a> {
     pub fn of_listener(&self, listener: &str, name: &str) -> Option<String> {
         let name = format!("listener.name.{}.{name}", listener.to_ascii_lowercase());
         let view: View<'_> = *self;
-        view.text(&name)
+        view.text_by_name(&name)
     }
 
     /// Returns a listener's own value, or else the value of the unprefixed setting.
-    pub fn at_listener(&self, listener: &str, name: &'a str) -> Option<String> {
-        self.of_listener(listener, name).or_else(|| self.text(name))
+    pub fn at_listener<const TYPE: u8>(
+        &self,
+        listener: &str,
+        key: SettingKey<TYPE>,
+    ) -> Option<String> {
+        self.of_listener(listener, key.name()).or_else(|| self.text(key))
     }
 
     /// Returns every value of a topic setting, starting with the effective one. `overrides` are the
@@ -148,27 +153,31 @@ impl<'a> View<'a> {
     }
 
     /// Returns the effective value of a broker setting, or `None` where Kafka has null.
-    pub fn text(&self, name: &'a str) -> Option<String> {
+    pub fn text<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> Option<String> {
+        self.text_by_name(key.name())
+    }
+
+    fn text_by_name(&self, name: &'a str) -> Option<String> {
         self.all(name).into_iter().next().map(|layer| layer.value)
     }
 
     /// Like [`View::text`], but also returns `None` for an empty value.
-    pub fn text_not_empty(&self, name: &'a str) -> Option<String> {
-        self.text(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+    pub fn text_not_empty<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> Option<String> {
+        self.text(key).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
     }
 
-    /// Returns the effective value as a number. The setting must be numeric and have a default.
-    pub fn number(&self, name: &'a str) -> i64 {
-        number(self.text(name), broker_key(name), name)
+    /// Returns the effective value as a number.
+    pub fn number(&self, key: NumberKey) -> i64 {
+        number(self.text(key), broker_key(key.name()), key.name())
     }
 
     /// Like [`View::number`], but a negative value counts as 0.
-    pub fn unsigned(&self, name: &'a str) -> u64 {
-        u64::try_from(self.number(name)).unwrap_or(0)
+    pub fn unsigned(&self, key: NumberKey) -> u64 {
+        u64::try_from(self.number(key)).unwrap_or(0)
     }
 
     /// Returns a quota's window from the settings for its number of samples and their length.
-    pub fn quota_window(&self, samples: &'a str, seconds: &'a str) -> WindowConfig {
+    pub fn quota_window(&self, samples: NumberKey, seconds: NumberKey) -> WindowConfig {
         WindowConfig {
             samples: u32::try_from(self.unsigned(samples).max(1)).unwrap_or(u32::MAX),
             sample_ms: self.unsigned(seconds).max(1).saturating_mul(1000),
@@ -176,25 +185,28 @@ impl<'a> View<'a> {
     }
 
     /// Like [`View::number`], but clamped to 32 bits.
-    pub fn int(&self, name: &'a str) -> i32 {
-        clamp(self.number(name))
+    pub fn int(&self, key: NumberKey) -> i32 {
+        clamp(self.number(key))
     }
 
-    /// Returns the effective value of a fraction times `factor`, rounded down. The setting
-    /// must be numeric and have a default.
-    pub fn scaled(&self, name: &'a str, factor: u32) -> u64 {
-        scaled(&self.text(name).unwrap_or_default(), factor)
+    /// Returns the effective value of a fraction times `factor`, rounded down.
+    pub fn scaled(&self, key: FractionKey, factor: u32) -> u64 {
+        scaled(&self.text(key).unwrap_or_default(), factor)
     }
 
-    /// Returns the effective value as a boolean. The setting must be boolean and have a default.
-    pub fn flag(&self, name: &'a str) -> bool {
-        let value = self.text(name).and_then(|text| parse_bool(&text));
-        value.unwrap_or_else(|| panic!("{name} is not a boolean with a default"))
+    /// Returns the effective value as a boolean.
+    pub fn flag(&self, key: FlagKey) -> bool {
+        let value = self.text(key).and_then(|text| parse_bool(&text));
+        value.unwrap_or_else(|| panic!("{key} is not a boolean with a default"))
     }
 
     /// Returns the effective value as a list without duplicates. It is empty where Kafka has null.
-    pub fn list(&self, name: &'a str) -> Vec<String> {
-        let text = self.text(name).unwrap_or_default();
+    pub fn list(&self, key: ListKey) -> Vec<String> {
+        self.distinct_items(key)
+    }
+
+    fn distinct_items<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> Vec<String> {
+        let text = self.text(key).unwrap_or_default();
         let mut list: Vec<String> = Vec::new();
         for value in split_list(&text) {
             if list.iter().all(|other| other != value) {
@@ -206,8 +218,8 @@ impl<'a> View<'a> {
 
     /// Returns a list of pairs. Kafka parses these differently from other lists and ignores
     /// trailing commas.
-    pub fn pairs(&self, name: &'a str) -> Vec<String> {
-        let mut pairs = self.list(name);
+    pub fn pairs(&self, key: TextKey) -> Vec<String> {
+        let mut pairs = self.distinct_items(key);
         // The list has no duplicates, so at most one entry is empty.
         pairs.pop_if(|last| last.is_empty());
         pairs

@@ -3,7 +3,7 @@
 use millrace_uring::cgroup;
 use tracing::{info, warn};
 
-use crate::config::{Loaded, View};
+use crate::config::{Loaded, View, setting};
 use crate::logging::target;
 use crate::memory::Memory;
 
@@ -18,11 +18,11 @@ pub(super) fn budgets(loaded: &Loaded, shards: u16) -> Memory {
     let configured = |name| usize::try_from(view.number(name)).ok().filter(|bytes| *bytes > 0);
 
     let available = cgroup::memory_limit().and_then(|bytes| usize::try_from(bytes).ok());
-    let limits = configured("millrace.memory.bytes").into_iter().chain(available);
+    let limits = configured(setting!("millrace.memory.bytes")).into_iter().chain(available);
     let limit_bytes = limits.min().unwrap_or(LIMIT_BYTES_FALLBACK);
     info!(target: target::SERVER, "buffers are sized for {} MiB of memory", limit_bytes >> 20);
 
-    let mut request_bytes = configured("queued.max.request.bytes");
+    let mut request_bytes = configured(setting!("queued.max.request.bytes"));
     if request_bytes > Some(limit_bytes / 4) {
         request_bytes = Some(limit_bytes / 4);
         warn!(

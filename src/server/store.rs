@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use millrace_uring::{Driver, StorePool};
 
 use super::ServerError;
-use crate::config::View;
+use crate::config::{View, setting};
 
 /// The client of the object store and its threads, if a store is configured.
 pub(super) struct Store {
@@ -19,7 +19,7 @@ impl Store {
     /// Checks the settings. It sends no request, so a broker also starts while the store is down.
     pub(super) fn open(view: &View<'_>) -> Result<Self, ServerError> {
         let mut client = None;
-        if view.text_not_empty(millrace_store::URL).is_some() {
+        if view.text_not_empty(setting!(millrace_store::URL)).is_some() {
             let setting = |name: &str| view.statics.get(name).map(str::to_owned);
             let opened = millrace_store::open(&setting, &millrace_store::process_variable);
             client = Some(opened.map_err(ServerError::StoreSettings)?);
@@ -28,8 +28,8 @@ impl Store {
         let count = |name| usize::try_from(view.number(name)).unwrap_or(1);
         Ok(Self {
             client,
-            readers: count("remote.log.reader.threads"),
-            writers: count("remote.log.manager.copier.thread.pool.size"),
+            readers: count(setting!("remote.log.reader.threads")),
+            writers: count(setting!("remote.log.manager.copier.thread.pool.size")),
             pool: OnceLock::new(),
         })
     }

@@ -55,7 +55,7 @@ use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
-use crate::config::{View, cordon, topic_config};
+use crate::config::{RuntimeSettings, View, cordon, topic_config};
 use crate::metrics::counters::Counters;
 use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
 use crate::shard::context::outbox::Outbox;
@@ -112,7 +112,10 @@ pub struct DiskSpace {
 pub(crate) struct Context {
     pub id: ShardId,
     pub setup: Arc<Setup>,
+    /// The metadata. Only [`Self::set_image`] may replace it.
     pub image: Arc<Image>,
+    /// The frequently read settings, as of `image`.
+    pub settings: RuntimeSettings,
     /// Increases when ACLs or brokers change, so that fetch sessions check idle partitions again.
     pub access_version: u64,
     /// The clocks, which are read once for each turn.
@@ -162,6 +165,7 @@ impl Context {
         Self {
             id,
             image: Arc::new(Image::empty()),
+            settings: RuntimeSettings::resolve(&View::of(&setup.statics)),
             access_version: 0,
             now: Now { mono: Mono(0), wall: WallMs(0) },
             ops: Vec::new(),
@@ -189,6 +193,17 @@ impl Context {
             failure: None,
             setup,
         }
+    }
+
+    /// Replaces the metadata image, and resolves the settings again if it changes any.
+    pub(crate) fn set_image(&mut self, image: Arc<Image>) {
+        let old = self.view();
+        let new = topic_config::view(&self.setup, &image);
+        if old.broker != new.broker || old.cluster != new.cluster {
+            self.settings = RuntimeSettings::resolve(&new);
+        }
+
+        self.image = image;
     }
 
     pub(crate) fn is_serving(&self) -> bool {

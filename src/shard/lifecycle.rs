@@ -243,7 +243,7 @@ impl Supervisor<'_> {
             MetadataNotice::Serve => self.serve(),
             MetadataNotice::Image(image, delta) => self.apply_image(image, &delta),
             MetadataNotice::StoredImage(image) => {
-                self.cx.image = image;
+                self.cx.set_image(image);
                 self.network.update_logins(self.cx);
                 self.network.update_authorizer(self.cx);
             }

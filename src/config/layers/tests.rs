@@ -3,8 +3,8 @@
 use millrace_replication::config_key::ConfigKind;
 
 use super::*;
-use crate::config::AdvertisedHost;
 use crate::config::tables::BROKER;
+use crate::config::{AdvertisedHost, setting};
 
 /// Loads a file that sets the log directory and the listeners, followed by `text`.
 fn file(text: &str) -> Result<Loaded, ConfigError> {
@@ -97,7 +97,7 @@ fn a_kraft_nodes_file_starts_without_a_warning() {
     assert_eq!(loaded.config.node_id, 0);
     assert_eq!(loaded.config.log_dirs, ["/var/lib/one", "/var/lib/two"]);
     assert_eq!(loaded.config.metadata_log_dir, "/var/lib/one");
-    assert_eq!(crate::config::View::of(&loaded.statics).int("num.partitions"), 4);
+    assert_eq!(crate::config::View::of(&loaded.statics).int(setting!("num.partitions")), 4);
     assert_eq!(loaded.config.listeners.bound.len(), 2);
     assert_eq!(loaded.accepted, ["num.network.threads", "num.recovery.threads.per.data.dir"]);
 }
@@ -174,7 +174,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
         load(&Inputs { file: Some(KRAFT), environment: &variables, flags, ..Inputs::default() })
             .unwrap();
 
-    assert_eq!(crate::config::View::of(&loaded.statics).int("num.partitions"), 6);
+    assert_eq!(crate::config::View::of(&loaded.statics).int(setting!("num.partitions")), 6);
     assert_eq!(loaded.config.node_id, 7);
     assert_eq!(loaded.cluster_id.as_deref(), Some("abc"));
     assert_eq!(loaded.warnings, [""; 0]);

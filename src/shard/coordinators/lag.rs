@@ -48,10 +48,8 @@ impl CoordinatorsMut<'_> {
     }
 
     pub(super) fn on_group_lag_due(&mut self) {
-        let view = self.cx.view();
-        let number = |name| view.unsigned(name);
-        let interval_ms = number("millrace.group.metrics.interval.ms");
-        let series_max = number("millrace.group.metrics.max").div_ceil(self.cx.setup.shards.into());
+        let interval_ms = self.cx.settings.group_metrics_interval_ms;
+        let series_max = self.cx.settings.group_metrics_max.div_ceil(self.cx.setup.shards.into());
         let series_max = usize::try_from(series_max).unwrap_or(0);
 
         if self.cx.is_stopping() {

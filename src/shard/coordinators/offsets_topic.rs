@@ -15,7 +15,8 @@ use millrace_replication::Image;
 use millrace_replication::controller::NewTopic;
 use millrace_wire::{TooLong, Uuid, WireError};
 
-use crate::config::View;
+use crate::config::key::NumberKey;
+use crate::config::{View, setting};
 use crate::shard::context::{OFFSETS_TOPIC, PartitionId};
 
 /// The limit on a batch's decompressed size. Millrace writes these batches uncompressed.
@@ -24,9 +25,9 @@ const BATCH_BYTES_MAX: usize = 100 << 20;
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     let size = SizeSettings {
-        partitions: "offsets.topic.num.partitions",
-        replication_factor: "offsets.topic.replication.factor",
-        segment_bytes: "offsets.topic.segment.bytes",
+        partitions: setting!("offsets.topic.num.partitions"),
+        replication_factor: setting!("offsets.topic.replication.factor"),
+        segment_bytes: setting!("offsets.topic.segment.bytes"),
     };
     let mut topic = internal_topic(view, image, OFFSETS_TOPIC, size);
     topic.configs.push(("compression.type".to_owned(), Some("producer".to_owned())));
@@ -36,9 +37,9 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
 /// The names of the settings that determine the size of an internal topic.
 #[derive(Clone, Copy)]
 pub(crate) struct SizeSettings {
-    pub partitions: &'static str,
-    pub replication_factor: &'static str,
-    pub segment_bytes: &'static str,
+    pub partitions: NumberKey,
+    pub replication_factor: NumberKey,
+    pub segment_bytes: NumberKey,
 }
 
 /// Returns the specification of a compacted internal topic.

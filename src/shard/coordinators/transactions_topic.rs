@@ -9,20 +9,20 @@ use millrace_replication::Image;
 use millrace_replication::controller::NewTopic;
 use millrace_transactions::{TRANSACTION_TOPIC, TxnConfig};
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::shard::coordinators::offsets_topic::{SizeSettings, internal_topic};
 
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     let size = SizeSettings {
-        partitions: "transaction.state.log.num.partitions",
-        replication_factor: "transaction.state.log.replication.factor",
-        segment_bytes: "transaction.state.log.segment.bytes",
+        partitions: setting!("transaction.state.log.num.partitions"),
+        replication_factor: setting!("transaction.state.log.replication.factor"),
+        segment_bytes: setting!("transaction.state.log.segment.bytes"),
     };
     let mut topic = internal_topic(view, image, TRANSACTION_TOPIC, size);
 
     let config = |name: &str, value: String| (name.to_owned(), Some(value));
-    let min_isr = view.int("transaction.state.log.min.isr");
+    let min_isr = view.int(setting!("transaction.state.log.min.isr"));
     topic.configs.extend([
         config("compression.type", "uncompressed".to_owned()),
         config("min.insync.replicas", min_isr.min(topic.replication_factor.into()).to_string()),
@@ -35,11 +35,13 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
 pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
     let time = |name| view.unsigned(name);
     TxnConfig {
-        timeout_ms_max: view.int("transaction.max.timeout.ms"),
-        check_ms: time("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
-        expiration_ms: view.number("transactional.id.expiration.ms"),
-        expiration_check_ms: time("transaction.remove.expired.transaction.cleanup.interval.ms"),
-        timeout_ms: time("add.partitions.to.txn.retry.backoff.max.ms"),
+        timeout_ms_max: view.int(setting!("transaction.max.timeout.ms")),
+        check_ms: time(setting!("transaction.abort.timed.out.transaction.cleanup.interval.ms")),
+        expiration_ms: view.number(setting!("transactional.id.expiration.ms")),
+        expiration_check_ms: time(setting!(
+            "transaction.remove.expired.transaction.cleanup.interval.ms"
+        )),
+        timeout_ms: time(setting!("add.partitions.to.txn.retry.backoff.max.ms")),
         version: image.feature_level("transaction.version"),
         first_trusted_id: millrace_quorum::recover::first_producer_id(image),
         is_replicated: image

@@ -36,7 +36,7 @@ impl Supervisor<'_> {
     pub(super) fn apply_first_image(&mut self, image: Arc<Image>, on_disk: Arc<StartupState>) {
         // A controller may have taken quotas from the stored image, which this one replaces.
         let quota_entities = [self.cx.image.quota_entities(), image.quota_entities()].concat();
-        self.cx.image = image;
+        self.cx.set_image(image);
         self.cx.topics.clear();
         self.cx.directory_ids.clone_from(&on_disk.directory_ids);
 
@@ -61,7 +61,7 @@ impl Supervisor<'_> {
     }
 
     pub(super) fn apply_image(&mut self, image: Arc<Image>, delta: &ImageDelta) {
-        self.cx.image = image;
+        self.cx.set_image(image);
         self.cx.topics.invalidate(delta);
         self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);
 

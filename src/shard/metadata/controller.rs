@@ -38,7 +38,7 @@ use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
 use millrace_wire::Uuid;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::setup::Setup;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Charge, MessageBatch, PartitionId, TokenOwner,
@@ -207,8 +207,8 @@ impl Controller {
             brokers: None,
             queue: VecDeque::new(),
             buckets: Buckets::new(View::of(&setup.statics).quota_window(
-                "controller.quota.window.num",
-                "controller.quota.window.size.seconds",
+                setting!("controller.quota.window.num"),
+                setting!("controller.quota.window.size.seconds"),
             )),
             mirrors: millrace_mirror::Controller::default(),
             reserved_names: millrace_mirror::ReservedNames::default(),
@@ -378,7 +378,7 @@ impl Controller {
 
     /// Returns `min.insync.replicas` from the static configuration.
     fn min_isr(&self) -> String {
-        View::of(&self.setup.statics).number("min.insync.replicas").to_string()
+        View::of(&self.setup.statics).number(setting!("min.insync.replicas")).to_string()
     }
 
     /// Registers the broker again with changed log directories, ahead of any queued request.

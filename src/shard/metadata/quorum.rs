@@ -31,7 +31,7 @@ use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 use tracing::info;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
@@ -117,7 +117,7 @@ pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
 
 /// Like [`has_quorum`], for a given voter set.
 pub(super) fn is_joined_quorum(setup: &Setup, voters: &[Voter]) -> bool {
-    let mut controllers = View::of(&setup.statics).list("controller.listener.names");
+    let mut controllers = View::of(&setup.statics).list(setting!("controller.listener.names"));
     controllers.push(KAFKAS_LISTENER.to_owned());
     let is_controllers =
         |name: &str| controllers.iter().any(|listener| listener.eq_ignore_ascii_case(name));
@@ -726,15 +726,15 @@ impl MetadataMut<'_> {
 fn quorum_config(setup: &Setup, own: Voter) -> Config {
     let view = View::of(&setup.statics);
     let time = |name| view.unsigned(name).max(1);
-    let joins =
-        setup.controller_role().is_none() || view.flag("controller.quorum.auto.join.enable");
+    let joins = setup.controller_role().is_none()
+        || view.flag(setting!("controller.quorum.auto.join.enable"));
     Config {
         joining: if joins { Joining::ByItself } else { Joining::WhenAdded },
-        election_timeout_ms: time("controller.quorum.election.timeout.ms"),
-        election_backoff_ms_max: time("controller.quorum.election.backoff.max.ms"),
-        fetch_timeout_ms: time("controller.quorum.fetch.timeout.ms"),
-        request_timeout_ms: time("controller.quorum.request.timeout.ms"),
-        retry_backoff_ms: time("controller.quorum.retry.backoff.ms"),
+        election_timeout_ms: time(setting!("controller.quorum.election.timeout.ms")),
+        election_backoff_ms_max: time(setting!("controller.quorum.election.backoff.max.ms")),
+        fetch_timeout_ms: time(setting!("controller.quorum.fetch.timeout.ms")),
+        request_timeout_ms: time(setting!("controller.quorum.request.timeout.ms")),
+        retry_backoff_ms: time(setting!("controller.quorum.retry.backoff.ms")),
         introduction_ms: INTRODUCTION_MS,
         awaits_metadata: setup.discovery.awaits_metadata,
         ..Config::new(own)

@@ -27,7 +27,7 @@ use millrace_replication::controller::{can_cordon, supported_features};
 use millrace_wire::Uuid;
 use tracing::warn;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::metadata::controller::Registration;
@@ -421,7 +421,8 @@ impl MetadataMut<'_> {
             return !std::mem::replace(&mut self.state.is_leaving, true);
         };
 
-        let hands_over = View::of(&self.cx.setup.statics).flag("controlled.shutdown.enable");
+        let hands_over =
+            View::of(&self.cx.setup.statics).flag(setting!("controlled.shutdown.enable"));
         if member.phase == Phase::Controlling || (member.phase == Phase::Serving && !hands_over) {
             self.leave();
             return true;
@@ -503,6 +504,6 @@ fn cordoned_ids(cx: &Context) -> Option<Vec<Uuid>> {
 fn heartbeat_ms(cx: &Context) -> u64 {
     match cx.setup.membership() {
         Some(membership) => membership.heartbeat_ms,
-        None => View::of(&cx.setup.statics).unsigned("broker.heartbeat.interval.ms"),
+        None => View::of(&cx.setup.statics).unsigned(setting!("broker.heartbeat.interval.ms")),
     }
 }

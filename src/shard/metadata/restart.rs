@@ -42,7 +42,7 @@ impl Metadata {
     /// Nodes that use `--join` become voters a few seconds after they register. Until there are
     /// three voters, the controller must not be restarted.
     fn pending_vote_blocker(&self, cx: &Context) -> Option<String> {
-        let drained = cx.view().list("millrace.drained.nodes");
+        let drained = &cx.settings.drained_nodes;
         let nodes =
             cx.image.live_brokers().filter(|broker| !drained.contains(&broker.id.to_string()));
         let voters = self.quorum_log().map_or(0, |log| log.quorum().voters().all.len());

@@ -9,7 +9,8 @@ use millrace_io::{Mono, Op, ShardId, SocketId};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
 
-use crate::config::{View, connections, topic_config};
+use crate::config::key::NumberKey;
+use crate::config::{View, connections, setting, topic_config};
 use crate::metrics::backpressure::Resource;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::context::Context;
@@ -293,7 +294,7 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     }
 
     let of_listener = |listener: &BoundListener| {
-        read_limit(|name| view.of_listener(&listener.name, name)?.parse().ok())
+        read_limit(|name| view.of_listener(&listener.name, name.name())?.parse().ok())
     };
     let queue_of =
         |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
@@ -311,16 +312,16 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
         queues: queues.collect(),
         per_ip_max: unsigned(per_ip_max),
         per_ip_overrides,
-        samples: unsigned(view.int("quota.window.num")),
-        sample_seconds: unsigned(view.int("quota.window.size.seconds")),
+        samples: unsigned(view.int(setting!("quota.window.num"))),
+        sample_seconds: unsigned(view.int(setting!("quota.window.size.seconds"))),
     }
 }
 
 /// Reads the limits of the broker or of a listener, whose settings `setting` returns by name.
-fn read_limit(setting: impl Fn(&str) -> Option<i32>) -> Limit {
+fn read_limit(read: impl Fn(NumberKey) -> Option<i32>) -> Limit {
     Limit {
-        count_max: setting("max.connections").map_or(u32::MAX, unsigned),
-        rate_max: setting("max.connection.creation.rate")
+        count_max: read(setting!("max.connections")).map_or(u32::MAX, unsigned),
+        rate_max: read(setting!("max.connection.creation.rate"))
             .filter(|rate| *rate < i32::MAX)
             .map(unsigned),
     }

@@ -19,7 +19,7 @@ use millrace_text::format_timestamp;
 use tracing::{info, warn};
 
 use crate::config::tls::TlsConfig;
-use crate::config::{ConfigError, ListenerSecurity, PeerConfig, View, topic_config};
+use crate::config::{ConfigError, ListenerSecurity, PeerConfig, View, setting, topic_config};
 use crate::logging::target;
 use crate::secured::{AllowedChanges, Files, ListenerTls, TlsState};
 use crate::setup::Setup;
@@ -102,8 +102,8 @@ pub(crate) fn desired_tls(
         let is_on =
             |name| view.at_listener(&listener.name, name).is_some_and(|value| value == "true");
         let allowed_changes = AllowedChanges {
-            subject: is_on("ssl.allow.dn.changes"),
-            names: is_on("ssl.allow.san.changes"),
+            subject: is_on(setting!("ssl.allow.dn.changes")),
+            names: is_on(setting!("ssl.allow.san.changes")),
         };
         desired.push(DesiredTls {
             listener: name.clone(),

@@ -25,7 +25,7 @@ use millrace_replication::controller::{CLIENT_ID, IP, USER};
 use millrace_replication::image::QuotaEntity;
 use millrace_replication::{Image, Principal};
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::setup::Setup;
 use crate::shard::context::{Charge, Context};
 use crate::shard::network::reply::{ReplyTo, Request};
@@ -74,7 +74,8 @@ struct Connections {
 impl Quotas {
     pub(super) fn new(setup: &Setup) -> Self {
         let view = View::of(&setup.statics);
-        let config = view.quota_window("quota.window.num", "quota.window.size.seconds");
+        let config =
+            view.quota_window(setting!("quota.window.num"), setting!("quota.window.size.seconds"));
         Self {
             config,
             meters: Meters::new(config),

@@ -21,6 +21,7 @@ use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
 use tracing::{error, warn};
 
+use crate::config::setting;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::compaction::checkpoints::CleanerKey;
@@ -123,15 +124,19 @@ impl Compactions {
     fn read_settings(&self, cx: &Context) -> Settings {
         let view = cx.view();
         let bytes = |name| usize::try_from(view.number(name)).unwrap_or(0);
-        let map_bytes = bytes("log.cleaner.dedupe.buffer.size") / usize::from(cx.setup.shards);
+        let map_bytes =
+            bytes(setting!("log.cleaner.dedupe.buffer.size")) / usize::from(cx.setup.shards);
         let map_bytes = map_bytes.min(cx.setup.memory.shard.compaction);
-        let percent = view.scaled("log.cleaner.io.buffer.load.factor", 100).clamp(1, 95);
-        let read_bytes = view.number("log.cleaner.io.buffer.size");
-        let rate = view.scaled("log.cleaner.io.max.bytes.per.second", 1);
+        let percent = view.scaled(setting!("log.cleaner.io.buffer.load.factor"), 100).clamp(1, 95);
+        let read_bytes = view.number(setting!("log.cleaner.io.buffer.size"));
+        let rate = view.scaled(setting!("log.cleaner.io.max.bytes.per.second"), 1);
 
         Settings {
-            is_enabled: view.flag("log.cleaner.enable") && view.number("log.cleaner.threads") > 0,
-            backoff_ms: u64::try_from(view.number("log.cleaner.backoff.ms")).unwrap_or(0).max(1),
+            is_enabled: view.flag(setting!("log.cleaner.enable"))
+                && view.number(setting!("log.cleaner.threads")) > 0,
+            backoff_ms: u64::try_from(view.number(setting!("log.cleaner.backoff.ms")))
+                .unwrap_or(0)
+                .max(1),
             limits: CompactionLimits {
                 map: MapRules {
                     bytes_max: map_bytes.max(MAP_BYTES_MIN),

@@ -23,6 +23,7 @@ use millrace_replication::visits;
 use millrace_transactions::Producer;
 use tracing::warn;
 
+use crate::config::setting;
 use crate::logging::target;
 use crate::shard::context::{
     Acks, Context, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId,
@@ -743,7 +744,8 @@ impl Replicas {
 
     pub(super) fn schedule_producer_expiry(&mut self, cx: &Context) {
         let view = cx.view();
-        let interval_ms = view.number("producer.id.expiration.check.interval.ms").unsigned_abs();
+        let interval_ms =
+            view.number(setting!("producer.id.expiration.check.interval.ms")).unsigned_abs();
         self.deadlines.add(cx.now.mono.plus_ms(interval_ms), Timer::ProducerExpiry);
     }
 

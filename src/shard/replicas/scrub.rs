@@ -176,7 +176,7 @@ pub(super) struct ScrubberMut<'a> {
 impl ScrubberMut<'_> {
     /// Schedules the next pass or repair.
     pub(super) fn schedule(&mut self, cx: &Context) {
-        let pass_ms = scrub_setting(cx, "millrace.scrub.interval.ms").min(RETRY_MS);
+        let pass_ms = cx.settings.scrub_interval_ms.min(RETRY_MS);
         self.wake_in(cx, pass_ms.min(self.ms_to_urgent_job(cx)));
     }
 
@@ -307,7 +307,7 @@ impl ScrubberMut<'_> {
 
     /// Returns the next segment of the pass, and begins a new pass if one is due.
     fn next_of_pass(&mut self, cx: &Context) -> Option<(PartitionId, Scrub)> {
-        let interval_ms = scrub_setting(cx, "millrace.scrub.interval.ms");
+        let interval_ms = cx.settings.scrub_interval_ms;
         let partitions = &*self.partitions;
         let started = self.state.pass_started;
         if self.state.pass.is_empty() {
@@ -475,7 +475,7 @@ impl ScrubberMut<'_> {
     /// Waits as long as the rate demands for `bytes`. Shards share the rate for their passes.
     fn throttle(&mut self, cx: &Context, job: Job, bytes: u32) {
         let shares = if job.is_of_pass { cx.setup.shards } else { 1 };
-        let rate = scrub_setting(cx, "millrace.scrub.bytes.per.second");
+        let rate = cx.settings.scrub_bytes_per_second;
         let ms = (u64::from(bytes) * u64::from(shares) * 1000).checked_div(rate).unwrap_or(0);
         let ms = if self.is_repair(&job) { 0 } else { ms };
         self.state.job = Some(job);
@@ -661,9 +661,5 @@ fn other_isr_members(cx: &Context, id: PartitionId) -> Vec<BrokerId> {
 }
 
 fn is_scrub_on(cx: &Context) -> bool {
-    scrub_setting(cx, "millrace.scrub.bytes.per.second") > 0
-}
-
-fn scrub_setting(cx: &Context, name: &'static str) -> u64 {
-    cx.view().number(name).unsigned_abs()
+    cx.settings.scrub_bytes_per_second > 0
 }

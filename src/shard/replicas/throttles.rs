@@ -11,7 +11,7 @@ use millrace_io::Mono;
 use millrace_net::quota::{Rate, WindowConfig};
 use millrace_replication::{BrokerId, Image};
 
-use crate::config::topic_config;
+use crate::config::{setting, topic_config};
 use crate::setup::Setup;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::leading::{Replica, Role};
@@ -58,8 +58,10 @@ impl Throttles {
     pub(super) fn of(setup: &Setup, image: &Image) -> Self {
         let view = topic_config::view(setup, image);
         let number = |name| u64::try_from(view.number(name)).unwrap_or(0);
-        let samples = u32::try_from(number("replication.quota.window.num")).unwrap_or(u32::MAX);
-        let sample_ms = number("replication.quota.window.size.seconds").saturating_mul(1_000);
+        let samples =
+            u32::try_from(number(setting!("replication.quota.window.num"))).unwrap_or(u32::MAX);
+        let sample_ms =
+            number(setting!("replication.quota.window.size.seconds")).saturating_mul(1_000);
         let rate = |name| match view.number(name) {
             i64::MAX => None,
             rate => u64::try_from(rate).ok(),
@@ -67,8 +69,8 @@ impl Throttles {
 
         Self {
             window: WindowConfig { samples, sample_ms },
-            led: rate("leader.replication.throttled.rate"),
-            followed: rate("follower.replication.throttled.rate"),
+            led: rate(setting!("leader.replication.throttled.rate")),
+            followed: rate(setting!("follower.replication.throttled.rate")),
         }
     }
 

@@ -345,7 +345,7 @@ impl Handler<'_> {
             check_group_times(&view, &altered(to, before, resource)).map_err(invalid_config)?;
         }
 
-        if let Some(change) = broker_changes.iter().find(|change| change.name == CORDONED) {
+        if let Some(change) = broker_changes.iter().find(|change| change.name == CORDONED.name()) {
             self.check_cordoned(to, change.op, change.value.as_deref().unwrap_or_default())?;
         }
 

@@ -39,8 +39,7 @@ impl Handler<'_> {
         body: &DescribeTopicPartitionsRequest,
     ) -> DescribeTopicPartitionsResponse {
         let listener_view = self.network.listener_view(self.cx, client);
-        let view = self.cx.view();
-        let limit = view.int("max.request.partition.size.limit");
+        let limit = self.cx.settings.describe_partitions_max;
         let limit = body.response_partition_limit.min(limit).max(1);
         let mut remaining = usize::try_from(limit).unwrap_or(1);
         let (first_topic, first) = body

@@ -124,7 +124,7 @@ impl Handler<'_> {
 
     /// True if the cluster's features and this broker's configuration allow consumer groups.
     pub(super) fn serves_consumer_groups(&self) -> bool {
-        self.cx.image.feature_level(GROUP_VERSION) > 0 && self.has_protocol("consumer")
+        self.cx.image.feature_level(GROUP_VERSION) > 0 && self.cx.settings.has_consumer_protocol
     }
 
     pub(super) fn serves_share_groups(&self) -> bool {
@@ -132,11 +132,6 @@ impl Handler<'_> {
     }
 
     pub(super) fn serves_streams_groups(&self) -> bool {
-        self.cx.image.feature_level(STREAMS_VERSION) > 0 && self.has_protocol("streams")
-    }
-
-    fn has_protocol(&self, name: &str) -> bool {
-        let protocols = self.cx.view().list("group.coordinator.rebalance.protocols");
-        protocols.iter().any(|protocol| protocol.eq_ignore_ascii_case(name))
+        self.cx.image.feature_level(STREAMS_VERSION) > 0 && self.cx.settings.has_streams_protocol
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct Pushes {
 impl Handler<'_> {
     /// Returns the APIs that ApiVersions omits. Clients call them whenever they are listed.
     pub(super) fn hidden_telemetry_apis(&self) -> &'static [ApiKey] {
-        match self.cx.view().text("millrace.telemetry.advertise").as_deref() {
+        match self.cx.settings.telemetry_advertise.as_deref() {
             Some("always") => &[],
             Some("auto") if self.cx.setup.telemetry.has_subscriptions() => &[],
             _ => &[ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry],
@@ -56,7 +56,7 @@ impl Handler<'_> {
                 subscription_id: subscription.id,
                 accepted_compression_types: CODECS.to_vec(),
                 push_interval_ms: i32::try_from(subscription.interval_ms).unwrap_or(i32::MAX),
-                telemetry_max_bytes: self.cx.view().int("telemetry.max.bytes"),
+                telemetry_max_bytes: self.cx.settings.telemetry_bytes_max,
                 delta_temporality: true,
                 requested_metrics: subscription.metrics.iter().map(ToString::to_string).collect(),
                 ..Default::default()
@@ -70,7 +70,7 @@ impl Handler<'_> {
 
     pub(crate) fn push_telemetry(&mut self, to: &ReplyTo, body: PushTelemetryRequest) {
         let identity = self.client_identity(to, body.client_instance_id);
-        let bytes_max = self.cx.view().int("telemetry.max.bytes") as usize;
+        let bytes_max = self.cx.settings.telemetry_bytes_max as usize;
 
         let pushes = &mut self.api.pushes;
         let error = match self.cx.setup.telemetry.admit(self.cx.now.mono, identity, &body) {
@@ -99,7 +99,7 @@ impl Handler<'_> {
 
         let error = match result.ok().and_then(Computed::take::<Decoded>) {
             Some(Ok((series, dropped))) => {
-                let series_max = self.cx.view().int("millrace.telemetry.series.max") as usize;
+                let series_max = self.cx.settings.telemetry_series_max;
                 let dropped = dropped + self.cx.setup.telemetry.store(id, series, series_max);
                 self.cx.counters.telemetry_points_dropped.add(dropped as u64);
                 ErrorCode::None

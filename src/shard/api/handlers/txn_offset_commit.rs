@@ -183,8 +183,7 @@ impl Handler<'_> {
         let partitions = vec![(OFFSETS_TOPIC.to_owned(), waiting.partition.index)];
         let coordinator = transaction_coordinator_of(self.cx, &transactional_id);
 
-        let view = self.cx.view();
-        let is_checked = view.flag("transaction.partition.verification.enable");
+        let is_checked = self.cx.settings.verifies_transactions;
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
             Protocol::V1 => TxnRequest::Verify { transactional_id, producer, partitions },

@@ -16,7 +16,7 @@ use millrace_share::{
 };
 use millrace_wire::WireError;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::shard::context::{
     Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, TokenOwner,
 };
@@ -48,14 +48,15 @@ impl StateMachine for ShareCoordinator {
 /// Returns the specification with which the topic is created. Only pruning deletes its records.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     let size = SizeSettings {
-        partitions: "share.coordinator.state.topic.num.partitions",
-        replication_factor: "share.coordinator.state.topic.replication.factor",
-        segment_bytes: "share.coordinator.state.topic.segment.bytes",
+        partitions: setting!("share.coordinator.state.topic.num.partitions"),
+        replication_factor: setting!("share.coordinator.state.topic.replication.factor"),
+        segment_bytes: setting!("share.coordinator.state.topic.segment.bytes"),
     };
     let mut topic = internal_topic(view, image, SHARE_STATE_TOPIC, size);
 
-    let min_isr =
-        view.int("share.coordinator.state.topic.min.isr").min(topic.replication_factor.into());
+    let min_isr = view
+        .int(setting!("share.coordinator.state.topic.min.isr"))
+        .min(topic.replication_factor.into());
     let configs = [
         ("cleanup.policy", "delete"),
         ("compression.type", "producer"),
@@ -82,9 +83,10 @@ impl CoordinatorsMut<'_> {
         let view = self.cx.view();
         let config = CoordinatorConfig {
             updates_per_snapshot: view
-                .unsigned("share.coordinator.snapshot.update.records.per.snapshot"),
-            write_timeout_ms: view.unsigned("share.coordinator.write.timeout.ms"),
-            prune_interval_ms: view.unsigned("share.coordinator.state.topic.prune.interval.ms"),
+                .unsigned(setting!("share.coordinator.snapshot.update.records.per.snapshot")),
+            write_timeout_ms: view.unsigned(setting!("share.coordinator.write.timeout.ms")),
+            prune_interval_ms: view
+                .unsigned(setting!("share.coordinator.state.topic.prune.interval.ms")),
             history_ms: self
                 .cx
                 .setup

@@ -75,17 +75,16 @@ pub(super) fn new_topic(name: &str) -> NewTopic {
 
 /// Checks that a topic may take dead letters, which no client's ACLs cover.
 fn check_topic(cx: &Context, name: &str) -> Result<(), TopicError> {
-    let view = cx.view();
-    let prefix = view.text("errors.deadletterqueue.topic.name.prefix").unwrap_or_default();
-    if name.is_empty() || name.starts_with("__") || !name.starts_with(&prefix) {
-        return Err(TopicError::InvalidName { name: name.to_owned(), prefix });
+    let prefix = &cx.settings.dead_letter_prefix;
+    if name.is_empty() || name.starts_with("__") || !name.starts_with(prefix) {
+        return Err(TopicError::InvalidName { name: name.to_owned(), prefix: prefix.clone() });
     }
 
     let is_enabled = cx.image.topic_config(name).and_then(|config| parse_bool(config.get(ENABLE)?));
 
     match cx.image.topic(name) {
         Some(_) if is_enabled != Some(true) => Err(TopicError::NotEnabled(name.to_owned())),
-        None if !view.flag("errors.deadletterqueue.auto.create.topics.enable") => {
+        None if !cx.settings.creates_dead_letter_topics => {
             Err(TopicError::Missing(name.to_owned()))
         }
         _ => Ok(()),

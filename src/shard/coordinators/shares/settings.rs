@@ -8,7 +8,9 @@ use millrace_replication::controller::SHARE_VERSION;
 use millrace_replication::{ConfigResource, ImageDelta, ResourceType};
 use millrace_share::WindowConfig;
 
+use crate::config::key::NumberKey;
 use crate::config::offset_reset::OffsetReset;
+use crate::config::setting;
 use crate::shard::context::Context;
 use crate::shard::coordinators::Coordinators;
 
@@ -18,30 +20,30 @@ const DEAD_LETTERS_FROM: i16 = 2;
 const GROUPS_MAX: usize = 4096;
 
 /// A group setting, and the broker settings with its default, its minimum and its maximum.
-struct SettingNames {
+struct SettingKeys {
     group: &'static str,
-    default: &'static str,
-    min: &'static str,
-    max: &'static str,
+    default: NumberKey,
+    min: NumberKey,
+    max: NumberKey,
 }
 
-const LOCK_DURATION: SettingNames = SettingNames {
+const LOCK_DURATION: SettingKeys = SettingKeys {
     group: "share.record.lock.duration.ms",
-    default: "group.share.record.lock.duration.ms",
-    min: "group.share.min.record.lock.duration.ms",
-    max: "group.share.max.record.lock.duration.ms",
+    default: setting!("group.share.record.lock.duration.ms"),
+    min: setting!("group.share.min.record.lock.duration.ms"),
+    max: setting!("group.share.max.record.lock.duration.ms"),
 };
-const DELIVERY_LIMIT: SettingNames = SettingNames {
+const DELIVERY_LIMIT: SettingKeys = SettingKeys {
     group: "share.delivery.count.limit",
-    default: "group.share.delivery.count.limit",
-    min: "group.share.min.delivery.count.limit",
-    max: "group.share.max.delivery.count.limit",
+    default: setting!("group.share.delivery.count.limit"),
+    min: setting!("group.share.min.delivery.count.limit"),
+    max: setting!("group.share.max.delivery.count.limit"),
 };
-const RECORD_LOCKS: SettingNames = SettingNames {
+const RECORD_LOCKS: SettingKeys = SettingKeys {
     group: "share.partition.max.record.locks",
-    default: "group.share.partition.max.record.locks",
-    min: "group.share.min.partition.max.record.locks",
-    max: "group.share.max.partition.max.record.locks",
+    default: setting!("group.share.partition.max.record.locks"),
+    min: setting!("group.share.min.partition.max.record.locks"),
+    max: setting!("group.share.max.partition.max.record.locks"),
 };
 
 #[derive(Debug)]
@@ -65,7 +67,7 @@ impl Settings {
             overrides.and_then(|overrides| overrides.get(name)).map_or("", |value| value.trim())
         };
         // The broker's bounds may have changed since the group's value was set.
-        let number = |names: SettingNames| match text(names.group).parse::<i64>() {
+        let number = |names: SettingKeys| match text(names.group).parse::<i64>() {
             Ok(value) => value.min(view.number(names.max)).max(view.number(names.min)),
             Err(_) => view.number(names.default),
         };
@@ -86,7 +88,7 @@ impl Settings {
             dead_letter_topic,
             copies_records: parse_bool(text("errors.deadletterqueue.copy.record.enable"))
                 .unwrap_or(false),
-            lease_ms: view.unsigned("broker.session.timeout.ms") / 2,
+            lease_ms: view.unsigned(setting!("broker.session.timeout.ms")) / 2,
         }
     }
 }

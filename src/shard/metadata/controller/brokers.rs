@@ -17,7 +17,7 @@ use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 use millrace_wire::Uuid;
 use tracing::warn;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId};
@@ -62,10 +62,10 @@ impl Brokers {
     fn new(setup: &Setup, image: &Arc<Image>, now: Now) -> Self {
         let view = View::of(&setup.statics);
         let rules = ReplicaRules {
-            min_isr: view.int("min.insync.replicas"),
-            unclean_election: view.flag("unclean.leader.election.enable"),
+            min_isr: view.int(setting!("min.insync.replicas")),
+            unclean_election: view.flag(setting!("unclean.leader.election.enable")),
         };
-        let session_ms = view.unsigned("broker.session.timeout.ms");
+        let session_ms = view.unsigned(setting!("broker.session.timeout.ms"));
         let mut heartbeats = new_heartbeats(&view, session_ms);
         heartbeats.follow(image, ms(now));
 
@@ -97,7 +97,7 @@ impl Brokers {
 }
 
 fn new_heartbeats(view: &View<'_>, session_ms: u64) -> Heartbeats {
-    let grace_ms = view.unsigned("millrace.broker.reconnect.grace.ms");
+    let grace_ms = view.unsigned(setting!("millrace.broker.reconnect.grace.ms"));
     Heartbeats::new(session_ms).with_reconnect_grace(grace_ms)
 }
 
@@ -115,11 +115,13 @@ fn record_health(state: &mut ClusterState, request: &HeartbeatRequest, health: H
 }
 
 fn balance_wait_ms(view: &View<'_>) -> u64 {
-    view.unsigned("leader.imbalance.check.interval.seconds").saturating_mul(1000).max(1000)
+    view.unsigned(setting!("leader.imbalance.check.interval.seconds"))
+        .saturating_mul(1000)
+        .max(1000)
 }
 
 fn unclean_wait_ms(view: &View<'_>) -> u64 {
-    view.unsigned("unclean.leader.election.interval.ms").max(1000)
+    view.unsigned(setting!("unclean.leader.election.interval.ms")).max(1000)
 }
 
 impl Controller {
@@ -327,7 +329,7 @@ impl Controller {
         }
         if brokers.balance_ms <= ms(now) {
             brokers.balance_ms = ms(now) + balance_wait_ms(&view);
-            if view.flag("auto.leader.rebalance.enable") {
+            if view.flag(setting!("auto.leader.rebalance.enable")) {
                 return controller::plan_leader_balance(&brokers.state);
             }
         }

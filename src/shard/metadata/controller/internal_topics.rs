@@ -14,7 +14,7 @@ use millrace_replication::{BrokerId, Image, Record, ResourceType};
 use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::shard::context::OFFSETS_TOPIC;
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -22,7 +22,7 @@ const MIN_ISR: &str = "min.insync.replicas";
 /// Returns the records that start missing reassignments. `view` has the cluster-wide settings.
 pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let image = state.image();
-    let drained = view.list("millrace.drained.nodes");
+    let drained = view.list(setting!("millrace.drained.nodes"));
     let is_usable = |broker: &&BrokerRegistration| {
         !broker.in_controlled_shutdown
             && !broker.is_cordoned()
@@ -33,16 +33,16 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let mut requests = Vec::new();
     let mut records = Vec::new();
     for (name, factor_setting, min_isr_setting) in [
-        (OFFSETS_TOPIC, "offsets.topic.replication.factor", None),
+        (OFFSETS_TOPIC, setting!("offsets.topic.replication.factor"), None),
         (
             TRANSACTION_TOPIC,
-            "transaction.state.log.replication.factor",
-            Some("transaction.state.log.min.isr"),
+            setting!("transaction.state.log.replication.factor"),
+            Some(setting!("transaction.state.log.min.isr")),
         ),
         (
             SHARE_STATE_TOPIC,
-            "share.coordinator.state.topic.replication.factor",
-            Some("share.coordinator.state.topic.min.isr"),
+            setting!("share.coordinator.state.topic.replication.factor"),
+            Some(setting!("share.coordinator.state.topic.min.isr")),
         ),
     ] {
         let factor = usize::try_from(view.int(factor_setting)).unwrap_or(1);

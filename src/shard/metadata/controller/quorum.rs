@@ -11,7 +11,7 @@ use millrace_replication::control::{ControlRecord, Voter, kraft_version, kraft_v
 use millrace_replication::image::Quorum;
 use millrace_wire::Uuid;
 
-use crate::config::View;
+use crate::config::{View, setting};
 use crate::setup::Setup;
 
 /// The controller listener in Kafka's default `config/server.properties`.
@@ -41,7 +41,7 @@ pub(super) fn own_voter(setup: &Setup, directory: Uuid) -> Vec<ControlRecord> {
 /// `controller.quorum.voters`.
 pub(super) fn has_voters_in_log(setup: &Setup) -> bool {
     let view = View::of(&setup.statics);
-    let voters = view.text("controller.quorum.voters").unwrap_or_default();
+    let voters = view.text(setting!("controller.quorum.voters")).unwrap_or_default();
     voters.trim().is_empty() && !controller_listeners(setup).is_empty()
 }
 

@@ -14,7 +14,7 @@ use millrace_replication::{Principal, SecurityProtocol};
 use millrace_tls::{Certificate, ClientAuth};
 use tracing::warn;
 
-use crate::config::{View, topic_config};
+use crate::config::{View, setting, topic_config};
 use crate::logging::target;
 use crate::setup::BoundListener;
 use crate::shard::context::Context;
@@ -228,7 +228,7 @@ fn is_node_user(cx: &Context, principal: &Principal) -> bool {
 
 /// Whether the operator has named an inter-broker listener and clients have another one.
 fn has_dedicated_node_listener(cx: &Context) -> bool {
-    View::of(&cx.setup.statics).text_not_empty("inter.broker.listener.name").is_some()
+    View::of(&cx.setup.statics).text_not_empty(setting!("inter.broker.listener.name")).is_some()
         && cx.setup.listeners.iter().any(|listener| {
             listener.name != cx.setup.inter_broker
                 && cx.setup.controller_endpoint(&listener.name).is_none()
@@ -257,7 +257,7 @@ fn is_node_certificate(cx: &Context, client: &Client, listener: &BoundListener) 
     let session = client.tls.as_ref().and_then(|channel| channel.session());
     let Some(presented) = session.and_then(|session| session.peer_certificates().first()) else {
         let view = topic_config::view(&cx.setup, &cx.image);
-        let auth = view.at_listener(&listener.name, "ssl.client.auth");
+        let auth = view.at_listener(&listener.name, setting!("ssl.client.auth"));
         let auth = auth.and_then(|name| ClientAuth::from_name(name.trim())).unwrap_or_default();
         return auth == ClientAuth::None;
     };

@@ -355,7 +355,7 @@ pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), Str
 /// Returns how many of the `wanted` bytes the broker's throttle allows, and from when. A piece takes
 /// a tenth of a second at most, so that a new rate soon applies.
 fn reserve(cx: &Context, wanted: u64) -> (Option<u32>, Mono) {
-    let rate = cx.view().unsigned("replica.alter.log.dirs.io.max.bytes.per.second");
+    let rate = cx.settings.move_bytes_per_second;
     if rate == 0 {
         return (None, cx.now.mono.plus_ms(RETRY_MS));
     }

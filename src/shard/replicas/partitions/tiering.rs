@@ -20,6 +20,7 @@ use millrace_tier::{
 use tracing::{info, warn};
 
 use super::Partition;
+use crate::config::setting;
 use crate::config::tier::{broker_defaults, is_secret};
 use crate::logging::target;
 use crate::shard::context::{
@@ -554,6 +555,10 @@ impl Tiering {
 fn set_quotas(cx: &Context) {
     let Some(settings) = &cx.setup.tier else { return };
     let view = cx.view();
-    settings.upload_quota.set_rate(view.unsigned("remote.log.manager.copy.max.bytes.per.second"));
-    settings.fetch_quota.set_rate(view.unsigned("remote.log.manager.fetch.max.bytes.per.second"));
+    settings
+        .upload_quota
+        .set_rate(view.unsigned(setting!("remote.log.manager.copy.max.bytes.per.second")));
+    settings
+        .fetch_quota
+        .set_rate(view.unsigned(setting!("remote.log.manager.fetch.max.bytes.per.second")));
 }

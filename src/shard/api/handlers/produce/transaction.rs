@@ -8,7 +8,6 @@ use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
-use crate::config::topic_config;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::produce::failure;
 use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
@@ -81,10 +80,9 @@ impl Handler<'_> {
         };
 
         let partitions = vec![(topic.name.to_string(), partition.index)];
-        let view = topic_config::view(&self.cx.setup, &self.cx.image);
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
-            Protocol::V1 if !view.flag("transaction.partition.verification.enable") => {
+            Protocol::V1 if !self.cx.settings.verifies_transactions => {
                 let missing = TxnResponse::Missing(Ok(Vec::new()));
                 return self.on_batch_verified(key, item, missing);
             }

@@ -164,9 +164,7 @@ impl Handler<'_> {
             if !self.network.attach_share_session(to.client) {
                 return Err(ErrorCode::ShareSessionNotFound.into());
             }
-            let count_max =
-                usize::try_from(self.cx.view().number("group.share.max.share.sessions"))
-                    .unwrap_or(0);
+            let count_max = self.cx.settings.share_sessions_max;
             sessions.open(group, id, address, (self.cx.id, to.client), count_max)?
         } else {
             sessions.resume(group, id, address, epoch)?

@@ -1,0 +1,62 @@
+//! The broker settings that a shard reads for requests and in periodic work, as plain values.
+
+use super::View;
+use super::key::setting;
+
+/// The effective values. A shard resolves them again when the broker's configuration changes.
+#[derive(Debug)]
+pub(crate) struct RuntimeSettings {
+    pub has_consumer_protocol: bool,
+    pub has_streams_protocol: bool,
+    pub describe_partitions_max: i32,
+    pub verifies_transactions: bool,
+    pub share_sessions_max: usize,
+    pub telemetry_advertise: Option<String>,
+    pub telemetry_bytes_max: i32,
+    pub telemetry_series_max: usize,
+    pub move_bytes_per_second: u64,
+    pub scrub_interval_ms: u64,
+    pub scrub_bytes_per_second: u64,
+    pub group_metrics_interval_ms: u64,
+    pub group_metrics_max: u64,
+    pub dead_letter_prefix: String,
+    pub creates_dead_letter_topics: bool,
+    pub drained_nodes: Vec<String>,
+}
+
+impl RuntimeSettings {
+    pub(crate) fn resolve(view: &View<'_>) -> Self {
+        let protocols = view.list(setting!("group.coordinator.rebalance.protocols"));
+        let has_protocol =
+            |name| protocols.iter().any(|protocol| protocol.eq_ignore_ascii_case(name));
+
+        Self {
+            has_consumer_protocol: has_protocol("consumer"),
+            has_streams_protocol: has_protocol("streams"),
+            describe_partitions_max: view.int(setting!("max.request.partition.size.limit")),
+            verifies_transactions: view.flag(setting!("transaction.partition.verification.enable")),
+            share_sessions_max: usize::try_from(
+                view.number(setting!("group.share.max.share.sessions")),
+            )
+            .unwrap_or(0),
+            telemetry_advertise: view.text(setting!("millrace.telemetry.advertise")),
+            telemetry_bytes_max: view.int(setting!("telemetry.max.bytes")),
+            telemetry_series_max: view.int(setting!("millrace.telemetry.series.max")) as usize,
+            move_bytes_per_second: view
+                .unsigned(setting!("replica.alter.log.dirs.io.max.bytes.per.second")),
+            scrub_interval_ms: view.number(setting!("millrace.scrub.interval.ms")).unsigned_abs(),
+            scrub_bytes_per_second: view
+                .number(setting!("millrace.scrub.bytes.per.second"))
+                .unsigned_abs(),
+            group_metrics_interval_ms: view
+                .unsigned(setting!("millrace.group.metrics.interval.ms")),
+            group_metrics_max: view.unsigned(setting!("millrace.group.metrics.max")),
+            dead_letter_prefix: view
+                .text(setting!("errors.deadletterqueue.topic.name.prefix"))
+                .unwrap_or_default(),
+            creates_dead_letter_topics: view
+                .flag(setting!("errors.deadletterqueue.auto.create.topics.enable")),
+            drained_nodes: view.list(setting!("millrace.drained.nodes")),
+        }
+    }
+}

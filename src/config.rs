@@ -45,7 +45,7 @@ pub(crate) mod topic_config;
 pub mod view;
 
 pub use bearer::{BearerConfig, KeyLocation, KeySource};
-pub use broker::{BrokerConfig, Replicas, connections};
+pub use broker::{BrokerConfig, ReplicationConfig, connections};
 pub use delegation::DelegationConfig;
 pub(crate) use key::setting;
 pub(crate) use layers::base_name;

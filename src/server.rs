@@ -38,7 +38,7 @@ use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View, setting}
 use crate::descriptors::Descriptors;
 use crate::logging::{self, target};
 use crate::memory::Memory;
-use crate::setup::{BoundListener, METADATA_DIRECTORY, Setup};
+use crate::setup::{BoundListener, METADATA_DIRECTORY, OffsetFileIntervals, Setup, SharedState};
 use crate::shard::{MessageBatch, Shard};
 use crate::shard_loads::ShardLoads;
 
@@ -160,7 +160,7 @@ impl Launch {
 
         self.store.attach(&mut driver)?;
         let shard = Shard::new(id, Arc::clone(setup), self.machine.seed);
-        setup.shard_counters[usize::from(id.0)].get_or_init(|| shard.counters());
+        setup.shared.shard_counters[usize::from(id.0)].get_or_init(|| shard.counters());
 
         let result = self.slots.run(shard, driver);
         if result.is_err() {
@@ -247,14 +247,14 @@ impl Server {
     pub fn sources(&self) -> MetricSources {
         let setup = &self.bound.setup;
         MetricSources {
-            shards: setup.shard_counters.clone(),
+            shards: setup.shared.shard_counters.clone(),
             drivers: self.shards.counters().to_vec(),
             backend: match self.shards.report().backend {
                 Backend::Epoll => "epoll",
                 Backend::Auto | Backend::Uring => "io_uring",
             },
             setup: Some(Arc::clone(setup)),
-            telemetry: Arc::clone(&setup.telemetry),
+            telemetry: Arc::clone(&setup.shared.telemetry),
             ..MetricSources::default()
         }
     }
@@ -421,11 +421,7 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         listeners: bound_listeners(config, bound),
         authorizer: config.authorizer.clone(),
         delegation: config.delegation.clone(),
-        secured: names().map(|name| tls.get(name).cloned()).collect(),
         kernel_tls_bytes: keystores::kernel_tls_bytes(config, tls),
-        secured_controllers: member
-            .and_then(|member| tls.get(&member.to_controllers.listener).cloned()),
-        token_keys: names().map(|name| token_keys.get(name).cloned()).collect(),
         membership: config.membership.clone(),
         controller_quorum: config.controller_quorum.clone(),
         to_brokers: config.to_brokers.clone(),
@@ -434,14 +430,6 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         inter_broker: config.listeners.inter_broker.clone(),
         rack: config.rack.clone(),
         tier: crate::config::tier::settings(&view, shards, memory),
-        replication_use: Arc::default(),
-        descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
-        shard_loads: Arc::new(ShardLoads::new(shards, ShardLoads::HANDOFF_NS)),
-        restrictions: Arc::default(),
-        share_sessions: Arc::default(),
-        telemetry: Arc::default(),
-        shard_counters: (0..shards).map(|_| Arc::default()).collect(),
-        log_levels: logging::levels(),
         tables: TABLES,
         statics: loaded.statics.clone(),
         partitions_default: view.int(setting!("num.partitions")),
@@ -453,7 +441,6 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         delete_topics: view.flag(setting!("delete.topic.enable")),
         request_bytes_max: count(setting!("socket.request.max.bytes")),
         small_request_bytes_max: count(setting!("millrace.small.request.max.bytes")),
-        memory: Arc::clone(memory),
         fetch_bytes_max: u32::try_from(view.int(setting!("fetch.max.bytes"))).unwrap_or(0),
         fetch_sessions_max: count(setting!("max.incremental.fetch.session.cache.slots")),
         hosts: config
@@ -474,15 +461,30 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         // After a crash, the log start offsets come from the shard's checkpoint.
         checkpoint_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms"))
             .clamp(CHECKPOINT_MS_MIN, CHECKPOINT_MS_MAX),
-        offset_files_ms: [
-            unsigned(setting!("log.flush.offset.checkpoint.interval.ms")),
-            unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms")),
-            unsigned(setting!("replica.high.watermark.checkpoint.interval.ms")),
-        ],
+        offset_files: OffsetFileIntervals {
+            recovery_points_ms: unsigned(setting!("log.flush.offset.checkpoint.interval.ms")),
+            log_starts_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms")),
+            high_watermarks_ms: unsigned(setting!("replica.high.watermark.checkpoint.interval.ms")),
+        },
         stop_grace_ms: STOP_GRACE_MS,
         boot_id: machine.boot_id,
         page_bytes: sys::page_bytes() as u64,
         secret: machine.secret,
+        shared: SharedState {
+            tls: names().map(|name| tls.get(name).cloned()).collect(),
+            controller_tls: member
+                .and_then(|member| tls.get(&member.to_controllers.listener).cloned()),
+            token_keys: names().map(|name| token_keys.get(name).cloned()).collect(),
+            replication_use: Arc::default(),
+            descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
+            shard_loads: Arc::new(ShardLoads::new(shards, ShardLoads::HANDOFF_NS)),
+            restrictions: Arc::default(),
+            share_sessions: Arc::default(),
+            telemetry: Arc::default(),
+            shard_counters: (0..shards).map(|_| Arc::default()).collect(),
+            log_levels: logging::levels(),
+            memory: Arc::clone(memory),
+        },
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The server builds it from the file, the environment and the flags; the simulator builds it from
 //! its seed. It is constant for the lifetime of the process. Dynamic configuration is in the
-//! metadata image.
+//! metadata image, and what the shards change together is in [`SharedState`]. The one exception is
+//! [`ControllerQuorum`], which a node can enter once.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,13 +16,13 @@ use millrace_replication::config_key::ConfigTables;
 use millrace_replication::image::{Endpoint, FeatureRange};
 
 use crate::config::{
-    ControllerQuorum, ControllerRole, DelegationConfig, ListenerSecurity, Membership, PeerConfig,
-    Replicas,
+    ConfigError, ControllerQuorum, ControllerRole, DelegationConfig, ListenerSecurity, Membership,
+    PeerConfig, ReplicationConfig,
 };
 use crate::memory::Memory;
 use crate::metrics::counters::Counters;
 use crate::shard::ReplicationUse;
-use crate::{secured, token_keys};
+use crate::{listener_tls, token_keys};
 
 /// A directory that holds partitions or the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,15 +121,9 @@ pub struct Setup {
     pub authorizer: Option<AuthorizerConfig>,
     /// The delegation token settings, if tokens are enabled.
     pub delegation: Option<DelegationConfig>,
-    /// The TLS state of each listener, in the order of `listeners`.
-    pub secured: secured::Listeners,
     /// The minimum size of a file range at which a connection switches to kernel TLS. `None` if
     /// kernel TLS is not used.
     pub kernel_tls_bytes: Option<u32>,
-    /// The TLS state for connections to remote controllers, if they use TLS.
-    pub secured_controllers: Option<Arc<secured::ListenerTls>>,
-    /// The keys that verify OAuth tokens at each listener, in the order of `listeners`.
-    pub token_keys: token_keys::Listeners,
     /// The cluster that the settings make this node a member of. `None` if its stored state decides.
     /// Shards call the method of the same name, which covers both cases.
     pub membership: Option<Membership>,
@@ -136,33 +131,17 @@ pub struct Setup {
     pub controller_quorum: ControllerQuorum,
     /// The security settings for connections to other brokers, or an error that names what is
     /// missing. A standalone node does not need them.
-    pub to_brokers: Result<PeerConfig, String>,
+    pub to_brokers: Result<PeerConfig, ConfigError>,
     /// How this node finds the others.
     pub discovery: Discovery,
     /// The replication settings.
-    pub replicas: Replicas,
+    pub replicas: ReplicationConfig,
     /// `inter.broker.listener.name`: the listener at which other brokers are reached.
     pub inter_broker: String,
     /// The settings of tiered storage, if an object store is configured.
     pub tier: Option<millrace_tier::Settings>,
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// The recent traffic of throttled replicas. All shards add to it.
-    pub replication_use: Arc<ReplicationUse>,
-    /// The budget of file descriptors.
-    pub descriptors: Arc<crate::descriptors::Descriptors>,
-    /// The work that each shard has done.
-    pub shard_loads: Arc<crate::shard_loads::ShardLoads>,
-    /// The connections that exceed a connection limit.
-    pub restrictions: Arc<crate::shard::Restrictions>,
-    /// The share sessions. A member may use its session on connections of different shards.
-    pub share_sessions: Arc<std::sync::Mutex<millrace_share::Sessions>>,
-    /// The client metrics subscriptions, and what clients have pushed to any shard.
-    pub telemetry: Arc<crate::telemetry::Telemetry>,
-    /// The counters of each shard. An entry is set once its shard has started.
-    pub shard_counters: Vec<Arc<OnceLock<Arc<Counters>>>>,
-    /// The log levels, which the `BROKER_LOGGER` resource describes and changes.
-    pub log_levels: Arc<crate::logging::LogLevels>,
     /// The definitions of all settings.
     pub tables: ConfigTables,
     /// The static settings, which dynamic settings override.
@@ -179,8 +158,6 @@ pub struct Setup {
     pub request_bytes_max: usize,
     /// `millrace.small.request.max.bytes`: the maximum size of a request other than Produce.
     pub small_request_bytes_max: usize,
-    /// The memory budgets.
-    pub memory: Arc<Memory>,
     /// `fetch.max.bytes`.
     pub fetch_bytes_max: u32,
     /// `max.incremental.fetch.session.cache.slots`: the total for all shards.
@@ -203,9 +180,8 @@ pub struct Setup {
     pub logs_awaited: usize,
     /// The interval between a shard's checkpoints.
     pub checkpoint_ms: u64,
-    /// The write intervals of Kafka's checkpoint files: recovery points, log start offsets and high
-    /// watermarks.
-    pub offset_files_ms: [u64; 3],
+    /// The write intervals of Kafka's checkpoint files.
+    pub offset_files: OffsetFileIntervals,
     /// How long a shutdown waits for in-flight requests.
     pub stop_grace_ms: u64,
     /// Identifies the current boot of the machine. While it is unchanged, the page cache has not
@@ -215,6 +191,48 @@ pub struct Setup {
     pub page_bytes: u64,
     /// A secret of this process, from which SASL nonces are derived.
     pub secret: [u8; 32],
+    /// The state that changes while the process runs.
+    pub shared: SharedState,
+}
+
+/// The state that all shards and the server's threads share. Each part synchronizes itself.
+#[derive(Clone, Debug)]
+pub struct SharedState {
+    /// The TLS state of each listener, in the order of [`Setup::listeners`].
+    pub tls: listener_tls::Listeners,
+    /// The TLS state for connections to remote controllers, if they use TLS.
+    pub controller_tls: Option<Arc<listener_tls::ListenerTls>>,
+    /// The keys that verify OAuth tokens at each listener, in the order of [`Setup::listeners`].
+    pub token_keys: token_keys::Listeners,
+    /// The recent traffic of throttled replicas. All shards add to it.
+    pub replication_use: Arc<ReplicationUse>,
+    /// The budget of file descriptors.
+    pub descriptors: Arc<crate::descriptors::Descriptors>,
+    /// The work that each shard has done.
+    pub shard_loads: Arc<crate::shard_loads::ShardLoads>,
+    /// The connections that exceed a connection limit.
+    pub restrictions: Arc<crate::shard::Restrictions>,
+    /// The share sessions. A member may use its session on connections of different shards.
+    pub share_sessions: Arc<std::sync::Mutex<millrace_share::Sessions>>,
+    /// The client metrics subscriptions, and what clients have pushed to any shard.
+    pub telemetry: Arc<crate::telemetry::Telemetry>,
+    /// The counters of each shard. An entry is set once its shard has started.
+    pub shard_counters: Vec<Arc<OnceLock<Arc<Counters>>>>,
+    /// The log levels, which the `BROKER_LOGGER` resource describes and changes.
+    pub log_levels: Arc<crate::logging::LogLevels>,
+    /// The memory budgets.
+    pub memory: Arc<Memory>,
+}
+
+/// The write intervals of Kafka's checkpoint files.
+#[derive(Clone, Copy, Debug)]
+pub struct OffsetFileIntervals {
+    /// `log.flush.offset.checkpoint.interval.ms`.
+    pub recovery_points_ms: u64,
+    /// `log.flush.start.offset.checkpoint.interval.ms`.
+    pub log_starts_ms: u64,
+    /// `replica.high.watermark.checkpoint.interval.ms`.
+    pub high_watermarks_ms: u64,
 }
 
 impl Setup {
@@ -274,14 +292,15 @@ impl Setup {
     }
 
     /// Returns the name and the TLS state of each listener that this node serves or dials with TLS.
-    fn tls_listeners(&self) -> impl Iterator<Item = (&str, &secured::ListenerTls)> {
-        let own = self.listeners.iter().map(|listener| listener.name.as_str()).zip(&self.secured);
-        let all = own.chain([(self.quorum_listener(), &self.secured_controllers)]);
+    fn tls_listeners(&self) -> impl Iterator<Item = (&str, &listener_tls::ListenerTls)> {
+        let own =
+            self.listeners.iter().map(|listener| listener.name.as_str()).zip(&self.shared.tls);
+        let all = own.chain([(self.quorum_listener(), &self.shared.controller_tls)]);
         all.filter_map(|(name, tls)| Some((name, tls.as_deref()?)))
     }
 
     /// Returns the TLS state of a listener.
-    pub(crate) fn listener_tls(&self, listener: &str) -> Option<&secured::ListenerTls> {
+    pub(crate) fn listener_tls(&self, listener: &str) -> Option<&listener_tls::ListenerTls> {
         self.tls_listeners().find(|(name, _)| *name == listener).map(|(_, tls)| tls)
     }
 

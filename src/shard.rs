@@ -55,7 +55,7 @@ use crate::shard::replicas::{ReplicaEvent, ReplicaMessage, ReplicaNotice, Replic
 pub use api::table::HANDLED;
 pub use context::DiskSpace;
 pub use context::messages::MessageBatch;
-pub use context::tokens::{TokenOwner, WAL_OWNER};
+pub use context::tokens::TokenOwner;
 pub use coordinators::groups::GroupState;
 pub use network::screening::Restrictions;
 pub use replicas::throttles::ReplicationUse;
@@ -183,7 +183,7 @@ impl Shard {
         self.cx.outbox.flush(ops);
 
         if self.cx.work_ns > 0 {
-            self.cx.setup.shard_loads.add(self.cx.id, self.cx.work_ns);
+            self.cx.setup.shared.shard_loads.add(self.cx.id, self.cx.work_ns);
         }
         self.cx.responses.release_spare();
         self.cx.inbox.release_spare();
@@ -284,7 +284,7 @@ impl Shard {
             TokenOwner::Peers => self.network.on_login_step(&mut self.cx, token, completion),
             TokenOwner::Groups => self.coordinators().on_group_log_read(completion),
             TokenOwner::GroupTasks => {
-                self.coordinators().on_group_task_completion(token, completion)
+                self.coordinators().on_group_task_completion(token, completion);
             }
             TokenOwner::Transactions => self.coordinators().on_transaction_log_read(completion),
             TokenOwner::ShareLog => self.coordinators().on_share_log_read(completion),

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use millrace_client::{Credentials, Security};
 
 use crate::config::PeerConfig;
-use crate::secured::ListenerTls;
+use crate::listener_tls::ListenerTls;
 use crate::server::keystores::{self, ListenerTlsError};
 
 /// The `client.id` of these calls. It is also their software name, which a founding node checks.

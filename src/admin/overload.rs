@@ -35,7 +35,7 @@ pub(super) fn write(out: &mut String, sources: &MetricSources) {
     }
 
     // Only unit tests have no setup.
-    let Some(memory) = sources.setup.as_ref().map(|setup| &setup.memory) else { return };
+    let Some(memory) = sources.setup.as_ref().map(|setup| &setup.shared.memory) else { return };
     write_header(out, &limit);
     let _ = writeln!(out, "{} {}", limit.name, memory.limit_bytes);
 

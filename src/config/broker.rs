@@ -61,11 +61,11 @@ pub struct BrokerConfig {
     pub controller_quorum: ControllerQuorum,
     /// The security settings for connections to other brokers, or an error that names what is
     /// missing. A standalone node does not need them.
-    pub to_brokers: Result<PeerConfig, String>,
+    pub to_brokers: Result<PeerConfig, ConfigError>,
     /// How this node finds the others.
     pub discovery: crate::setup::Discovery,
     /// The replication settings.
-    pub replicas: Replicas,
+    pub replicas: ReplicationConfig,
     /// `millrace.shards`. `None` derives the number from the CPU count.
     pub shards: Option<u16>,
     /// `millrace.tls.kernel`.
@@ -91,7 +91,7 @@ impl BrokerConfig {
 
         let log_dirs = log_dirs(view)?;
         cordon::check(view, &[], &view.list(CORDONED))
-            .map_err(|expected| view.statics.refuse(CORDONED.name(), &expected))?;
+            .map_err(|expected| view.statics.refuse(CORDONED.name(), &expected.to_string()))?;
 
         // The table's rule keeps the value within 16 bits.
         let shards = u16::try_from(view.number(setting!("millrace.shards"))).unwrap_or(0);
@@ -107,7 +107,7 @@ impl BrokerConfig {
             node_id,
             membership: Membership::resolve(view, &listeners, BrokerId(node_id))?,
             controller_quorum: ControllerQuorum::resolve(view, &listeners),
-            to_brokers: listeners.to_brokers(view).map_err(|error| error.to_string()),
+            to_brokers: listeners.to_brokers(view),
             discovery: listeners.discovery(view),
             replicas: replicas(view),
             rack: view.text_not_empty(setting!("broker.rack")),
@@ -150,7 +150,7 @@ fn node_id(view: &View<'_>) -> Result<i32, ConfigError> {
 
 /// The settings of partition leaders and followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replicas {
+pub struct ReplicationConfig {
     /// `replica.lag.time.max.ms`.
     pub lag_ms_max: u64,
     /// `replica.fetch.wait.max.ms`.
@@ -171,9 +171,9 @@ pub struct Replicas {
     pub is_rack_aware: bool,
 }
 
-fn replicas(view: &View<'_>) -> Replicas {
+fn replicas(view: &View<'_>) -> ReplicationConfig {
     let time = |name| view.unsigned(name);
-    Replicas {
+    ReplicationConfig {
         lag_ms_max: time(setting!("replica.lag.time.max.ms")),
         wait_ms_max: view.int(setting!("replica.fetch.wait.max.ms")),
         backoff_ms: time(setting!("replica.fetch.backoff.ms")),

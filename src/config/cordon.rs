@@ -30,12 +30,19 @@ pub(crate) fn cordoned(setup: &Setup, image: &Image) -> Vec<usize> {
     (0..setup.log_dirs.len()).filter(is_cordoned).collect()
 }
 
+/// An entry is not a log directory. The text completes the phrase "must be".
+#[derive(Debug, thiserror::Error)]
+#[error("* alone, or a list of entries of log.dirs, which '{0}' is not")]
+pub(crate) struct UnknownLogDir(String);
+
 /// Checks that the entries are `*` alone, or log directories. The error describes the valid values.
-pub(crate) fn check(view: &View<'_>, dirs: &[LogDir], entries: &[String]) -> Result<(), String> {
+pub(crate) fn check(
+    view: &View<'_>,
+    dirs: &[LogDir],
+    entries: &[String],
+) -> Result<(), UnknownLogDir> {
     match entries.iter().find(|entry| find(view, dirs, entry).is_none()) {
-        Some(entry) if entries != [ALL] => {
-            Err(format!("* alone, or a list of entries of log.dirs, which '{entry}' is not"))
-        }
+        Some(entry) if entries != [ALL] => Err(UnknownLogDir(entry.clone())),
         Some(_) | None => Ok(()),
     }
 }

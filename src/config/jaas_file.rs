@@ -29,7 +29,7 @@ type Sections = BTreeMap<String, Vec<Entry>>;
 
 /// The reason why a JAAS file or `sasl.jaas.config` is unusable. It never quotes a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum JaasConfigError {
+pub(crate) enum JaasConfigError {
     #[error("reading files is not available")]
     NoFileAccess,
     #[error("{0}")]

@@ -18,8 +18,16 @@ const VOTERS: ListKey = setting!("controller.quorum.voters");
 const JOIN: ListKey = setting!("millrace.join");
 const SERVERS: ListKey = setting!("controller.quorum.bootstrap.servers");
 
-/// The id, host and port of each voter.
-pub type StaticVoters = Vec<(BrokerId, (String, u16))>;
+/// An entry of `controller.quorum.voters`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StaticVoter {
+    /// The voter's `node.id`.
+    pub id: BrokerId,
+    /// The host of its controller listener.
+    pub host: String,
+    /// The port of its controller listener.
+    pub port: u16,
+}
 
 /// How a node takes part in a cluster of several nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +50,7 @@ pub struct Membership {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerRole {
     /// `controller.quorum.voters`. Empty if the voters are stored in the metadata log.
-    pub voters: StaticVoters,
+    pub voters: Vec<StaticVoter>,
     /// Whether the process is also a broker.
     pub has_broker: bool,
 }
@@ -67,7 +75,7 @@ pub struct ControllerQuorum {
     /// How the settings name the controller.
     pub named: NamedController,
     /// The node's part in that quorum, or the setting that prevents it.
-    pub membership: Result<Membership, String>,
+    pub membership: Result<Membership, ConfigError>,
     entered: OnceLock<()>,
 }
 
@@ -75,13 +83,13 @@ impl Default for ControllerQuorum {
     fn default() -> Self {
         let reason = "restore its process.roles, its controller listener and the setting that \
                       names its controllers";
-        Self::new(NamedController::None, Err(reason.to_owned()))
+        Self::new(NamedController::None, Err(ConfigError::Invalid(reason.to_owned())))
     }
 }
 
 impl ControllerQuorum {
     /// Describes a quorum that the node has not entered.
-    pub const fn new(named: NamedController, membership: Result<Membership, String>) -> Self {
+    pub const fn new(named: NamedController, membership: Result<Membership, ConfigError>) -> Self {
         Self { named, membership, entered: OnceLock::new() }
     }
 
@@ -99,7 +107,7 @@ impl ControllerQuorum {
             Some(_) => NamedController::OtherAddress,
             None => NamedController::None,
         };
-        Self::new(named, Membership::read(view, listeners).map_err(|error| error.to_string()))
+        Self::new(named, Membership::read(view, listeners))
     }
 
     /// Makes the node a member for the rest of the process, on all shards.
@@ -125,7 +133,7 @@ impl Membership {
         let is_joining = !view.list(JOIN).is_empty();
         let voters = voters(view)?;
         let is_controller = has_role(view, "controller") && !is_joining;
-        if is_controller && !voters.is_empty() && voters.iter().all(|(id, _)| *id != node) {
+        if is_controller && !voters.is_empty() && voters.iter().all(|voter| voter.id != node) {
             let expected =
                 format!("a list of voters that includes this controller, whose node.id is {node}");
             return Err(view.statics.refuse(VOTERS.name(), &expected));
@@ -210,13 +218,13 @@ pub(super) fn has_role(view: &View<'_>, role: &str) -> bool {
     view.list(setting!("process.roles")).iter().any(|configured| configured == role)
 }
 
-fn voters(view: &View<'_>) -> Result<StaticVoters, ConfigError> {
-    let mut voters: StaticVoters = Vec::new();
+fn voters(view: &View<'_>) -> Result<Vec<StaticVoter>, ConfigError> {
+    let mut voters: Vec<StaticVoter> = Vec::new();
     for entry in view.list(VOTERS) {
         let id = entry.split_once('@').and_then(|(id, _)| id.trim().parse().ok()).map(BrokerId);
         match (id, address(&entry)) {
-            (Some(id), Some(address)) if voters.iter().all(|(other, _)| *other != id) => {
-                voters.push((id, address));
+            (Some(id), Some((host, port))) if voters.iter().all(|voter| voter.id != id) => {
+                voters.push(StaticVoter { id, host, port });
             }
             _ => {
                 let expected = "comma-separated id@host:port entries with unique IDs";

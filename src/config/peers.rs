@@ -8,7 +8,7 @@
 use millrace_replication::SecurityProtocol;
 use millrace_sasl::{Mechanism, Secret};
 
-use super::key::{TextKey, setting};
+use super::key::TextKey;
 use super::layers::ConfigError;
 use super::sasl::entries;
 use super::tls::TlsConfig;
@@ -104,6 +104,7 @@ impl PeerLogin {
 mod tests {
     use super::*;
     use crate::config::Statics;
+    use crate::config::setting;
 
     const MECHANISM: TextKey = setting!("sasl.mechanism.controller.protocol");
     const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";

@@ -5,6 +5,7 @@ use millrace_replication::controller::tier;
 use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
 
+use super::jaas_file::JaasConfigError;
 use super::key::{NumberKey, setting};
 use super::layers::any_key;
 use super::sasl::check_jaas;
@@ -82,19 +83,60 @@ const GROUP_BOUNDS: &[(&str, Option<NumberKey>, Option<NumberKey>)] = &[
     ),
 ];
 
+/// The reason why a dynamic setting is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingError {
+    #[error("{name}: DLQ topic name must not start with '__'")]
+    ReservedTopic { name: String },
+    #[error("{name} must not contain duplicate tag keys.")]
+    DuplicateTags { name: String },
+    #[error("{name} is {number}, must be at least {min}, {bound}")]
+    BelowBrokerBound { name: String, number: i64, min: NumberKey, bound: i64 },
+    #[error("{name} is {number}, must be at most {max}, {bound}")]
+    AboveBrokerBound { name: String, number: i64, max: NumberKey, bound: i64 },
+    #[error("{name} would {promise}, which Millrace does not support")]
+    Unsupported { name: String, promise: &'static str },
+    #[error("Cannot update these configs dynamically: [{name}]")]
+    NotDynamic { name: String },
+    #[error("{name}: {error}")]
+    Jaas { name: String, error: JaasConfigError },
+    #[error("{name} must be {expected}")]
+    Invalid { name: String, expected: String },
+    #[error("{name} is {current}: {number} must be from {min} to {max}")]
+    ThreadCount { name: String, current: i64, number: i64, min: i64, max: i64 },
+    #[error("{name} is {number}, must be at least {min}")]
+    TooSmall { name: String, number: i64, min: i64 },
+    #[error("share.auto.offset.reset is '{value}', must be latest, earliest or by_duration:PERIOD")]
+    OffsetReset { value: String },
+    #[error("'{part}' is not FIELD=PATTERN")]
+    NotASelector { part: String },
+    #[error(
+        "'{field}' is not one of {}", CLIENT_FIELDS.join(", ")
+    )]
+    UnknownField { field: String },
+    #[error("'{pattern}' is not a regular expression")]
+    InvalidPattern { pattern: String },
+    #[error("{session} must be greater than {heartbeat}")]
+    SessionTooShort { session: &'static str, heartbeat: &'static str },
+}
+
 /// Checks a group setting against the broker's bounds. The error describes the valid values.
 /// Non-numeric values and unbounded settings pass, because they are validated elsewhere.
-pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(), String> {
+pub(crate) fn check_group_value(
+    view: &View<'_>,
+    name: &str,
+    value: &str,
+) -> Result<(), SettingError> {
     if name == "share.auto.offset.reset" {
         return check_offset_reset(value.trim());
     }
     if name == "errors.deadletterqueue.topic.name" && value.trim().starts_with("__") {
-        return Err(format!("{name}: DLQ topic name must not start with '__'"));
+        return Err(SettingError::ReservedTopic { name: name.to_owned() });
     }
     if name == "streams.rack.aware.assignment.tags" {
         let tags: Vec<&str> = value.split(',').map(str::trim).collect();
         if tags.iter().enumerate().any(|(index, tag)| tags[..index].contains(tag)) {
-            return Err(format!("{name} must not contain duplicate tag keys."));
+            return Err(SettingError::DuplicateTags { name: name.to_owned() });
         }
     }
 
@@ -105,18 +147,28 @@ pub fn check_group_value(view: &View<'_>, name: &str, value: &str) -> Result<(),
     if let Some(min) = min
         && number < view.number(min)
     {
-        return Err(format!("{name} is {number}, must be at least {min}, {}", view.number(min)));
+        return Err(SettingError::BelowBrokerBound {
+            name: name.to_owned(),
+            number,
+            min,
+            bound: view.number(min),
+        });
     }
     if let Some(max) = max
         && number > view.number(max)
     {
-        return Err(format!("{name} is {number}, must be at most {max}, {}", view.number(max)));
+        return Err(SettingError::AboveBrokerBound {
+            name: name.to_owned(),
+            number,
+            max,
+            bound: view.number(max),
+        });
     }
     Ok(())
 }
 
 /// Checks that a group's own settings leave its members time for a heartbeat in each session.
-pub fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), String> {
+pub(crate) fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), SettingError> {
     for keys in [
         [
             setting!("group.consumer.session.timeout.ms"),
@@ -136,7 +188,7 @@ pub fn check_group_times(view: &View<'_>, own: &Overrides) -> Result<(), String>
         });
 
         if session <= heartbeat && names.iter().any(|name| own.contains_key(*name)) {
-            return Err(names.join(" must be greater than "));
+            return Err(SettingError::SessionTooShort { session: names[0], heartbeat: names[1] });
         }
     }
     Ok(())
@@ -217,26 +269,32 @@ pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
 
 /// Applies Kafka's additional checks to a dynamic broker setting. The error describes the valid
 /// values. Non-numeric values pass, because their type is validated elsewhere.
-pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<(), String> {
+pub(crate) fn check_broker_value(
+    view: &View<'_>,
+    name: &str,
+    value: &str,
+) -> Result<(), SettingError> {
     if let Some(key) = any_key(name) {
         if let Some(promise) = key.promise(value) {
-            return Err(format!("{name} would {promise}, which Millrace does not support"));
+            return Err(SettingError::Unsupported { name: name.to_owned(), promise });
         }
 
         // Token settings must not change at run time: a request could otherwise make the broker
         // read any file or contact any reachable server. The controller rejects the unprefixed
         // names.
         if key.name != name && key.name.starts_with("sasl.oauthbearer.") {
-            return Err(format!("Cannot update these configs dynamically: [{name}]"));
+            return Err(SettingError::NotDynamic { name: name.to_owned() });
         }
 
         if key.name == "sasl.jaas.config" && !value.trim().is_empty() {
-            check_jaas(value).map_err(|error| format!("{name}: {error}"))?;
+            check_jaas(value)
+                .map_err(|error| SettingError::Jaas { name: name.to_owned(), error })?;
         }
 
         // The controller does not validate listener-prefixed settings.
         if key.name != name {
-            key.check(value).map_err(|expected| format!("{name} must be {expected}"))?;
+            key.check(value)
+                .map_err(|expected| SettingError::Invalid { name: name.to_owned(), expected })?;
         }
     }
 
@@ -246,7 +304,13 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
         let min = (current / 2).max(1);
         let max = current.saturating_mul(2);
         if !(min..=max).contains(&number) {
-            return Err(format!("{name} is {current}: {number} must be from {min} to {max}"));
+            return Err(SettingError::ThreadCount {
+                name: name.to_owned(),
+                current,
+                number,
+                min,
+                max,
+            });
         }
     }
 
@@ -262,17 +326,16 @@ pub fn check_broker_value(view: &View<'_>, name: &str, value: &str) -> Result<()
     };
 
     if number < min {
-        return Err(format!("{name} is {number}, must be at least {min}"));
+        return Err(SettingError::TooSmall { name: name.to_owned(), number, min });
     }
     Ok(())
 }
 
-fn check_offset_reset(value: &str) -> Result<(), String> {
+fn check_offset_reset(value: &str) -> Result<(), SettingError> {
     if super::offset_reset::OffsetReset::parse(value).is_some() {
         return Ok(());
     }
-    let expected = "latest, earliest or by_duration:PERIOD";
-    Err(format!("share.auto.offset.reset is '{value}', must be {expected}"))
+    Err(SettingError::OffsetReset { value: value.to_owned() })
 }
 
 /// The client attributes that a client metrics subscription can match.
@@ -287,18 +350,18 @@ pub(crate) const CLIENT_FIELDS: [&str; 6] = [
 
 /// Validates the `match` setting of a client metrics subscription: comma-separated FIELD=PATTERN
 /// entries.
-pub fn check_client_match(value: &str) -> Result<(), String> {
+pub(crate) fn check_client_match(value: &str) -> Result<(), SettingError> {
     for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let pair = part.split_once('=').map(|(field, pattern)| (field.trim(), pattern.trim()));
         let Some((field, pattern)) = pair.filter(|(_, pattern)| !pattern.is_empty()) else {
-            return Err(format!("'{part}' is not FIELD=PATTERN"));
+            return Err(SettingError::NotASelector { part: part.to_owned() });
         };
 
         if !CLIENT_FIELDS.contains(&field) {
-            return Err(format!("'{field}' is not one of {}", CLIENT_FIELDS.join(", ")));
+            return Err(SettingError::UnknownField { field: field.to_owned() });
         }
         if !is_pattern(pattern) {
-            return Err(format!("'{pattern}' is not a regular expression"));
+            return Err(SettingError::InvalidPattern { pattern: pattern.to_owned() });
         }
     }
     Ok(())
@@ -454,7 +517,7 @@ mod tests {
     #[test]
     fn a_filter_names_a_field_and_a_pattern() {
         for valid in ["", "client_id=a.*", "client_id=a, client_source_port=(80|81)[0-9]{2}"] {
-            assert_eq!(check_client_match(valid), Ok(()), "{valid}");
+            assert!(check_client_match(valid).is_ok(), "{valid}");
         }
         for invalid in
             ["client_id", "client_id=", "nobody=x", "client_id=[", "client_id=*a", "client_id=a)"]

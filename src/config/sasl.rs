@@ -256,7 +256,8 @@ mod tests {
             assert!(resolve(&[plain, (JAAS, &text)]).unwrap_err().contains(module), "{module}");
 
             let statics = Statics::default();
-            let requested = check_broker_value(&View::of(&statics), JAAS, &text);
+            let requested = check_broker_value(&View::of(&statics), JAAS, &text)
+                .map_err(|error| error.to_string());
             assert!(requested.unwrap_err().contains(module), "{module} by a request");
         }
     }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use millrace_replication::SecurityProtocol;
 
-use super::key::setting;
 use super::layers::ConfigError;
 use super::sasl::SaslConfig;
 use super::tls::TlsConfig;
@@ -51,6 +50,7 @@ impl ListenerSecurity {
 mod tests {
     use super::*;
     use crate::config::Statics;
+    use crate::config::setting;
 
     #[test]
     fn listener_setting_overrides_the_unprefixed_one() {

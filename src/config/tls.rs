@@ -87,6 +87,34 @@ pub enum TlsError {
     /// The key, the certificates and the protocol settings do not work together.
     #[error(transparent)]
     Acceptor(#[from] AcceptorError),
+    /// The file of a store cannot be read.
+    #[error(transparent)]
+    File(#[from] StoreFileError),
+    /// A reloaded certificate has another subject.
+    #[error("the certificate of {new} cannot replace that of {old}: ssl.allow.dn.changes is false")]
+    SubjectChanged {
+        /// The subject of the current certificate.
+        old: String,
+        /// The subject of its replacement.
+        new: String,
+    },
+    /// A reloaded certificate lacks this alternative name.
+    #[error("{0} is not among the names of the new certificate: ssl.allow.san.changes is false")]
+    NameLost(String),
+}
+
+/// The reason why the file of a keystore or a truststore cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreFileError {
+    /// The read at startup failed.
+    #[error("{0}: {1}")]
+    Load(PathBuf, std::io::Error),
+    /// A shard's read for a reload failed.
+    #[error("{0}: {1}")]
+    Reload(PathBuf, millrace_io::IoError),
+    /// The file has this many bytes, so it must be something else.
+    #[error("{0}: {1} bytes is too large for a keystore")]
+    TooLarge(PathBuf, u64),
 }
 
 /// Looks up the TLS settings of one listener.

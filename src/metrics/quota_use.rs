@@ -97,7 +97,7 @@ impl QuotaTable {
         self.has_changed
     }
 
-    /// Builds a report. Call [`Self::reported`] once it is published.
+    /// Builds a report. Call [`Self::mark_published`] once it is published.
     pub fn report(&self) -> QuotaUse {
         let holders = self.holders.iter();
         QuotaUse {

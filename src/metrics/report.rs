@@ -32,7 +32,7 @@ const FAULTS: &[(Gauge, &str)] = &[
 /// Returns this node's report. Topics are sorted by id, and their replicas by index.
 pub fn node_report(setup: &Setup) -> NodeReport {
     let shards: Vec<&Counters> =
-        setup.shard_counters.iter().filter_map(|shard| Some(&**shard.get()?)).collect();
+        setup.shared.shard_counters.iter().filter_map(|shard| Some(&**shard.get()?)).collect();
     let sum = |gauge: Gauge| shards.iter().map(|shard| gauge(shard).get()).sum::<u64>();
     let faults =
         FAULTS.iter().map(|(gauge, fault)| (sum(*gauge), fault)).filter(|(count, _)| *count > 0);

@@ -9,9 +9,9 @@ use millrace_io::WallMs;
 use millrace_tls::Certificate;
 
 use crate::config::BrokerConfig;
-use crate::config::tls::TlsConfig;
+use crate::config::tls::{StoreFileError, TlsConfig, TlsError};
+use crate::listener_tls::{ListenerTls, StoreFiles};
 use crate::logging::target;
-use crate::secured::{Files, ListenerTls};
 
 /// A certificate that expires within this many days causes a warning.
 const EXPIRES_DAYS: i64 = 30;
@@ -28,7 +28,7 @@ pub(super) type Listeners = BTreeMap<String, Arc<ListenerTls>>;
 #[error("listener {listener}: {problem}")]
 pub struct ListenerTlsError {
     listener: String,
-    problem: String,
+    problem: Box<TlsError>,
 }
 
 /// Sets up TLS for the listeners.
@@ -86,16 +86,16 @@ fn warn_about_validity(listener: &str, certificate: &Certificate, now: WallMs) {
 
 /// Reads the keystore and the truststore of one listener.
 pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<ListenerTls, ListenerTlsError> {
-    Files::read(tls, read)
-        .and_then(|files| ListenerTls::new(tls.clone(), files))
-        .map_err(|problem| ListenerTlsError { listener: name.to_owned(), problem })
+    StoreFiles::read(tls, read).and_then(|files| ListenerTls::new(tls.clone(), files)).map_err(
+        |problem| ListenerTlsError { listener: name.to_owned(), problem: Box::new(problem) },
+    )
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let with_path = |error: std::io::Error| format!("{}: {error}", path.display());
+fn read(path: &Path) -> Result<Vec<u8>, StoreFileError> {
+    let with_path = |error| StoreFileError::Load(path.to_owned(), error);
     let length = std::fs::metadata(path).map_err(with_path)?.len();
     if length > STORE_BYTES_MAX {
-        return Err(format!("{}: {length} bytes is too large for a keystore", path.display()));
+        return Err(StoreFileError::TooLarge(path.to_owned(), length));
     }
     std::fs::read(path).map_err(with_path)
 }

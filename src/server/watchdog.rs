@@ -205,7 +205,7 @@ impl Watchdog {
             disk.pool.set_isolated(status.is_unresponsive || status.is_stalled);
         }
         // This thread is the only writer of these gauges, because shard 0 itself may be stalled.
-        if let Some(counters) = self.setup.shard_counters[0].get() {
+        if let Some(counters) = self.setup.shared.shard_counters[0].get() {
             counters.log_dirs_stalled.set(stalls.stalled_dirs() as u64);
             counters.shards_stalled.set(stalls.stalled_shards() as u64);
         }

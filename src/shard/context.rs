@@ -172,7 +172,7 @@ impl Context {
             work_ns: 0,
             sliced_requests: 0,
             backpressure_log: backpressure::BackpressureLog::default(),
-            pool: BufferPool::new(setup.memory.shard.free_per_class),
+            pool: BufferPool::new(setup.shared.memory.shard.free_per_class),
             random: Random::new(seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             counters: Arc::default(),
             topics: Topics::default(),

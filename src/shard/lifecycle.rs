@@ -364,7 +364,7 @@ impl Supervisor<'_> {
         self.lifecycle.truncations.try_again();
         self.retry_postponed();
         if self.cx.id == ShardId(0) {
-            self.cx.setup.telemetry.expire(self.cx.now.mono);
+            self.cx.setup.shared.telemetry.expire(self.cx.now.mono);
         }
 
         self.schedule_checkpoint();

@@ -79,5 +79,5 @@ impl From<ShareResponse> for OwnerResponse {
 
 /// Locks the broker's share sessions. The lock must be released before any other component runs.
 pub(crate) fn share_sessions(setup: &Setup) -> MutexGuard<'_, Sessions> {
-    setup.share_sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    setup.shared.share_sessions.lock().unwrap_or_else(PoisonError::into_inner)
 }

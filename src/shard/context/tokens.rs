@@ -4,8 +4,6 @@ use millrace_io::Token;
 
 /// Partitions' logs use this owner plus their slot. The owners below it are [`TokenOwner`]s.
 pub(crate) const LOG_OWNER_BASE: u32 = 32;
-/// Write-ahead logs.
-pub const WAL_OWNER: u32 = TokenOwner::Wal.id();
 
 /// Defines [`TokenOwner`] together with the list that maps an id back to its variant.
 macro_rules! token_owners {

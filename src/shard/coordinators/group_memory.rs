@@ -30,7 +30,7 @@ impl GroupMemory {
             return true;
         }
 
-        let budget = &cx.setup.memory.group_members;
+        let budget = &cx.setup.shared.memory.group_members;
         let needed_bytes = budget.used() + growth.bytes;
         // Large requests leave room for ordinary ones, and new members for existing ones.
         let allowed_bytes = if growth.bytes > SMALL_BYTES_MAX {
@@ -57,7 +57,7 @@ impl GroupMemory {
     /// Counts members that cannot be refused, such as those of a loaded partition.
     pub(super) fn charge(&mut self, cx: &Context, bytes: usize) {
         let held_bytes = self.reservation.take().map_or(0, |reservation| reservation.bytes());
-        self.reservation = Some(cx.setup.memory.group_members.charge(held_bytes + bytes));
+        self.reservation = Some(cx.setup.shared.memory.group_members.charge(held_bytes + bytes));
     }
 }
 

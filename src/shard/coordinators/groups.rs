@@ -26,7 +26,7 @@ use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, Progress, StateMachine};
 use crate::shard::coordinators::{Coordinators, CoordinatorsMut, Pending};
 use crate::shard::network::led_here;
-use crate::shard::replicas::Replicas;
+use crate::shard::replicas::{Partition, Replicas};
 
 /// A coordinator's state in a form that tests can compare with its log.
 #[derive(Clone, Debug)]
@@ -142,8 +142,7 @@ impl CoordinatorsMut<'_> {
             Event::Appended(append, result) => (append, result),
         };
 
-        if result.is_err()
-            && self.replicas.partitions().get(id).is_some_and(|partition| partition.has_failed())
+        if result.is_err() && self.replicas.partitions().get(id).is_some_and(Partition::has_failed)
         {
             // Waiting requests must not be served from state that the log may not have.
             self.with_groups(id, GroupCoordinator::resign);

@@ -12,6 +12,7 @@ use millrace_engine::checkpoint_file::{HIGH_WATERMARK_FILE, RECOVERY_POINT_FILE}
 use millrace_engine::partition_metadata::{
     META_PROPERTIES_FILE, MetaProperties, PARTITION_METADATA_FILE,
 };
+use millrace_wire::Uuid;
 
 use crate::setup::{METADATA_DIRECTORY, Setup};
 use crate::shard::context::checkpointed_shard;
@@ -54,23 +55,79 @@ pub(super) struct DirLayout {
     pub metadata_dir: usize,
 }
 
+/// The reason why the node cannot start on its directories.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LayoutError {
+    #[error("no log directory is usable: {failures}")]
+    NoUsableDir { failures: String },
+    #[error(
+        "a controller must know its cluster ID before it votes: format its directories with \
+         kafka-storage.sh, or give all nodes the same CLUSTER_ID=… in the environment"
+    )]
+    ControllerWithoutClusterId,
+    #[error(
+        "{first} and {second} both have a metadata log ({METADATA_DIRECTORY}), and only one can be \
+         this cluster's; check which of them has the topics (millrace log dump), move the \
+         other {METADATA_DIRECTORY} away and restart"
+    )]
+    TwoMetadataLogs { first: String, second: String },
+    #[error(
+        "{path} has a metadata log, but no log directory has a {META_PROPERTIES_FILE} with the \
+         cluster ID; restore that file, or start once with CLUSTER_ID=… in the environment"
+    )]
+    MissingClusterId { path: String },
+    #[error(
+        "{first} belongs to cluster {first_id} and {second} to cluster {second_id}; remove the one \
+         that is not this broker's from log.dirs"
+    )]
+    MixedClusters { first: String, first_id: String, second: String, second_id: String },
+    #[error(
+        "{path}: belongs to node {stored} of cluster {cluster_id}, this is node {configured}; set \
+         node.id={stored}, or remove the directory from log.dirs{advice}"
+    )]
+    OtherNode {
+        path: String,
+        stored: i32,
+        cluster_id: String,
+        configured: i32,
+        advice: &'static str,
+    },
+    #[error(
+        "the log directories belong to cluster {stored}, but CLUSTER_ID={configured}; point log.dirs to \
+         an empty directory or unset CLUSTER_ID"
+    )]
+    OtherCluster { stored: String, configured: String },
+    #[error(
+        "{first} and {second} have the same directory.id, {id}: one is a copy of the other; remove \
+         the older one from log.dirs"
+    )]
+    CopiedDir { first: String, second: String, id: Uuid },
+    #[error(
+        "there is no metadata log ({METADATA_DIRECTORY}) in the readable log directories; it \
+         may be in an unreadable one: {failures}"
+    )]
+    UnreadableMetadataLog { failures: String },
+    #[error(
+        "{path} was in use (there is {entry}), but the metadata log, {METADATA_DIRECTORY}, is \
+         not in {dirs}. Check that all disks are mounted and that log.dirs and metadata.log.dir \
+         list every directory, then restart. To create a new cluster, use other directories"
+    )]
+    MissingMetadataLog { path: String, entry: String, dirs: String },
+}
+
 /// Validates the directories, which are in the order of [`Setup::dirs`]. The error names the most
 /// likely cause and a remedy.
-pub(super) fn validate(setup: &Setup, scans: &[DirScan]) -> Result<DirLayout, String> {
+pub(super) fn validate(setup: &Setup, scans: &[DirScan]) -> Result<DirLayout, LayoutError> {
     let log_dirs = &scans[..setup.log_dirs.len()];
     if log_dirs.iter().all(|dir| dir.failure.is_some()) {
-        return Err(format!("no log directory is usable: {}", failures(setup, scans)));
+        return Err(LayoutError::NoUsableDir { failures: failures(setup, scans) });
     }
 
     let cluster_id = cluster_id(setup, scans)?;
     check_directory_ids(setup, scans)?;
     let is_controller = setup.controller_role().is_some();
     if is_controller && cluster_id.is_none() {
-        return Err(
-            "a controller must know its cluster ID before it votes: format its directories with \
-                    kafka-storage.sh, or give all nodes the same CLUSTER_ID=… in the environment"
-                .to_owned(),
-        );
+        return Err(LayoutError::ControllerWithoutClusterId);
     }
 
     let with_log: Vec<usize> =
@@ -85,22 +142,15 @@ pub(super) fn validate(setup: &Setup, scans: &[DirScan]) -> Result<DirLayout, St
         [] if is_controller => planned_metadata_dir(setup, scans),
         [] => new_metadata_dir(setup, scans)?,
         [first, second, ..] => {
-            return Err(format!(
-                "{0} and {1} both have a metadata log ({METADATA_DIRECTORY}), and only one can be \
-                 this cluster's; check which of them has the topics (millrace log dump), move the \
-                 other {METADATA_DIRECTORY} away and restart",
-                path(setup, first),
-                path(setup, second),
-            ));
+            return Err(LayoutError::TwoMetadataLogs {
+                first: path(setup, first),
+                second: path(setup, second),
+            });
         }
     };
 
     if !with_log.is_empty() && cluster_id.is_none() && setup.membership().is_none() {
-        return Err(format!(
-            "{} has a metadata log, but no log directory has a {META_PROPERTIES_FILE} with the \
-             cluster ID; restore that file, or start once with CLUSTER_ID=… in the environment",
-            path(setup, metadata_dir),
-        ));
+        return Err(LayoutError::MissingClusterId { path: path(setup, metadata_dir) });
     }
     Ok(DirLayout { cluster_id, metadata_dir })
 }
@@ -117,7 +167,7 @@ fn failures(setup: &Setup, scans: &[DirScan]) -> String {
 }
 
 /// Checks that all directories belong to one cluster and this node, and returns the cluster id.
-fn cluster_id(setup: &Setup, scans: &[DirScan]) -> Result<Option<String>, String> {
+fn cluster_id(setup: &Setup, scans: &[DirScan]) -> Result<Option<String>, LayoutError> {
     let formatted = || {
         scans.iter().enumerate().filter_map(|(index, dir)| Some((index, dir.properties.as_ref()?)))
     };
@@ -125,56 +175,49 @@ fn cluster_id(setup: &Setup, scans: &[DirScan]) -> Result<Option<String>, String
 
     for (index, properties) in formatted() {
         if properties.cluster_id != expected.cluster_id {
-            return Err(format!(
-                "{} belongs to cluster {} and {} to cluster {}; remove the one that is not this \
-                 broker's from log.dirs",
-                path(setup, first),
-                expected.cluster_id,
-                path(setup, index),
-                properties.cluster_id,
-            ));
+            return Err(LayoutError::MixedClusters {
+                first: path(setup, first),
+                first_id: expected.cluster_id.clone(),
+                second: path(setup, index),
+                second_id: properties.cluster_id.clone(),
+            });
         }
         if properties.node_id != setup.node_id {
             let has_joined =
                 setup.membership().is_none() && !scans.iter().any(|dir| dir.has_metadata_log);
             let join_advice = "; a member of a cluster that has no metadata log must be started with --join HOST:PORT";
-            return Err(format!(
-                "{}: belongs to node {} of cluster {}, this is node {}; set node.id={}, or remove \
-                 the directory from log.dirs{}",
-                path(setup, index),
-                properties.node_id,
-                properties.cluster_id,
-                setup.node_id,
-                properties.node_id,
-                if has_joined { join_advice } else { "" },
-            ));
+            return Err(LayoutError::OtherNode {
+                path: path(setup, index),
+                stored: properties.node_id,
+                cluster_id: properties.cluster_id.clone(),
+                configured: setup.node_id,
+                advice: if has_joined { join_advice } else { "" },
+            });
         }
     }
 
     match &setup.cluster_id {
-        Some(configured) if *configured != expected.cluster_id => Err(format!(
-            "the log directories belong to cluster {}, but CLUSTER_ID={configured}; point log.dirs to \
-             an empty directory or unset CLUSTER_ID",
-            expected.cluster_id,
-        )),
+        Some(configured) if *configured != expected.cluster_id => Err(LayoutError::OtherCluster {
+            stored: expected.cluster_id.clone(),
+            configured: configured.clone(),
+        }),
         Some(_) | None => Ok(Some(expected.cluster_id.clone())),
     }
 }
 
 /// Checks that no directory is a copy of another.
-fn check_directory_ids(setup: &Setup, scans: &[DirScan]) -> Result<(), String> {
+fn check_directory_ids(setup: &Setup, scans: &[DirScan]) -> Result<(), LayoutError> {
     let mut seen = BTreeMap::new();
     for (index, dir) in scans.iter().enumerate() {
         let id = dir.properties.as_ref().and_then(|properties| properties.directory_id);
         if let Some(id) = id
             && let Some(other) = seen.insert(id, index)
         {
-            return Err(format!(
-                "{} and {} have the same directory.id, {id}: one is a copy of the other; remove \
-                 the older one from log.dirs",
-                path(setup, other),
-                path(setup, index),
-            ));
+            return Err(LayoutError::CopiedDir {
+                first: path(setup, other),
+                second: path(setup, index),
+                id,
+            });
         }
     }
     Ok(())
@@ -182,25 +225,19 @@ fn check_directory_ids(setup: &Setup, scans: &[DirScan]) -> Result<(), String> {
 
 /// Chooses the directory for a new cluster's metadata log. It fails if any directory has been used
 /// before, because a new metadata log would not know the existing partitions.
-fn new_metadata_dir(setup: &Setup, scans: &[DirScan]) -> Result<usize, String> {
+fn new_metadata_dir(setup: &Setup, scans: &[DirScan]) -> Result<usize, LayoutError> {
     if scans.iter().any(|dir| dir.failure.is_some()) {
-        return Err(format!(
-            "there is no metadata log ({METADATA_DIRECTORY}) in the readable log directories; it \
-             may be in an unreadable one: {}",
-            failures(setup, scans)
-        ));
+        return Err(LayoutError::UnreadableMetadataLog { failures: failures(setup, scans) });
     }
 
     let used = scans.iter().enumerate().find_map(|(index, dir)| Some((index, dir.sign_of_use()?)));
     if let Some((index, entry)) = used {
         let dirs: Vec<String> = (0..scans.len()).map(|index| path(setup, index)).collect();
-        return Err(format!(
-            "{0} was in use (there is {entry}), but the metadata log, {METADATA_DIRECTORY}, is \
-             not in {1}. Check that all disks are mounted and that log.dirs and metadata.log.dir \
-             list every directory, then restart. To create a new cluster, use other directories",
-            path(setup, index),
-            dirs.join(" or "),
-        ));
+        return Err(LayoutError::MissingMetadataLog {
+            path: path(setup, index),
+            entry: entry.to_owned(),
+            dirs: dirs.join(" or "),
+        });
     }
 
     Ok(planned_metadata_dir(setup, scans))

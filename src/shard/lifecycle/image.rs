@@ -46,7 +46,7 @@ impl Supervisor<'_> {
         self.network.update_authorizer(self.cx);
 
         if self.cx.id == ShardId(0) {
-            self.cx.setup.telemetry.update(&self.cx.image);
+            self.cx.setup.shared.telemetry.update(&self.cx.image);
             let unsupported =
                 unsupported_metadata_warnings(&self.cx.image, self.network.has_authorizer());
             let overridden =
@@ -83,7 +83,7 @@ impl Supervisor<'_> {
             self.metadata().publish_view();
             self.metadata().report_cordoned();
             if delta.configs.iter().any(|resource| resource.kind == ResourceType::ClientMetrics) {
-                self.cx.setup.telemetry.update(&self.cx.image);
+                self.cx.setup.shared.telemetry.update(&self.cx.image);
             }
         }
 

@@ -10,6 +10,7 @@ use millrace_quorum::election::{FILE_NAME, StoredElection};
 use millrace_replication::control::read_kraft_voters;
 use millrace_replication::{BrokerId, Image};
 
+use crate::config::ConfigError;
 use crate::config::membership::NamedController;
 use crate::setup::{METADATA_DIRECTORY, Setup};
 use crate::shard::metadata::has_quorum;
@@ -43,7 +44,7 @@ pub(super) enum MembershipError {
     /// The settings lack a majority of these voters of a static quorum.
     VotersDropped(BTreeSet<BrokerId>),
     /// The node cannot take part in its quorum, because of this error in its settings.
-    Unreachable(String),
+    Unreachable(ConfigError),
 }
 
 impl fmt::Display for MembershipError {
@@ -60,7 +61,7 @@ impl fmt::Display for MembershipError {
                     ids.join(", ")
                 )
             }
-            Self::Unreachable(reason) => f.write_str(reason),
+            Self::Unreachable(reason) => write!(f, "{reason}"),
         }
     }
 }
@@ -167,7 +168,7 @@ pub(super) fn check_static_voters(
     }
 
     let stored: BTreeSet<_> = election.known_voters().collect();
-    let kept = configured.iter().filter(|(id, _)| stored.contains(id)).count();
+    let kept = configured.iter().filter(|voter| stored.contains(&voter.id)).count();
     if !stored.is_empty() && kept <= stored.len() / 2 {
         return Err(MembershipError::VotersDropped(stored));
     }

@@ -17,6 +17,7 @@ use millrace_engine::checkpoint_file::{
 };
 use millrace_io::{Mono, ShardId};
 
+use crate::setup::Setup;
 use crate::shard::context::LogOffsets;
 use crate::shard::lifecycle::files::job;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer};
@@ -43,6 +44,15 @@ impl OffsetFile {
             Self::LogStarts => LOG_START_FILE,
             Self::HighWatermarks => HIGH_WATERMARK_FILE,
         }
+    }
+
+    fn interval_ms(self, setup: &Setup) -> u64 {
+        let configured = match self {
+            Self::RecoveryPoints => setup.offset_files.recovery_points_ms,
+            Self::LogStarts => setup.offset_files.log_starts_ms,
+            Self::HighWatermarks => setup.offset_files.high_watermarks_ms,
+        };
+        configured.max(INTERVAL_MS_MIN)
     }
 
     const fn index(self) -> usize {
@@ -104,7 +114,7 @@ impl Supervisor<'_> {
         files.contents = vec![Default::default(); self.cx.setup.log_dirs.len()];
 
         let now = self.cx.now.mono;
-        files.next = self.cx.setup.offset_files_ms.map(|ms| now.plus_ms(ms.max(INTERVAL_MS_MIN)));
+        files.next = OFFSET_FILES.map(|file| now.plus_ms(file.interval_ms(&self.cx.setup)));
         self.schedule_offset_files();
     }
 
@@ -124,7 +134,7 @@ impl Supervisor<'_> {
         let now = self.cx.now.mono;
         for file in OFFSET_FILES {
             if files.next[file.index()] <= now {
-                let ms = self.cx.setup.offset_files_ms[file.index()].max(INTERVAL_MS_MIN);
+                let ms = file.interval_ms(&self.cx.setup);
                 files.next[file.index()] = now.plus_ms(ms);
                 files.due.push(file);
             }

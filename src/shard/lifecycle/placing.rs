@@ -25,6 +25,21 @@ use crate::shard::metadata::Registration;
 /// The most partitions that one log line names.
 const NAMED_MAX: usize = 5;
 
+/// The partition directories conflict with each other or with the metadata.
+#[derive(Debug, thiserror::Error)]
+enum PlacementError {
+    #[error(
+        "{first} and {second} are the same partition, and only one can be served; move the older \
+         one away (millrace log verify shows where each ends) and restart"
+    )]
+    Duplicate { first: String, second: String },
+    #[error(
+        "{metadata} does not know {partition}, so it is outdated or belongs to another cluster; restore the \
+         metadata log that belongs to these log directories, and restart"
+    )]
+    OutdatedMetadata { metadata: String, partition: String },
+}
+
 impl Supervisor<'_> {
     /// Locates the partitions and starts using new log directories.
     ///
@@ -33,7 +48,7 @@ impl Supervisor<'_> {
     /// used only if a filesystem is mounted on it.
     pub(super) fn place_partitions(&mut self) {
         if let Err(reason) = self.check_strays() {
-            return self.cx.fail(reason);
+            return self.cx.fail(reason.to_string());
         }
         let Some(image) = self.lifecycle.start.image.clone() else { return };
         if self.cx.setup.tier.is_none()
@@ -52,7 +67,7 @@ impl Supervisor<'_> {
         let (mut ids, mut unused) = self.assign_directory_ids(&stored_ids);
         let mut locations = match self.find_locations(&image, &ids) {
             Ok(locations) => locations,
-            Err(reason) => return self.cx.fail(reason),
+            Err(reason) => return self.cx.fail(reason.to_string()),
         };
 
         // If no partition is offline, no disk is missing, so the empty directories can be used too.
@@ -187,7 +202,11 @@ impl Supervisor<'_> {
         scan.properties.as_ref()?.directory_id
     }
 
-    fn find_locations(&self, image: &Image, ids: &[Option<Uuid>]) -> Result<Locations, String> {
+    fn find_locations(
+        &self,
+        image: &Image,
+        ids: &[Option<Uuid>],
+    ) -> Result<Locations, PlacementError> {
         let node = BrokerId(self.cx.setup.node_id);
         // Apache Kafka's controller would elect the last leader even with an empty log.
         let elects_by_logs =
@@ -208,19 +227,17 @@ impl Supervisor<'_> {
         locations::find(image, node, ids, &start.partition_dirs, &rules).map_err(
             |Duplicate { directory, dirs: [first, second] }| {
                 let path = |dir: usize| self.cx.setup.log_dirs[dir].path.join(&directory);
-                format!(
-                    "{} and {} are the same partition, and only one can be served; move the older \
-                     one away (millrace log verify shows where each ends) and restart",
-                    path(first).display(),
-                    path(second).display(),
-                )
+                PlacementError::Duplicate {
+                    first: path(first).display().to_string(),
+                    second: path(second).display().to_string(),
+                }
             },
         )
     }
 
     /// Checks that the metadata is at least as new as the last process that used the directories,
     /// because partitions that it does not list are renamed as strays.
-    fn check_strays(&self) -> Result<(), String> {
+    fn check_strays(&self) -> Result<(), PlacementError> {
         if self.metadata.has_member() && self.cx.setup.controller_role().is_none() {
             // The controllers' metadata is authoritative. A configured voter's may have been reset.
             return Ok(());
@@ -238,12 +255,10 @@ impl Supervisor<'_> {
         }
 
         let metadata = self.cx.metadata_directory();
-        Err(format!(
-            "{} does not know {}, so it is outdated or belongs to another cluster; restore the \
-             metadata log that belongs to these log directories, and restart",
-            metadata.display(),
-            self.cx.setup.log_dirs[*dir].path.join(directory).display(),
-        ))
+        Err(PlacementError::OutdatedMetadata {
+            metadata: metadata.display().to_string(),
+            partition: self.cx.setup.log_dirs[*dir].path.join(directory).display().to_string(),
+        })
     }
 
     /// Logs which log directories need recovery, before it begins: it may take a while.

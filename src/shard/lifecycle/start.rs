@@ -567,7 +567,7 @@ impl Supervisor<'_> {
     fn read_checkpoints(&mut self) {
         let layout = match dirs::validate(&self.cx.setup, &self.lifecycle.start.scans) {
             Ok(layout) => layout,
-            Err(reason) => return self.cx.fail(reason),
+            Err(reason) => return self.cx.fail(reason.to_string()),
         };
 
         let is_member = self.cx.setup.membership().is_some();

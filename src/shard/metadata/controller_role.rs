@@ -13,6 +13,7 @@ use millrace_replication::controller::{
 };
 use millrace_wire::Uuid;
 
+use crate::config::membership::StaticVoter;
 use crate::setup::Setup;
 use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::metadata::MetadataMut;
@@ -92,7 +93,7 @@ pub(super) fn configured_voters(setup: &Setup) -> Voters {
     let Some(role) = setup.controller_role() else {
         return Voters { kraft_version: 1, all: Vec::new() };
     };
-    let all = role.voters.iter().map(|(id, (host, port))| Voter {
+    let all = role.voters.iter().map(|StaticVoter { id, host, port }| Voter {
         id: *id,
         directory_id: Uuid::ZERO,
         endpoints: vec![(setup.quorum_listener().to_owned(), host.clone(), *port)],

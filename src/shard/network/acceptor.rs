@@ -118,7 +118,7 @@ impl Acceptor {
 
         cx.counters.connections_waiting.set(self.limiter.waiting() as u64);
         // This node has about as many connections to the other nodes as they have to it.
-        cx.setup.descriptors.set_sockets(self.connections.len() + self.nodes);
+        cx.setup.shared.descriptors.set_sockets(self.connections.len() + self.nodes);
     }
 
     /// Returns when [`Self::admit_waiting`] may admit a connection even if none closes.
@@ -141,7 +141,7 @@ impl Acceptor {
     /// Exempts a connection that was recognized as a node's.
     pub(super) fn on_node(&mut self, cx: &mut Context, id: ConnectionId) {
         let for_cluster = CONNECTIONS_PER_NODE_MAX * cx.image.brokers().count().max(1);
-        if self.nodes < for_cluster.min(cx.setup.descriptors.nodes_max()) {
+        if self.nodes < for_cluster.min(cx.setup.shared.descriptors.nodes_max()) {
             self.release(id);
             self.nodes += 1;
             self.assign(cx, id, Status::Node);
@@ -155,7 +155,7 @@ impl Acceptor {
 
         let status = self.connections.remove(&id).map(|accepted| accepted.status);
         if let Some(Status::Restricted(restriction)) = status {
-            cx.setup.restrictions.set(id, None);
+            cx.setup.shared.restrictions.set(id, None);
             if matches!(restriction, Restriction::Refused | Restriction::Evicted) {
                 cx.counters.connections_refused.add(1);
             }
@@ -198,7 +198,7 @@ impl Acceptor {
         }
 
         // The newest connection always gets a place, so silent clients cannot lock a node out.
-        if self.rejected.len() >= cx.setup.descriptors.rejected_max() {
+        if self.rejected.len() >= cx.setup.shared.descriptors.rejected_max() {
             let oldest =
                 self.rejected.iter().position(|id| !self.connections[id].claims_to_be_node);
             let evicted = self.rejected.remove(oldest.unwrap_or(0)).expect("the queue is full");
@@ -218,7 +218,7 @@ impl Acceptor {
             Status::Restricted(restriction) => Some(restriction),
             Status::Client | Status::Node => None,
         };
-        cx.setup.restrictions.set(id, restriction);
+        cx.setup.shared.restrictions.set(id, restriction);
 
         if let Some(shard) = accepted.shard {
             if matches!(previous, Status::Restricted(_)) {
@@ -250,7 +250,7 @@ impl Acceptor {
     }
 
     fn lacks_descriptors(&self, cx: &Context) -> bool {
-        self.limiter.count() as usize >= cx.setup.descriptors.clients_max()
+        self.limiter.count() as usize >= cx.setup.shared.descriptors.clients_max()
     }
 
     fn report_limit(&self, cx: &mut Context) {
@@ -301,13 +301,13 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     let queues = setup.listeners.iter().map(|listener| queue_of(&listener.name));
 
     let mut broker = read_limit(|name| view.text(name)?.parse().ok());
-    if let Ok(clients_max) = u32::try_from(setup.descriptors.clients_max()) {
+    if let Ok(clients_max) = u32::try_from(setup.shared.descriptors.clients_max()) {
         broker.count_max = broker.count_max.min(clients_max);
     }
 
     Limits {
         broker,
-        waiting_max: setup.descriptors.waiting_max(),
+        waiting_max: setup.shared.descriptors.waiting_max(),
         listeners: setup.listeners.iter().map(of_listener).collect(),
         queues: queues.collect(),
         per_ip_max: unsigned(per_ip_max),

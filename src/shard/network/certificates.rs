@@ -14,14 +14,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_io::slab::Key;
-use millrace_io::{Completion, Computed, Op, Token, Work};
+use millrace_io::{Completion, Computed, IoError, Op, Token, Work};
 use millrace_text::format_timestamp;
 use tracing::{info, warn};
 
-use crate::config::tls::TlsConfig;
+use crate::config::tls::{StoreFileError, TlsConfig, TlsError};
 use crate::config::{ConfigError, ListenerSecurity, PeerConfig, View, setting, topic_config};
+use crate::listener_tls::{AllowedChanges, ListenerTls, StoreFiles, TlsState};
 use crate::logging::target;
-use crate::secured::{AllowedChanges, Files, ListenerTls, TlsState};
 use crate::setup::Setup;
 use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::network::{Network, NetworkEvent, Timer};
@@ -48,14 +48,14 @@ pub(crate) struct ReloadRequest {
 }
 
 /// The contents or the read error of each file, by path.
-type FileContents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
+type FileContents = BTreeMap<PathBuf, Result<Vec<u8>, IoError>>;
 
 /// The result of a reload for one listener.
 struct Reloaded {
     listener: String,
     tls: Arc<ListenerTls>,
     /// The new TLS configuration, or `None` if it is unchanged.
-    result: Result<Option<TlsState>, String>,
+    result: Result<Option<TlsState>, TlsError>,
 }
 
 /// The listeners of a reload, and their files.
@@ -88,7 +88,7 @@ pub(crate) fn desired_tls(
     view: &View<'_>,
 ) -> Result<Vec<DesiredTls>, TlsSettingsError> {
     let mut desired = Vec::new();
-    for (listener, tls) in setup.listeners.iter().zip(&setup.secured) {
+    for (listener, tls) in setup.listeners.iter().zip(&setup.shared.tls) {
         let Some(tls) = tls else { continue };
         let is_seen = |other: &DesiredTls| Arc::ptr_eq(&other.tls, tls);
         if desired.iter().any(is_seen) {
@@ -113,7 +113,7 @@ pub(crate) fn desired_tls(
         });
     }
 
-    if let (Some(tls), Some(membership)) = (&setup.secured_controllers, setup.membership()) {
+    if let (Some(tls), Some(membership)) = (&setup.shared.controller_tls, setup.membership()) {
         let PeerConfig { listener, protocol, .. } = &membership.to_controllers;
         let config = TlsConfig::resolve(view, listener, *protocol)?;
         // This certificate is only used for outgoing connections, so its names may change.
@@ -132,8 +132,8 @@ pub(crate) fn desired_tls(
 impl Network {
     /// Starts the periodic check of the certificate files (shard 0 only).
     pub(crate) fn watch_certificates(&mut self, cx: &mut Context) {
-        let controllers = cx.setup.secured_controllers.is_some();
-        if controllers || cx.setup.secured.iter().any(Option::is_some) {
+        let controllers = cx.setup.shared.controller_tls.is_some();
+        if controllers || cx.setup.shared.tls.iter().any(Option::is_some) {
             self.on_certificates_due(cx);
         }
     }
@@ -203,7 +203,6 @@ impl Network {
                 Completion::Read { result, .. },
             ) => {
                 let bytes = result.map(|bytes| bytes.to_vec());
-                let bytes = bytes.map_err(|error| format!("{}: {error}", path.display()));
                 input.contents.insert(path, bytes);
                 self.continue_reload(cx, requested, input);
             }
@@ -276,7 +275,11 @@ fn build_configs(input: ReloadInput) -> Vec<Reloaded> {
         .desired
         .into_iter()
         .map(|DesiredTls { listener, tls, config, allowed_changes }| {
-            let files = Files::read(&config, |path| input.contents[path].clone());
+            let files = StoreFiles::read(&config, |path| {
+                input.contents[path]
+                    .clone()
+                    .map_err(|error| StoreFileError::Reload(path.to_owned(), error))
+            });
             let result =
                 files.and_then(|files| tls.prepare_reload(&config, files, allowed_changes));
             Reloaded { listener, tls, result }

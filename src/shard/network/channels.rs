@@ -202,7 +202,7 @@ impl Channels {
     /// Returns the size that one fetch of a follower or a mirror may request, so that the responses
     /// of all fetchers fit in the shard's memory.
     pub(crate) fn fetch_bytes_max(&self, cx: &Context) -> i32 {
-        let share = cx.setup.memory.shard.fetched / self.fetched_responses.max(1);
+        let share = cx.setup.shared.memory.shard.fetched / self.fetched_responses.max(1);
         cx.setup.replicas.response_bytes_max.min(i32::try_from(share).unwrap_or(i32::MAX))
     }
 

@@ -314,7 +314,7 @@ impl Network {
 
             let is_paused = client.connection.is_paused();
             let unsent_bytes = if client.is_node { 0 } else { client.connection.unsent_bytes() };
-            if client.unsent.update(&cx.setup.memory, unsent_bytes) {
+            if client.unsent.update(&cx.setup.shared.memory, unsent_bytes) {
                 self.watch_for_stalls(cx);
             }
             if is_paused {
@@ -354,7 +354,7 @@ impl Network {
     pub(super) fn on_client_sent(&mut self, cx: &Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.connection.on_sent();
-            client.unsent.update(&cx.setup.memory, client.connection.unsent_bytes());
+            client.unsent.update(&cx.setup.shared.memory, client.connection.unsent_bytes());
             let send_ns = cx.now.mono.since(client.send_began);
             cx.counters.stage(Stage::Send).observe(send_ns);
             client.last_active = cx.now.mono;

@@ -337,7 +337,7 @@ impl Network {
         let result = match exchange.mechanism {
             Mechanism::Plain => read_plain(config, token),
             Mechanism::Bearer => {
-                let keys = cx.setup.token_keys.get(listener).and_then(Option::as_deref);
+                let keys = cx.setup.shared.token_keys.get(listener).and_then(Option::as_deref);
                 read_bearer(config, keys, exchange, token, now.wall)
             }
             Mechanism::Scram(hash) => match exchange.challenge.take() {

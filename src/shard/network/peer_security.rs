@@ -17,7 +17,7 @@ use millrace_net::{ApiKey, Connection};
 use millrace_sasl::client::{Login, LoginError};
 use millrace_tls::{Channel as TlsChannel, Clock, Connector, Ended, Event};
 
-use crate::config::{PeerConfig, PeerLogin};
+use crate::config::{ConfigError, PeerConfig, PeerLogin};
 use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, GREETING_MS, InFlightRequest, Link};
@@ -33,7 +33,7 @@ const RENEWAL_PERCENT: u64 = 85;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerSecurityError {
     #[error("{0}")]
-    Settings(String),
+    Settings(ConfigError),
     #[error("its listener has no TLS")]
     NoTls,
     #[error("{0}")]
@@ -175,7 +175,7 @@ impl Network {
         }
 
         let tls =
-            cx.setup.listener_tls(&config.listener).or(cx.setup.secured_controllers.as_deref());
+            cx.setup.listener_tls(&config.listener).or(cx.setup.shared.controller_tls.as_deref());
         Ok(Some(tls.ok_or(PeerSecurityError::NoTls)?.connector(cx.now.wall)))
     }
 

@@ -474,7 +474,7 @@ impl Network {
     /// Leaves an over-rate connection unread for `wait_ms`, and then closes it.
     pub(super) fn hold_socket(&mut self, cx: &mut Context, socket: SocketId, wait_ms: u64) {
         let held = &mut self.quotas.connections.held;
-        if held.len() >= cx.setup.descriptors.rejected_max() {
+        if held.len() >= cx.setup.shared.descriptors.rejected_max() {
             return cx.ops.push(Op::Close { socket });
         }
 

@@ -82,7 +82,7 @@ impl Sender {
 
     /// Reserves memory for the next frame, or joins the queue for it.
     fn reserve(&mut self, cx: &Context, key: Key, bytes: usize) {
-        let budgets = &cx.setup.memory.requests;
+        let budgets = &cx.setup.shared.memory.requests;
         let budget = match self.speed {
             _ if bytes > budgets.oversized.limit() => &budgets.oversized,
             Speed::Fast => &budgets.fast,
@@ -99,7 +99,7 @@ impl Sender {
     /// is available. Returns whether it did.
     pub(super) fn try_as_fast(&mut self, cx: &Context, key: Key) -> bool {
         let Some(waiting) = &mut self.waiting else { return false };
-        let budgets = &cx.setup.memory.requests;
+        let budgets = &cx.setup.shared.memory.requests;
         let gets_trial = self.speed == Speed::Unknown
             && cx.now.mono < self.since.plus_ms(TRIAL_MS)
             && waiting.bytes() <= budgets.oversized.limit()
@@ -125,7 +125,7 @@ impl Network {
         let was_paused = client.connection.is_paused();
 
         // The share is in bytes, or a producer with 16 KiB batches would starve beside 1 MB ones.
-        let limit = cx.setup.memory.shard.in_flight;
+        let limit = cx.setup.shared.memory.shard.in_flight;
         let must_drain = self.request_bytes > limit
             && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
             && !client.is_node;
@@ -194,7 +194,7 @@ impl Network {
 /// Returns whether there were any.
 #[inline]
 pub(crate) fn wake_granted(cx: &mut Context) -> bool {
-    let [fast, slow, oversized] = cx.setup.memory.requests.all();
+    let [fast, slow, oversized] = cx.setup.shared.memory.requests.all();
     if !fast.has_wakeups() && !slow.has_wakeups() && !oversized.has_wakeups() {
         return false;
     }

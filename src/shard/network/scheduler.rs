@@ -116,7 +116,7 @@ impl Class {
     /// Returns whether the class must wait for memory.
     #[inline]
     fn lacks_memory(self, cx: &Context) -> bool {
-        let memory = &cx.setup.memory;
+        let memory = &cx.setup.shared.memory;
         match self {
             Self::Light | Self::Bulk => false,
             Self::LargeFetch => memory.fetches.used() >= memory.fetches.limit(),
@@ -144,8 +144,8 @@ fn reserve_decoded(cx: &Context, client: &mut Client) -> bool {
 
     let class = Class::of_frame(frame, false);
     let budget = match class {
-        Class::LongList => &cx.setup.memory.decoded_requests,
-        Class::LargeFetch => &cx.setup.memory.fetches,
+        Class::LongList => &cx.setup.shared.memory.decoded_requests,
+        Class::LargeFetch => &cx.setup.shared.memory.fetches,
         Class::Light | Class::Bulk | Class::Lookup | Class::Admin => return true,
     };
     if class.lacks_memory(cx) {

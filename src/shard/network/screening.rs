@@ -79,7 +79,7 @@ pub(super) struct Screening {
 impl Network {
     /// Starts screening a new connection unless it is admitted.
     pub(super) fn begin_screening(&mut self, cx: &mut Context, id: ConnectionId, key: Key) {
-        if cx.setup.restrictions.get(id).is_some() {
+        if cx.setup.shared.restrictions.get(id).is_some() {
             let screening =
                 Screening { key, claim: Claim::Unknown, received: Vec::new(), closes_at: None };
             self.screenings.insert(id, screening);
@@ -130,7 +130,7 @@ impl Network {
         let Some(screening) = self.screenings.get_mut(&id) else { return };
         let key = screening.key;
 
-        match (cx.setup.restrictions.get(id), screening.claim) {
+        match (cx.setup.shared.restrictions.get(id), screening.claim) {
             (None, _) => self.serve_screened(cx, id),
             (Some(Restriction::Waiting), _) => {}
             (Some(Restriction::Evicted), _) | (Some(Restriction::Refused), Claim::Client) => {

@@ -34,7 +34,7 @@ impl Network {
             return;
         }
 
-        let budget = &cx.setup.memory.socket_sends;
+        let budget = &cx.setup.shared.memory.socket_sends;
         let bytes = if client.is_node { BYTES_MAX } else { share_of(budget).min(BYTES_MAX) };
         if bytes <= SEND_BYTES_MIN {
             return cx.report_backpressure(Resource::SocketMemory);
@@ -46,13 +46,13 @@ impl Network {
 
     /// Decides once how far the receive buffer of a connection that sends much data may grow.
     pub(super) fn size_receive_buffer(&mut self, cx: &mut Context, key: Key) {
-        let Some(autotuned_bytes) = cx.setup.memory.autotuned_receive_bytes else { return };
+        let Some(autotuned_bytes) = cx.setup.shared.memory.autotuned_receive_bytes else { return };
         let Some(client) = self.clients.get_mut(key) else { return };
         if client.socket_buffers.receive.is_some() || client.is_node {
             return;
         }
 
-        let budget = &cx.setup.memory.socket_receives;
+        let budget = &cx.setup.shared.memory.socket_receives;
         let share = share_of(budget);
         if share >= autotuned_bytes {
             client.socket_buffers.receive = Some(budget.charge(autotuned_bytes));

@@ -121,7 +121,7 @@ impl Network {
 
         let Some(client) = self.clients.get_mut(key) else { return };
         let listener = usize::from(client.listener);
-        let Some(Some(tls)) = cx.setup.secured.get(listener) else { return };
+        let Some(Some(tls)) = cx.setup.shared.tls.get(listener) else { return };
         if cx.setup.listeners[listener].security.protocol != SecurityProtocol::Ssl {
             return;
         }
@@ -169,7 +169,7 @@ pub(super) fn new_tls_channel(
         return Ok(None);
     }
 
-    let tls = cx.setup.secured.get(index).and_then(Option::as_ref);
+    let tls = cx.setup.shared.tls.get(index).and_then(Option::as_ref);
     let session = tls.ok_or(NoTlsSession)?.session(cx.now.wall).map_err(|_| NoTlsSession)?;
     Ok(Some(Box::new(Channel::new(socket, session).offloading(cx.setup.kernel_tls_bytes))))
 }

@@ -124,7 +124,7 @@ impl Network {
         };
 
         cx.work_ns += body.len() * RESPONSE_NS_PER_BYTE;
-        let body = cx.setup.memory.responses.charge(body.len()).attach(body.into_vec());
+        let body = cx.setup.shared.memory.responses.charge(body.len()).attach(body.into_vec());
         let image = Arc::downgrade(&cx.image);
         self.shared_response = Some(SharedResponse { image, inputs, body: body.clone() });
         self.watch_for_stalls(cx);

@@ -126,7 +126,7 @@ impl Compactions {
         let bytes = |name| usize::try_from(view.number(name)).unwrap_or(0);
         let map_bytes =
             bytes(setting!("log.cleaner.dedupe.buffer.size")) / usize::from(cx.setup.shards);
-        let map_bytes = map_bytes.min(cx.setup.memory.shard.compaction);
+        let map_bytes = map_bytes.min(cx.setup.shared.memory.shard.compaction);
         let percent = view.scaled(setting!("log.cleaner.io.buffer.load.factor"), 100).clamp(1, 95);
         let read_bytes = view.number(setting!("log.cleaner.io.buffer.size"));
         let rate = view.scaled(setting!("log.cleaner.io.max.bytes.per.second"), 1);

@@ -149,7 +149,7 @@ impl Moves {
             return Ok(());
         }
         if let Err(reason) = active::check_space(cx, dir, &partition.log) {
-            report_failure(cx, &partition.name(), dir, &reason);
+            report_failure(cx, &partition.name(), dir, &reason.to_string());
             return Err(ErrorCode::KafkaStorageError);
         }
 

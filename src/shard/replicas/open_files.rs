@@ -71,7 +71,7 @@ impl OpenFiles {
     }
 
     fn submit(&mut self, cx: &mut Context, mut open: Open) {
-        cx.setup.descriptors.add_file();
+        cx.setup.shared.descriptors.add_file();
         cx.ops.push(Op::Open { token: open.token, path: open.path.clone(), mode: open.mode });
         open.attempts += 1;
         self.in_flight.insert(open.token, open);
@@ -83,7 +83,7 @@ impl OpenFiles {
         let has_work = cx.ops[first_op..].iter().any(|op| matches!(op, Op::Open { .. }))
             || cx.now.mono >= self.check_at
             || self.is_retry_due;
-        has_work && cx.setup.descriptors.is_limited()
+        has_work && cx.setup.shared.descriptors.is_limited()
     }
 
     /// Submits the waiting opens and those of this turn, as far as the budget has room.
@@ -101,7 +101,7 @@ impl OpenFiles {
 
         if std::mem::take(&mut self.is_retry_due) {
             for open in std::mem::take(&mut self.waiting) {
-                if has_room(&cx.setup.descriptors, purpose_of(partitions, open.token)) {
+                if has_room(&cx.setup.shared.descriptors, purpose_of(partitions, open.token)) {
                     self.progress_at = now;
                     self.submit(cx, open);
                 } else {
@@ -115,7 +115,7 @@ impl OpenFiles {
             let open = Open { token, path, mode, attempts: 0, requested_at: now };
             let purpose = purpose_of(partitions, token);
             let is_next = purpose.is_none() || self.waiting.is_empty();
-            if is_next && has_room(&cx.setup.descriptors, purpose) {
+            if is_next && has_room(&cx.setup.shared.descriptors, purpose) {
                 self.submit(cx, open);
             } else {
                 self.delay_open(cx, deadlines, open);
@@ -123,9 +123,9 @@ impl OpenFiles {
         }
 
         // Recovering logs do not wait for the budget, so they can exceed it quickly.
-        if now >= self.check_at || cx.setup.descriptors.is_exceeded() {
+        if now >= self.check_at || cx.setup.shared.descriptors.is_exceeded() {
             self.check_at = now.plus_ms(SCARCE_MS);
-            if cx.setup.descriptors.is_scarce() {
+            if cx.setup.shared.descriptors.is_scarce() {
                 self.schedule_retry(cx, deadlines);
             }
         }
@@ -159,12 +159,12 @@ impl OpenFiles {
             Ok((file, _)) => {
                 self.counted.push((token.owner, file.downgrade()));
                 if self.counted.len() >= self.recount_at {
-                    self.recount(&cx.setup.descriptors);
+                    self.recount(&cx.setup.shared.descriptors);
                 }
                 true
             }
             Err(error) => {
-                cx.setup.descriptors.remove_files(1);
+                cx.setup.shared.descriptors.remove_files(1);
                 let retries = error.kind == IoErrorKind::Exhausted && open.attempts < ATTEMPTS_MAX;
                 if retries {
                     self.delay_open(cx, deadlines, open);
@@ -178,13 +178,13 @@ impl OpenFiles {
     fn on_timer(&mut self, cx: &mut Context, deadlines: &mut Deadlines<Timer>) {
         self.retry_at = None;
         if self.waiting.is_empty() {
-            let is_exceeded = cx.setup.descriptors.is_exceeded();
+            let is_exceeded = cx.setup.shared.descriptors.is_exceeded();
             let shedding = if is_exceeded { Shedding::Urgent } else { Shedding::Idle };
             return cx.send_all(|| ReplicaMessage::ShedFiles(shedding));
         }
 
         cx.send_all(|| ReplicaMessage::ShedFiles(Shedding::Urgent));
-        self.recount(&cx.setup.descriptors);
+        self.recount(&cx.setup.shared.descriptors);
         self.is_retry_due = true;
         self.schedule_retry(cx, deadlines);
     }
@@ -196,7 +196,7 @@ impl OpenFiles {
         } else {
             open.requested_at.max(self.progress_at).plus_ms(WRITE_STALL_MS)
         };
-        cx.now.mono >= deadline && !has_room(&cx.setup.descriptors, purpose)
+        cx.now.mono >= deadline && !has_room(&cx.setup.shared.descriptors, purpose)
     }
 
     /// Closes the files that this shard's logs can do without.
@@ -211,7 +211,7 @@ impl OpenFiles {
         let slots: BTreeSet<u32> =
             owners.filter_map(|owner| owner.checked_sub(LOG_OWNER_BASE)).collect();
         partitions.shed_files(cx.now, slots, shedding);
-        self.recount(&cx.setup.descriptors);
+        self.recount(&cx.setup.shared.descriptors);
     }
 }
 

@@ -160,8 +160,8 @@ impl Replica {
 
 fn with_meter<T>(cx: &Context, side: Side, apply: impl FnOnce(&mut Rate) -> T) -> T {
     let meter = match side {
-        Side::Leader => &cx.setup.replication_use.led,
-        Side::Follower => &cx.setup.replication_use.followed,
+        Side::Leader => &cx.setup.shared.replication_use.led,
+        Side::Follower => &cx.setup.shared.replication_use.followed,
     };
     apply(&mut meter.lock().unwrap_or_else(PoisonError::into_inner))
 }

@@ -135,7 +135,7 @@ impl Machine {
         setup.wal_bytes = self.wal_bytes;
         // Tiny budgets send batches to the worker thread, and a batch on which it panics is refused.
         if self.incarnations % 3 == 2 && self.world.faults().work_dies == 0 {
-            setup.memory = Arc::new(setup::tiny_memory(self.shard_count));
+            setup.shared.memory = Arc::new(setup::tiny_memory(self.shard_count));
         }
         if self.world.is_veiled() {
             setup::secure(&mut setup);

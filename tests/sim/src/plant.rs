@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use millrace::shard::{Shard, WAL_OWNER};
+use millrace::shard::{Shard, TokenOwner};
 use millrace_engine::batch::{ATTRIBUTES_AT, CRC_AT};
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchIter, TxnOutcome, end_txn_of};
@@ -20,7 +20,9 @@ pub fn complete_early<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops
         Plant::AckBeforeWrite => matches!(op, Op::Write { .. }),
         Plant::LazySync => matches!(op, Op::Sync { .. }),
         Plant::EarlyCommit => matches!(op, Op::Write { chunks, .. } if has_commit(chunks)),
-        Plant::AckBeforeWalSync => matches!(op, Op::Sync { token, .. } if token.owner == WAL_OWNER),
+        Plant::AckBeforeWalSync => {
+            matches!(op, Op::Sync { token, .. } if token.owner == TokenOwner::Wal.id())
+        }
         // These bugs are planted elsewhere.
         Plant::None
         | Plant::CorruptedByte
@@ -58,7 +60,7 @@ pub fn complete_early<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops
 pub fn alter_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
     for op in ops {
         let Op::Write { token, chunks, .. } = op else { continue };
-        if token.owner != WAL_OWNER || chunks[0].iter().all(|byte| *byte == 0) {
+        if token.owner != TokenOwner::Wal.id() || chunks[0].iter().all(|byte| *byte == 0) {
             continue;
         }
 

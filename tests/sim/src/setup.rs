@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace::config::View;
-use millrace::config::{ListenerSecurity, PeerConfig, Replicas, Statics, TABLES};
+use millrace::config::{ListenerSecurity, PeerConfig, ReplicationConfig, Statics, TABLES};
+use millrace::listener_tls::{ListenerTls, StoreFiles};
 use millrace::memory::Memory;
-use millrace::secured::{Files, ListenerTls};
-use millrace::setup::{BoundListener, LogDir, Setup};
+use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup, SharedState};
 use millrace_io::ShardId;
 use millrace_replication::SecurityProtocol;
 use millrace_world::Disk;
@@ -59,11 +59,11 @@ pub fn secure(setup: &mut Setup) {
     let security = ListenerSecurity::resolve(&View::of(&statics), "PLAINTEXT", protocol);
     let security = security.expect("settings as they should be");
     let tls = security.tls.clone().expect("the protocol has it");
-    let secured = Arc::new(ListenerTls::new(tls, Files::default()).expect("a good keystore"));
+    let secured = Arc::new(ListenerTls::new(tls, StoreFiles::default()).expect("a good keystore"));
 
     for listener in &mut setup.listeners {
         listener.security = security.clone();
-        setup.secured.push(Some(Arc::clone(&secured)));
+        setup.shared.tls.push(Some(Arc::clone(&secured)));
     }
 }
 
@@ -101,18 +101,15 @@ pub fn setup(
         metadata_dir_index: None,
         endpoints: Vec::new(),
         controller_endpoints: Vec::new(),
-        secured: Vec::new(),
         kernel_tls_bytes: None,
-        secured_controllers: None,
         delegation: None,
-        token_keys: Vec::new(),
         listeners: listeners(shards),
         authorizer: None,
         membership: None,
         controller_quorum: millrace::config::ControllerQuorum::default(),
         discovery: millrace::setup::Discovery::default(),
         to_brokers: Ok(PeerConfig::plaintext("PLAINTEXT")),
-        replicas: Replicas {
+        replicas: ReplicationConfig {
             lag_ms_max: 1_000,
             wait_ms_max: 100,
             backoff_ms: 50,
@@ -125,15 +122,6 @@ pub fn setup(
         inter_broker: String::new(),
         rack: None,
         tier: None,
-        replication_use: Arc::default(),
-        descriptors: millrace::descriptors::Descriptors::new(None, shards).into(),
-        // A free handoff makes the shards delegate even small batches.
-        shard_loads: millrace::shard_loads::ShardLoads::new(shards, 0).into(),
-        restrictions: std::sync::Arc::default(),
-        share_sessions: Arc::default(),
-        telemetry: Arc::default(),
-        shard_counters: Vec::new(),
-        log_levels: Arc::default(),
         tables: TABLES,
         statics: Statics::of(defaults.into_iter().chain(settings)),
         partitions_default: 1,
@@ -142,7 +130,6 @@ pub fn setup(
         delete_topics: true,
         request_bytes_max: 10 << 20,
         small_request_bytes_max: 4 << 20,
-        memory: Arc::new(Memory::new(64 << 20, None, shards)),
         fetch_bytes_max: 4 << 20,
         fetch_sessions_max: 16,
         hosts: BTreeMap::new(),
@@ -154,10 +141,29 @@ pub fn setup(
         wal_bytes: 16 << 10,
         logs_awaited: 0,
         checkpoint_ms: 1_000,
-        offset_files_ms: [3_000, 3_000, 500],
+        offset_files: OffsetFileIntervals {
+            recovery_points_ms: 3_000,
+            log_starts_ms: 3_000,
+            high_watermarks_ms: 500,
+        },
         stop_grace_ms: 5_000,
         boot_id,
         page_bytes: 4096,
         secret: [7; 32],
+        shared: SharedState {
+            tls: Vec::new(),
+            controller_tls: None,
+            token_keys: Vec::new(),
+            replication_use: Arc::default(),
+            descriptors: millrace::descriptors::Descriptors::new(None, shards).into(),
+            // A free handoff makes the shards delegate even small batches.
+            shard_loads: millrace::shard_loads::ShardLoads::new(shards, 0).into(),
+            restrictions: std::sync::Arc::default(),
+            share_sessions: Arc::default(),
+            telemetry: Arc::default(),
+            shard_counters: Vec::new(),
+            log_levels: Arc::default(),
+            memory: Arc::new(Memory::new(64 << 20, None, shards)),
+        },
     }
 }

@@ -210,7 +210,7 @@ impl Handler<'_> {
     /// are neither stored nor sent to the controller.
     fn set_log_levels(&self, resource: &Resource, mode: Mode) -> Result<(), Outcome> {
         self.check_broker_id(&resource.name)?;
-        let levels = &self.cx.setup.log_levels;
+        let levels = &self.cx.setup.shared.log_levels;
         let changes = level_changes(levels, resource)?;
 
         if mode != Mode::Apply {
@@ -331,18 +331,20 @@ impl Handler<'_> {
             let Change { name, value: Some(value), .. } = change else { continue };
             if kind == ResourceType::Broker {
                 check_broker_value(&view, name, value)
-                    .map_err(|reason| invalid_request(&reason))?;
+                    .map_err(|error| invalid_request(&error.to_string()))?;
             } else if kind == ResourceType::Group {
-                check_group_value(&view, name, value).map_err(invalid_config)?;
+                check_group_value(&view, name, value)
+                    .map_err(|error| invalid_config(error.to_string()))?;
             } else if kind == ResourceType::ClientMetrics && name == "match" {
-                check_client_match(value).map_err(invalid_config)?;
+                check_client_match(value).map_err(|error| invalid_config(error.to_string()))?;
             }
         }
 
         if kind == ResourceType::Group {
             let before =
                 self.cx.image.config(&ConfigResource { kind, name: resource.name.clone() });
-            check_group_times(&view, &altered(to, before, resource)).map_err(invalid_config)?;
+            check_group_times(&view, &altered(to, before, resource))
+                .map_err(|error| invalid_config(error.to_string()))?;
         }
 
         if let Some(change) = broker_changes.iter().find(|change| change.name == CORDONED.name()) {

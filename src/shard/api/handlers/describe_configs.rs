@@ -91,7 +91,7 @@ impl Handler<'_> {
             }
             Some(ResourceType::BrokerLogger) => {
                 self.check_broker_id(name)?;
-                Ok(describe::describe_loggers(&self.cx.setup.log_levels, wanted))
+                Ok(describe::describe_loggers(&self.cx.setup.shared.log_levels, wanted))
             }
             Some(ResourceType::Group) if name.is_empty() => {
                 Err(failure(ErrorCode::InvalidRequest, "Group name must not be empty"))

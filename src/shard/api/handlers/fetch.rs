@@ -191,7 +191,7 @@ impl Handler<'_> {
 
         // Without memory nothing is kept: the fetch does not wait, and it has no session.
         self.network.release_decoded(fetch.to.client);
-        if !fetch.is_follower && !subscription.reserve(&self.cx.setup.memory.fetches) {
+        if !fetch.is_follower && !subscription.reserve(&self.cx.setup.shared.memory.fetches) {
             self.cx.report_backpressure(Resource::FetchMemory);
             if let Some(id) = subscription.session_id.take() {
                 self.api.fetches.sessions.close(id);
@@ -315,7 +315,7 @@ impl Handler<'_> {
             return self.expire_fetch(key);
         };
 
-        let budget = &self.cx.setup.memory.fetches;
+        let budget = &self.cx.setup.shared.memory.fetches;
         if budget.used() > budget.limit() / 4 {
             self.close_session(id);
         } else {

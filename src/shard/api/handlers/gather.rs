@@ -99,7 +99,7 @@ impl Handler<'_> {
             return then(self, to, results.into_iter().flatten());
         }
 
-        let budget = &self.cx.setup.memory.admin_responses;
+        let budget = &self.cx.setup.shared.memory.admin_responses;
         let reservation =
             (outstanding > SLICE_WORK).then(|| budget.charge(outstanding * ITEM_BYTES));
         let waiting = Waiting {

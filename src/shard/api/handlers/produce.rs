@@ -145,7 +145,7 @@ impl Handler<'_> {
         waiting.timeout_ms = view.timeout_ms;
         waiting.response.begin(&view);
 
-        let mut effort = Effort::inline(self.cx.setup.memory.shard.decompressed);
+        let mut effort = Effort::inline(self.cx.setup.shared.memory.shard.decompressed);
         for topic in view.topics() {
             let info = if is_granted {
                 self.writable(to, &topic, view.acks)

@@ -36,7 +36,7 @@ impl Handler<'_> {
     pub(super) fn hidden_telemetry_apis(&self) -> &'static [ApiKey] {
         match self.cx.settings.telemetry_advertise.as_deref() {
             Some("always") => &[],
-            Some("auto") if self.cx.setup.telemetry.has_subscriptions() => &[],
+            Some("auto") if self.cx.setup.shared.telemetry.has_subscriptions() => &[],
             _ => &[ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry],
         }
     }
@@ -50,7 +50,7 @@ impl Handler<'_> {
         let id = if given == Uuid::ZERO { self.cx.random.uuid() } else { given };
         let identity = self.client_identity(to, id);
 
-        let response = match self.cx.setup.telemetry.subscribe(self.cx.now.mono, identity) {
+        let response = match self.cx.setup.shared.telemetry.subscribe(self.cx.now.mono, identity) {
             Ok(subscription) => GetTelemetrySubscriptionsResponse {
                 client_instance_id: id,
                 subscription_id: subscription.id,
@@ -73,7 +73,7 @@ impl Handler<'_> {
         let bytes_max = self.cx.settings.telemetry_bytes_max as usize;
 
         let pushes = &mut self.api.pushes;
-        let error = match self.cx.setup.telemetry.admit(self.cx.now.mono, identity, &body) {
+        let error = match self.cx.setup.shared.telemetry.admit(self.cx.now.mono, identity, &body) {
             Err(error) => error,
             Ok(_) if body.metrics.len() > bytes_max => ErrorCode::TelemetryTooLarge,
             Ok(_) if pushes.waiting.len() >= PUSHES_MAX => ErrorCode::ThrottlingQuotaExceeded,
@@ -100,7 +100,8 @@ impl Handler<'_> {
         let error = match result.ok().and_then(Computed::take::<Decoded>) {
             Some(Ok((series, dropped))) => {
                 let series_max = self.cx.settings.telemetry_series_max;
-                let dropped = dropped + self.cx.setup.telemetry.store(id, series, series_max);
+                let dropped =
+                    dropped + self.cx.setup.shared.telemetry.store(id, series, series_max);
                 self.cx.counters.telemetry_points_dropped.add(dropped as u64);
                 ErrorCode::None
             }

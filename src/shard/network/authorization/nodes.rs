@@ -262,7 +262,7 @@ fn is_node_certificate(cx: &Context, client: &Client, listener: &BoundListener) 
         return auth == ClientAuth::None;
     };
 
-    let tls = cx.setup.secured.get(usize::from(client.listener)).and_then(Option::as_ref);
+    let tls = cx.setup.shared.tls.get(usize::from(client.listener)).and_then(Option::as_ref);
     has_dedicated_node_listener(cx)
         || tls.and_then(|tls| tls.own_principal()).is_some_and(|own| own == client.principal)
         || Certificate::read(presented)

@@ -121,7 +121,9 @@ impl Active {
             to,
             name: partition.name(),
             stage: Stage::Create,
-            end: check_space(cx, future.dir, &partition.log).err().map(End::Failed),
+            end: check_space(cx, future.dir, &partition.log)
+                .err()
+                .map(|error| End::Failed(error.to_string())),
             not_before: Mono(0),
             granted: None,
             held: None,
@@ -340,16 +342,20 @@ impl Active {
     }
 }
 
+/// A log does not fit into the destination.
+#[derive(Debug, thiserror::Error)]
+#[error("it needs {needed} bytes, and {free} are free")]
+pub(super) struct NoSpace {
+    needed: u64,
+    free: u64,
+}
+
 /// Refuses a move that would fill the destination, where other partitions need the space.
-pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), String> {
+pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoSpace> {
     let free =
         cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
     let needed = log.size_bytes();
-    if needed > free {
-        Err(format!("it needs {needed} bytes, and {free} are free"))
-    } else {
-        Ok(())
-    }
+    if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }
 }
 
 /// Returns how many of the `wanted` bytes the broker's throttle allows, and from when. A piece takes
@@ -361,6 +367,7 @@ fn reserve(cx: &Context, wanted: u64) -> (Option<u32>, Mono) {
     }
 
     let bytes = wanted.min(rate.div_ceil(10)).min(PIECE_BYTES.into());
-    let from = cx.setup.replication_use.reserve_move(cx.now.mono, bytes * 1_000_000_000 / rate);
+    let from =
+        cx.setup.shared.replication_use.reserve_move(cx.now.mono, bytes * 1_000_000_000 / rate);
     (u32::try_from(bytes).ok(), from)
 }

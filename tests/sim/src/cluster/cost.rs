@@ -1,6 +1,6 @@
 //! A cluster without faults, on which a test measures the work that requests cause in the shards.
 
-use millrace::setup::Setup;
+use millrace::setup::{OffsetFileIntervals, Setup};
 use millrace::shard::Shard;
 use millrace_net::Request;
 use millrace_replication::{Image, Principal};
@@ -45,7 +45,11 @@ pub(super) fn adjust(setup: &mut Setup) {
     setup.replication_factor_default = if setup.membership.is_some() { 3 } else { 1 };
     setup.metadata_snapshot_bytes = u64::MAX;
     setup.checkpoint_ms = HOUR_MS;
-    setup.offset_files_ms = [HOUR_MS; 3];
+    setup.offset_files = OffsetFileIntervals {
+        recovery_points_ms: HOUR_MS,
+        log_starts_ms: HOUR_MS,
+        high_watermarks_ms: HOUR_MS,
+    };
     setup.replicas.lag_ms_max = HOUR_MS;
 }
 

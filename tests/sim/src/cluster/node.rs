@@ -6,9 +6,10 @@ mod naming;
 use std::path::Path;
 use std::sync::Arc;
 
+use millrace::config::membership::StaticVoter;
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
 use millrace::descriptors::Descriptors;
-use millrace::setup::{BoundListener, LogDir, Setup};
+use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup};
 use millrace::shard::MessageBatch;
 use millrace::shard::Shard;
 use millrace_engine::Log;
@@ -158,7 +159,12 @@ impl Node {
             is_joining: control == Control::Joined,
             controller_role: (listener > 0 && controllers.contains(&self.index)).then(|| {
                 ControllerRole {
-                    voters: controllers.map(|index| (id_of(index), address(index))).collect(),
+                    voters: controllers
+                        .map(|index| {
+                            let (host, port) = address(index);
+                            StaticVoter { id: id_of(index), host, port }
+                        })
+                        .collect(),
                     has_broker: self.index < self.terms.brokers(),
                 }
             }),
@@ -229,17 +235,22 @@ impl Node {
             membership: self.membership(),
             inter_broker: LISTENERS[0].to_owned(),
             metadata_snapshot_bytes: 1 << self.rng.between(9, 16),
-            offset_files_ms: [5_000, 5_000, 2_000],
+            offset_files: OffsetFileIntervals {
+                recovery_points_ms: 5_000,
+                log_starts_ms: 5_000,
+                high_watermarks_ms: 2_000,
+            },
             checkpoint_ms: 2_000,
-            descriptors: Descriptors::new(self.descriptors_max, self.world.shard_count()).into(),
             tier: is_tiered.then(|| super::tier::settings(&mut self.rng)),
             ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
         };
+        setup.shared.descriptors =
+            Descriptors::new(self.descriptors_max, self.world.shard_count()).into();
         setup.replicas.wait_ms_max = 400;
         setup.replicas.lag_ms_max = 600;
 
         if self.terms.has_overload() {
-            setup.memory = Arc::new(super::overload::memory(self.terms, setup.shards));
+            setup.shared.memory = Arc::new(super::overload::memory(self.terms, setup.shards));
             // A burst takes many fetches, in addition to the long poll that precedes it.
             setup.replicas.lag_ms_max = 1_500;
         }
@@ -463,11 +474,12 @@ impl Node {
     pub(super) fn reserved_bytes(&self) -> usize {
         let Some(setup) = self.shards.first().map(Shard::setup) else { return 0 };
         let budgets = setup
+            .shared
             .memory
             .requests
             .all()
             .into_iter()
-            .chain([&setup.memory.responses, &setup.memory.admin_responses]);
+            .chain([&setup.shared.memory.responses, &setup.shared.memory.admin_responses]);
         budgets.map(Budget::used).sum()
     }
 

@@ -114,7 +114,8 @@ pub(crate) struct DeferredRequests {
 
 impl DeferredRequests {
     pub(crate) fn new(cx: &Context) -> Self {
-        let balancer = Balancer::new(cx.id, cx.setup.shards, Arc::clone(&cx.setup.shard_loads));
+        let balancer =
+            Balancer::new(cx.id, cx.setup.shards, Arc::clone(&cx.setup.shared.shard_loads));
         Self { inline: VecDeque::new(), offloaded: VecDeque::new(), balancer }
     }
 }
@@ -186,7 +187,7 @@ impl Handler<'_> {
 
     /// Validates waiting batches for one turn.
     pub(crate) fn validate_deferred(&mut self) {
-        let mut effort = Effort::inline(self.cx.setup.memory.shard.decompressed);
+        let mut effort = Effort::inline(self.cx.setup.shared.memory.shard.decompressed);
         while effort.spent_ns < TURN_NS
             && let Some(request) = self.api.deferred_produces.inline.pop_front()
         {
@@ -205,7 +206,7 @@ impl Handler<'_> {
                 }
             }
         }
-        self.cx.setup.shard_loads.add(self.cx.id, effort.spent_ns);
+        self.cx.setup.shared.shard_loads.add(self.cx.id, effort.spent_ns);
 
         if !self.api.deferred_produces.inline.is_empty() {
             self.set_deadline(self.cx.now.mono.next_turn(), VALIDATION_TIMER);
@@ -226,7 +227,7 @@ impl Handler<'_> {
         let batch = self.deferred_request(key).unvalidated[0].clone();
         // Compaction, which requires keys, holds two copies of a batch while it rewrites it.
         let copies = if batch.topic.rules.keys == Keys::Required { 2 } else { 1 };
-        let effort = Effort::unlimited(self.cx.setup.memory.decompressed_bytes_max(copies));
+        let effort = Effort::unlimited(self.cx.setup.shared.memory.decompressed_bytes_max(copies));
 
         let work = Work::new((batch, self.cx.now.wall, effort), |(batch, now, mut effort)| {
             batch.validate(now, &mut effort)

@@ -1,7 +1,7 @@
 //! Settings that name fewer controllers than a node's cluster has.
 
 use millrace::config::ControllerQuorum;
-use millrace::config::membership::NamedController;
+use millrace::config::membership::{NamedController, StaticVoter};
 use millrace::setup::{METADATA_DIRECTORY, Setup};
 use millrace_io::WallMs;
 use millrace_quorum::snapshot;
@@ -34,7 +34,7 @@ impl Node {
         let named = match naming {
             Naming::Shortened if is_shortened => {
                 self.is_misconfigured = true;
-                role.voters.retain(|(id, _)| *id == id_of(self.index));
+                role.voters.retain(|voter| voter.id == id_of(self.index));
                 NamedController::OwnId
             }
             Naming::Complete | Naming::Shortened => return,
@@ -59,7 +59,7 @@ impl Node {
             return;
         };
         let own_id = id_of(self.index);
-        let voters = role.voters.into_iter().map(|(id, (host, port))| Voter {
+        let voters = role.voters.into_iter().map(|StaticVoter { id, host, port }| Voter {
             id,
             directory_id: directory_id(id),
             endpoints: vec![(LISTENERS[1].to_owned(), host, port)],

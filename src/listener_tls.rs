@@ -10,7 +10,7 @@ use millrace_io::WallMs;
 use millrace_replication::Principal;
 use millrace_tls::{Certificate, Clock, Failure, Rules, Session};
 
-use crate::config::tls::{Store, TlsConfig, TlsContext, TlsError};
+use crate::config::tls::{Store, StoreFileError, TlsConfig, TlsContext, TlsError};
 
 /// The TLS state of one listener.
 #[derive(Debug)]
@@ -21,19 +21,19 @@ pub struct ListenerTls {
 
 /// The contents of a listener's keystore and truststore, for the stores that are files.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct StoreFiles {
     /// The contents of the file at `ssl.keystore.location`.
     pub keystore: Option<Vec<u8>>,
     /// The contents of the file at `ssl.truststore.location`.
     pub truststore: Option<Vec<u8>>,
 }
 
-impl Files {
+impl StoreFiles {
     /// Collects the files of a listener through `read`. A separate key is appended to the keystore.
     pub fn read(
         config: &TlsConfig,
-        read: impl Fn(&Path) -> Result<Vec<u8>, String>,
-    ) -> Result<Self, String> {
+        read: impl Fn(&Path) -> Result<Vec<u8>, StoreFileError>,
+    ) -> Result<Self, TlsError> {
         let mut keystore = config.keystore.path().map(&read).transpose()?;
         if let (Some(bytes), Some(path)) = (&mut keystore, &config.key_file)
             && str::from_utf8(bytes).is_ok_and(|pem| !pem.contains("PRIVATE KEY-----"))
@@ -50,7 +50,7 @@ impl Files {
 /// The TLS configuration with which new connections start.
 pub struct TlsState {
     config: TlsConfig,
-    files: Files,
+    files: StoreFiles,
     context: TlsContext,
     rules: Rules,
 }
@@ -73,9 +73,9 @@ pub struct AllowedChanges {
 
 impl ListenerTls {
     /// Sets up TLS from the settings. The error names the setting and the problem.
-    pub fn new(config: TlsConfig, files: Files) -> Result<Self, String> {
+    pub fn new(config: TlsConfig, files: StoreFiles) -> Result<Self, TlsError> {
         let clock = Clock::default();
-        let state = TlsState::new(config, files, &clock).map_err(|error| error.to_string())?;
+        let state = TlsState::new(config, files, &clock)?;
         Ok(Self { current: RwLock::new(state), clock })
     }
 
@@ -126,32 +126,29 @@ impl ListenerTls {
     pub fn prepare_reload(
         &self,
         config: &TlsConfig,
-        files: Files,
+        files: StoreFiles,
         allowed_changes: AllowedChanges,
-    ) -> Result<Option<TlsState>, String> {
+    ) -> Result<Option<TlsState>, TlsError> {
         let current = self.current();
         if current.config == *config && current.files == files {
             return Ok(None);
         }
 
-        let replacement =
-            TlsState::new(config.clone(), files, &self.clock).map_err(|error| error.to_string())?;
+        let replacement = TlsState::new(config.clone(), files, &self.clock)?;
         let old = &current.context.certificate;
         let new = &replacement.context.certificate;
         if !allowed_changes.subject && old.subject != new.subject {
-            return Err(format!(
-                "the certificate of {} cannot replace that of {}: ssl.allow.dn.changes is false",
-                new.subject, old.subject
-            ));
+            return Err(TlsError::SubjectChanged {
+                old: old.subject.clone(),
+                new: new.subject.clone(),
+            });
         }
 
         let lost = old.alternative_names.iter().find(|name| !new.alternative_names.contains(name));
         if !allowed_changes.names
             && let Some(lost) = lost
         {
-            return Err(format!(
-                "{lost} is not among the names of the new certificate: ssl.allow.san.changes is false"
-            ));
+            return Err(TlsError::NameLost(lost.clone()));
         }
 
         Ok(Some(replacement))
@@ -164,7 +161,7 @@ impl ListenerTls {
 }
 
 impl TlsState {
-    fn new(config: TlsConfig, files: Files, clock: &Clock) -> Result<Self, TlsError> {
+    fn new(config: TlsConfig, files: StoreFiles, clock: &Clock) -> Result<Self, TlsError> {
         let context =
             config.context(files.keystore.as_deref(), files.truststore.as_deref(), clock)?;
         Ok(Self { rules: config.rules(), config, files, context })

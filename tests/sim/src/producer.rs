@@ -530,7 +530,7 @@ impl Producer {
             if self.profile.guarantee == Guarantee::Once {
                 queue.batches.drain(..queue.sent);
             } else {
-                for batch in queue.batches.iter_mut().take(queue.sent) {
+                for batch in queue.batches.iter_mut().skip(queue.refused).take(queue.sent) {
                     batch.may_be_stored = true;
                 }
             }

@@ -128,6 +128,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "millrace-client",
             "millrace-engine",
             "millrace-io",
+            "millrace-load",
             "millrace-net",
             "millrace-properties",
             "millrace-sasl",
@@ -137,8 +138,12 @@ const ARROWS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
+    (
+        "bench-harness/load",
+        &["millrace-client", "millrace-engine", "millrace-net", "millrace-uring", "millrace-wire"],
+    ),
     ("docs/deploy", &["millrace", "millrace-cli"]),
-    ("tuning", &["millrace-bench", "millrace-io", "millrace-uring"]),
+    ("tuning", &["millrace-io", "millrace-load", "millrace-uring"]),
     (
         "tests/fuzz",
         &[

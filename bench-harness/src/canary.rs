@@ -7,11 +7,11 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use anyhow::Result;
+use millrace_load::generator::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
 use crate::baseline::{Files, Kind};
-use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::server::{Placement, Server, Spec};
 
 /// The canary measurements.
@@ -110,6 +110,6 @@ fn echo_us(placement: &Placement) -> Result<f64> {
     let mut plan = ProducePlan::new(&shape)?;
     let options = RunOptions { connections: 1, depth: 1, requests: ECHOES, pace: Pace::Closed };
 
-    let outcome = load::run(server.addr(), &mut plan, options)?;
+    let outcome = generator::run(server.addr(), &mut plan, options)?;
     Ok(outcome.latency.value_at_quantile(0.5) as f64 / 1000.0)
 }

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::meter::tree_of;
 use millrace_uring::cgroup::Hierarchy;
 use serde::{Deserialize, Serialize};
-
-use crate::meter::tree_of;
 
 /// The period in which a quota is granted, in µs. It is the default of the kernel and of Kubernetes.
 pub const PERIOD_US: u32 = 100_000;

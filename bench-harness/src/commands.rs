@@ -2,6 +2,7 @@
 
 pub(crate) mod backfill;
 pub(crate) mod budgets;
+mod choices;
 pub(crate) mod cluster;
 pub(crate) mod compare;
 pub(crate) mod headline;
@@ -26,17 +27,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use millrace_bench::run::content::{Content, Sizes, check_log};
-use millrace_bench::run::fault::Fault;
-use millrace_bench::run::headers::Headers;
-use millrace_bench::run::keys::Keys;
 use millrace_bench::run::recording::record_trace;
-use millrace_bench::run::schedule::{Arrivals, Step};
-use millrace_bench::run::setup::{AssignmentMode, Client, Pace, Plan, codec_named};
 use millrace_bench::run::text::plan_line;
-use millrace_bench::run::trace::Trace;
-use millrace_bench::versus::Load;
-use millrace_bench::workloads;
+use millrace_load::plan::content::{Content, Sizes, check_log};
+use millrace_load::plan::fault::Fault;
+use millrace_load::plan::headers::Headers;
+use millrace_load::plan::keys::Keys;
+use millrace_load::plan::schedule::{Arrivals, Step};
+use millrace_load::plan::trace::Trace;
+use millrace_load::plan::{AssignmentMode, Client, Pace, Plan, codec_named};
+use millrace_load::workloads;
+use millrace_load::workloads::Load;
 use target::TargetArgs;
 use workload_file::WorkloadFile;
 
@@ -47,7 +48,7 @@ use crate::{print_line, warn};
 pub(crate) struct PlanArgs {
     /// The clients that generate the load. Stock clients use consumer groups and their default
     /// settings [default: built-in].
-    #[arg(long)]
+    #[arg(long, value_parser = choices::client_parser())]
     client: Option<Client>,
     /// Send the lines of this log file as records, from its first 64 MiB.
     #[arg(long, value_name = "FILE", value_parser = payload_file, conflicts_with_all = ["content", "record_size", "playback"])]
@@ -77,7 +78,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     groups: Option<usize>,
     /// How the built-in consumers get their partitions [default: manual].
-    #[arg(long)]
+    #[arg(long, value_parser = choices::assignment_parser())]
     assignment: Option<AssignmentMode>,
     /// The open-loop rate in records per second, or in bytes per second such as 50MB. `max` runs a
     /// closed loop at the broker's pace [default: 10000].
@@ -300,7 +301,7 @@ fn rate(text: &str, plan: &Plan) -> Result<f64> {
         Some((count, bytes)) => {
             let count: f64 =
                 count.trim().parse().with_context(|| format!("invalid rate {text}"))?;
-            let pool = millrace_bench::run::content::Pool::new(&plan.content, &plan.sizes)?;
+            let pool = millrace_load::plan::content::Pool::new(&plan.content, &plan.sizes)?;
             count * bytes / pool.mean_bytes(plan.stamp_bytes())
         }
         None => lower.parse().with_context(|| format!("invalid rate {text}"))?,

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde::{Deserialize, Serialize};
-
-use crate::canary;
-use crate::client::Client;
-use crate::load::{
+use millrace_load::client::Client;
+use millrace_load::generator::{
     self, BatchShape, Chatter, ChatterPlan, Consume, FetchPlan, FetchShape, Leader, Outcome, Pace,
     ProducePlan, ProduceShape, RunOptions, build_batch,
 };
-use crate::meter::{self, Machine, Memory};
+use millrace_load::meter::{self, Machine, Memory};
+use millrace_load::stats::{Estimate, median_by, paired_ratio};
+use serde::{Deserialize, Serialize};
+
+use crate::canary;
 use crate::rounds::Rounds;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{Estimate, median_by, paired_ratio};
 
 /// The work that every arm performs.
 #[derive(Clone, Debug)]
@@ -238,7 +238,7 @@ fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> 
             // page dominates the cost. The run therefore gets pages that were just freed.
             let bytes = usize::try_from(run.requests)? * plan.batch_bytes();
             canary::warm_up(&arm.server.placement().dir, bytes.min(WARM_BYTES_MAX))?;
-            let sample = measure(&arm.server, || load::run_at(&leaders, &mut plan, *run))?;
+            let sample = measure(&arm.server, || generator::run_at(&leaders, &mut plan, *run))?;
 
             if is_broker && Client::connect(arm.server.addr())?.delete_topic(&name).is_err() {
                 // A broker that cannot delete topics would fill the memory, so it is replaced.
@@ -272,13 +272,13 @@ fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> 
                 consume: *consume,
                 leaders: (0..*partitions).map(leader_of).collect(),
             })?;
-            measure(&arm.server, || load::run_at(&leaders, &mut plan, *run))
+            measure(&arm.server, || generator::run_at(&leaders, &mut plan, *run))
         }
         Workload::Chatter { kind, run } => {
             let prepare = || ChatterPlan::prepare(*kind, arm.server.addr(), run.connections);
             let plan = arm.chatter.take().map_or_else(prepare, Ok)?;
             let plan = arm.chatter.insert(plan);
-            measure(&arm.server, || load::run_at(&plan.servers(), plan, *run))
+            measure(&arm.server, || generator::run_at(&plan.servers(), plan, *run))
         }
     }
 }
@@ -297,7 +297,7 @@ fn warm_process(server: &Server, shape: &ProduceShape, run: RunOptions) -> Resul
     Client::connect(server.addr())?.create_topic(&topic, shape.partitions, &[])?;
     let mut plan = ProducePlan::new(&ProduceShape { topic, ..shape.clone() })?;
     let requests = (run.requests / 10).max(1);
-    load::run(server.addr(), &mut plan, RunOptions { requests, ..run }).map(drop)
+    generator::run(server.addr(), &mut plan, RunOptions { requests, ..run }).map(drop)
 }
 
 /// Produces `batches` batches to every partition of a new topic, and returns its name.
@@ -310,7 +310,7 @@ fn fill(arm: &mut Arm, batch: BatchShape, partitions: i32, batches: u32) -> Resu
         let requests = u64::from(batches) * u64::try_from(partitions)?;
         // A single connection rotates through the partitions, so each gets the same amount.
         let run = RunOptions { connections: 1, depth: 4, requests, pace: Pace::Closed };
-        load::run(arm.server.addr(), &mut plan, run)?;
+        generator::run(arm.server.addr(), &mut plan, run)?;
     }
     arm.filled = Some(topic.clone());
     Ok(topic)

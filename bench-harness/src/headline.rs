@@ -13,12 +13,12 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow, ensure};
 use attempt::{Attempt, compiler_share};
+use millrace_load::plan::{Pace, Plan};
 use results::Row;
 pub use results::{Headline, Method};
 
 use crate::hosts::{Cluster, Deployment};
 use crate::run::jvm::COMPILER_SHARE_MAX;
-use crate::run::setup::{Pace, Plan};
 use crate::run::{Target, run};
 use crate::targets::node::Product;
 

@@ -7,12 +7,11 @@
 //! - [`baseline`] has the baseline servers.
 //! - [`run`] runs an open-loop workload on any Kafka-protocol broker and verifies every record.
 //! - [`perf`] reproduces the output of Kafka's performance tools.
-//! - [`load`] sends prebuilt requests over many connections from one thread.
-//! - [`process`] launches every server. [`server`] builds the commands of the baselines, Millrace and
-//!   Kafka, and [`targets`] has the scripts for other brokers.
+//! - [`millrace_load`] has the launcher, the workloads and the generator of prebuilt requests.
+//! - [`server`] starts the baselines, Millrace and Kafka, and [`targets`] starts other brokers.
 //! - [`report`] writes tables and JSON, [`plot`] writes SVG files and [`html`] writes pages.
 //! - [`rounds`] orders the runs of every comparison. [`compare`] measures prebuilt requests in that
-//!   order, for the [`suites`]. [`versus`] measures [`workloads`] on any targets, and [`raw`] the
+//!   order, for the [`suites`]. [`versus`] measures workloads on any targets, and [`raw`] the
 //!   baselines' cost for such a workload.
 //! - [`table`] compares clusters, which [`hosts`] starts in a [`cgroup`] on any machine, and
 //!   [`headline`] does so under a CPU quota.
@@ -27,19 +26,15 @@ pub mod baseline;
 pub mod canary;
 pub mod cgroup;
 pub mod chart;
-pub mod client;
 pub mod compare;
 pub mod figures;
 pub mod headline;
 pub mod hosts;
 pub mod html;
 mod leash;
-pub mod load;
 mod membership;
-pub mod meter;
 pub mod perf;
 pub mod plot;
-pub mod process;
 pub mod raw;
 pub mod report;
 pub mod results;
@@ -47,10 +42,8 @@ pub mod rounds;
 pub mod run;
 pub mod security;
 pub mod server;
-pub mod stats;
 pub mod suites;
 pub mod table;
 pub mod targets;
 pub mod units;
 pub mod versus;
-pub mod workloads;

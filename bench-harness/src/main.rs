@@ -24,11 +24,8 @@ use commands::round_trips::RoundTripsArgs;
 use commands::run::RunArgs;
 use commands::synced::SyncedArgs;
 use millrace_bench::baseline::{self, Files, Kind, Loop};
-use millrace_bench::client::Client;
+use millrace_bench::canary;
 use millrace_bench::figures::Figures;
-use millrace_bench::load::{
-    self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
-};
 use millrace_bench::report::{self, Report};
 use millrace_bench::results::Results;
 use millrace_bench::rounds::Rounds;
@@ -38,7 +35,11 @@ use millrace_bench::suites::{
     KAFKA_SUITES, LatencyOptions, PartitionsOptions, ShardsOptions, StartOptions, Suite,
     SuiteOptions, TransactionsOptions,
 };
-use millrace_bench::{canary, meter};
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
+};
+use millrace_load::meter;
 use millrace_uring::sys;
 
 /// Batches and responses are large and short-lived, so glibc would map new pages for each.
@@ -850,7 +851,7 @@ fn produce(args: &ProduceArgs) -> Result<()> {
     let requests = args.requests;
     let before = args.pid.map(meter::read).transpose()?;
     let options = RunOptions { connections, depth, requests, pace };
-    let outcome = load::run(args.bootstrap, &mut plan, options)?;
+    let outcome = generator::run(args.bootstrap, &mut plan, options)?;
     let after = args.pid.map(meter::read).transpose()?;
 
     print_line(&outcome_lines(&outcome))?;

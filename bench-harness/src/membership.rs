@@ -3,10 +3,9 @@
 use std::net::{SocketAddr, SocketAddrV4};
 
 use anyhow::{Context as _, Result};
+use millrace_load::client::Client;
 use millrace_net::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
-
-use crate::client::Client;
 
 /// Returns the flags that make Millrace node number `id` of `nodes`, counted from 1.
 pub(crate) fn millrace_membership(nodes: &[SocketAddrV4], id: usize) -> Vec<String> {

@@ -10,10 +10,10 @@ use std::fmt::Write as _;
 use std::time::SystemTime;
 
 use anyhow::{Result, bail};
+use millrace_load::plan::Plan;
 
 use crate::run::recorder::Counts;
 use crate::run::result::{Latency, RunResult, Second};
-use crate::run::setup::Plan;
 
 const MB: f64 = 1024.0 * 1024.0;
 

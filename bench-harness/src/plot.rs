@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use bars::BarChart;
+use millrace_load::stats::Spread;
 
 use crate::chart::{Axis, Chart, Frame, Scale, Series};
 use crate::compare::SuiteResult;
 use crate::html::escape;
 use crate::report::Report;
-use crate::stats::Spread;
 use crate::suites::{LatencyResult, OverloadResult};
 use crate::units::time;
 

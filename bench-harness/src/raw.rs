@@ -5,15 +5,16 @@
 //! group. A broker that is sometimes idle pays for each wake-up and stays well above this limit.
 
 use anyhow::Result;
-
-use crate::baseline::{Files, Kind, Loop};
-use crate::load::{
+use millrace_load::generator::{
     self, BatchShape, Consume, FetchPlan, FetchShape, Outcome, Pace, ProducePlan, ProduceShape,
     RunOptions, build_batch,
 };
+use millrace_load::meter;
+
+use crate::baseline::{Files, Kind, Loop};
+use crate::canary;
 use crate::run::result::RunResult;
 use crate::server::{Placement, Server, Spec};
-use crate::{canary, meter};
 
 /// A measurement transfers this many bytes, in at most [`REQUESTS_MAX`] requests.
 const TRANSFER_BYTES: usize = 64 << 20;
@@ -42,7 +43,9 @@ fn write_cost(batch_bytes: usize, placement: &Placement) -> Result<f64> {
     let mut plan = ProducePlan::new(&shape)?;
     let run = closed((TRANSFER_BYTES / batch_bytes).min(REQUESTS_MAX));
     canary::warm_up(&placement.dir, TRANSFER_BYTES)?;
-    cost(Kind::SinkCo, Files::Fresh, placement, |server| load::run(server.addr(), &mut plan, run))
+    cost(Kind::SinkCo, Files::Fresh, placement, |server| {
+        generator::run(server.addr(), &mut plan, run)
+    })
 }
 
 fn read_cost(placement: &Placement) -> Result<f64> {
@@ -64,7 +67,9 @@ fn read_cost(placement: &Placement) -> Result<f64> {
     })?;
 
     let run = closed(TRANSFER_BYTES / FETCH_BYTES as usize);
-    cost(Kind::Source, Files::Nowhere, placement, |server| load::run(server.addr(), &mut plan, run))
+    cost(Kind::Source, Files::Nowhere, placement, |server| {
+        generator::run(server.addr(), &mut plan, run)
+    })
 }
 
 /// Returns the shape of a batch of at most `batch_bytes`.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use millrace_load::stats::Spread;
 use serde_json::{Value, from_value};
 
 use crate::headline::Headline;
@@ -13,7 +14,6 @@ use crate::report::{Report, canary_table, figures_table, read_json};
 use crate::run::max::Maximum;
 use crate::run::result::RunResult;
 use crate::run::text::tried_figures;
-use crate::stats::Spread;
 use crate::suites::{Costs, cost_figures};
 use crate::table::Table;
 use crate::versus::{Comparison, cpu_s_per_gb};

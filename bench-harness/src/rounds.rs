@@ -2,7 +2,7 @@
 //!
 //! Each server is an *arm*, and a round runs every arm once. Odd rounds use the reverse order (A-B,
 //! B-A, A-B), so that machine drift affects all arms equally. Ratios are computed within a round;
-//! see [`crate::stats::paired_ratio`].
+//! see [`millrace_load::stats::paired_ratio`].
 
 /// The number of warm-up rounds and measured rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! Records follow a fixed schedule (open loop), and latency is measured from the scheduled time. A
 //! 100 ms stall therefore shows in every record scheduled during it. Each record carries its
-//! producer, a sequence number and a checksum ([`stamp`]), and consumers verify all of them
+//! producer, a sequence number and a checksum (`stamp`), and consumers verify all of them
 //! ([`ledger`]). The generator also measures its own delay, and [`verdict`] decides whether the
 //! results are valid.
 
@@ -10,17 +10,13 @@ mod batch;
 pub mod broker;
 mod collector;
 mod consumer;
-pub mod content;
-pub mod fault;
 #[cfg(feature = "foreign")]
 mod foreign;
 mod group;
-pub mod headers;
 mod host;
 pub mod injection;
 pub mod interval_log;
 pub mod jvm;
-pub mod keys;
 pub mod leaders;
 pub mod ledger;
 mod link;
@@ -32,16 +28,12 @@ mod quota;
 pub mod recorder;
 pub mod recording;
 pub mod result;
-pub mod schedule;
 pub mod search;
-pub mod setup;
 mod share;
 mod shared;
-pub mod stamp;
 mod stock;
 mod target;
 pub mod text;
-pub mod trace;
 pub mod verdict;
 mod warmup;
 pub mod watch;
@@ -57,12 +49,15 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use millrace_load::meter::SyscallCounter;
+use millrace_load::plan::content::Pool;
+use millrace_load::plan::fault::Fault;
+use millrace_load::plan::trace::Trace;
+use millrace_load::plan::{Pace, Plan, codec_named};
 use millrace_uring::sys;
 
-use crate::meter::SyscallCounter;
 use broker::Broker;
 use collector::Collector;
-use content::Pool;
 use group::Members;
 use group::state::Group;
 use leaders::{EARLIEST, LATEST, Leaders};
@@ -71,10 +66,8 @@ use outcome::{RunStart, integrity_of};
 use protocol::{Address, without_login};
 use quota::Quota;
 use result::{Integrity, RunResult};
-use setup::{Pace, Plan, codec_named};
 use share::membership::Membership;
 use shared::{HEAD_START_NS, Shared, spawn_worker};
-use trace::Trace;
 use watch::Watch;
 
 /// Runs `plan` against `target` and calls `on_second` after each second. Setting `stop` ends the
@@ -217,8 +210,9 @@ fn run_load(
     let mut collector = Collector::new(plan, start_ns);
     let events = std::thread::scope(|scope| {
         let managed = target.managed.as_deref();
-        let injector =
-            plan.fault.map(|fault| scope.spawn(move || fault.inject(managed, shared, start_ns)));
+        let injector = plan
+            .fault
+            .map(|fault| scope.spawn(move || injection::inject(fault, managed, shared, start_ns)));
         collector.follow(&receiver, &shared.stop, stop, watch.as_mut(), &mut on_second);
         let Some(injector) = injector else { return Ok(Vec::new()) };
         injector.join().map_err(|_| anyhow!("the fault injection thread panicked"))?
@@ -245,7 +239,7 @@ fn validate(plan: &Plan) -> Result<()> {
 
     ensure!(plan.producers > 0 || plan.topic.is_some(), "a run without producers needs --topic");
     ensure!(
-        plan.fault != Some(fault::Fault::Rebalance) || plan.consumers > 0,
+        plan.fault != Some(Fault::Rebalance) || plan.consumers > 0,
         "--fault rebalance needs consumers"
     );
     ensure!(plan.fault.is_none() || plan.producers > 0, "--fault needs producers");

@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
+use millrace_load::process::{
+    ServerDir, ServerProcess, free_port, loopback, millrace_command, on_cpus,
+};
 use millrace_uring::sys;
 
 use crate::baseline::{Files, Kind, Loop};
 use crate::leash::Leash;
-use crate::process::{ServerDir, ServerProcess, free_port, loopback, millrace_command, on_cpus};
 
 /// The kind and configuration of a server.
 #[derive(Clone, Debug)]
@@ -101,9 +103,6 @@ pub struct Placement {
     /// The CPU for servers. The generator pins itself to another.
     pub server_cpu: Option<usize>,
 }
-
-/// The name under which the tuner imports [`Placement`].
-pub type Place = Placement;
 
 /// A running server.
 #[derive(Debug)]

@@ -46,10 +46,10 @@ pub use transactions::{TransactionsOptions, transactions};
 
 use anyhow::Result;
 use clap::ValueEnum;
+use millrace_load::generator::{BatchShape, Chatter, Consume, Pace, RunOptions};
 
 use crate::baseline::{Files, Kind, Loop};
 use crate::compare::{SuiteResult, Workload, compare};
-use crate::load::{BatchShape, Chatter, Consume, Pace, RunOptions};
 use crate::rounds::Rounds;
 use crate::server::{Placement, Spec, value_name};
 

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use millrace_load::plan::{Client, Pace, Plan};
+use millrace_load::workloads::Load;
 use results::Row;
 pub use results::{Conditions, Table};
 
@@ -18,10 +20,8 @@ use crate::headline::cluster_plan;
 use crate::hosts::{Cluster, Deployment};
 use crate::run::jvm::{COMPILER_SHARE_MAX, Trial, repeat_until_warm};
 use crate::run::result::State;
-use crate::run::setup::{Client, Pace, Plan};
 use crate::run::{Target, run};
 use crate::targets::node::Product;
-use crate::versus::Load;
 
 /// A workload is given up after this many times the required runs.
 const ATTEMPTS_PER_RUN: usize = 2;

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use millrace_load::process::{ServerDir, ServerProcess, free_port};
 
 use crate::leash::Leash;
-use crate::process::{ServerDir, ServerProcess, free_port};
 use crate::run::protocol::{Protocol, WITHOUT_FOREIGN};
 
 // Each script runs one node, and documents its arguments.

@@ -7,27 +7,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::plan::Plan;
+use millrace_load::stats::{Estimate, estimate, median};
+use millrace_load::workloads::Load;
 use serde::{Deserialize, Serialize};
 
 use crate::figures::Figures;
 use crate::rounds::Rounds;
 use crate::run::result::{RunResult, State, Verdict};
-use crate::run::setup::Plan;
 use crate::run::{Progress, Target, jvm, run};
-use crate::stats::{Estimate, estimate, median};
 use crate::units::{bytes, short, time};
-
-/// A workload that all targets run.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Load {
-    /// The name of the workload.
-    pub name: String,
-    /// A short description of what the workload measures.
-    #[serde(rename = "why")]
-    pub description: String,
-    /// The parameters of each run.
-    pub plan: Plan,
-}
 
 /// The results of one workload on all targets.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -14,15 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use millrace_bench::baseline::{Files, Kind};
 use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::rounds::Rounds;
-use millrace_bench::run::content::Sizes;
 use millrace_bench::run::max::{Event, MaxOptions, find};
 use millrace_bench::run::result::{Integrity, RunResult, State};
 use millrace_bench::run::search::Bound;
-use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::{Target, run, text};
 use millrace_bench::server::{Placement, Server, Spec};
-use millrace_bench::versus::{self, Load};
+use millrace_bench::versus;
 use millrace_bench::{html, raw};
+use millrace_load::plan::content::Sizes;
+use millrace_load::plan::{Pace, Plan};
+use millrace_load::workloads::Load;
 use millrace_uring::sys;
 use mock::Fault;
 
@@ -288,7 +289,7 @@ fn run_without_producers_reads_existing_records_up_to_its_limit() {
 
 #[test]
 fn paper_workload_has_fifty_records_per_batch() {
-    let load = millrace_bench::workloads::named("paper-50").unwrap().load(1);
+    let load = millrace_load::workloads::named("paper-50").unwrap().load(1);
     let plan = Plan { warmup_s: 0.0, duration_s: 600.0, records_max: Some(5_000), ..load.plan };
     let result = run_on_mock(&plan, Fault::None);
 
@@ -299,7 +300,7 @@ fn paper_workload_has_fifty_records_per_batch() {
 
 #[test]
 fn iggys_producers_send_one_batch_of_250_records_per_request() {
-    let load = millrace_bench::workloads::named("iggy").unwrap().load(1);
+    let load = millrace_load::workloads::named("iggy").unwrap().load(1);
     for (records, batches) in [(500, 2), (501, 3)] {
         let records_max = Some(records);
         let plan =

@@ -3,15 +3,15 @@
 
 use millrace_bench::baseline::{Files, Kind, Loop};
 use millrace_bench::compare::{ArmResult, Workload, compare};
-use millrace_bench::load::{
-    self, BatchShape, Consume, Pace, ProducePlan, ProduceShape, RunOptions,
-};
 use millrace_bench::plot;
 use millrace_bench::report::{Report, read_json, write_json};
 use millrace_bench::rounds::Rounds;
 use millrace_bench::server::{Placement, Server, Spec};
 use millrace_bench::suites::{
     LatencyOptions, RoundTripsOptions, latency, latency_figures, round_trips,
+};
+use millrace_load::generator::{
+    self, BatchShape, Consume, Pace, ProducePlan, ProduceShape, RunOptions,
 };
 use millrace_uring::Backend;
 
@@ -95,9 +95,9 @@ fn a_damaged_batch_is_refused_by_crcsink() {
     let shape = ProduceShape { topic: "toy".into(), partitions: 1, batch: SMALL, acks: 1 };
     let mut plan = ProducePlan::new(&shape).unwrap();
 
-    load::run(server.addr(), &mut plan, run(1, 1, 3)).unwrap();
+    generator::run(server.addr(), &mut plan, run(1, 1, 3)).unwrap();
     plan.damage();
-    assert!(load::run(server.addr(), &mut plan, run(1, 1, 3)).is_err());
+    assert!(generator::run(server.addr(), &mut plan, run(1, 1, 3)).is_err());
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn an_open_loop_counts_latency_from_when_a_request_was_due() {
         std::thread::sleep(std::time::Duration::from_millis(100));
         signal("-CONT");
     });
-    let outcome = load::run(server.addr(), &mut plan, options).unwrap();
+    let outcome = generator::run(server.addr(), &mut plan, options).unwrap();
     stall.join().unwrap();
 
     let waited = outcome.latency.count_between(40_000_000, outcome.latency.max());

@@ -10,13 +10,10 @@ use millrace_bench::figures::Figures;
 use millrace_bench::html::versus_page;
 use millrace_bench::report::{Report, figures_table, read_json, write_json};
 use millrace_bench::rounds::Rounds;
-use millrace_bench::run::fault::{EventKind, Fault};
 use millrace_bench::run::injection::ManagedServer;
 use millrace_bench::run::interval_log::IntervalLog;
 use millrace_bench::run::recording::record_trace;
 use millrace_bench::run::result::RunResult;
-use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
-use millrace_bench::run::trace::Trace;
 use millrace_bench::run::{Progress, Target, run, text};
 use millrace_bench::server::{Placement, Server, Spec};
 use millrace_bench::suites::{
@@ -25,7 +22,11 @@ use millrace_bench::suites::{
     compaction_quiet, compaction_under_load, failover, group_load, replicas, returning, shards,
     start, synced, transactions,
 };
-use millrace_bench::versus::{Comparison, Load, Side};
+use millrace_bench::versus::{Comparison, Side};
+use millrace_load::plan::fault::{EventKind, Fault};
+use millrace_load::plan::trace::Trace;
+use millrace_load::plan::{AssignmentMode, Pace, Plan};
+use millrace_load::workloads::Load;
 
 fn broker(set: &[&str]) -> Spec {
     Spec::Millrace {

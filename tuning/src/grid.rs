@@ -6,8 +6,8 @@
 //! measured again in pairs.
 
 use anyhow::Result;
-use millrace_bench::load::Noise;
-use millrace_bench::stats::{Estimate, estimate};
+use millrace_load::rng::Rng;
+use millrace_load::stats::{Estimate, estimate};
 
 use crate::search::{Knob, SearchResult, combinations, settings, shuffle};
 
@@ -42,9 +42,9 @@ pub fn grade(
         combinations(knobs).iter().map(|levels| (settings(knobs, levels), 0.0)).collect();
     let combinations = candidates.len();
     let mut measured = 0;
-    let mut noise = Noise::new(2);
+    let mut rng = Rng::new(2);
     while candidates.len() > 1 {
-        shuffle(&mut candidates, &mut noise);
+        shuffle(&mut candidates, &mut rng);
         for (settings, sum) in &mut candidates {
             *sum += measure(settings)?.ln();
         }

@@ -34,7 +34,7 @@ pub use finding::{Change, Finding, Grade, Role};
 pub use grid::{Graded, grade};
 pub use host::Host;
 pub use journal::{Applied, JournalError, apply, rollback};
-pub use millrace_bench::stats::Estimate;
+pub use millrace_load::stats::Estimate;
 pub use plan::{Form, Plan};
 pub use probe::{DiskSpeed, MachineSpeed, PROBE_FILE, PROBE_STEPS, Probe};
 pub use search::{Knob, SearchResult, Step, search};

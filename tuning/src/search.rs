@@ -6,8 +6,8 @@
 //! defaults are kept.
 
 use anyhow::Result;
-use millrace_bench::load::Noise;
-use millrace_bench::stats::{Estimate, estimate};
+use millrace_load::rng::Rng;
+use millrace_load::stats::{Estimate, estimate};
 
 use crate::surface::{Levels, Prediction, Surface};
 
@@ -120,12 +120,12 @@ pub(crate) fn combinations(knobs: &[Knob]) -> Vec<Levels> {
 /// Returns random combinations in which each value of a setting occurs equally often.
 fn random_combinations(counts: &[usize]) -> Vec<Levels> {
     let mut rows = vec![Vec::new(); RANDOM_RUNS];
-    let mut noise = Noise::new(1);
+    let mut rng = Rng::new(1);
     for count in counts {
         for (row, level) in rows.iter_mut().zip((0..=*count).cycle()) {
             row.push(level);
         }
-        shuffle(&mut rows, &mut noise);
+        shuffle(&mut rows, &mut rng);
     }
     rows
 }
@@ -168,9 +168,9 @@ pub(crate) fn settings(knobs: &[Knob], levels: &[usize]) -> Vec<String> {
 }
 
 /// Shuffles with the Fisher-Yates algorithm.
-pub(crate) fn shuffle<T>(items: &mut [T], noise: &mut Noise) {
+pub(crate) fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
     for index in (1..items.len()).rev() {
-        let other = usize::try_from(noise.below(index as u64 + 1)).expect("below a length");
+        let other = usize::try_from(rng.below(index as u64 + 1)).expect("below a length");
         items.swap(index, other);
     }
 }

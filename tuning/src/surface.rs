@@ -8,7 +8,7 @@
 //! Two values are expected to interact in proportion to their individual effects. For example, a
 //! bad buffer size may be harmless with the other driver.
 
-use millrace_bench::stats::median;
+use millrace_load::stats::median;
 
 /// The prior standard deviation of a value's effect.
 const VALUE_SPREAD: f64 = 0.2;

@@ -5,16 +5,17 @@
 //! measured against a twin without them. The two get the same CPUs and the same work in alternating
 //! slices of a few milliseconds.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
-use millrace_bench::client::Client;
-use millrace_bench::load::{
+use millrace_load::client::Client;
+use millrace_load::generator::{
     BatchShape, Connected, Consume, FetchPlan, FetchShape, Leader, Pace, ProducePlan, ProduceShape,
     RunOptions, build_batch,
 };
-use millrace_bench::meter;
-use millrace_bench::server::{Place, Server, Spec};
+use millrace_load::meter;
+use millrace_load::process::{ServerDir, ServerProcess, free_port, loopback, millrace_command};
 use millrace_uring::sys;
 
 use crate::verify::Cost;
@@ -44,7 +45,7 @@ pub fn broker_cost(
     settings: &[String],
     workload: Workload,
 ) -> Result<Cost> {
-    Trial::start(&spec(program, settings, 0), directory, workload, 1)?.round()
+    Trial::start(Broker::start(program, settings, 0, directory)?, workload, 1)?.round()
 }
 
 /// Returns the [`Cost::combined`] with the settings, relative to that without them. The arguments
@@ -67,7 +68,7 @@ pub fn cost_over_defaults(
         if usize::from(shards) < cpus.len() {
             sys::confine_thread(&cpus[1..])?;
         }
-        Trial::start(&spec(program, settings, shards), directory, workload, rounds)
+        Trial::start(Broker::start(program, settings, shards, directory)?, workload, rounds)
     };
 
     let compare = |mut tuned: Trial, mut baseline: Trial| {
@@ -118,13 +119,31 @@ fn shards_of(settings: &[String]) -> Option<u16> {
     settings.iter().find_map(|setting| setting.strip_prefix(SHARDS)?.parse().ok())
 }
 
-/// Describes a broker. `shards` applies unless the settings have a count; 0 lets the broker choose.
-fn spec(program: &Path, settings: &[String], shards: u16) -> Spec {
-    Spec::Millrace {
-        program: program.to_owned(),
-        backend: "auto".to_owned(),
-        shards: shards_of(settings).unwrap_or(shards),
-        set: settings.iter().filter(|setting| !setting.starts_with(SHARDS)).cloned().collect(),
+/// A temporary broker. The process is dropped before its directory.
+struct Broker {
+    process: ServerProcess,
+    addr: SocketAddr,
+    _dir: ServerDir,
+}
+
+impl Broker {
+    /// Starts a broker under `directory`, and waits until it responds. `shards` applies unless the
+    /// settings have a count; 0 lets the broker choose.
+    fn start(program: &Path, settings: &[String], shards: u16, directory: &Path) -> Result<Self> {
+        let dir = ServerDir::create(directory)?;
+        let addr = loopback(free_port()?);
+        let admin = loopback(free_port()?);
+
+        let shards = shards_of(settings).unwrap_or(shards);
+        let mut command = millrace_command(program, addr, admin, &dir);
+        command.args(["--io-backend", "auto", "--shards", &shards.to_string()]);
+        for setting in settings.iter().filter(|setting| !setting.starts_with(SHARDS)) {
+            command.args(["--set", setting]);
+        }
+
+        let mut process = dir.spawn(&mut command, &[])?;
+        process.await_response(addr, &dir)?;
+        Ok(Self { process, addr, _dir: dir })
     }
 }
 
@@ -134,7 +153,7 @@ struct Trial {
     producing: Connected<ProducePlan>,
     fetch: FetchPlan,
     fetching: Connected<FetchPlan>,
-    server: Server,
+    broker: Broker,
     consumers: usize,
     /// The numbers of batches that one round writes and reads.
     written: u64,
@@ -142,15 +161,14 @@ struct Trial {
 }
 
 impl Trial {
-    /// Starts the broker and connects its clients. The workload is divided into `rounds` parts.
-    fn start(spec: &Spec, directory: &Path, workload: Workload, rounds: u32) -> Result<Self> {
+    /// Creates the topic and connects the clients. The workload is divided into `rounds` parts.
+    fn start(broker: Broker, workload: Workload, rounds: u32) -> Result<Self> {
         let Workload { partitions, batch_bytes, record_bytes, reads, written_mib, .. } = workload;
-        let server = Server::start(spec, &Place { dir: directory.to_owned(), server_cpu: None })?;
         let topic = TOPIC.to_owned();
         let count = i32::try_from(partitions)?;
         // A batch of many small records is slightly larger than requested.
         let limit = [("max.message.bytes".to_owned(), (2 * batch_bytes).max(1 << 20).to_string())];
-        Client::connect(server.addr())?.create_topic(TOPIC, count, &limit)?;
+        Client::connect(broker.addr)?.create_topic(TOPIC, count, &limit)?;
 
         // A batch cannot have every exact size, so it gets as many records as fit.
         let records_max = usize::try_from(batch_bytes / (record_bytes + RECORD_HEAD_BYTES))?.max(1);
@@ -175,7 +193,7 @@ impl Trial {
             leaders: vec![0; usize::try_from(partitions)?],
         })?;
 
-        let leaders = Leader::of_all(server.addr(), 1);
+        let leaders = Leader::of_all(broker.addr, 1);
         let consumers = usize::try_from(workload.consumers)?;
         // A single connection rotates over the partitions, so each gets the same number of batches.
         let producing = Connected::open(&leaders, &produce, 1)?;
@@ -183,7 +201,7 @@ impl Trial {
 
         let written = u64::from(batches) * u64::from(partitions);
         let read = written * u64::from(reads);
-        Ok(Self { produce, producing, fetch, fetching, server, consumers, written, read })
+        Ok(Self { produce, producing, fetch, fetching, broker, consumers, written, read })
     }
 
     /// Produces and fetches one part of the workload. Returns the cost per MiB written.
@@ -195,10 +213,10 @@ impl Trial {
             pace: Pace::Closed,
         };
 
-        let before = meter::read(self.server.pid())?;
+        let before = meter::read(self.broker.process.pid())?;
         let written = self.producing.run(&mut self.produce, run(1, self.written))?;
         let read = self.fetching.run(&mut self.fetch, run(self.consumers, self.read))?;
-        let used = meter::read(self.server.pid())?.since(before);
+        let used = meter::read(self.broker.process.pid())?.since(before);
 
         let mib = written.record_bytes as f64 / f64::from(1 << 20);
         let ms = |ns: u64| ns as f64 / 1e6 / mib;

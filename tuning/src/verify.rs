@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
-use millrace_bench::stats::{Estimate, estimate, median};
+use millrace_load::stats::{Estimate, estimate, median};
 
 use crate::finding::Change;
 use crate::host::Host;

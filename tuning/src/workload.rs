@@ -1,10 +1,10 @@
 //! The tuner's workload, which produces and fetches batches over loopback for about half a second.
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use millrace_bench::run::content::Pool;
-use millrace_bench::run::setup::{self, Plan};
-use millrace_bench::run::trace::Trace;
-use millrace_bench::workloads;
+use millrace_load::plan::content::Pool;
+use millrace_load::plan::trace::Trace;
+use millrace_load::plan::{Pace, Plan};
+use millrace_load::workloads;
 
 /// The shape of an application's producer and consumer traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,8 @@ impl Workload {
         let plan = workloads::named(name)?.load(cpus).plan;
         let record_bytes = Pool::new(&plan.content, &plan.sizes).ok()?.mean_bytes(0);
         let rate = match &plan.pace {
-            setup::Pace::Open(steps) => steps.first()?.rate,
-            setup::Pace::Closed | setup::Pace::Trace { .. } => f64::MAX,
+            Pace::Open(steps) => steps.first()?.rate,
+            Pace::Closed | Pace::Trace { .. } => f64::MAX,
         };
         Some(Self::from_plan(&plan, rate, record_bytes))
     }

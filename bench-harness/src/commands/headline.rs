@@ -8,9 +8,9 @@ use clap::{Args, value_parser};
 use millrace_bench::cgroup::check_quota;
 use millrace_bench::headline::{Headline, Method, Session};
 use millrace_bench::hosts::{Deployment, RemoteHost, agent};
-use millrace_bench::meter::machine_line;
 use millrace_bench::report::read_json;
 use millrace_bench::targets::node::Product;
+use millrace_load::meter::machine_line;
 
 use super::output;
 use super::run::stop_flag;

@@ -6,8 +6,8 @@ use indicatif::ProgressBar;
 use millrace_bench::html::max_page;
 use millrace_bench::run::max::{Event, MaxOptions, find};
 use millrace_bench::run::search::Bound;
-use millrace_bench::run::setup::{Pace, Plan};
 use millrace_bench::run::text;
+use millrace_load::plan::{Pace, Plan};
 
 use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};

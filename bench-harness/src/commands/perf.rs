@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::perf::{self, Window};
-use millrace_bench::run::content::{Content, Sizes};
 use millrace_bench::run::recorder::Counts;
-use millrace_bench::run::schedule::Step;
-use millrace_bench::run::setup::{AssignmentMode, Pace, Plan};
 use millrace_bench::run::{self, Target, text};
 use millrace_bench::security::{properties_of, read_security, security_of};
+use millrace_load::plan::content::{Content, Sizes};
+use millrace_load::plan::schedule::Step;
+use millrace_load::plan::{AssignmentMode, Pace, Plan};
 
 use super::run::stop_flag;
 use crate::print_line;
@@ -204,7 +204,7 @@ pub(crate) struct ConsumerPerfArgs {
     #[arg(long)]
     group: Option<String>,
     /// How the consumer gets its partitions.
-    #[arg(long, default_value = "group")]
+    #[arg(long, default_value = "group", value_parser = super::choices::assignment_parser())]
     assignment: AssignmentMode,
     /// Accepted but ignored: the kernel chooses the buffer size.
     #[arg(long, value_name = "BYTES")]

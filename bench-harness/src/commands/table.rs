@@ -8,13 +8,13 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, ValueEnum as _, value_parser};
 use millrace_bench::hosts::Deployment;
-use millrace_bench::meter::machine_line;
 use millrace_bench::report::read_json;
 use millrace_bench::run::Target;
-use millrace_bench::run::setup::Client;
 use millrace_bench::table::{Conditions, Session, System, Table};
 use millrace_bench::targets::node::Product;
-use millrace_bench::versus::Load;
+use millrace_load::meter::machine_line;
+use millrace_load::plan::Client;
+use millrace_load::workloads::Load;
 
 use super::compare::default_timing;
 use super::headline::DeploymentArgs;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
 use clap::Parser;
-use millrace_bench::run::setup::Plan;
+use millrace_load::plan::Plan;
 use millrace_properties::decode::decode;
 use serde_norway::{Mapping, Value};
 

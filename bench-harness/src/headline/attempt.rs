@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
+use millrace_load::plan::{Pace, Plan};
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::PERIOD_US;
@@ -11,7 +12,6 @@ use crate::hosts::Cluster;
 use crate::hosts::agent::Usage;
 use crate::run::jvm::COMPILER_SHARE_MAX;
 use crate::run::result::{RunResult, State, Verdict};
-use crate::run::setup::{Pace, Plan};
 use crate::run::verdict::{
     BUSY_MAX, STEAL_MAX, state, steady_mean, steady_seconds, throughput_noise, verdict,
 };

@@ -13,12 +13,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millrace_load::meter::{self, Machine};
+use millrace_load::process::{ServerDir, ServerProcess, free_port};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cgroup::{Cgroup, CpuUsage};
-use crate::meter::{self, Machine};
-use crate::process::{ServerDir, ServerProcess, free_port};
 use crate::targets::node::{Endpoint, Node};
 
 /// The first request. The response is the node's [`Endpoint`] and a description of its machine.

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Header, OpenBatch};
+use millrace_load::rng::Rng;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_uring::sys;
 
-use crate::load::Rng;
 use crate::run::Target;
 use crate::run::broker::{Broker, name_of};
 

@@ -1,9 +1,9 @@
 //! Draws medians as horizontal bars, each with a line for its range.
 
+use millrace_load::stats::Spread;
 use plotters::prelude::*;
 
 use crate::chart::{COLOURS, Drawn};
-use crate::stats::Spread;
 
 // The layout, in pixels.
 const WIDTH: u32 = 960;

@@ -225,6 +225,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use millrace_engine::BatchView;
+    use millrace_load::plan::headers::Headers;
     use millrace_net::header::request_frame;
     use millrace_net::messages::produce::{PartitionProduceData, TopicProduceData};
 
@@ -276,5 +277,22 @@ mod tests {
             let whole = request_frame(&request, version, 77, Some(CLIENT_ID));
             assert_eq!(pieces.concat(), whole, "version {version}");
         }
+    }
+
+    #[test]
+    fn encoded_headers_match_only_their_own_configuration() {
+        let headers: Headers = "12:40".parse().unwrap();
+        let mut open = OpenBatch::new(0, 0, 0);
+        open.append(None, b"", b"value", &headers.encode(), 0, 0);
+        let bytes = open.seal(Codec::None, None).unwrap();
+        let view = BatchView::first(&bytes).unwrap();
+        let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
+        let decoded = open.records().next().unwrap().unwrap().record.headers;
+
+        assert!(headers.matches(decoded));
+        for other in ["0", "11:40", "12:41"] {
+            assert!(!other.parse::<Headers>().unwrap().matches(decoded), "{other}");
+        }
+        assert!("300".parse::<Headers>().is_err() && "1:x".parse::<Headers>().is_err());
     }
 }

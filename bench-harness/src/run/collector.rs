@@ -7,15 +7,15 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
+use millrace_load::meter::Machine;
+use millrace_load::plan::Plan;
 use millrace_uring::sys;
 
 use super::host::Host;
 use super::protocol::without_login;
 use super::recorder::{Bucket, Counts, SECOND_NS, ThreadTimes, histogram};
 use super::result::{Integrity, Latency, Process, Progress, RunResult, Second};
-use super::setup::Plan;
 use super::watch::{ResourceUse, Watch};
-use crate::meter::Machine;
 
 /// Collects the measurements of a run as they arrive.
 pub(super) struct Collector {

@@ -12,6 +12,7 @@ use std::sync::mpsc::Sender;
 
 use anyhow::{Result, anyhow, bail};
 use millrace_engine::BatchIter;
+use millrace_load::plan::schedule::nanos;
 use millrace_net::ErrorCode;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::fetch::{
@@ -24,7 +25,6 @@ use super::group::state::{Assignment, Group};
 use super::leaders::Map;
 use super::link::{Dialer, Link};
 use super::recorder::{Bucket, Recorder};
-use super::schedule::nanos;
 use super::shared::Shared;
 use verify::{Fetched, verify_batch};
 

@@ -20,23 +20,23 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use millrace_load::meter::SyscallCounter;
+use millrace_load::plan::Plan;
+use millrace_load::plan::content::Pool;
+use millrace_load::plan::schedule::nanos;
 use millrace_uring::sys;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
 use super::collector::Collector;
-use super::content::Pool;
 use super::outcome::{RunStart, integrity_of};
 use super::protocol::{Address, Protocol};
 use super::recorder::Recorder;
 use super::result::{Progress, RunResult};
-use super::schedule::nanos;
-use super::setup::Plan;
 use super::shared::{HEAD_START_NS, spawn_worker};
 use super::target::Target;
 use super::watch::Watch;
-use crate::meter::SyscallCounter;
 use batcher::{Batch, Batcher};
 use client::Client;
 use tracker::{Inbox, Tracker};

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
+use millrace_load::meter;
 use serde::{Deserialize, Serialize};
-
-use crate::meter;
 
 /// A description of a machine, as pairs of name and value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,12 +10,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::plan::fault::{Event, EventKind, Fault};
+use millrace_load::process::DIRECTORY_PREFIX;
 use millrace_uring::sys;
 
-use super::fault::{Event, EventKind, Fault};
 use super::shared::Shared;
 use crate::leash::Leash;
-use crate::process::DIRECTORY_PREFIX;
 use crate::server::Server;
 
 /// A server that this program has started, shared by the monitoring and fault injection threads.
@@ -77,86 +77,84 @@ impl ManagedServer {
     }
 }
 
-impl Fault {
-    /// Injects the fault after a third of the measured time, and returns the events. There are none
-    /// if the load ends earlier. `start_ns` is the start of the load on the monotonic clock.
-    pub(super) fn inject(
-        self,
-        managed: Option<&ManagedServer>,
-        shared: &Shared,
-        start_ns: u64,
-    ) -> Result<Vec<Event>> {
-        let now_s = || sys::mono().0.saturating_sub(start_ns) as f64 / 1e9;
-        // This returns `false` if the load ends before the condition holds.
-        let wait = |condition: &dyn Fn() -> bool| {
-            while !condition() && shared.producing.load(Ordering::Acquire) > 0 {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            condition()
-        };
-        let thirds_s = |thirds: f64| shared.plan.warmup_s + shared.plan.duration_s * thirds / 3.0;
-        let mut events = Vec::new();
-        let mut record = |kind| events.push(Event { at_s: now_s(), kind });
-
-        if !wait(&|| now_s() >= thirds_s(1.0)) {
-            return Ok(Vec::new());
+/// Injects the fault after a third of the measured time, and returns the events. There are none
+/// if the load ends earlier. `start_ns` is the start of the load on the monotonic clock.
+pub(super) fn inject(
+    fault: Fault,
+    managed: Option<&ManagedServer>,
+    shared: &Shared,
+    start_ns: u64,
+) -> Result<Vec<Event>> {
+    let now_s = || sys::mono().0.saturating_sub(start_ns) as f64 / 1e9;
+    // This returns `false` if the load ends before the condition holds.
+    let wait = |condition: &dyn Fn() -> bool| {
+        while !condition() && shared.producing.load(Ordering::Acquire) > 0 {
+            std::thread::sleep(POLL_INTERVAL);
         }
+        condition()
+    };
+    let thirds_s = |thirds: f64| shared.plan.warmup_s + shared.plan.duration_s * thirds / 3.0;
+    let mut events = Vec::new();
+    let mut record = |kind| events.push(Event { at_s: now_s(), kind });
 
-        let managed = || managed.context("this fault needs a broker that this program has started");
-        match self {
-            Self::Rebalance => {
-                let set_absent = |is_absent| {
-                    for group in &shared.groups {
-                        group.is_first_absent.store(is_absent, Ordering::Relaxed);
-                    }
-                };
-                set_absent(true);
-                record(EventKind::ConsumerLeft);
-                wait(&|| now_s() >= thirds_s(2.0));
-                set_absent(false);
-                record(EventKind::ConsumerReturned);
-                return Ok(events);
-            }
-            Self::Halt { ms } => {
-                record(EventKind::Halted);
-                managed()?.server().halt(Duration::from_millis(ms.into()))?;
-                record(EventKind::Resumed);
-                return Ok(events);
-            }
-            Self::Cold => {
-                evict(&managed()?.server().log_dir())?;
-                record(EventKind::Evicted);
-                return Ok(events);
-            }
-            Self::Kill => {
-                record(EventKind::Killed);
-                managed()?.server().kill()?;
-            }
-            Self::Full { left_mb } => {
-                let ballast =
-                    fill(&managed()?.server().placement().dir, u64::from(left_mb) * 1_000_000)?;
-                record(EventKind::Filled);
-                wait(&|| now_s() >= thirds_s(2.0));
-                drop(ballast);
-                record(EventKind::Freed);
-            }
-        }
-
-        let has_exited = managed()?.server().has_exited()?;
-        if has_exited {
-            if self != Self::Kill {
-                record(EventKind::Exited);
-            }
-            managed()?.restart()?;
-            record(EventKind::Responds);
-        }
-
-        let before = shared.acknowledged.load(Ordering::Relaxed);
-        if wait(&|| shared.acknowledged.load(Ordering::Relaxed) > before) {
-            record(EventKind::Acknowledges);
-        }
-        Ok(events)
+    if !wait(&|| now_s() >= thirds_s(1.0)) {
+        return Ok(Vec::new());
     }
+
+    let managed = || managed.context("this fault needs a broker that this program has started");
+    match fault {
+        Fault::Rebalance => {
+            let set_absent = |is_absent| {
+                for group in &shared.groups {
+                    group.is_first_absent.store(is_absent, Ordering::Relaxed);
+                }
+            };
+            set_absent(true);
+            record(EventKind::ConsumerLeft);
+            wait(&|| now_s() >= thirds_s(2.0));
+            set_absent(false);
+            record(EventKind::ConsumerReturned);
+            return Ok(events);
+        }
+        Fault::Halt { ms } => {
+            record(EventKind::Halted);
+            managed()?.server().halt(Duration::from_millis(ms.into()))?;
+            record(EventKind::Resumed);
+            return Ok(events);
+        }
+        Fault::Cold => {
+            evict(&managed()?.server().log_dir())?;
+            record(EventKind::Evicted);
+            return Ok(events);
+        }
+        Fault::Kill => {
+            record(EventKind::Killed);
+            managed()?.server().kill()?;
+        }
+        Fault::Full { left_mb } => {
+            let ballast =
+                fill(&managed()?.server().placement().dir, u64::from(left_mb) * 1_000_000)?;
+            record(EventKind::Filled);
+            wait(&|| now_s() >= thirds_s(2.0));
+            drop(ballast);
+            record(EventKind::Freed);
+        }
+    }
+
+    let has_exited = managed()?.server().has_exited()?;
+    if has_exited {
+        if fault != Fault::Kill {
+            record(EventKind::Exited);
+        }
+        managed()?.restart()?;
+        record(EventKind::Responds);
+    }
+
+    let before = shared.acknowledged.load(Ordering::Relaxed);
+    if wait(&|| shared.acknowledged.load(Ordering::Relaxed) > before) {
+        record(EventKind::Acknowledges);
+    }
+    Ok(events)
 }
 
 /// Fails unless `dir` is the mount point of a file system with only this program's directories.

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use millrace_load::meter::{compiler_threads, tree_of};
+use millrace_load::plan::Plan;
 
 use super::result::{Progress, Verdict};
-use super::setup::Plan;
 use super::target::Target;
 use super::verdict::{state, verdict};
-use crate::meter::{compiler_threads, tree_of};
 
 /// The share of a warm JVM's CPU time that its compilers may take.
 pub(crate) const COMPILER_SHARE_MAX: f64 = 0.1;

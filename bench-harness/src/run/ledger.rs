@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::stamp::Stamp;
+use millrace_load::plan::stamp::Stamp;
 
 /// Identifies one producer's records in one partition.
 pub type Lane = (i32, u32);

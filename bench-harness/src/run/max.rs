@@ -4,11 +4,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
+use millrace_load::plan::{Pace, Plan};
 use serde::{Deserialize, Serialize};
 
 use super::result::{Progress, RunResult, Second};
 use super::search::{Bound, Limit, Next, Search};
-use super::setup::{Pace, Plan};
 use super::target::Target;
 use super::{jvm, run};
 

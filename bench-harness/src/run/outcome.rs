@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use millrace_load::plan::Plan;
+
 use super::host::Host;
 use super::ledger::{ConsumerLedger, Missing, ProducerLedger};
 use super::protocol::without_login;
 use super::result::{Integrity, Latency, RunResult};
-use super::setup::Plan;
 use super::target::Target;
 use super::verdict;
 

@@ -17,24 +17,24 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use millrace_engine::{Codec, ProducerStamp};
+use millrace_load::plan::Pace;
+use millrace_load::plan::content::{Content, NextLine};
+use millrace_load::plan::keys::key_text;
+use millrace_load::plan::schedule::{Schedule, nanos};
+use millrace_load::plan::stamp::Stamp;
+use millrace_load::plan::trace::Entry;
+use millrace_load::rng::Rng;
 use millrace_net::header::read_response;
 use millrace_net::messages::produce::{ProduceRequest, ProduceResponse};
 use millrace_uring::sys::{self, Poller};
 
 use super::batch::{OpenBatch, ProduceParams, produce_pieces};
 use super::broker::name_of;
-use super::content::{Content, NextLine};
-use super::keys::key_text;
 use super::leaders::Map;
 use super::ledger::ProducerLedger;
 use super::link::{Dialer, Link};
 use super::recorder::{Bucket, Recorder};
-use super::schedule::{Schedule, nanos};
-use super::setup::Pace;
 use super::shared::Shared;
-use super::stamp::Stamp;
-use super::trace::Entry;
-use crate::load::Rng;
 use lane::{Connection, Lane, Request, SentBatch, mark_ready};
 use transaction::Transaction;
 

@@ -2,10 +2,9 @@
 //! support.
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::plan::content::Content;
+use millrace_load::plan::{Pace, Plan};
 use millrace_sasl::Secret;
-
-use super::content::Content;
-use super::setup::{Pace, Plan};
 
 /// The error for another protocol in a build without the `foreign` feature.
 pub const WITHOUT_FOREIGN: &str = "this build has no RabbitMQ or Pulsar client; run cargo build --release -p millrace-bench \

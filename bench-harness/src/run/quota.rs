@@ -1,10 +1,10 @@
 //! Limits the target's CPU time during the load.
 
 use anyhow::Result;
+use millrace_load::plan::Plan;
 
 use super::jvm::{COMPILER_SHARE_MAX, compiler_ns};
 use super::result::{State, Verdict};
-use super::setup::Plan;
 use super::target::Target;
 use crate::cgroup::Cgroup;
 

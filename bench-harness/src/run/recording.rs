@@ -7,10 +7,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use millrace_engine::{BatchIter, OpenBatch};
+use millrace_load::plan::trace::{Entry, Trace};
 
 use super::broker::Broker;
 use super::leaders::LATEST;
-use super::trace::{Entry, Trace};
 use crate::security::Security;
 
 /// The limit on the decompressed size of a batch.

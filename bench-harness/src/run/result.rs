@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use millrace_load::plan::Plan;
+use millrace_load::plan::fault::{Event, EventKind};
 use serde::{Deserialize, Serialize};
 
-use super::fault::{Event, EventKind};
 use super::host::Host;
 use super::recorder::{Bucket, Counts};
-use super::setup::Plan;
 use super::watch::ResourceUse;
 
 /// The results of one run.

@@ -6,12 +6,12 @@ use std::thread::JoinHandle;
 
 use anyhow::Result;
 use millrace_engine::Codec;
+use millrace_load::plan::Plan;
+use millrace_load::plan::content::Pool;
+use millrace_load::plan::trace::Trace;
 
-use super::content::Pool;
 use super::group::state::Group;
 use super::leaders::Leaders;
-use super::setup::Plan;
-use super::trace::Trace;
 use crate::security::Security;
 
 /// The time that the threads get to start before the first record is due.

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use millrace_engine::{BatchBuilder, BatchSpec};
+use millrace_load::meter::SyscallCounter;
+use millrace_load::plan::schedule::nanos;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_uring::sys;
 
@@ -28,11 +30,9 @@ use super::producer::wall_ms;
 use super::quota::Quota;
 use super::recorder::{Bucket, SECOND_NS};
 use super::result::{Integrity, Progress, RunResult};
-use super::schedule::nanos;
 use super::shared::Shared;
 use super::target::Target;
 use super::watch::{Watch, threads_of};
-use crate::meter::SyscallCounter;
 use process::{Launcher, Process, REPORT_INTERVAL_MS};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3 * REPORT_INTERVAL_MS);

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use millrace_load::plan::Plan;
+use millrace_load::plan::fault::Fault;
+
 use super::broker::PARTITIONS_MAX;
-use super::fault::Fault;
 use super::injection::ManagedServer;
 use super::protocol::Protocol;
-use super::setup::Plan;
 use super::watch::Watch;
 use crate::security::Security;
 

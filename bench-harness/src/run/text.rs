@@ -2,9 +2,10 @@
 
 use std::fmt::Write as _;
 
+use millrace_load::plan::{Pace, Plan};
+
 use super::max::{Maximum, RateTrial};
 use super::result::{Latency, Percentiles, RunResult, Second};
-use super::setup::{Pace, Plan};
 use super::stock::changed_properties;
 use crate::figures::Figures;
 use crate::units::{bytes, short, time};

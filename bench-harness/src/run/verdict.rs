@@ -1,8 +1,9 @@
 //! The validity checks of a run, which appear at the top of every report with failures first.
 
+use millrace_load::plan::Pace;
+use millrace_load::stats::median_by;
+
 use super::result::{RunResult, Second, State, Verdict};
-use super::setup::Pace;
-use crate::stats::median_by;
 
 /// A generator delay up to this is always acceptable.
 const LATE_US: f64 = 1_000.0;

@@ -6,9 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
+use millrace_load::plan::Plan;
 
 use super::result::{RunResult, State, Verdict};
-use super::setup::Plan;
 
 /// The length of a trial in seconds.
 const TRIAL_S: f64 = 2.0;

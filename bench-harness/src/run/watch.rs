@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use millrace_load::meter::{self, SyscallCounter, processes, tree_of};
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
 use super::injection::ManagedServer;
-use crate::meter::{self, SyscallCounter, processes, tree_of};
 
 /// Monitors a process and its descendants.
 #[derive(Debug)]

@@ -11,19 +11,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use indicatif::ProgressBar;
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    self, BatchShape, Connected, Consume, FetchPlan, FetchShape, Leader, Outcome, Pace,
+    ProducePlan, ProduceShape, RunOptions, build_batch,
+};
+use millrace_load::meter;
+use millrace_load::stats::{median_by, paired_ratio};
 use millrace_uring::sys;
 
 use super::latency::{LatencyResult, latency_result, micros};
 use crate::cgroup::Cgroup;
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{
-    self, BatchShape, Connected, Consume, FetchPlan, FetchShape, Leader, Outcome, Pace,
-    ProducePlan, ProduceShape, RunOptions, build_batch,
-};
-use crate::meter;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{median_by, paired_ratio};
 
 /// The parameters of the backfill benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -127,7 +127,7 @@ pub(super) fn append(server: &Server, topic: &str, fetches: u32) -> Result<Fetch
     let batches = fetches * FETCH_BATCHES;
     let run =
         RunOptions { connections: 1, depth: 16, requests: batches.into(), pace: Pace::Closed };
-    load::run(server.addr(), &mut ProducePlan::new(&shape)?, run)?;
+    generator::run(server.addr(), &mut ProducePlan::new(&shape)?, run)?;
 
     let (bytes, batch_records) = build_batch(BACKLOG, 1);
     let batch_bytes = u32::try_from(bytes.len())?;

@@ -18,18 +18,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use millrace_load::client::{Client, ConfigOf};
+use millrace_load::generator::{
+    self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions, build_keyed_batch,
+};
+use millrace_load::meter;
+use millrace_load::rng::Rng;
+use millrace_load::stats::{Estimate, estimate, estimate_by, median_by};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use serde::{Deserialize, Serialize};
 
 use super::latency::{LatencyResult, latency_result, micros};
-use crate::client::{Client, ConfigOf};
 use crate::figures::Figures;
-use crate::load::{
-    self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, Rng, RunOptions, build_keyed_batch,
-};
-use crate::meter;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{Estimate, estimate, estimate_by, median_by};
 
 /// The data to compact and the concurrent producer load.
 #[derive(Clone, Debug, PartialEq)]
@@ -485,7 +486,7 @@ fn produce(
         requests: ((rate * options.seconds) as u64).max(1),
         pace: Pace::Open(rate),
     };
-    load::run(server.addr(), &mut ProducePlan::new(&shape)?, run)
+    generator::run(server.addr(), &mut ProducePlan::new(&shape)?, run)
 }
 
 /// Formats the results as a table.

@@ -7,14 +7,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use millrace_load::client::{Client, ConfigOf};
+use millrace_load::meter;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 
-use crate::client::{Client, ConfigOf};
 use crate::figures::Figures;
-use crate::meter;
 use crate::server::{Placement, Server, Spec};
 
 /// The commit history to create.

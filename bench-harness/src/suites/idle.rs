@@ -5,12 +5,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::client::Client;
+use millrace_load::meter;
 use millrace_net::header::request_frame;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::meter;
 use crate::server::{Placement, Server, Spec};
 
 /// The parameters of the idle benchmark.

@@ -6,14 +6,16 @@
 
 use anyhow::{Result, ensure};
 use hdrhistogram::Histogram;
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
+};
+use millrace_load::stats::median;
 use serde::{Deserialize, Serialize};
 
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::rounds::Rounds;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::median;
 
 /// The parameters of the latency benchmark.
 #[derive(Clone, Debug, PartialEq)]
@@ -115,7 +117,7 @@ fn run(server: &Server, options: &LatencyOptions, rate: f64, seconds: f64) -> Re
         requests: ((rate * seconds) as u64).max(1),
         pace: Pace::Open(rate),
     };
-    load::run(server.addr(), &mut ProducePlan::new(&shape)?, run)
+    generator::run(server.addr(), &mut ProducePlan::new(&shape)?, run)
 }
 
 /// Summarizes the runs of one server at one rate. There must be at least one.

@@ -7,6 +7,11 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, value_parser};
 use indicatif::ProgressBar;
+use millrace_load::client::Client;
+use millrace_load::generator::{BatchShape, build_batch};
+use millrace_load::meter;
+use millrace_load::process::{ServerDir, ServerProcess};
+use millrace_load::stats::{median, paired_ratio};
 use millrace_net::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
@@ -14,14 +19,9 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 
 use super::trio::wait_for;
 use crate::chart::{Axis, Chart, Frame, Scale, Series};
-use crate::client::Client;
 use crate::figures::Figures;
 use crate::leash::Leash;
-use crate::load::{BatchShape, build_batch};
-use crate::meter;
-use crate::process::{ServerDir, ServerProcess};
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{median, paired_ratio};
 
 const TOPIC: &str = "mirrored";
 const PARTITIONS: i32 = 4;

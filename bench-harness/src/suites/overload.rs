@@ -12,11 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    BatchShape, Connected, Leader, Pace, ProducePlan, ProduceShape, RunOptions,
+};
+use millrace_load::meter;
 use millrace_uring::sys;
 
-use crate::client::Client;
-use crate::load::{BatchShape, Connected, Leader, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::meter;
 use crate::server::{Placement, Server, Spec};
 use light_client::LightClient;
 

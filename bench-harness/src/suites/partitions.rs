@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use millrace_load::client::Client;
+use millrace_load::generator::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
+use millrace_load::meter;
+use millrace_load::stats::{median_by, paired_ratio};
 
 use crate::canary;
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{self, BatchShape, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::meter;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{median_by, paired_ratio};
 
 /// The idle time before memory is measured again, in which the broker completes its checkpoints.
 const REST: Duration = Duration::from_secs(20);
@@ -137,7 +137,7 @@ fn produce(server: &Server, target: &mut Target, run: RunOptions) -> Result<Cost
     canary::warm_up(&server.placement().dir, bytes)?;
 
     let before = meter::read(server.pid())?;
-    let outcome = load::run(server.addr(), &mut target.plan, run)?;
+    let outcome = generator::run(server.addr(), &mut target.plan, run)?;
     let used = meter::read(server.pid())?.since(before);
 
     let bytes = outcome.record_bytes as f64;

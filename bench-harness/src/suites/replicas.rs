@@ -2,15 +2,18 @@
 
 use anyhow::Result;
 use indicatif::ProgressBar;
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    self, BatchShape, Leader, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
+};
+use millrace_load::stats::{median, median_by, paired_ratio};
 
 use super::latency::{LatencyResult, latency_result, micros};
 use super::trio::Trio;
+use crate::canary;
 use crate::figures::Figures;
-use crate::load::{self, BatchShape, Leader, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
 use crate::rounds::Rounds;
 use crate::server::{Placement, Spec};
-use crate::stats::{median, median_by, paired_ratio};
-use crate::{canary, client::Client};
 
 const TOPIC: &str = "bench-replicas";
 const PARTITIONS: i32 = 6;
@@ -107,7 +110,7 @@ impl Arm {
 
         let before = self.trio.cpu_ns()?;
         let run = RunOptions { connections: 6, depth: 5, requests, pace };
-        let outcome = load::run_at(&self.leaders, &mut plan, run)?;
+        let outcome = generator::run_at(&self.leaders, &mut plan, run)?;
         Ok((self.trio.cpu_ns()? - before, outcome))
     }
 

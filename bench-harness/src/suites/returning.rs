@@ -15,19 +15,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
+use millrace_load::generator::{BatchShape, build_batch};
+use millrace_load::meter;
+use millrace_load::process::free_port;
+use millrace_load::stats::{estimate, median_by};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_uring::sys::{self, Poller};
 
 use super::latency::micros;
 use crate::figures::Figures;
-use crate::load::{BatchShape, build_batch};
-use crate::meter;
-use crate::process::free_port;
 use crate::run::broker::Broker;
 use crate::run::recorder::histogram;
 use crate::security::{Security, security_of};
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{estimate, median_by};
 
 /// The parameters of the reconnect benchmark.
 #[derive(Clone, Copy, Debug)]

@@ -6,13 +6,13 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
+use millrace_load::meter::{self, SyscallCounter};
+use millrace_load::stats::{median, paired_ratio};
 
 use crate::baseline::{Files, Kind, Loop};
 use crate::figures::Figures;
-use crate::meter::{self, SyscallCounter};
 use crate::rounds::{Rounds, Slot};
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{median, paired_ratio};
 
 /// The parameters of the round-trip benchmark.
 #[derive(Clone, Copy, Debug)]

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
+use millrace_load::client::Client;
+use millrace_load::generator::{BatchShape, build_batch};
+use millrace_load::meter;
+use millrace_load::stats::{median, paired_ratio};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use super::trio::{Trio, wait_for};
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{BatchShape, build_batch};
-use crate::meter;
 use crate::rounds::round_order;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{median, paired_ratio};
 
 /// The parameters of the fetch session benchmark.
 #[derive(Clone, Copy, Debug)]

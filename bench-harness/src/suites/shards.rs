@@ -4,14 +4,14 @@
 //! partition's owner. With an address per shard, clients connect to the owner.
 
 use anyhow::{Context as _, Result};
+use millrace_load::generator::Pace;
+use millrace_load::stats::paired_ratio;
 
 use super::{Suite, recipe};
 use crate::compare::{ArmResult, Sample, compare};
 use crate::figures::Figures;
-use crate::load::Pace;
 use crate::rounds::Rounds;
 use crate::server::{Placement, SHARD_LISTENERS, Spec};
-use crate::stats::paired_ratio;
 
 /// The parameters of the shards benchmark.
 #[derive(Clone, Debug)]

@@ -4,14 +4,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use indicatif::ProgressBar;
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    self, BatchShape, Pace, Plan as _, ProducePlan, ProduceShape, RunOptions,
+};
+use millrace_load::meter;
+use millrace_load::stats::median;
 
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{self, BatchShape, Pace, Plan as _, ProducePlan, ProduceShape, RunOptions};
-use crate::meter;
 use crate::rounds::Rounds;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::median;
 
 /// The parameters of the startup benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -122,7 +124,7 @@ fn under_load(spec: &Spec, options: StartOptions, placement: &Placement) -> Resu
             let started = Instant::now();
             server.restart()?;
             // Kafka responds before it leads its partitions.
-            while let Err(error) = load::run(server.addr(), &mut plan, single_request) {
+            while let Err(error) = generator::run(server.addr(), &mut plan, single_request) {
                 ensure!(started.elapsed() < Duration::from_mins(1), error);
                 std::thread::sleep(Duration::from_millis(10));
             }
@@ -162,11 +164,13 @@ fn load_and_kill(server: &mut Server, shape: &ProduceShape, load_mb: u32) -> Res
     plan.spread(usize::try_from(shape.partitions)?.div_ceil(CONNECTIONS));
     let requests = (u64::from(load_mb) * 1_000_000).div_ceil(plan.batch_bytes() as u64);
     let run = RunOptions { connections: CONNECTIONS, depth: 5, requests, pace: Pace::Closed };
-    load::run(addr, &mut plan, run)?;
+    generator::run(addr, &mut plan, run)?;
 
     std::thread::scope(|scope| {
         // This run ends with an error when its connections break.
-        scope.spawn(|| load::run(addr, &mut plan, RunOptions { requests: u32::MAX.into(), ..run }));
+        scope.spawn(|| {
+            generator::run(addr, &mut plan, RunOptions { requests: u32::MAX.into(), ..run })
+        });
         std::thread::sleep(Duration::from_millis(100));
         server.kill()
     })?;
@@ -180,7 +184,7 @@ fn write_to_all(server: &Server, partitions: i32) -> Result<()> {
         ProducePlan::new(&ProduceShape { topic: TOPIC.to_owned(), partitions, batch, acks: 1 })?;
     let requests = u64::try_from(partitions)? * 4;
     let run = RunOptions { connections: 1, depth: 5, requests, pace: Pace::Closed };
-    load::run(server.addr(), &mut plan, run).map(drop)
+    generator::run(server.addr(), &mut plan, run).map(drop)
 }
 
 fn restart(server: &mut Server, partitions: i32) -> Result<Sample> {

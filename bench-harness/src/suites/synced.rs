@@ -9,17 +9,19 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
+use millrace_load::client::Client;
+use millrace_load::generator::{
+    self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
+};
+use millrace_load::meter;
+use millrace_load::stats::{median_by, paired_ratio};
 use millrace_uring::sys;
 
 use super::latency::{LatencyResult, latency_result, micros};
 use crate::canary;
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions};
-use crate::meter;
 use crate::rounds::{Rounds, Slot};
 use crate::server::{Placement, Server, Spec};
-use crate::stats::{median_by, paired_ratio};
 
 /// The parameters of the fsync benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -208,7 +210,7 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     let mut piece = || {
         // Otherwise one server would get recently freed pages, and the next costlier untouched ones.
         canary::warm_up(&server.placement().dir, bytes)?;
-        load::run(server.addr(), &mut plan, run)
+        generator::run(server.addr(), &mut plan, run)
     };
     let mut outcome = piece()?;
 

@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use indicatif::ProgressBar;
 use millrace_io::{StoreAction, StoreRequest, StoreResponse};
+use millrace_load::client::{Client, ConfigOf};
+use millrace_load::meter;
+use millrace_load::process::{DIRECTORY_PREFIX, free_port};
+use millrace_load::stats::estimate;
 use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
@@ -26,13 +30,9 @@ use super::backfill::{
 };
 use super::latency::LatencyResult;
 use super::trio::wait_for;
-use crate::client::{Client, ConfigOf};
 use crate::figures::Figures;
 use crate::membership::cluster_metadata;
-use crate::meter;
-use crate::process::{DIRECTORY_PREFIX, free_port};
 use crate::server::{Placement, Server, Spec};
-use crate::stats::estimate;
 
 /// The parameters of the tiered storage benchmark.
 #[derive(Clone, Copy, Debug, clap::Args)]

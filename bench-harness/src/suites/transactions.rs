@@ -11,18 +11,18 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use millrace_engine::{ProducerId, ProducerStamp};
+use millrace_load::client::Client;
+use millrace_load::generator::{BatchShape, build_batch, stamp_batch};
+use millrace_load::meter;
+use millrace_load::stats::median_by;
 use millrace_net::messages::end_txn::EndTxnRequest;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use crate::client::Client;
 use crate::figures::Figures;
-use crate::load::{BatchShape, build_batch, stamp_batch};
-use crate::meter;
 use crate::rounds::Rounds;
 use crate::server::{Placement, Server, Spec};
-use crate::stats::median_by;
 
 /// The parameters of the transactions benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

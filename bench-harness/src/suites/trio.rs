@@ -7,6 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use millrace_load::client::Client;
+use millrace_load::generator::{BatchShape, build_batch};
+use millrace_load::meter;
+use millrace_load::process::{free_port, loopback};
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
@@ -14,13 +18,9 @@ use millrace_net::messages::metadata::{MetadataResponse, MetadataResponsePartiti
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use crate::baseline::Kind;
-use crate::client::Client;
-use crate::load::{BatchShape, build_batch};
 use crate::membership::{
     active_controller, cluster_metadata, has_nodes, kafka_membership, millrace_membership,
 };
-use crate::meter;
-use crate::process::{free_port, loopback};
 use crate::server::{Placement, Server, Spec};
 
 const TIMEOUT: Duration = Duration::from_mins(10);

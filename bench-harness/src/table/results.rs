@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use millrace_load::plan::{Pace, Plan};
+use millrace_load::stats::Spread;
 use serde::{Deserialize, Serialize};
 
 use crate::figures::Figures;
@@ -10,8 +12,6 @@ use crate::html::Page;
 use crate::plot::bars::BarChart;
 use crate::report::figures_table;
 use crate::run::result::State;
-use crate::run::setup::{Pace, Plan};
-use crate::stats::Spread;
 
 /// The conditions that all rows share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

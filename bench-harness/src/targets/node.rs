@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
+use millrace_load::process::{ServerDir, loopback, millrace_command};
 use serde::{Deserialize, Serialize};
 
 use super::{PULSAR, RABBITMQ, kafka_script, write_script};
 use crate::membership::{kafka_membership, millrace_membership};
-use crate::process::{ServerDir, loopback, millrace_command};
 use crate::run::protocol::Protocol;
 
 const TOOLS: &str = include_str!("../../targets/tools.sh");

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use glommio::io::{DmaFile, OpenOptions};
 use glommio::{ExecutorJoinHandle, GlommioError, LocalExecutorBuilder, Placement, spawn_local};
-use millrace_bench::load::Noise;
-use millrace_bench::stats::median;
+use millrace_load::rng::Rng;
+use millrace_load::stats::median;
 use serde::{Deserialize, Serialize};
 
 /// Streams write and read pieces of this size.
@@ -153,8 +153,8 @@ async fn run_step(file: &Rc<DmaFile>, bytes: u64, time: Duration, work: Work) ->
 
 /// Returns one piece of incompressible bytes.
 fn noise() -> Vec<u8> {
-    let mut noise = Noise::new(1);
-    (0..PIECE).map(|_| u8::try_from(noise.below(256)).unwrap_or(0)).collect()
+    let mut rng = Rng::new(1);
+    (0..PIECE).map(|_| u8::try_from(rng.below(256)).unwrap_or(0)).collect()
 }
 
 /// Returns the reads per second. `range_of` gives the position and the length of each read.

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use crc_fast::CrcAlgorithm::Crc32Iscsi;
-use millrace_bench::stats::median;
+use millrace_load::stats::median;
 use serde::{Deserialize, Serialize};
 
 /// The size of the memory to allocate, copy and checksum. It exceeds the CPU's caches.

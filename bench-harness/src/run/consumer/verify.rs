@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use millrace_engine::{BatchView, OpenBatch};
+use millrace_load::plan::stamp::Stamp;
 
 use crate::run::group::state::Consumed;
 use crate::run::recorder::Recorder;
 use crate::run::shared::Shared;
-use crate::run::stamp::Stamp;
 
 /// The maximum size of a decompressed batch.
 const BODY_BYTES_MAX: usize = 256 << 20;

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use millrace_load::plan::Pace;
+use millrace_load::plan::content::{NextLine, Pool};
+use millrace_load::plan::keys::key_text;
+use millrace_load::plan::schedule::{Schedule, nanos};
+use millrace_load::plan::stamp::Stamp;
+use millrace_load::rng::Rng;
 use millrace_uring::sys;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::tracker::{Receipt, Tracker};
-use crate::load::Rng;
-use crate::run::content::{NextLine, Pool};
-use crate::run::keys::key_text;
 use crate::run::recorder::Recorder;
-use crate::run::schedule::{Schedule, nanos};
-use crate::run::setup::Pace;
-use crate::run::stamp::Stamp;
 
 /// The values of a batch, and the receiver of their results.
 pub(super) type Batch = (Vec<Vec<u8>>, Receipt);

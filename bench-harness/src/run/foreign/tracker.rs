@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
 
+use millrace_load::plan::Plan;
+use millrace_load::plan::stamp::Stamp;
 use millrace_uring::sys;
 
 use crate::run::ledger::{ConsumerLedger, Lane, ProducerLedger};
 use crate::run::recorder::{Recorder, SECOND_NS};
-use crate::run::setup::Plan;
-use crate::run::stamp::Stamp;
 
 /// After the load, a run ends when nothing has arrived for this long.
 const TIMEOUT_NS: u64 = 10 * SECOND_NS;

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Result, bail};
+use millrace_load::plan::Plan;
 
 use crate::run::ledger::ConsumerLedger;
-use crate::run::setup::Plan;
 
 #[derive(Debug)]
 pub(in crate::run) struct Group {

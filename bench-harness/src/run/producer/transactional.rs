@@ -3,13 +3,13 @@
 //! completing.
 
 use anyhow::{Context as _, Result};
+use millrace_load::plan::schedule::nanos;
 use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
 use super::lane::{SentBatch, mark_ready};
 use super::transaction::Transaction;
 use super::{COORDINATOR_TOKENS, Producer, Worker};
-use crate::run::schedule::nanos;
 
 impl Worker {
     /// Advances `next_producer` to one that accepts records, and returns whether there is one.

@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_load::plan::content::Pool;
+use millrace_load::plan::{Client, Plan};
 use tempfile::TempDir;
 
 use super::output::Output;
 use crate::leash::Leash;
-use crate::run::content::Pool;
-use crate::run::setup::{Client, Plan};
 use crate::run::shared::{Shared, spawn};
 
 const SCRIPTS: [(&str, &str); 2] = [

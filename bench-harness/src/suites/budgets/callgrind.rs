@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millrace_load::process::free_port;
 use tempfile::TempDir;
 
-use crate::process::free_port;
 use crate::run::broker::Broker;
 use crate::security::Security;
 use crate::server::{Placement, Server, Spec};

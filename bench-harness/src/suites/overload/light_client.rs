@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use millrace_load::client::Client;
+use millrace_load::generator::{BatchShape, build_batch};
+use millrace_load::meter;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use crate::client::Client;
-use crate::load::{BatchShape, build_batch};
-use crate::meter;
 use crate::server::Server;
 
 const TOPIC: &str = "light";

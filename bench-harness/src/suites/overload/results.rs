@@ -1,9 +1,9 @@
 //! The results of the overload measurement, and their table.
 
+use millrace_load::stats::median_by;
 use serde::{Deserialize, Serialize};
 
 use crate::figures::Figures;
-use crate::stats::median_by;
 
 /// A generator that is busy for this share of the time hardly ever waits for the broker.
 const GENERATOR_BUSY_MAX: f64 = 0.9;

@@ -15,7 +15,7 @@ mod engine;
 mod fetch;
 mod produce;
 
-pub use batch::{BatchShape, Rng, Rng as Noise, build_batch, build_keyed_batch, stamp_batch};
+pub use batch::{BatchShape, build_batch, build_keyed_batch, stamp_batch};
 pub use chatter::{Chatter, ChatterPlan};
 pub use engine::{Connected, Outcome, Pace, RunOptions, run, run_at};
 pub use fetch::{Consume, FetchPlan, FetchShape};

@@ -63,7 +63,7 @@ pub struct Memory {
 }
 
 /// Returns a counter of `/proc/PID/io`.
-pub(crate) fn io_counter(pid: u32, name: &str) -> Option<u64> {
+pub fn io_counter(pid: u32, name: &str) -> Option<u64> {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     io.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
 }
@@ -83,7 +83,7 @@ pub fn memory(pid: u32) -> Result<Memory> {
 /// Returns the resident memory of a process without the page cache, in bytes. It includes shared
 /// memory and counts each page once, because ZGC keeps the Java heap there and maps it three times.
 /// The kernel walks the page tables for this, which is too slow to repeat during a run.
-pub(crate) fn own_memory(pid: u32) -> u64 {
+pub fn own_memory(pid: u32) -> u64 {
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
     (field(&rollup, "Pss_Anon:") + field(&rollup, "Pss_Shmem:")) * 1024
 }
@@ -95,14 +95,14 @@ fn field(text: &str, name: &str) -> u64 {
 }
 
 /// Returns the ID and the CPU time in ns of each JIT compiler thread of a HotSpot JVM.
-pub(crate) fn compiler_threads(pid: u32) -> impl Iterator<Item = (u64, u64)> {
+pub fn compiler_threads(pid: u32) -> impl Iterator<Item = (u64, u64)> {
     threads_named(pid, " CompilerThre").filter_map(|thread| {
         Some((thread.file_name()?.to_str()?.parse().ok()?, thread_cpu_ns(&thread).ok()?))
     })
 }
 
 /// Returns the /proc directory of each thread of a process whose name contains `part`.
-pub(crate) fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = PathBuf> {
+pub fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = PathBuf> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads.map(|thread| thread.path()).filter(move |thread| {
         std::fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.contains(part))
@@ -110,19 +110,19 @@ pub(crate) fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = PathBu
 }
 
 /// Returns the CPU time of the thread with this /proc directory. It lags by up to a scheduler tick.
-pub(crate) fn thread_cpu_ns(thread: &Path) -> Result<u64> {
+pub fn thread_cpu_ns(thread: &Path) -> Result<u64> {
     Ok(field(&std::fs::read_to_string(thread.join("schedstat"))?, ""))
 }
 
 /// Returns how long the calling thread has been running or waiting for a CPU.
-pub(crate) fn own_runnable_ns() -> Result<u64> {
+pub fn own_runnable_ns() -> Result<u64> {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat")
         .context("cannot read the scheduler's statistics")?;
     times.split_whitespace().take(2).map(|ns| Ok(ns.parse::<u64>()?)).sum()
 }
 
 /// Returns a process, followed by its descendants.
-pub(crate) fn tree_of(root: u32) -> Vec<u32> {
+pub fn tree_of(root: u32) -> Vec<u32> {
     let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     for pid in processes() {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -143,7 +143,7 @@ pub(crate) fn tree_of(root: u32) -> Vec<u32> {
 }
 
 /// Returns the IDs of all processes.
-pub(crate) fn processes() -> BTreeSet<u32> {
+pub fn processes() -> BTreeSet<u32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }

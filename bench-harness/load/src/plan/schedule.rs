@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::trace::{Entry, Trace};
-use crate::load::Rng;
+use crate::rng::Rng;
 
 /// The arrival pattern of records.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -158,7 +158,7 @@ impl Schedule {
 
     /// Returns an exponentially distributed gap with mean 1.
     fn exponential(&mut self) -> f64 {
-        -(1.0 - unit(&mut self.rng)).ln()
+        -(1.0 - self.rng.unit()).ln()
     }
 }
 
@@ -168,14 +168,9 @@ impl Playback {
     }
 }
 
-/// Returns a uniformly distributed number in `0.0..1.0`.
-pub(crate) fn unit(rng: &mut Rng) -> f64 {
-    rng.below(1 << 52) as f64 / (1_u64 << 52) as f64
-}
-
 /// Converts seconds to nanoseconds.
 #[allow(clippy::cast_possible_truncation, reason = "runs last hours, not centuries")]
-pub(crate) fn nanos(seconds: f64) -> u64 {
+pub fn nanos(seconds: f64) -> u64 {
     (seconds * 1e9).round() as u64
 }
 

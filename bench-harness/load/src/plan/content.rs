@@ -11,8 +11,7 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::schedule::unit;
-use crate::load::Rng;
+use crate::rng::Rng;
 
 /// The kind of record content.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -216,7 +215,7 @@ impl Pool {
             Sizes::Mix(mix) if mix.len() == 1 => mix[0].0,
             Sizes::Mix(mix) => {
                 let total_weight: f64 = mix.iter().map(|(_, weight)| weight).sum();
-                let mut remaining = unit(rng) * total_weight;
+                let mut remaining = rng.unit() * total_weight;
                 let chosen = mix.iter().find(|(_, weight)| {
                     remaining -= weight;
                     remaining < 0.0
@@ -308,7 +307,7 @@ pub fn check_log(path: &Path) -> Result<usize> {
 
 /// Returns a random word, and favors the first ones.
 fn choose_skewed<'a>(words: &[&'a str], rng: &mut Rng) -> &'a str {
-    let share = unit(rng);
+    let share = rng.unit();
     let count = words.len() as f64;
     #[allow(clippy::cast_possible_truncation, reason = "below the number of words")]
     let index = (share * share * count) as usize;

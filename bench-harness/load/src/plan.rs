@@ -1,17 +1,24 @@
 //! The parameters of a run.
 
+pub mod content;
+pub mod fault;
+pub mod headers;
+pub mod keys;
+pub mod schedule;
+pub mod stamp;
+pub mod trace;
+
 use std::path::PathBuf;
 
-use clap::ValueEnum;
 use millrace_engine::Codec;
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, Sizes};
-use super::fault::Fault;
-use super::headers::Headers;
-use super::keys::Keys;
-use super::schedule::{Arrivals, Step};
-use super::stamp::STAMP_BYTES;
+use self::content::{Content, Sizes};
+use self::fault::Fault;
+use self::headers::Headers;
+use self::keys::Keys;
+use self::schedule::{Arrivals, Step};
+use self::stamp::STAMP_BYTES;
 
 /// The send buffer limit of one thread in an open loop, like Kafka's `buffer.memory`.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -87,7 +94,7 @@ pub struct Plan {
     /// The maximum bytes per partition in a fetch response, like Kafka's
     /// `max.partition.fetch.bytes`.
     pub partition_fetch_bytes: i32,
-    /// The number of initial records that [`super::result::RunResult::settled`] excludes.
+    /// The number of initial records that the steady-state latency excludes.
     pub warmup_records: u64,
     /// The maximum time spent waiting for a steady state before the run. 0 skips this.
     pub until_stable_s: f64,
@@ -105,12 +112,12 @@ pub struct Plan {
     pub cpu_quota: Option<f64>,
     /// Whether each producer writes its records without keys to one partition only.
     pub pins_producers: bool,
-    /// The maximum time for [`super::jvm::warm_up`]. 0 skips it.
+    /// The maximum time for a JVM's warm-up. 0 skips it.
     pub jvm_warmup_s: f64,
 }
 
 /// The client library that generates the load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Client {
     /// This program's own producers and consumers.
     BuiltIn,
@@ -132,7 +139,7 @@ impl Client {
 }
 
 /// How consumers get their partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AssignmentMode {
     /// The partitions are divided in advance, and no offsets are committed.
     Manual,

@@ -4,12 +4,25 @@
 //! busy without being overloaded.
 //! The rate of a published benchmark is divided by the number of CPUs of its brokers.
 
-use crate::run::content::{Content, Sizes};
-use crate::run::fault::Fault;
-use crate::run::keys::Keys;
-use crate::run::schedule::Arrivals;
-use crate::run::setup::{AssignmentMode, Client, Pace, Plan};
-use crate::versus::Load;
+use serde::{Deserialize, Serialize};
+
+use crate::plan::content::{Content, Sizes};
+use crate::plan::fault::Fault;
+use crate::plan::keys::Keys;
+use crate::plan::schedule::Arrivals;
+use crate::plan::{AssignmentMode, Client, Pace, Plan};
+
+/// A plan with its name and description.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Load {
+    /// The name of the workload.
+    pub name: String,
+    /// A short description of what the workload measures.
+    #[serde(rename = "why")]
+    pub description: String,
+    /// The parameters of each run.
+    pub plan: Plan,
+}
 
 /// A named workload.
 #[derive(Clone, Copy, Debug)]

@@ -19,7 +19,7 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
-use crate::load::Leader;
+use crate::generator::Leader;
 
 /// A plaintext connection that sends requests in fixed versions, without negotiation.
 #[derive(Debug)]
@@ -133,7 +133,7 @@ impl Client {
     }
 
     /// Returns the sum of a topic's end offsets, or `None` if a partition has an error.
-    pub(crate) fn end_offsets(&mut self, name: &str, partitions: i32) -> Result<Option<i64>> {
+    pub fn end_offsets(&mut self, name: &str, partitions: i32) -> Result<Option<i64>> {
         let partitions = (0..partitions).map(|partition_index| ListOffsetsPartition {
             partition_index,
             current_leader_epoch: -1,

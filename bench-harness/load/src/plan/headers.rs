@@ -20,7 +20,7 @@ const VALUE_BYTES: u16 = 32;
 
 impl Headers {
     /// Encodes the headers as they appear at the end of a record, including their count.
-    pub(super) fn encode(self) -> Vec<u8> {
+    pub fn encode(self) -> Vec<u8> {
         let mut writer = Writer::default();
         writer.varint(self.count.into());
         for index in 0..self.count {
@@ -34,7 +34,7 @@ impl Headers {
     }
 
     /// Returns whether a record has exactly these headers.
-    pub(super) fn matches(self, actual: millrace_engine::record::Headers<'_>) -> bool {
+    pub fn matches(self, actual: millrace_engine::record::Headers<'_>) -> bool {
         if actual.count != usize::from(self.count) {
             return false;
         }
@@ -65,30 +65,5 @@ impl FromStr for Headers {
         let value_bytes = value_bytes.context("the header size must be from 0 to 65,535 bytes")?;
         ensure!(count > 0 || bytes.is_none(), "a header size requires at least one header");
         Ok(Self { count, value_bytes })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use millrace_engine::{BatchView, Codec};
-
-    use super::*;
-    use crate::run::batch::OpenBatch;
-
-    #[test]
-    fn encoded_headers_match_only_their_own_configuration() {
-        let headers: Headers = "12:40".parse().unwrap();
-        let mut open = OpenBatch::new(0, 0, 0);
-        open.append(None, b"", b"value", &headers.encode(), 0, 0);
-        let bytes = open.seal(Codec::None, None).unwrap();
-        let view = BatchView::first(&bytes).unwrap();
-        let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
-        let decoded = open.records().next().unwrap().unwrap().record.headers;
-
-        assert!(headers.matches(decoded));
-        for other in ["0", "11:40", "12:41"] {
-            assert!(!other.parse::<Headers>().unwrap().matches(decoded), "{other}");
-        }
-        assert!("300".parse::<Headers>().is_err() && "1:x".parse::<Headers>().is_err());
     }
 }

@@ -2,8 +2,7 @@
 
 use std::str::FromStr;
 
-use super::schedule::unit;
-use crate::load::Rng;
+use crate::rng::Rng;
 
 /// The distribution of keys.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -39,7 +38,7 @@ impl Keys {
         if self.skew == 0.0 {
             return Some(rng.below(self.count));
         }
-        Some(self.quantile(unit(rng)).min(self.count - 1))
+        Some(self.quantile(rng.unit()).min(self.count - 1))
     }
 
     /// Returns the key below which `share` of all uses lie, by the continuous form of Zipf's law.

@@ -5,6 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use millrace_engine::ProducerStamp;
 use millrace_wire::Writer;
 
+use crate::rng::Rng;
+
 /// The sizes of a batch and its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchShape {
@@ -34,7 +36,7 @@ fn timestamp_ms() -> i64 {
 /// Panics if no sequence of records has exactly `batch_bytes` bytes, which happens only near sizes
 /// at which a varint grows.
 pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
-    let mut rng = Rng(seed | 1);
+    let mut rng = Rng::new(seed);
     let mut records = Writer::new();
     let mut count = 0;
     let room = shape.batch_bytes.saturating_sub(HEADER_BYTES);
@@ -62,7 +64,7 @@ pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
 
 /// Builds a batch with one record for each 8-byte key. The values are derived from `seed`.
 pub fn build_keyed_batch(keys: &[u64], record_bytes: usize, seed: u64) -> Vec<u8> {
-    let mut rng = Rng(seed | 1);
+    let mut rng = Rng::new(seed);
     let mut records = Writer::new();
     let mut count = 0;
     for key in keys {
@@ -74,7 +76,7 @@ pub fn build_keyed_batch(keys: &[u64], record_bytes: usize, seed: u64) -> Vec<u8
 
 /// Returns the value size that makes record number `index` exactly `bytes` long.
 fn fit(index: i32, bytes: usize) -> usize {
-    let mut rng = Rng(1);
+    let mut rng = Rng::new(1);
     (bytes.saturating_sub(32)..bytes)
         .find(|value| encode_record(index, *value, &mut rng).len() == bytes)
         .unwrap_or_else(|| panic!("no value size gives a record of {bytes} bytes"))
@@ -148,37 +150,6 @@ fn seal(batch: &mut [u8]) {
     let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[CRC_FROM..]);
     let crc = u32::try_from(crc).expect("a CRC-32 has 32 bits");
     batch[CRC_FROM - 4..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
-}
-
-/// A xorshift64* generator of reproducible, incompressible bytes.
-#[derive(Debug)]
-pub struct Rng(u64);
-
-impl Rng {
-    /// Creates a generator. The same seed gives the same bytes.
-    pub const fn new(seed: u64) -> Self {
-        Self(seed | 1)
-    }
-
-    /// Returns a number below `bound`.
-    pub const fn below(&mut self, bound: u64) -> u64 {
-        self.next_u64() % bound
-    }
-
-    const fn next_u64(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
-    }
-
-    /// Fills `bytes` with random data.
-    pub fn fill(&mut self, bytes: &mut [u8]) {
-        for chunk in bytes.chunks_mut(8) {
-            let word = self.next_u64().to_le_bytes();
-            chunk.copy_from_slice(&word[..chunk.len()]);
-        }
-    }
 }
 
 #[cfg(test)]

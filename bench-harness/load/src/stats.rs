@@ -22,15 +22,18 @@ impl std::fmt::Display for Estimate {
 
 /// The median and the range of some samples.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spread {
-    pub(crate) median: f64,
-    pub(crate) min: f64,
-    pub(crate) max: f64,
+pub struct Spread {
+    /// The median.
+    pub median: f64,
+    /// The lowest sample.
+    pub min: f64,
+    /// The highest sample.
+    pub max: f64,
 }
 
 impl Spread {
     /// Returns `None` without samples.
-    pub(crate) fn of(samples: &[f64]) -> Option<Self> {
+    pub fn of(samples: &[f64]) -> Option<Self> {
         let min = samples.iter().copied().reduce(f64::min)?;
         let max = samples.iter().copied().reduce(f64::max)?;
         Some(Self { median: median(samples), min, max })

@@ -28,7 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("engine/uring", &["millrace-io"]),
     ("net", &["millrace-io", "millrace-wire"]),
     (
-        "net/cli",
+        "cli",
         &[
             "millrace-authorizer",
             "millrace-client",

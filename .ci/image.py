@@ -1,4 +1,4 @@
-"""Does by hand what docs/deploy/Containerfile says, for a machine without a container engine.
+"""Does by hand what deploy/Containerfile says, for a machine without a container engine.
 
 usage: image.py CONTEXT FOLDER
 
@@ -37,7 +37,7 @@ def copy(words):
                     to.chmod(int(options["--chmod"], 8))
 
 
-for line in Path("docs/deploy/Containerfile").read_text().splitlines():
+for line in Path("deploy/Containerfile").read_text().splitlines():
     instruction, _, rest = line.partition(" ")
     match instruction:
         case "FROM":

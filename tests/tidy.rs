@@ -142,7 +142,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "bench-harness/load",
         &["millrace-client", "millrace-engine", "millrace-net", "millrace-uring", "millrace-wire"],
     ),
-    ("docs/deploy", &["millrace", "millrace-cli"]),
+    ("deploy", &["millrace", "millrace-cli"]),
     ("tuning", &["millrace-io", "millrace-load", "millrace-uring"]),
     (
         "tests/fuzz",
@@ -513,7 +513,7 @@ fn dashboards_and_alerts_ask_for_metrics_that_exist() {
     let table = text("docs/METRICS.md");
     let is_name = |it: char| it.is_ascii_alphanumeric() || it == '_';
     let mut count = 0;
-    for path in ["docs/monitoring/grafana.json", "docs/monitoring/alerts.yml"] {
+    for path in ["deploy/monitoring/grafana.json", "deploy/monitoring/alerts.yml"] {
         let text = text(path);
         // Others than ours are Prometheus' functions and labels.
         let names = text
@@ -537,7 +537,7 @@ fn every_alert_has_a_test_and_a_runbook() {
         let names = text.lines().filter_map(|line| line.trim().strip_prefix(prefix));
         names.map(str::to_owned).collect::<std::collections::BTreeSet<_>>()
     };
-    let alerts = names("docs/monitoring/alerts.yml", "- alert: ");
+    let alerts = names("deploy/monitoring/alerts.yml", "- alert: ");
     assert!(!alerts.is_empty());
     assert_eq!(alerts, names("tests/interop/alert_tests.yml", "- alertname: "));
     assert_eq!(alerts, names("docs/ALERTS.md", "## "));

@@ -12,7 +12,7 @@ from load import Load
 
 class Project:
     def __init__(self) -> None:
-        rendered = run("docker-compose", "-f", "docs/deploy/compose.yaml", "config", "--format", "json")
+        rendered = run("docker-compose", "-f", "deploy/compose.yaml", "config", "--format", "json")
         self.services = json.loads(rendered)["services"]
         self.running: dict[str, Container] = {}
         for name, service in self.services.items():
@@ -26,7 +26,7 @@ class Project:
         if not source.exists():
             # Docker initializes a new volume from the image.
             run("cp", "-a", f"{IMAGE}{volume['target']}", source)
-        user = int(re.findall(r"(?m)^USER (\d+)", Path("docs/deploy/Containerfile").read_text())[0])
+        user = int(re.findall(r"(?m)^USER (\d+)", Path("deploy/Containerfile").read_text())[0])
         environment, mounts = self.services[name]["environment"], [(str(source), volume["target"], False)]
         self.running[name] = node = Container(f"compose-{name}", image_command, environment, mounts, user, [0])
         records[name] = node.address

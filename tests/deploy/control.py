@@ -10,7 +10,7 @@ from typing import Any
 
 from host import GATEWAY, LOGS, WORK, background, run, until
 
-CHART = "docs/deploy/chart"
+CHART = "deploy/chart"
 KUBECONFIG = f"--kubeconfig={WORK}/kubeconfig"
 SERVER = "https://127.0.0.1:26443"
 ZONE = "topology.kubernetes.io/zone"

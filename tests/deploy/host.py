@@ -110,7 +110,7 @@ def build_image(program: str) -> None:
     for name in ["bin/millrace", "share/doc/millrace/LICENSE"]:
         run("install", "-D", "/dev/null", WORK / "millrace-0" / name)
     run("tar", "-czf", WORK / "millrace-0-linux-0.tar.gz", "-C", WORK, "millrace-0")
-    shutil.copy("docs/deploy/container.properties", WORK)
+    shutil.copy("deploy/container.properties", WORK)
     image_command.extend(run(sys.executable, ".ci/image.py", WORK, IMAGE).split())
     shutil.copy(program, IMAGE / "bin/millrace")
     for library in re.findall(r"/\S+", subprocess.run(["ldd", program], capture_output=True, text=True).stdout):

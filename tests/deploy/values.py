@@ -37,7 +37,7 @@ MISTAKES = [
 
 def check() -> None:
     version = re.findall(r'(?m)^version = "(.*)"', Path("Cargo.toml").read_text())[0]
-    assert f"millrace:{version}}}" in Path("docs/deploy/compose.yaml").read_text()
+    assert f"millrace:{version}}}" in Path("deploy/compose.yaml").read_text()
     template = ["template", "a", CHART, "--kube-version=1.27.0-eks"]
     config = {"a": 1073741824, "b": 0.5, "c": False, "d": ["x", "y"], "e": "1\\2\nf=3", "g": None, "h": ""}
     everything = {

@@ -1,5 +1,5 @@
-# Unit tests of docs/monitoring/alerts.yml, for `promtool test rules`. Samples are one minute apart.
-rule_files: [../../docs/monitoring/alerts.yml]
+# Unit tests of deploy/monitoring/alerts.yml, for `promtool test rules`. Samples are one minute apart.
+rule_files: [../../deploy/monitoring/alerts.yml]
 tests:
   # Jobs of other software stay silent: https://github.com/cozystack/cozystack/issues/1443
   - interval: 1m

@@ -11,7 +11,7 @@ use super::snapshot::{Figures, Snapshot};
 use crate::admin::peers::{Missing, Outcome, route};
 
 const DAY_MS: i64 = 86_400_000;
-/// These two thresholds equal those in `docs/monitoring/alerts.yml`.
+/// These two thresholds equal those in `deploy/monitoring/alerts.yml`.
 const EXPIRY_DAYS: i64 = 14;
 const FREE_PERCENT: i64 = 10;
 

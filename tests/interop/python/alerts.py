@@ -25,7 +25,7 @@ class Prometheus:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.address = cluster, f"127.0.0.1:{free_port()}"
-        rules = (ROOT / "docs/monitoring/alerts.yml").read_text()
+        rules = (ROOT / "deploy/monitoring/alerts.yml").read_text()
         Path(cluster.folder, "alerts.yml").write_text(rules.replace("lag_seconds > 900", "lag_seconds > 10"))
         targets = [f"127.0.0.1:{node.admin_port}" for node in cluster.nodes]
         Path(cluster.folder, "prometheus.yml").write_text(json.dumps({
@@ -84,7 +84,7 @@ def two_nodes_die_and_then_the_third(it: Cluster) -> None:
 
 def check_dashboard(it: Cluster, prometheus: Prometheus) -> None:
     """Every query is valid, and returns data unless it needs groups, quotas or TLS."""
-    text = (ROOT / "docs/monitoring/grafana.json").read_text()
+    text = (ROOT / "deploy/monitoring/grafana.json").read_text()
     for name, value in {"$job": "logs", "$namespace": ".*", "$instance": ".*", "$__rate_interval": "5m"}.items():
         text = text.replace(name, value)
     for query in (target["expr"] for panel in json.loads(text)["panels"] for target in panel.get("targets", [])):

@@ -128,7 +128,7 @@ def lag_is_of_what_is_there(it):
 
 
 def the_dashboard_fits_any_grafana(it):
-    with open(f"{INTEROP}/../../docs/monitoring/grafana.json") as file:
+    with open(f"{INTEROP}/../../deploy/monitoring/grafana.json") as file:
         text = file.read()
     # https://github.com/confluentinc/jmx-monitoring-stacks/issues/200
     it.checks.equal("ids", set(re.findall(r'"uid": "(.*)"', text)), {"millrace", "${datasource}"})

@@ -2,12 +2,12 @@
 # Builds the broker with profile-guided optimization. It builds an instrumented broker, trains it with the benchmark's
 # workloads on loopback, and then runs COMMAND with the profile in effect. The results are in target/pgo.
 #
-# usage: docs/deploy/pgo.sh [COMMAND...]     (default: docs/deploy/build.sh, which builds the packages)
+# usage: deploy/pgo.sh [COMMAND...]     (default: deploy/build.sh, which builds the packages)
 # MILLRACE_BENCH names a millrace-bench that is already built.
 # The script needs the llvm-profdata of rustc's LLVM version, from `rustup component add llvm-tools` or micromamba.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-[ $# -gt 0 ] || set -- docs/deploy/build.sh
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
+[ $# -gt 0 ] || set -- deploy/build.sh
 export CARGO_TARGET_DIR=$PWD/target/pgo
 work=$CARGO_TARGET_DIR/training
 rm -rf "$work"

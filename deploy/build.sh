@@ -2,11 +2,11 @@
 # Builds what people deploy, into target/deploy/: a tarball with the static program, a Debian package of
 # the same, and what the Containerfile takes beside the tarball.
 #
-# usage: docs/deploy/build.sh
+# usage: deploy/build.sh
 # Needs the Rust toolchain, git, a C compiler with the static C library, and dpkg-deb for the package (without
 # it there is none). The same commit, toolchain and home folder give the same bytes.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
 built=${CARGO_TARGET_DIR:-target}
 out=$built/deploy
 export LC_ALL=C
@@ -21,7 +21,7 @@ trap 'rm -rf "$work"' EXIT
 # The program itself is linked anew; all that it consists of is taken as `cargo build --release` made it.
 mkdir -p "$built/release"
 names=$(realpath "$built")/release/names.o
-cc -O2 -Wall -c docs/deploy/names.c -o "$names"
+cc -O2 -Wall -c deploy/names.c -o "$names"
 cargo rustc --locked --release --package millrace --bin millrace -- -C target-feature=+crt-static \
     -C strip=symbols -C link-arg="$names" -C link-arg=-Wl,--wrap=getaddrinfo
 cp "$built/release/millrace" "$work/millrace"
@@ -38,15 +38,15 @@ tree() {
     "$work/millrace" completion zsh >"$share/zsh/site-functions/_millrace"
     "$work/millrace" completion fish >"$share/fish/vendor_completions.d/millrace.fish"
     install -D -m 644 -t "$share/doc/millrace" docs/*.md docs/seccomp.json
-    install -D -m 644 -t "$share/doc/millrace/monitoring" docs/monitoring/{alerts.yml,grafana.json}
+    install -D -m 644 -t "$share/doc/millrace/monitoring" deploy/monitoring/{alerts.yml,grafana.json}
     mkdir -p "$1/lib/systemd/system"
-    sed "s|/usr/|$2/|g" docs/deploy/millrace.service >"$1/lib/systemd/system/millrace.service"
+    sed "s|/usr/|$2/|g" deploy/millrace.service >"$1/lib/systemd/system/millrace.service"
 }
 
 tarball() {
     local name=millrace-$version-linux-$machine
     tree "$work/$name" /usr/local
-    install -D -m 644 -t "$work/$name/etc/millrace" docs/deploy/server.properties
+    install -D -m 644 -t "$work/$name/etc/millrace" deploy/server.properties
     install -m 644 -t "$work/$name/share/doc/millrace" LICENSE
     # Files alone: unpacked over /usr/local, the folders there keep their owners and modes.
     (cd "$work" && find "$name" -type f | sort |
@@ -61,18 +61,18 @@ package() {
     tree "$root/usr" /usr
     mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
     gzip -9n "$root"/usr/share/man/man1/*
-    install -D -m 644 -t "$root/etc/millrace" docs/deploy/server.properties
-    install -m 644 docs/deploy/debian/copyright "$doc/copyright"
+    install -D -m 644 -t "$root/etc/millrace" deploy/server.properties
+    install -m 644 deploy/debian/copyright "$doc/copyright"
     printf 'millrace (%s) unstable; urgency=medium\n\n  * Release %s.\n\n -- %s  %s\n' "$version" "$version" \
-        "$(sed -n 's/^Maintainer: //p' docs/deploy/debian/control)" "$(date -Rud "@$epoch")" |
+        "$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$(date -Rud "@$epoch")" |
         gzip -9n >"$doc/changelog.gz"
-    install -D -m 644 docs/deploy/debian/lintian-overrides "$root/usr/share/lintian/overrides/millrace"
+    install -D -m 644 deploy/debian/lintian-overrides "$root/usr/share/lintian/overrides/millrace"
 
-    install -D -t "$root/DEBIAN" docs/deploy/debian/{postinst,prerm,postrm}
+    install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
     echo /etc/millrace/server.properties >"$root/DEBIAN/conffiles"
     (cd "$root" && find usr -type f | sort | xargs md5sum) >"$root/DEBIAN/md5sums"
     sed "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$(du -sk "$root/usr" | cut -f1)/" \
-        docs/deploy/debian/control >"$root/DEBIAN/control"
+        deploy/debian/control >"$root/DEBIAN/control"
     SOURCE_DATE_EPOCH=$epoch dpkg-deb --root-owner-group --build "$root" "$out/millrace_${version}_$architecture.deb" >/dev/null
 }
 
@@ -80,5 +80,5 @@ rm -rf "$out"
 mkdir -p "$out"
 tarball
 if command -v dpkg-deb >/dev/null; then package; else echo "no Debian package: there is no dpkg-deb"; fi
-cp docs/deploy/container.properties "$out"
+cp deploy/container.properties "$out"
 ls -l "$out"

@@ -1,6 +1,6 @@
 # Three nodes on one host, without authentication. docs/INSTALL.md explains how to build the image.
 #
-#   docker compose -f docs/deploy/compose.yaml up --wait
+#   docker compose -f deploy/compose.yaml up --wait
 #
 # Clients on the host use 127.0.0.1:19092, 29092 and 39092. Containers in this network use node1:9092 and so on.
 name: millrace
@@ -10,7 +10,7 @@ x-node: &node
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
-  # Add seccomp=../seccomp.json to allow io_uring. Without it, the nodes use epoll.
+  # Add seccomp=../docs/seccomp.json to allow io_uring. Without it, the nodes use epoll.
   security_opt: ["no-new-privileges:true"]
   # A node may need five minutes to move its leaderships.
   stop_grace_period: 330s

@@ -292,6 +292,7 @@ impl Shard {
             TokenOwner::Metadata | TokenOwner::Controller | TokenOwner::Quorum => {
                 self.supervisor().on_metadata_completion(owner, completion);
             }
+            TokenOwner::Checkpoints => self.supervisor().on_checkpoint_completion(completion),
             TokenOwner::Lifecycle => self.supervisor().on_lifecycle_completion(completion),
             TokenOwner::Replay => self.supervisor().on_replay_completion(completion),
             TokenOwner::Wal => self.replicas.on_wal_completion(&mut self.cx, token, completion),

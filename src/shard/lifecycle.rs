@@ -45,7 +45,7 @@ mod stop;
 mod strays;
 mod truncations;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -115,8 +115,7 @@ pub(crate) struct Lifecycle {
     /// The progress of startup (shard 0 only).
     start: Start,
     founding: founding::Founding,
-    /// The checkpoints that are being written, by job.
-    writes: BTreeMap<u32, files::CheckpointWrite>,
+    writes: files::CheckpointWrites,
     /// The size of the last checkpoints.
     checkpoint_bytes: u64,
     /// Whether another shard waits for the deferred logs before it can serve.
@@ -264,10 +263,6 @@ impl Supervisor<'_> {
     }
 
     pub(crate) fn on_lifecycle_completion(&mut self, completion: Completion<MessageBatch>) {
-        if self.on_checkpoint_write_completion(&completion) {
-            return;
-        }
-
         if self.cx.phase == Phase::Starting {
             return self.on_start_completion(completion);
         }

@@ -1,9 +1,10 @@
 //! The I/O interface between Millrace's state machines and the operating system, as plain data.
 //!
 //! State machines consume [`Completion`] values and emit [`Op`] values. A driver (io_uring, epoll
-//! or the simulator) executes the operations. This crate only defines types: it has no driver
-//! trait, callbacks, `async`, I/O or clock, and depends on no other Millrace crate. It also
-//! provides the containers that track pending work: slabs, tickets, deadlines and budgets.
+//! or the simulator) executes the operations. This crate has no driver trait, callbacks, I/O or
+//! clock, and depends on no other Millrace crate. It also provides the containers that track
+//! pending work (slabs, tickets, deadlines and budgets), and [`task`], which runs an `async fn` as
+//! such a state machine.
 //!
 //! A *turn* is one iteration of a shard's event loop:
 //!
@@ -36,6 +37,7 @@ pub mod recycle;
 pub mod slab;
 pub mod spare;
 mod store;
+pub mod task;
 pub mod ticket;
 mod time;
 mod tls;

@@ -432,7 +432,7 @@ async fn store(io: &Io, path: PathBuf, chunk: Chunk, bytes: Bytes) -> Result<Con
         unreachable!("opening returns a file")
     };
     io.file(&path, Request::Remove(path.clone())).await?;
-    io.file(&path, Request::Write(file.clone(), bytes.clone())).await?;
+    io.file(&path, Request::WriteBulk(file.clone(), bytes.clone())).await?;
 
     let batches =
         io.compute((bytes, chunk.end), |(bytes, end)| locate_batches(&bytes, end)).await?;

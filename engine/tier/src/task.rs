@@ -1,29 +1,21 @@
-//! Runs `async fn`s as state machines over plain operations and completions.
-//!
-//! There is no runtime, thread or waker. A task submits an operation through its [`Io`], and is
-//! polled again when the completion arrives. Tasks therefore run deterministically in the
-//! simulator. A task owns its input and returns a value, so dropping it changes no other state.
+//! The tier's tasks: [`millrace_io::task`] with randomness, traffic counters and the tier's errors.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 use bytes::Bytes;
-use millrace_io::deadlines::Deadlines;
+pub(crate) use millrace_io::task::{InFlight, Request, TaskId, Value};
 use millrace_io::{
-    Completion, Computed, Details, FileRef, IoError, IoErrorKind, Mono, Now, Op, OpenMode,
-    StoreAction, StoreErrorKind, StoreRequest, StoreResponse, StoreResult, Token, Work,
+    Completion, FileRef, IoErrorKind, Mono, Now, Op, StoreAction, StoreErrorKind, StoreResponse,
+    StoreResult, Work, task,
 };
 use millrace_replication::random::Random;
 
 use crate::{Error, Result};
-
-/// Identifies a task. Ids are not reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TaskId(u64);
 
 /// The requests that tasks have sent to the store, including retries.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,63 +32,16 @@ pub struct Traffic {
 
 /// A set of tasks that each return a `T`.
 pub struct Tasks<T> {
-    owner: u32,
+    executor: task::Tasks<T>,
     shared: Arc<Mutex<Shared>>,
-    futures: BTreeMap<TaskId, Pin<Box<dyn Future<Output = T> + Send>>>,
-    runnable: BTreeSet<TaskId>,
-    spawned: u64,
 }
 
 /// The state that the tasks share with their owner. The lock is never contended: it exists because
 /// a shard's turns may run on different threads.
 struct Shared {
-    now: Now,
     random: Random,
     traffic: Traffic,
-    seq: u32,
-    submitted: Vec<(u32, Request)>,
-    /// The operations and timers in flight, by sequence number.
-    slots: BTreeMap<u32, Slot>,
-    timers: Deadlines<u32>,
 }
-
-struct Slot {
-    /// The task that waits for the reply.
-    task: TaskId,
-    reply: Option<Reply>,
-}
-
-/// An [`Op`] without its token and message type.
-pub(crate) enum Request {
-    Store(StoreRequest),
-    Create(PathBuf),
-    Remove(PathBuf),
-    MakeDir(PathBuf),
-    /// Fails unless the directory exists.
-    CheckDir(PathBuf),
-    ReadWhole(PathBuf),
-    WriteWhole(PathBuf, Bytes),
-    Read {
-        file: FileRef,
-        position: u64,
-        length: u32,
-    },
-    Write(FileRef, Bytes),
-    Prefetch(FileRef, u64),
-    Compute(Work),
-    Sleep(u64),
-}
-
-/// The value of a successful operation.
-pub(crate) enum Value {
-    None,
-    File(FileRef),
-    Bytes(Bytes),
-    Computed(Computed),
-    Stored(StoreResult),
-}
-
-type Reply = std::result::Result<Value, IoError>;
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
@@ -105,17 +50,8 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 impl<T> Tasks<T> {
     /// Creates an empty set. All tokens get `owner`, and all randomness derives from `seed`.
     pub fn new(owner: u32, seed: u64) -> Self {
-        let shared = Shared {
-            now: Now::default(),
-            random: Random::new(seed),
-            traffic: Traffic::default(),
-            seq: 0,
-            submitted: Vec::new(),
-            slots: BTreeMap::new(),
-            timers: Deadlines::default(),
-        };
-        let shared = Arc::new(Mutex::new(shared));
-        Self { owner, shared, futures: BTreeMap::new(), runnable: BTreeSet::new(), spawned: 0 }
+        let shared = Shared { random: Random::new(seed), traffic: Traffic::default() };
+        Self { executor: task::Tasks::new(owner), shared: Arc::new(Mutex::new(shared)) }
     }
 
     /// Adds a task, which starts at the next [`Self::run`].
@@ -123,67 +59,29 @@ impl<T> Tasks<T> {
         &mut self,
         task: impl FnOnce(Io) -> F,
     ) -> TaskId {
-        self.spawned += 1;
-        let id = TaskId(self.spawned);
-        let io = Io { task: id, shared: Arc::clone(&self.shared), has_retried: Arc::default() };
-        self.futures.insert(id, Box::pin(task(io)));
-        self.runnable.insert(id);
-        id
+        let shared = Arc::clone(&self.shared);
+        self.executor.spawn(|inner| task(Io { inner, shared, has_retried: Arc::default() }))
     }
 
     /// Drops a task. Its operations in flight may still take effect.
     pub fn cancel(&mut self, id: TaskId) {
-        self.futures.remove(&id);
+        self.executor.cancel(id);
     }
 
     /// Hands a completion to the task that waits for it.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no request has another completion")]
     pub fn on_completion<M>(&mut self, completion: Completion<M>) {
-        let (token, reply) = match completion {
-            Completion::Stored { token, result } => (token, Ok(Value::Stored(*result))),
-            Completion::Opened { token, result } => {
-                (token, result.map(|(file, _)| Value::File(file)))
-            }
-            Completion::Listed { token, result } => (token, result.map(|_| Value::None)),
-            Completion::Read { token, result } => (token, result.map(Value::Bytes)),
-            Completion::Computed { token, result } => (token, result.map(Value::Computed)),
-            Completion::Wrote { token, result, .. } | Completion::Done { token, result } => {
-                (token, result.map(|()| Value::None))
-            }
-            _ => return,
-        };
-
-        if token.owner == self.owner {
-            self.runnable.extend(lock(&self.shared).fill(token.seq, reply));
-        }
+        self.executor.on_completion(completion);
     }
 
     /// Runs the tasks that can continue until one ends, and returns its value. Call it until it
     /// returns `None`.
     pub fn run<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Option<T> {
-        let mut shared = lock(&self.shared);
-        shared.now = now;
-        while let Some(seq) = shared.timers.pop_due(now.mono) {
-            self.runnable.extend(shared.fill(seq, Ok(Value::None)));
-        }
-        drop(shared);
-
-        while let Some(id) = self.runnable.pop_first() {
-            // The task may have been cancelled since it became runnable.
-            let Some(future) = self.futures.get_mut(&id) else { continue };
-            let polled = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            lock(&self.shared).flush(self.owner, ops);
-            if let Poll::Ready(value) = polled {
-                self.futures.remove(&id);
-                return Some(value);
-            }
-        }
-        None
+        self.executor.run(now, ops)
     }
 
     /// Returns when [`Self::run`] must be called, unless a completion arrives first.
     pub fn next_deadline(&self) -> Option<Mono> {
-        if self.runnable.is_empty() { lock(&self.shared).timers.next() } else { Some(Mono(0)) }
+        self.executor.next_deadline()
     }
 
     /// Returns the totals of all requests so far.
@@ -193,45 +91,6 @@ impl<T> Tasks<T> {
 
     pub(crate) fn random(&self) -> u64 {
         lock(&self.shared).random.u64()
-    }
-}
-
-impl Shared {
-    /// Stores a reply, and returns the task that waits for it, if any still does.
-    fn fill(&mut self, seq: u32, reply: Reply) -> Option<TaskId> {
-        let slot = self.slots.get_mut(&seq)?;
-        slot.reply = Some(reply);
-        Some(slot.task)
-    }
-
-    /// Turns the submitted requests into operations and timers.
-    fn flush<M>(&mut self, owner: u32, ops: &mut Vec<Op<M>>) {
-        for (seq, request) in self.submitted.drain(..) {
-            let token = Token { owner, seq };
-            ops.push(match request {
-                Request::Store(request) => Op::Store { token, request: Box::new(request) },
-                Request::Create(path) => Op::Open { token, path, mode: OpenMode::Create },
-                Request::Remove(path) => Op::Remove { token, path },
-                Request::MakeDir(path) => Op::MakeDir { token, path, is_new: false },
-                Request::CheckDir(path) => Op::List { token, path, details: Details::None },
-                Request::ReadWhole(path) => Op::ReadWhole { token, path, length_max: 1 << 30 },
-                Request::WriteWhole(path, content) => Op::WriteWhole { token, path, content },
-                Request::Read { file, position, length } => {
-                    Op::ReadBulk { token, file, position, length }
-                }
-                Request::Write(file, bytes) => {
-                    Op::WriteBulk { token, file, position: 0, chunks: vec![bytes] }
-                }
-                Request::Prefetch(file, length) => {
-                    Op::Prefetch { token, file, position: 0, length }
-                }
-                Request::Compute(work) => Op::ComputeBulk { token, work },
-                Request::Sleep(ms) => {
-                    self.timers.add(self.now.mono.plus_ms(ms.max(1)), seq);
-                    continue;
-                }
-            });
-        }
     }
 }
 
@@ -271,44 +130,18 @@ pub(crate) async fn concurrently<I, T, F: Future<Output = Result<T>>>(
 /// A task's access to files, the store, the time and randomness.
 #[derive(Clone)]
 pub struct Io {
-    task: TaskId,
+    inner: task::Io,
     shared: Arc<Mutex<Shared>>,
     has_retried: Arc<AtomicBool>,
 }
 
-/// An operation in flight. It runs whether or not it is awaited, so a task can overlap several.
-pub(crate) struct InFlight {
-    seq: u32,
-    shared: Arc<Mutex<Shared>>,
-}
-
-impl Future for InFlight {
-    type Output = Reply;
-
-    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Reply> {
-        let reply = lock(&self.shared).slots.get_mut(&self.seq).and_then(|slot| slot.reply.take());
-        reply.map_or(Poll::Pending, Poll::Ready)
-    }
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        lock(&self.shared).slots.remove(&self.seq);
-    }
-}
-
 impl Io {
     pub(crate) fn submit(&self, request: Request) -> InFlight {
-        let mut shared = lock(&self.shared);
-        let seq = shared.seq.wrapping_add(1);
-        shared.seq = seq;
-        shared.submitted.push((seq, request));
-        shared.slots.insert(seq, Slot { task: self.task, reply: None });
-        InFlight { seq, shared: Arc::clone(&self.shared) }
+        self.inner.submit(request)
     }
 
     pub(crate) fn now(&self) -> Now {
-        lock(&self.shared).now
+        self.inner.now()
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -378,7 +211,7 @@ impl Io {
         position: u64,
         length: u32,
     ) -> Result<Bytes> {
-        let request = Request::Read { file: file.clone(), position, length };
+        let request = Request::ReadBulk { file: file.clone(), position, length };
         let Value::Bytes(bytes) = self.file(path, request).await? else {
             unreachable!("a read returns bytes")
         };

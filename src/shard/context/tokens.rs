@@ -19,7 +19,7 @@ macro_rules! token_owners {
 }
 
 token_owners! {
-    /// File operations of startup, checkpoints and shutdown.
+    /// File operations of startup and shutdown.
     Lifecycle,
     /// The metadata log.
     Metadata,
@@ -65,6 +65,8 @@ token_owners! {
     ShareLog,
     /// Reads of share partitions.
     Shares,
+    /// Checkpoint writes of a running shard.
+    Checkpoints,
 }
 
 const _: () = assert!(OWNERS.len() <= LOG_OWNER_BASE as usize);

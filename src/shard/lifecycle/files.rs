@@ -5,23 +5,16 @@
 //! first checkpoint after an unclean shutdown (`renewal.rs`) or a truncation (`truncations.rs`) is
 //! fsynced.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use millrace_io::{Completion, FileRef, Op};
+use millrace_io::task::{Io, Tasks};
+use millrace_io::{Completion, IoError};
 
-use crate::shard::context::{MessageBatch, checkpoint_name};
+use crate::shard::context::{MessageBatch, TokenOwner, checkpoint_name};
+use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
-use crate::shard::lifecycle::{Supervisor, create, token};
-
-/// The first token sequence number of these writes. Startup and shutdown use lower ones. Each job
-/// has [`STEPS`] numbers.
-const SEQ_BASE: u32 = 1 << 30;
-const STEPS: u32 = 4;
-const STEP_OPEN: u32 = 0;
-const STEP_TRUNCATE: u32 = 1;
-const STEP_WRITE: u32 = 2;
-const STEP_RENAME: u32 = 3;
 
 /// The number of jobs per log directory: the shard's checkpoint, then Kafka's checkpoint files.
 const JOBS: usize = 1 + OFFSET_FILES.len();
@@ -31,13 +24,36 @@ pub(super) fn job(log_dir: usize, file: usize) -> u32 {
     u32::try_from(log_dir * JOBS + file).unwrap_or(u32::MAX)
 }
 
-/// A checkpoint write in flight.
-#[derive(Debug, Default)]
-pub(super) struct CheckpointWrite {
-    content: Bytes,
-    file: Option<FileRef>,
-    temporary: PathBuf,
-    path: PathBuf,
+/// The checkpoint writes in flight. They have no timers, so they run only when one starts or an
+/// operation completes.
+#[derive(Debug)]
+pub(super) struct CheckpointWrites {
+    /// Each task returns its job and its result.
+    tasks: Tasks<(u32, Result<(), IoError>)>,
+    jobs: BTreeSet<u32>,
+}
+
+impl Default for CheckpointWrites {
+    fn default() -> Self {
+        Self { tasks: Tasks::new(TokenOwner::Checkpoints.id()), jobs: BTreeSet::new() }
+    }
+}
+
+impl CheckpointWrites {
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+}
+
+/// Replaces the file at `path` without an fsync.
+async fn replace_file(io: Io, path: PathBuf, content: Bytes) -> Result<(), IoError> {
+    let mut temporary = path.clone();
+    temporary.as_mut_os_string().push(".tmp");
+
+    let file = io.create(temporary.clone()).await?;
+    io.truncate(&file, 0).await?;
+    io.write(&file, content).await?;
+    io.rename(temporary, path).await
 }
 
 impl Supervisor<'_> {
@@ -71,91 +87,50 @@ impl Supervisor<'_> {
         for dir in self.cx.online_log_dirs() {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
-            let token = token(SEQ_BASE + job(dir, 0) * STEPS + STEP_RENAME);
-            self.cx.ops.push(Op::WriteWhole { token, path, content });
-            self.lifecycle.writes.insert(job(dir, 0), CheckpointWrite::default());
+            self.spawn_write(job(dir, 0), |io| async move { io.write_whole(path, content).await });
         }
     }
 
     /// Whether a write of this shard's checkpoints is in flight.
     pub(super) fn is_writing_checkpoints(&self) -> bool {
-        self.cx.online_log_dirs().any(|dir| self.lifecycle.writes.contains_key(&job(dir, 0)))
+        self.cx.online_log_dirs().any(|dir| self.lifecycle.writes.jobs.contains(&job(dir, 0)))
     }
 
     /// Starts writing a temporary file that is then renamed to `path`. If the job is already in
     /// flight, the new content is left for the next interval.
     pub(super) fn begin_checkpoint_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
-        if self.lifecycle.writes.contains_key(&job) {
-            return;
+        if !self.lifecycle.writes.jobs.contains(&job) {
+            self.spawn_write(job, |io| replace_file(io, path, content));
         }
-
-        let mut temporary = path.clone().into_os_string();
-        temporary.push(".tmp");
-        let temporary = PathBuf::from(temporary);
-
-        self.cx.ops.push(create(SEQ_BASE + job * STEPS + STEP_OPEN, temporary.clone()));
-        self.lifecycle.writes.insert(job, CheckpointWrite { content, file: None, temporary, path });
     }
 
-    /// Runs the next step of a checkpoint write. Returns true if the completion belonged to one.
-    pub(super) fn on_checkpoint_write_completion(
-        &mut self,
-        completion: &Completion<MessageBatch>,
-    ) -> bool {
-        let (seq, has_succeeded) = match completion {
-            Completion::Opened { token, result } => (token.seq, result.is_ok()),
-            Completion::Done { token, result } | Completion::Wrote { token, result, .. } => {
-                (token.seq, result.is_ok())
+    /// Starts a job, and submits its first operation.
+    fn spawn_write<F>(&mut self, job: u32, write: impl FnOnce(Io) -> F)
+    where
+        F: Future<Output = Result<(), IoError>> + Send + 'static,
+    {
+        self.lifecycle.writes.jobs.insert(job);
+        self.lifecycle.writes.tasks.spawn(|io| {
+            let write = write(io);
+            async move { (job, write.await) }
+        });
+        self.run_writes();
+    }
+
+    /// Continues the write that waits for `completion`.
+    pub(crate) fn on_checkpoint_completion(&mut self, completion: Completion<MessageBatch>) {
+        self.lifecycle.writes.tasks.on_completion(completion);
+        self.run_writes();
+    }
+
+    fn run_writes(&mut self) {
+        let writes = &mut self.lifecycle.writes;
+        while let Some((job, result)) = writes.tasks.run(self.cx.now, &mut self.cx.ops) {
+            writes.jobs.remove(&job);
+            if result.is_err() {
+                // A failed write, as on a full disk, is abandoned. The old file stays in place.
+                self.lifecycle.truncations.on_write_failed();
             }
-            Completion::Read { .. }
-            | Completion::Listed { .. }
-            | Completion::Computed { .. }
-            | Completion::Stored { .. }
-            | Completion::Connected { .. }
-            | Completion::Accepted { .. }
-            | Completion::Received { .. }
-            | Completion::Filled { .. }
-            | Completion::Sent { .. }
-            | Completion::Closed { .. }
-            | Completion::MessageBatch { .. }
-            | Completion::Stop => return false,
-        };
-
-        let Some(number) = seq.checked_sub(SEQ_BASE) else { return false };
-        let job = number / STEPS;
-        let step = number % STEPS;
-
-        let write = self.lifecycle.writes.remove(&job);
-        if !has_succeeded {
-            // A failed write, as on a full disk, is abandoned. The previous file stays in place.
-            self.lifecycle.truncations.on_write_failed();
-            return true;
         }
-        let Some(mut write) = write else { return true };
-
-        let next = token(seq + 1);
-        let op = match (step, completion) {
-            (STEP_OPEN, Completion::Opened { result: Ok((file, _)), .. }) => {
-                write.file = Some(file.clone());
-                Op::Truncate { token: next, file: file.clone(), length: 0 }
-            }
-            (STEP_TRUNCATE, _) => {
-                let Some(file) = write.file.clone() else { return true };
-                let chunks = vec![write.content.clone()];
-                Op::Write { token: next, file, position: 0, chunks }
-            }
-            (STEP_WRITE, _) => {
-                let from = write.temporary.clone();
-                let to = write.path.clone();
-                Op::Rename { token: next, from, to }
-            }
-            _ => return true,
-        };
-
-        self.cx.ops.push(op);
-        self.lifecycle.writes.insert(job, write);
-        true
     }
 }
-
-const _: () = assert!(STEP_RENAME + 1 == STEPS);

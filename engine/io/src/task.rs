@@ -1,0 +1,322 @@
+//! Runs `async fn`s as state machines over plain operations and completions.
+//!
+//! There is no runtime, thread or waker. A task submits an operation through its [`Io`], and is
+//! polled again when the completion arrives. Tasks therefore run deterministically in the
+//! simulator. A task owns its input and returns a value, so dropping it changes no other state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+
+use crate::deadlines::Deadlines;
+use crate::{
+    Completion, Computed, Details, FileRef, IoError, Mono, Now, Op, OpenMode, StoreRequest,
+    StoreResult, Token, Work,
+};
+
+/// Identifies a task. Ids are not reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TaskId(u64);
+
+/// A set of tasks that each return a `T`.
+pub struct Tasks<T> {
+    owner: u32,
+    shared: Arc<Mutex<Shared>>,
+    futures: BTreeMap<TaskId, Pin<Box<dyn Future<Output = T> + Send>>>,
+    runnable: BTreeSet<TaskId>,
+    spawned: u64,
+}
+
+/// The state that the tasks share with their owner. The lock is never contended: it exists because
+/// a shard's turns may run on different threads.
+struct Shared {
+    now: Now,
+    seq: u32,
+    submitted: Vec<(u32, Request)>,
+    /// The operations and timers in flight, by sequence number.
+    slots: BTreeMap<u32, Slot>,
+    timers: Deadlines<u32>,
+}
+
+struct Slot {
+    /// The task that waits for the reply.
+    task: TaskId,
+    reply: Option<Reply>,
+}
+
+/// An [`Op`] without its token and message type.
+pub enum Request {
+    /// Sends a request to the object store.
+    Store(StoreRequest),
+    /// Opens a file, and creates it if it is missing.
+    Create(PathBuf),
+    /// Removes a file or directory.
+    Remove(PathBuf),
+    /// Renames a file or directory.
+    Rename {
+        /// The current path.
+        from: PathBuf,
+        /// The new path.
+        to: PathBuf,
+    },
+    /// Creates a directory if it is missing.
+    MakeDir(PathBuf),
+    /// Fails unless the directory exists.
+    CheckDir(PathBuf),
+    /// Reads a file of at most 1 GiB.
+    ReadWhole(PathBuf),
+    /// Creates or replaces a file atomically and durably.
+    WriteWhole(PathBuf, Bytes),
+    /// Reads a range with [`Op::ReadBulk`].
+    ReadBulk {
+        /// The file to read.
+        file: FileRef,
+        /// The position of the first byte.
+        position: u64,
+        /// The number of bytes.
+        length: u32,
+    },
+    /// Writes at the start of a file with [`Op::Write`].
+    Write(FileRef, Bytes),
+    /// Writes at the start of a file with [`Op::WriteBulk`].
+    WriteBulk(FileRef, Bytes),
+    /// Sets the length of a file.
+    Truncate(FileRef, u64),
+    /// Loads this many bytes from the start of a file into the page cache.
+    Prefetch(FileRef, u64),
+    /// Runs a function with [`Op::ComputeBulk`].
+    Compute(Work),
+    /// Waits for this many milliseconds, and at least one.
+    Sleep(u64),
+}
+
+/// The value of a successful operation.
+pub enum Value {
+    /// The operation returns nothing.
+    None,
+    /// The file that was opened.
+    File(FileRef),
+    /// The bytes that were read.
+    Bytes(Bytes),
+    /// The output of a function.
+    Computed(Computed),
+    /// The object store's response.
+    Stored(StoreResult),
+}
+
+type Reply = Result<Value, IoError>;
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<T> Tasks<T> {
+    /// Creates an empty set. All tokens get `owner`.
+    pub fn new(owner: u32) -> Self {
+        let shared = Shared {
+            now: Now::default(),
+            seq: 0,
+            submitted: Vec::new(),
+            slots: BTreeMap::new(),
+            timers: Deadlines::default(),
+        };
+        let shared = Arc::new(Mutex::new(shared));
+        Self { owner, shared, futures: BTreeMap::new(), runnable: BTreeSet::new(), spawned: 0 }
+    }
+
+    /// Adds a task, which starts at the next [`Self::run`].
+    pub fn spawn<F: Future<Output = T> + Send + 'static>(
+        &mut self,
+        task: impl FnOnce(Io) -> F,
+    ) -> TaskId {
+        self.spawned += 1;
+        let id = TaskId(self.spawned);
+        let io = Io { task: id, shared: Arc::clone(&self.shared) };
+        self.futures.insert(id, Box::pin(task(io)));
+        self.runnable.insert(id);
+        id
+    }
+
+    /// Drops a task. Its operations in flight may still take effect.
+    pub fn cancel(&mut self, id: TaskId) {
+        self.futures.remove(&id);
+    }
+
+    /// Hands a completion to the task that waits for it.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no request has another completion")]
+    pub fn on_completion<M>(&mut self, completion: Completion<M>) {
+        let (token, reply) = match completion {
+            Completion::Stored { token, result } => (token, Ok(Value::Stored(*result))),
+            Completion::Opened { token, result } => {
+                (token, result.map(|(file, _)| Value::File(file)))
+            }
+            Completion::Listed { token, result } => (token, result.map(|_| Value::None)),
+            Completion::Read { token, result } => (token, result.map(Value::Bytes)),
+            Completion::Computed { token, result } => (token, result.map(Value::Computed)),
+            Completion::Wrote { token, result, .. } | Completion::Done { token, result } => {
+                (token, result.map(|()| Value::None))
+            }
+            _ => return,
+        };
+
+        if token.owner == self.owner {
+            self.runnable.extend(lock(&self.shared).fill(token.seq, reply));
+        }
+    }
+
+    /// Runs the tasks that can continue until one ends, and returns its value. Call it until it
+    /// returns `None`.
+    pub fn run<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> Option<T> {
+        let mut shared = lock(&self.shared);
+        shared.now = now;
+        while let Some(seq) = shared.timers.pop_due(now.mono) {
+            self.runnable.extend(shared.fill(seq, Ok(Value::None)));
+        }
+        drop(shared);
+
+        while let Some(id) = self.runnable.pop_first() {
+            // The task may have been cancelled since it became runnable.
+            let Some(future) = self.futures.get_mut(&id) else { continue };
+            let polled = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            lock(&self.shared).flush(self.owner, ops);
+            if let Poll::Ready(value) = polled {
+                self.futures.remove(&id);
+                return Some(value);
+            }
+        }
+        None
+    }
+
+    /// Returns when [`Self::run`] must be called, unless a completion arrives first.
+    pub fn next_deadline(&self) -> Option<Mono> {
+        if self.runnable.is_empty() { lock(&self.shared).timers.next() } else { Some(Mono(0)) }
+    }
+}
+
+impl<T> fmt::Debug for Tasks<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.futures.keys()).finish()
+    }
+}
+
+impl Shared {
+    /// Stores a reply, and returns the task that waits for it, if any still does.
+    fn fill(&mut self, seq: u32, reply: Reply) -> Option<TaskId> {
+        let slot = self.slots.get_mut(&seq)?;
+        slot.reply = Some(reply);
+        Some(slot.task)
+    }
+
+    /// Turns the submitted requests into operations and timers.
+    fn flush<M>(&mut self, owner: u32, ops: &mut Vec<Op<M>>) {
+        for (seq, request) in self.submitted.drain(..) {
+            let token = Token { owner, seq };
+            ops.push(match request {
+                Request::Store(request) => Op::Store { token, request: Box::new(request) },
+                Request::Create(path) => Op::Open { token, path, mode: OpenMode::Create },
+                Request::Remove(path) => Op::Remove { token, path },
+                Request::Rename { from, to } => Op::Rename { token, from, to },
+                Request::MakeDir(path) => Op::MakeDir { token, path, is_new: false },
+                Request::CheckDir(path) => Op::List { token, path, details: Details::None },
+                Request::ReadWhole(path) => Op::ReadWhole { token, path, length_max: 1 << 30 },
+                Request::WriteWhole(path, content) => Op::WriteWhole { token, path, content },
+                Request::ReadBulk { file, position, length } => {
+                    Op::ReadBulk { token, file, position, length }
+                }
+                Request::Truncate(file, length) => Op::Truncate { token, file, length },
+                Request::Write(file, bytes) => {
+                    Op::Write { token, file, position: 0, chunks: vec![bytes] }
+                }
+                Request::WriteBulk(file, bytes) => {
+                    Op::WriteBulk { token, file, position: 0, chunks: vec![bytes] }
+                }
+                Request::Prefetch(file, length) => {
+                    Op::Prefetch { token, file, position: 0, length }
+                }
+                Request::Compute(work) => Op::ComputeBulk { token, work },
+                Request::Sleep(ms) => {
+                    self.timers.add(self.now.mono.plus_ms(ms.max(1)), seq);
+                    continue;
+                }
+            });
+        }
+    }
+}
+
+/// A task's access to files, the store and the time.
+#[derive(Clone)]
+pub struct Io {
+    task: TaskId,
+    shared: Arc<Mutex<Shared>>,
+}
+
+/// An operation in flight. It runs whether or not it is awaited, so a task can overlap several.
+pub struct InFlight {
+    seq: u32,
+    shared: Arc<Mutex<Shared>>,
+}
+
+impl Future for InFlight {
+    type Output = Reply;
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Reply> {
+        let reply = lock(&self.shared).slots.get_mut(&self.seq).and_then(|slot| slot.reply.take());
+        reply.map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        lock(&self.shared).slots.remove(&self.seq);
+    }
+}
+
+impl Io {
+    /// Starts an operation.
+    pub fn submit(&self, request: Request) -> InFlight {
+        let mut shared = lock(&self.shared);
+        let seq = shared.seq.wrapping_add(1);
+        shared.seq = seq;
+        shared.submitted.push((seq, request));
+        shared.slots.insert(seq, Slot { task: self.task, reply: None });
+        InFlight { seq, shared: Arc::clone(&self.shared) }
+    }
+
+    /// Returns the time of the current turn.
+    pub fn now(&self) -> Now {
+        lock(&self.shared).now
+    }
+
+    /// Opens a file for writing, and creates it if it is missing.
+    pub async fn create(&self, path: PathBuf) -> Result<FileRef, IoError> {
+        let Value::File(file) = self.submit(Request::Create(path)).await? else {
+            unreachable!("opening returns a file")
+        };
+        Ok(file)
+    }
+
+    /// Sets the length of a file.
+    pub async fn truncate(&self, file: &FileRef, length: u64) -> Result<(), IoError> {
+        self.submit(Request::Truncate(file.clone(), length)).await.map(drop)
+    }
+
+    /// Writes at the start of a file, without an fsync.
+    pub async fn write(&self, file: &FileRef, content: Bytes) -> Result<(), IoError> {
+        self.submit(Request::Write(file.clone(), content)).await.map(drop)
+    }
+
+    /// Creates or replaces a file atomically and durably.
+    pub async fn write_whole(&self, path: PathBuf, content: Bytes) -> Result<(), IoError> {
+        self.submit(Request::WriteWhole(path, content)).await.map(drop)
+    }
+
+    /// Renames a file or directory.
+    pub async fn rename(&self, from: PathBuf, to: PathBuf) -> Result<(), IoError> {
+        self.submit(Request::Rename { from, to }).await.map(drop)
+    }
+}

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use millrace_coordinator::snapshot_file as offsets_snapshot;
-use millrace_coordinator::{GroupRecord, is_pattern, subscription as consumer};
+use millrace_coordinator::{GroupRecord, is_valid_pattern, subscription as consumer};
 use millrace_replication::{Image, Record};
 
 use crate::admin;
@@ -40,9 +40,9 @@ pub fn group_snapshot(bytes: &[u8]) -> bool {
     let trailer_start = bytes.len().saturating_sub(offsets_snapshot::TRAILER_BYTES as usize);
     let (batches, trailer) = bytes.split_at(trailer_start);
     let decode_record = |key: &[u8], value: &[u8]| GroupRecord::decode(key, Some(value)).map(drop);
-    let piece = offsets_snapshot::read_piece(batches, 0, decode_record);
+    let piece = offsets_snapshot::read_batches(batches, 0, decode_record);
     if let Ok(read) = &piece {
-        assert!(read.used <= batches.len(), "{read:?}");
+        assert!(read.consumed_bytes <= batches.len(), "{read:?}");
     }
 
     let end = offsets_snapshot::Trailer::decode(trailer);
@@ -73,7 +73,7 @@ pub fn subscription(bytes: &[u8]) -> bool {
 
 /// Parses a member's subscription regular expression.
 pub fn pattern(expression: &str) -> bool {
-    is_pattern(expression)
+    is_valid_pattern(expression)
 }
 
 /// Parses the file name and the contents of a metadata snapshot, and checks that the image survives

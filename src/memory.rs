@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millrace_engine::validate::UNPACKED_BYTES_MAX;
+use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
 use millrace_io::Mono;
 use millrace_io::budget::Budget;
 
@@ -120,7 +120,7 @@ impl Memory {
 
     /// Returns the largest decompressed size of a batch of which `copies` must fit in memory.
     pub(crate) fn decompressed_bytes_max(&self, copies: usize) -> usize {
-        UNPACKED_BYTES_MAX.min(self.decompression_bytes / copies)
+        DECOMPRESSED_BYTES_MAX.min(self.decompression_bytes / copies)
     }
 
     /// Returns the shared budgets with their names in the metrics.

@@ -71,7 +71,7 @@ pub enum ServerError {
     UnresolvedHost(String),
     /// The settings of the object store are invalid.
     #[error("{0}")]
-    StoreSettings(String),
+    StoreSettings(millrace_store::ConfigError),
     /// The threads of the object store cannot be created.
     #[error("cannot start the store's threads: {0}")]
     StoreThreads(Arc<io::Error>),
@@ -220,7 +220,7 @@ impl Server {
             move |driver| launch.run_shard(id, driver)
         })
         .map_err(ServerError::Driver)?;
-        info!(target: target::SERVER, "driver: {}", threads.report().why);
+        info!(target: target::SERVER, "driver: {}", threads.report().reason);
 
         // Threads started from here on inherit the blocked stop signals.
         if let Err(error) = logging::start_writer() {

@@ -21,7 +21,7 @@ pub fn security_of(properties: &BTreeMap<String, String>) -> Result<Security> {
 
 /// Reads a Java properties file and trims the values.
 pub fn properties_of(path: &Path) -> Result<BTreeMap<String, String>> {
-    let properties = Properties::read(Some(path), &[]).map_err(Error::msg)?;
+    let properties = Properties::read(Some(path), &[])?;
     Ok(properties.pairs().map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
 }
 

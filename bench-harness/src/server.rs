@@ -225,9 +225,9 @@ impl Server {
         ensure!(!self.has_exited()?, "the server has exited");
 
         let child = &self.instance.process.child;
-        sys::halt(child, sys::Halt::Begin)?;
+        sys::suspend(child)?;
         std::thread::sleep(time);
-        Ok(sys::halt(child, sys::Halt::End)?)
+        Ok(sys::resume(child)?)
     }
 
     /// Returns a guard that stops the server if this program dies.

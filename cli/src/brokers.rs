@@ -21,7 +21,7 @@ use super::cluster::Cluster;
 use super::error::{CliError, check};
 use super::{Common, Serve, output};
 use moves::{Execution, Wait};
-use plan::{Host, Placed};
+use plan::{Assignment, Host};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -138,7 +138,7 @@ impl Brokers {
 pub(crate) fn replicas_of(
     cluster: &mut Cluster,
     without: Option<i32>,
-) -> Result<(Vec<Host>, Vec<Placed>), CliError> {
+) -> Result<(Vec<Host>, Vec<Assignment>), CliError> {
     let moving = moves::in_flight(cluster)?;
     let metadata = cluster.metadata(None)?;
     let hosts = cluster
@@ -162,7 +162,7 @@ pub(crate) fn replicas_of(
                 Some(reassignment) => reassignment.to.clone(),
                 None => partition.replica_nodes,
             };
-            assignments.push(Placed { topic: name.clone(), partition: index, replicas });
+            assignments.push(Assignment { topic: name.clone(), partition: index, replicas });
         }
     }
     Ok((hosts.collect(), assignments))

@@ -98,8 +98,7 @@ impl Common {
         let file = self.command_config.clone().or_else(|| inherited.map(PathBuf::from));
 
         let mut properties = saved.map(|saved| saved.properties.clone()).unwrap_or_default();
-        properties
-            .merge(Properties::read(file.as_deref(), &self.property).map_err(CliError::usage)?);
+        properties.merge(Properties::read(file.as_deref(), &self.property)?);
         properties.unsupported(&REPLACED).iter().for_each(|text| output::warn(text));
         Ok(properties)
     }
@@ -116,7 +115,7 @@ impl Common {
 
 /// Reads the TLS and SASL settings, and warns of the properties that are still unread.
 pub(crate) fn security(properties: &Properties) -> Result<Security, CliError> {
-    let security = Security::read(properties).map_err(CliError::usage)?;
+    let security = Security::read(properties)?;
     properties.unused().iter().for_each(|text| output::warn(text));
     Ok(security)
 }

@@ -29,7 +29,7 @@ use reader::Reader;
 /// The broker holds a fetch for this long if there are no records.
 const WAIT_MS: i32 = 500;
 /// A batch may decompress to at most this size.
-pub(super) const UNPACKED_BYTES_MAX: usize = 1 << 30;
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// Signals within this time count as one. `timeout` signals both the command and its process group.
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
 

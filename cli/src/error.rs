@@ -29,6 +29,12 @@ pub(crate) struct CliError {
     pub(crate) code: Option<ErrorCode>,
 }
 
+impl From<millrace_client::ConfigError> for CliError {
+    fn from(error: millrace_client::ConfigError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
 impl CliError {
     fn new(kind: Kind, message: impl Into<String>) -> Self {
         let message = printable(&message.into()).into_owned();

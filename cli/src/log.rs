@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use millrace_engine::{BatchView, OpenBatch};
 use serde_json::{Value, json};
 
-use super::consume::{UNPACKED_BYTES_MAX, record_json};
+use super::consume::{DECOMPRESSED_BYTES_MAX, record_json};
 use super::error::CliError;
 use super::output::{self, Output, grouped, table};
 use files::{Directory, directories};
@@ -189,7 +189,7 @@ fn batch_row(position: u64, view: &BatchView<'_>) -> Vec<Value> {
         stamp(header.producer_id.0),
         stamp(header.base_sequence.into()),
         json!(kind),
-        json!(if view.is_crc_right() { "right" } else { "WRONG" }),
+        json!(if view.has_valid_crc() { "right" } else { "WRONG" }),
     ]
 }
 
@@ -200,7 +200,7 @@ fn print_records(path: &Path, view: &BatchView<'_>, from: i64) -> Result<Option<
     let damaged = |error: &dyn std::fmt::Display| {
         Ok(Some(format!("{} batch at offset {base}: {error}", path.display())))
     };
-    let open = match OpenBatch::open(view, UNPACKED_BYTES_MAX) {
+    let open = match OpenBatch::open(view, DECOMPRESSED_BYTES_MAX) {
         Ok(open) => open,
         Err(error) => return damaged(&error),
     };

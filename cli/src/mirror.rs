@@ -260,7 +260,7 @@ impl Create {
     fn run(self) -> Result<(), CliError> {
         let Self { name, options, common } = self;
         let settings = options.apply_to(Settings::new(Vec::new(), String::new()));
-        let filter = settings.check().map_err(CliError::usage)?;
+        let filter = settings.compile().map_err(|error| CliError::usage(error.to_string()))?;
         let source = Source::read(options.source_config.as_deref())?;
 
         let mut cluster = common.connect()?;
@@ -292,7 +292,7 @@ impl Alter {
         let source = Source::read(options.source_config.as_deref())?;
         let (mut cluster, Status { mirror, .. }) = selection.find()?;
         let settings = options.apply_to(mirror.settings);
-        settings.check().map_err(CliError::usage)?;
+        settings.compile().map_err(|error| CliError::usage(error.to_string()))?;
 
         let is_moved = options.from.is_some() && !mirror.has_security;
         if (is_moved || options.source_config.is_some()) && !options.skip_check {

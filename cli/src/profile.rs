@@ -159,9 +159,8 @@ fn describe(store: &Store, name: &str) -> Result<Value, CliError> {
 impl Set {
     /// Returns the properties that the options set.
     fn changes(&self) -> Result<Properties, CliError> {
-        let mut given = Properties::read(None, &self.property).map_err(CliError::usage)?;
-        let mut properties =
-            Properties::read(self.command_config.as_deref(), &[]).map_err(CliError::usage)?;
+        let mut given = Properties::read(None, &self.property)?;
+        let mut properties = Properties::read(self.command_config.as_deref(), &[])?;
         let servers = given.remove(SERVERS).or(properties.remove(SERVERS));
 
         if let Some(reason) = given.unsupported(&REPLACED).pop() {
@@ -195,8 +194,7 @@ impl Set {
         let path = store.path(&self.name)?;
         let changes = self.changes()?;
         let _lock = store.lock()?;
-        let mut properties =
-            Properties::read(path.exists().then_some(&*path), &[]).map_err(CliError::usage)?;
+        let mut properties = Properties::read(path.exists().then_some(&*path), &[])?;
         for key in &self.unset {
             let missing =
                 || CliError::usage(format!("profile {} has no property {key}", self.name));

@@ -234,8 +234,8 @@ fn run_rollback(journal: &Path) -> Result<(), CliError> {
 fn print_findings(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
     let shown = findings.iter().filter(|finding| all || finding.grade > Grade::Good);
     let rows = shown.map(|finding| {
-        let Finding { name, grade, found, wanted, why, who, .. } = finding;
-        [*name, grade.name(), found, wanted, who.name(), why].map(Value::from).to_vec()
+        let Finding { name, grade, current, recommended, reason, role, .. } = finding;
+        [*name, grade.name(), current, recommended, role.name(), reason].map(Value::from).to_vec()
     });
     let names = ["name", "grade", "found", "wanted", "who", "why"];
     let note = format!("no problems were found in {} checks", findings.len());

@@ -47,8 +47,8 @@ const COPIED_BATCH_BYTES_MAX: u64 = 512;
 impl Log {
     /// Records that a batch was rejected before it reached the log. If it was its producer's first
     /// batch, a later one will not be accepted as the first.
-    pub fn note_refused(&mut self, header: &crate::BatchHeader) {
-        self.producers.note_refused(header);
+    pub fn record_rejected(&mut self, header: &crate::BatchHeader) {
+        self.producers.record_rejected(header);
     }
 
     /// Assigns offsets to a batch and queues it. [`Self::end_turn`] starts the write.
@@ -69,7 +69,7 @@ impl Log {
             admitted = Err(AppendError::TooLarge);
         }
         if let Err(error) = admitted {
-            self.producers.note_refused(&batch.header);
+            self.producers.record_rejected(&batch.header);
             return Err(error);
         }
         self.last_activity = now.mono;
@@ -82,7 +82,7 @@ impl Log {
             }
             Err(error) => {
                 if matches!(error, ProducerError::TooManyProducers { .. }) {
-                    self.producers.note_refused(&batch.header);
+                    self.producers.record_rejected(&batch.header);
                 }
                 return Err(AppendError::Producer(error));
             }

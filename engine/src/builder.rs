@@ -151,7 +151,7 @@ impl BatchBuilder {
     }
 
     /// Returns the current uncompressed size of the batch in bytes.
-    pub const fn bytes_plain(&self) -> usize {
+    pub const fn uncompressed_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 
@@ -215,12 +215,12 @@ mod tests {
         builder.append(990, None, None, &[Header { key: b"h", value: None }]);
         builder.append(1020, Some(b""), Some(b""), &[]);
 
-        let plain = builder.bytes_plain();
+        let plain = builder.uncompressed_bytes();
         let batch = builder.build().expect("no codec");
         assert_eq!(batch.len(), plain);
 
         let view = BatchView::first(&batch).expect("batch");
-        assert!(view.is_crc_right());
+        assert!(view.has_valid_crc());
         assert_eq!(view.bytes.len(), batch.len());
         let header = view.header;
         assert_eq!((header.base_offset, header.last_offset()), (Offset(9), Offset(11)));
@@ -251,7 +251,7 @@ mod tests {
                 let batch = builder.build().expect("the build has all codecs");
 
                 let view = BatchView::first(&batch).expect("batch");
-                prop_assert!(view.is_crc_right());
+                prop_assert!(view.has_valid_crc());
                 prop_assert_eq!(view.header.codec(), Ok(codec));
 
                 let body = compression::decompress(codec, view.records(), 1 << 20).expect("fits");

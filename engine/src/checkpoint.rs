@@ -120,7 +120,7 @@ struct CheckpointByPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointError {
     /// The file is not a shard checkpoint or is truncated.
-    Front,
+    Header,
     /// The file has an unsupported version.
     Version(u32),
     /// The CRC does not match the archive.
@@ -173,9 +173,9 @@ impl ShardCheckpoint {
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
         let (header, archive) = bytes
             .split_first_chunk::<SHARD_CHECKPOINT_HEADER_BYTES>()
-            .ok_or(CheckpointError::Front)?;
+            .ok_or(CheckpointError::Header)?;
         if !header.starts_with(&SHARD_CHECKPOINT_MAGIC) {
-            return Err(CheckpointError::Front);
+            return Err(CheckpointError::Header);
         }
 
         let version = u32_at(header, 8);
@@ -185,7 +185,7 @@ impl ShardCheckpoint {
 
         let length = u64::from(u32_at(header, 16)) | (u64::from(u32_at(header, 20)) << 32);
         if length != archive.len() as u64 {
-            return Err(CheckpointError::Front);
+            return Err(CheckpointError::Header);
         }
         if crc::crc32c(archive) != u32_at(header, 24) {
             return Err(CheckpointError::Crc);
@@ -193,7 +193,7 @@ impl ShardCheckpoint {
 
         let read = if version == VERSION_BY_PATH { Self::read_by_path } else { Self::read };
         let mut checkpoint = read(archive).map_err(|_| CheckpointError::Archive)?;
-        let extra = archive.get(..u32_at(header, 12) as usize).ok_or(CheckpointError::Front)?;
+        let extra = archive.get(..u32_at(header, 12) as usize).ok_or(CheckpointError::Header)?;
         checkpoint.decode_extra(extra).ok_or(CheckpointError::Archive)?;
         Ok(checkpoint)
     }

@@ -149,7 +149,7 @@ mod tests {
             let bytes = end_txn_batch(producer, marker);
 
             let view = BatchView::first(&bytes).expect("batch");
-            assert!(view.is_crc_right() && view.header.is_control());
+            assert!(view.has_valid_crc() && view.header.is_control());
             assert!(view.header.is_transactional());
             assert_eq!(view.header.base_sequence, -1);
             assert_eq!(end_txn_of(&view), Ok(Some(marker)));

@@ -165,10 +165,10 @@ impl DirectoryCopy {
             Step::Read(files) => {
                 let left = self.wants_bytes().and_then(|bytes| u32::try_from(bytes).ok());
                 let length = left.unwrap_or(u32::MAX).min(bytes_max);
-                Op::ReadBehind { token, file: files.source, position, length }
+                Op::ReadBackground { token, file: files.source, position, length }
             }
             Step::Write(files, bytes) => {
-                Op::WriteBehind { token, file: files.target, position, chunks: vec![bytes] }
+                Op::WriteBackground { token, file: files.target, position, chunks: vec![bytes] }
             }
             Step::Sync(files) => Op::Sync { token, file: files.target },
             Step::SyncDir => Op::SyncDir { token, path: self.to.clone() },
@@ -177,7 +177,7 @@ impl DirectoryCopy {
 
         // Clients wait for the last pass. On a busy machine, a background copy may never catch up.
         let is_urgent = self.is_last || self.completed_passes >= BACKGROUND_PASSES;
-        ops.push(if is_urgent { op.in_front() } else { op });
+        ops.push(if is_urgent { op.into_foreground() } else { op });
         true
     }
 

@@ -10,7 +10,7 @@ use crate::compaction::CompactionEvent;
 use crate::producer_state::ProducerError;
 use crate::read::request::{ReadOutcome, TimestampOutcome};
 use crate::recovery::report::RecoveryReport;
-use crate::wal::format::Place;
+use crate::wal::format::SegmentPosition;
 
 /// An event that a log reports to its owner.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub enum LogEvent {
     /// the log will not sync them. This is emitted only if a write-ahead log was offered.
     Wrote {
         /// The segment and file position of the batches.
-        place: Place,
+        target: SegmentPosition,
         /// The data, which consists of complete batches.
         chunks: Vec<Bytes>,
         /// The offset after the last batch.
@@ -63,7 +63,7 @@ pub enum LogEvent {
     /// They are not in a segment file yet.
     Held {
         /// The segment and file position of the batches.
-        place: Place,
+        target: SegmentPosition,
         /// The length of the batches in bytes.
         length: usize,
         /// The offset after the last batch.
@@ -75,14 +75,14 @@ pub enum LogEvent {
     CommittedAdvanced,
     /// [`Log::log_start_offset`] moved.
     LogStartAdvanced,
-    /// The disk is full. Appends are rejected until `SpaceBack`.
-    SpaceGone,
+    /// The disk is full. Appends are rejected until `SpaceAvailable`.
+    DiskFull,
     /// Disk space is available, and appends are accepted again.
-    SpaceBack,
+    SpaceAvailable,
     /// File descriptors or memory are exhausted. The named action is retried automatically.
     Exhausted {
         /// A description of the action that failed.
-        what: &'static str,
+        action: &'static str,
         /// The error from the operating system.
         error: IoError,
     },
@@ -106,7 +106,7 @@ pub enum LogEvent {
     Closed,
     /// The log is deleted, but its directory cannot be removed completely. [`Self::Deleted`]
     /// follows.
-    Remains {
+    RemovalFailed {
         /// The current path of the directory.
         path: PathBuf,
         /// The error from the operating system.

@@ -208,7 +208,7 @@ impl Log {
     /// Emits an `Exhausted` event if `error` reports a lack of file descriptors or memory.
     pub(crate) fn report_exhausted(&mut self, action: &'static str, error: IoError) {
         if is_exhausted(error) {
-            self.events.push(LogEvent::Exhausted { what: action, error });
+            self.events.push(LogEvent::Exhausted { action, error });
         }
     }
 

@@ -21,7 +21,7 @@
 //!
 //! A producer is removed only when it expires, because a retry from an evicted producer would be
 //! stored twice. Memory is limited by rejecting new producers instead
-//! ([`ProducerState::check_room`]).
+//! ([`ProducerState::check_producer_limit`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -284,7 +284,7 @@ pub struct ProducerState {
     /// Maps the first offset of each ended transaction to its marker's offset, until the high
     /// watermark passes the marker.
     unreplicated: BTreeMap<Offset, Offset>,
-    /// The sequence numbers at which unknown producers must resume. See [`Self::note_refused`].
+    /// The sequence numbers at which unknown producers must resume. See [`Self::record_rejected`].
     refused: VecDeque<Refused>,
 }
 
@@ -301,7 +301,7 @@ const REFUSED_MAX: usize = 1024;
 
 impl ProducerState {
     /// Rejects a batch from a new producer if `producers_max` producers are already tracked.
-    pub fn check_room(
+    pub fn check_producer_limit(
         &self,
         header: &BatchHeader,
         producers_max: usize,
@@ -348,7 +348,7 @@ impl ProducerState {
     ///
     /// An unknown producer may start at any sequence number. Without this record, its next
     /// in-flight batch would be accepted first, and the rejected batch could never be appended.
-    pub fn note_refused(&mut self, header: &BatchHeader) {
+    pub fn record_rejected(&mut self, header: &BatchHeader) {
         let BatchHeader { producer_id, producer_epoch: epoch, base_sequence, .. } = *header;
         let is_first = producer_id.is_some()
             && base_sequence >= 0

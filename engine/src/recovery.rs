@@ -101,7 +101,7 @@ impl Log {
 
         if has_clean_checkpoint {
             let path = self.spec.dir.clone();
-            let details = Details::Ending(LOG_SUFFIX);
+            let details = Details::WithSuffix(LOG_SUFFIX);
             self.submit_recovery_op(Step::QuickListed, ops, |token| Op::List {
                 token,
                 path,

@@ -100,11 +100,6 @@ impl Log {
         self.set_hot_mark(self.offsets.written());
     }
 
-    /// Fails the log, because only the next startup can tell which directory is the valid one.
-    pub fn fail_move(&mut self, reason: String) {
-        self.fail(reason);
-    }
-
     /// Returns the offset below which the log is compacted.
     pub const fn compacted_offset(&self) -> Offset {
         self.compacted.cleaned_to()

@@ -25,7 +25,7 @@ use crate::{BatchHeader, LeaderEpoch, Offset};
 impl Log {
     /// Returns whether a batch from the leader can be appended next. It must start at or after the
     /// log end, since compaction leaves gaps, or span the start offset of an empty log.
-    pub fn takes(&self, header: &BatchHeader) -> bool {
+    pub fn can_append_replica(&self, header: &BatchHeader) -> bool {
         let is_empty = || self.segments.len() == 1 && self.appender.tip.bytes == 0;
         header.base_offset >= self.offsets.log_end()
             || header.next_offset() > self.offsets.log_end() && is_empty()
@@ -33,7 +33,7 @@ impl Log {
 
     /// Queues a batch from the leader unchanged. [`Self::end_turn`] starts the write.
     ///
-    /// - `batch` has a verified CRC and satisfies [`Self::takes`].
+    /// - `batch` has a verified CRC and satisfies [`Self::can_append_replica`].
     /// - `ticket` identifies the append in the event that follows.
     pub fn append_replica<M>(
         &mut self,
@@ -49,7 +49,11 @@ impl Log {
 
         let header = batch.header;
         let base_offset = header.base_offset;
-        assert!(self.takes(&header), "{base_offset} lies below the end {}", self.offsets.log_end());
+        assert!(
+            self.can_append_replica(&header),
+            "{base_offset} lies below the end {}",
+            self.offsets.log_end()
+        );
         if base_offset < self.offsets.log_end() {
             self.begin_below(base_offset, now, ops)?;
         }

@@ -311,7 +311,7 @@ impl Log {
 
     /// Ends the log like [`Self::delete`], but keeps its directory as `<name>.<unique>-stray`.
     /// Returns that path.
-    pub fn set_aside<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) -> PathBuf {
+    pub fn keep_as_stray<M>(&mut self, unique: u128, ops: &mut Vec<Op<M>>) -> PathBuf {
         let suffix = format!(".{unique:032x}{STRAY_SUFFIX}");
         self.begin_deletion(&suffix, ops);
         self.renamed_directory(&suffix)
@@ -389,7 +389,7 @@ impl Log {
         if let Err(error) = result
             && error.kind != IoErrorKind::NotFound
         {
-            self.events.push(LogEvent::Remains { path, error });
+            self.events.push(LogEvent::RemovalFailed { path, error });
         }
         self.phase = Phase::Deleted;
     }

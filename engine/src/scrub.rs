@@ -98,7 +98,7 @@ impl Scrub {
         let mut batches = BatchIter::new(chunk);
         for view in &mut batches {
             let header = &view.header;
-            if !view.is_crc_right() {
+            if !view.has_valid_crc() {
                 return Err(Damage { from: self.next, reason: CRC_MISMATCH });
             }
             let is_in_order = header.base_offset >= self.next.offset
@@ -166,7 +166,7 @@ impl Repair {
         let room = self.segment.bytes.saturating_sub(self.from.position);
         let limit = self.segment.end.min(self.high_watermark);
         let mut batches =
-            BatchIter::new(&self.fetched).take_while(BatchView::is_crc_right).peekable();
+            BatchIter::new(&self.fetched).take_while(BatchView::has_valid_crc).peekable();
 
         let mut length = 0;
         let mut offset = self.from.offset;

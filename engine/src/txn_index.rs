@@ -162,7 +162,7 @@ impl AbortFinder {
 
     /// Takes the next batch, and returns the transaction that it aborts. A marker needs its
     /// `bytes`.
-    pub fn take(&mut self, header: &BatchHeader, bytes: &[u8]) -> Option<AbortedTxn> {
+    pub fn add_batch(&mut self, header: &BatchHeader, bytes: &[u8]) -> Option<AbortedTxn> {
         let producer_id = header.producer_id;
         if !header.is_control() {
             if header.is_transactional() && header.record_count > 0 {

@@ -44,7 +44,7 @@ pub use error::{ProduceError, REJECTIONS_MAX, Rejection, RejectionReason};
 
 /// The maximum decompressed size of a batch, about 100 times the default `max.message.bytes`. Kafka
 /// decompresses as a stream and has no such limit.
-pub const UNPACKED_BYTES_MAX: usize = 128 << 20;
+pub const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 
 /// The maximum and default value of `max.decompressed.message.bytes`, which means no limit.
 pub const RECORD_BYTES_UNLIMITED: usize = 2_147_483_639;
@@ -159,12 +159,12 @@ pub enum TimestampPlan {
 pub enum ProducerRules {
     /// The epoch and sequence number are checked. A marker may have the current epoch.
     #[default]
-    Numbered,
+    Sequenced,
     /// Only the epoch is checked, because group coordinators start every batch at sequence 0.
-    Unnumbered,
+    EpochOnly,
     /// The batch is a marker that bumps the epoch. If it has the current epoch, it must not end the
     /// open transaction, which is a later one. Source: KIP-890.
-    Raised,
+    EpochBump,
 }
 
 /// A batch that passed validation and may be appended.
@@ -183,7 +183,7 @@ pub struct ValidatedBatch {
 impl ValidatedBatch {
     /// Wraps a batch that is known to be valid, such as one that this process built.
     #[inline(always)]
-    pub fn own(bytes: Bytes, producer_rules: ProducerRules) -> Self {
+    pub fn trusted(bytes: Bytes, producer_rules: ProducerRules) -> Self {
         let header = BatchHeader::parse(&bytes).expect("a valid batch has a header");
         Self { header, bytes, timestamps: TimestampPlan::Keep, producer_rules }
     }
@@ -228,7 +228,7 @@ pub fn validate(
     rules: &ValidationRules,
     now: WallMs,
 ) -> Result<ValidatedBatch, ProduceError> {
-    validate_within(records, origin, rules, now, &mut Effort::unlimited(UNPACKED_BYTES_MAX))
+    validate_within(records, origin, rules, now, &mut Effort::unlimited(DECOMPRESSED_BYTES_MAX))
 }
 
 /// Like [`validate`], but limits and counts the work of the codecs. See [`Effort::is_exceeded_by`].
@@ -240,7 +240,7 @@ pub fn validate_within(
     effort: &mut Effort,
 ) -> Result<ValidatedBatch, ProduceError> {
     if is_ordinary(records, rules, now) {
-        return Ok(ValidatedBatch::own(records.clone(), ProducerRules::Numbered));
+        return Ok(ValidatedBatch::trusted(records.clone(), ProducerRules::Sequenced));
     }
     validate_in_order(records, origin, rules, now, effort)
 }
@@ -307,7 +307,7 @@ fn validate_in_order(
                 TimestampType::CreateTime => TimestampPlan::Keep,
                 TimestampType::LogAppendTime => TimestampPlan::LogAppendTime,
             },
-            producer_rules: ProducerRules::Numbered,
+            producer_rules: ProducerRules::Sequenced,
         });
     }
 
@@ -469,7 +469,7 @@ fn validate_records(
     let keeps_offsets = target.codec == Codec::None || checked.offsets == InnerOffsets::Consecutive;
     if header.codec() == Ok(target.codec) && keeps_offsets {
         let bytes = records.slice(..view.bytes.len());
-        let producer_rules = ProducerRules::Numbered;
+        let producer_rules = ProducerRules::Sequenced;
         return Ok(ValidatedBatch { header, bytes, timestamps, producer_rules });
     }
 
@@ -486,7 +486,7 @@ fn validate_records(
         }
         plan @ (TimestampPlan::Repair(_) | TimestampPlan::LogAppendTime) => plan,
     };
-    Ok(ValidatedBatch { header, bytes, timestamps, producer_rules: ProducerRules::Numbered })
+    Ok(ValidatedBatch { header, bytes, timestamps, producer_rules: ProducerRules::Sequenced })
 }
 
 /// Whether the records' offset deltas count 0, 1, 2, …

@@ -38,8 +38,8 @@ use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 use crate::Offset;
 use crate::in_flight::Outcome;
 use crate::wal::format::{
-    ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, LogId, Place,
-    bytes_of,
+    ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, LogId,
+    SegmentPosition, bytes_of,
 };
 pub use crate::wal::held::HeldBatches;
 use crate::wal::linger::Linger;
@@ -183,13 +183,13 @@ impl Wal {
     }
 
     /// Returns whether the file is still being created, so that writes are rejected.
-    pub fn is_making(&self) -> bool {
+    pub fn is_creating(&self) -> bool {
         self.phase == Phase::Creating
     }
 
     /// Returns whether a sync of the open file is in flight.
     pub fn is_syncing(&self) -> bool {
-        matches!(self.step, Some(Step::Sync(_))) && !self.is_making()
+        matches!(self.step, Some(Step::Sync(_))) && !self.is_creating()
     }
 
     /// Returns whether an operation is in flight.
@@ -208,7 +208,7 @@ impl Wal {
     }
 
     /// Returns whether the file has been durably removed.
-    pub fn is_gone(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         self.phase == Phase::Removed
     }
 
@@ -218,7 +218,7 @@ impl Wal {
         &mut self,
         now: Mono,
         log: LogId,
-        place: Place,
+        target: SegmentPosition,
         end: Offset,
         chunks: &[impl AsRef<[u8]>],
     ) -> bool {
@@ -231,7 +231,7 @@ impl Wal {
 
         let is_accepted = is_open && self.has_room_for(bytes);
         if is_accepted {
-            self.gathered.push(log, place, chunks);
+            self.gathered.push(log, target, chunks);
             self.linger.on_gathered(now, bytes);
             self.current.insert(log, end);
             self.waiting.push((log, WalResponse::Safe(end)));
@@ -325,7 +325,7 @@ impl Wal {
     /// left. Each sync competes with waiting producers for the disk, so a burst would delay every
     /// response during that time. No sync is started while a group is in flight, because the disk
     /// is idle right after one.
-    pub fn urge(&mut self, mut has_synced: impl FnMut(LogId, Offset) -> bool) {
+    pub fn request_log_syncs(&mut self, mut has_synced: impl FnMut(LogId, Offset) -> bool) {
         if self.is_busy() {
             return;
         }
@@ -479,7 +479,9 @@ impl Wal {
             (Step::Fill(end), Ok(())) => self.fill(end, ops),
             (Step::FileHeader(header), Ok(())) => self.sync(Some(header), ops),
             (Step::Group, Ok(())) => self.sync(None, ops),
-            (Step::Sync(Some(_)), Ok(())) if self.is_making() => self.sync_dir(Step::SyncName, ops),
+            (Step::Sync(Some(_)), Ok(())) if self.is_creating() => {
+                self.sync_dir(Step::SyncName, ops);
+            }
             (Step::Sync(Some(header)), Ok(())) => {
                 self.header = header;
                 self.previous.clear();
@@ -549,7 +551,7 @@ mod tests {
     use millrace_io::{Mono, Op, Token};
     use millrace_wire::Uuid;
 
-    use super::{LogId, Offset, Phase, Place, Wal, WalResponse, WalSpec};
+    use super::{LogId, Offset, Phase, SegmentPosition, Wal, WalResponse, WalSpec};
 
     fn log(index: i32) -> LogId {
         LogId { topic: Uuid(7), index }
@@ -578,11 +580,11 @@ mod tests {
     #[test]
     fn a_rejected_write_makes_all_logs_of_the_full_half_sync() {
         let mut wal = half_full();
-        let place = Place { segment: Offset(0), position: 0 };
-        wal.append(Mono(0), log(0), place, Offset(2), &["batch"]);
+        let target = SegmentPosition { segment: Offset(0), position: 0 };
+        wal.append(Mono(0), log(0), target, Offset(2), &["batch"]);
         assert_eq!(wal.responses, [(log(0), WalResponse::Refused(Offset(2)))]);
 
-        wal.urge(|_, _| true);
+        wal.request_log_syncs(|_, _| true);
         assert!(wal.unsynced_logs.is_empty(), "{} are left", wal.unsynced_logs.len());
     }
 
@@ -592,7 +594,7 @@ mod tests {
         let requested_at = |wal: &mut Wal, used_bytes| {
             let mut requested = 0;
             wal.used_bytes = used_bytes;
-            wal.urge(|_, _| {
+            wal.request_log_syncs(|_, _| {
                 requested += 1;
                 false
             });
@@ -602,7 +604,7 @@ mod tests {
         assert_eq!([0, 1, 100, 2_000].map(|used| requested_at(&mut wal, used)), [0, 1, 10, 32]);
 
         wal.used_bytes = 3_000;
-        wal.urge(|_, _| true);
+        wal.request_log_syncs(|_, _| true);
         assert!(wal.unsynced_logs.is_empty(), "{} are left", wal.unsynced_logs.len());
     }
 

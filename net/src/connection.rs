@@ -363,7 +363,7 @@ impl Connection {
     /// A peer's first large frame waits only once a part of it has arrived, so that a length prefix
     /// alone reserves nothing.
     #[inline]
-    pub fn wanted_bytes(&self) -> Option<usize> {
+    pub fn bytes_to_reserve(&self) -> Option<usize> {
         let Receiving::Announced { frame_bytes, head } = &self.receiving else { return None };
         let is_credible = self.is_proven || head.len() >= BULK_BYTES_MIN;
         if !is_credible {
@@ -645,7 +645,7 @@ mod tests {
         for wanted in [None, Some(131_072), Some(131_072)] {
             connection.on_received(stream.split_to(10_000), &pool, &mut frames, &mut ops).unwrap();
             connection.check_invariants();
-            assert_eq!(connection.wanted_bytes(), wanted);
+            assert_eq!(connection.bytes_to_reserve(), wanted);
             assert!(ops.is_empty());
         }
 
@@ -660,7 +660,7 @@ mod tests {
             connection.check_invariants();
         }
         assert_eq!(frames, [vec![1; 100_000]]);
-        assert_eq!((connection.wanted_bytes(), budget.used()), (Some(65_536), 131_072));
+        assert_eq!((connection.bytes_to_reserve(), budget.used()), (Some(65_536), 131_072));
 
         frames.clear();
         assert_eq!(budget.used(), 0, "the next frame must not keep the previous one's buffer");

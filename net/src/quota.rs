@@ -18,11 +18,11 @@ mod rate;
 mod rules;
 mod spent;
 
-pub use bucket::{Buckets, InDebt, Overdrawn};
+pub use bucket::{Buckets, DebtPolicy, Overdrawn};
 pub use meters::{METERS_MAX, Meters, Usage};
 pub use rate::{Rate, WindowConfig};
 pub use rules::{EntityName, Limit, Rules};
-pub use spent::{Holder, Spent};
+pub use spent::{QuotaEntity, UsageTotals};
 
 /// The resource that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -87,7 +87,7 @@ pub enum Status {
     InternalUsed,
     /// The configuration enables a feature that users rely on and Millrace lacks, so a value that
     /// enables it is rejected. The string describes the feature and completes "it would ".
-    Promise(&'static str),
+    Unsupported(&'static str),
 }
 
 /// The definition of one configuration key.
@@ -117,16 +117,16 @@ impl ConfigKey {
 
     /// Returns the unsupported feature that `value` would enable, as text that completes "it would
     /// ". An empty value and the default value enable nothing.
-    pub fn promise(&self, value: &str) -> Option<&'static str> {
-        let Status::Promise(promise) = self.status else { return None };
+    pub fn unsupported_feature(&self, value: &str) -> Option<&'static str> {
+        let Status::Unsupported(unsupported_feature) = self.status else { return None };
         let enables_nothing = value.trim().is_empty()
-            || self.default.is_some_and(|default| self.plain(value) == self.plain(default));
-        if enables_nothing { None } else { Some(promise) }
+            || self.default.is_some_and(|default| self.normalize(value) == self.normalize(default));
+        if enables_nothing { None } else { Some(unsupported_feature) }
     }
 
     /// Normalizes a value the way Kafka reports it: `TRUE` becomes `true`, `a , b` becomes `a,b`,
     /// `.5` becomes `0.5` and `007` becomes `7`. A value of the wrong type is returned unchanged.
-    pub fn plain(&self, value: &str) -> String {
+    pub fn normalize(&self, value: &str) -> String {
         let value = value.trim();
         let plain = match self.kind {
             ConfigKind::Boolean => parse_bool(value).map(|value| value.to_string()),
@@ -134,13 +134,13 @@ impl ConfigKey {
                 value.parse::<i64>().ok().map(|value| value.to_string())
             }
             ConfigKind::Double => value.parse().ok().map(double_text),
-            ConfigKind::List => Some(self.plain_list(value)),
+            ConfigKind::List => Some(self.normalize_list(value)),
             ConfigKind::String | ConfigKind::Class | ConfigKind::Password => None,
         };
         plain.unwrap_or_else(|| value.to_owned())
     }
 
-    fn plain_list(&self, value: &str) -> String {
+    fn normalize_list(&self, value: &str) -> String {
         let is_set = matches!(self.rule, Rule::Set(_) | Rule::SetNotEmpty(_));
         let mut list: Vec<&str> = Vec::new();
         for value in split_list(value) {
@@ -154,10 +154,10 @@ impl ConfigKey {
     /// Validates a value. The error describes the valid values and completes "must be ".
     pub fn check(&self, value: &str) -> Result<(), String> {
         self.check_form(value)?;
-        match self.promise(value) {
-            Some(promise) => {
-                Err(format!("unset: it would {promise}, which this broker does not support"))
-            }
+        match self.unsupported_feature(value) {
+            Some(unsupported_feature) => Err(format!(
+                "unset: it would {unsupported_feature}, which this broker does not support"
+            )),
             None => Ok(()),
         }
     }
@@ -183,7 +183,7 @@ impl ConfigKey {
     pub fn complaint(&self, value: &str, expected: &str) -> String {
         let name = self.name;
         let shown = if self.is_sensitive() { "[hidden]" } else { value };
-        if self.promise(value).is_some() && self.check_form(value).is_ok() {
+        if self.unsupported_feature(value).is_some() && self.check_form(value).is_ok() {
             return format!("configuration '{name}' is '{shown}', must be {expected}");
         }
 
@@ -444,7 +444,7 @@ mod tests {
             (ConfigKind::List, Rule::Any, "a, a", "a,a"),
             (ConfigKind::String, Rule::Any, " x y ", "x y"),
         ] {
-            assert_eq!(key(kind, rule).plain(value), reported, "{value}");
+            assert_eq!(key(kind, rule).normalize(value), reported, "{value}");
         }
     }
 }

@@ -41,12 +41,12 @@ pub use brokers::{
 pub use cluster_state::{ClusterState, ReplicaRules};
 pub use configs::{AlterConfig, AlterOp, AlterResource, alter_configs, incremental_alter_configs};
 pub use controllers::{CONTROLLERS_SINCE, register_controller, unregister_controller};
-pub use directories::{FoundReplica, assign_directories, assign_replicas, can_cordon, cordon};
+pub use directories::{ReplicaDirectory, assign_directories, assign_replicas, can_cordon, cordon};
 pub use elect_leaders::{ElectionDecision, ElectionType, elect_leaders};
 pub use features::{
     ELR_VERSION, FeatureDecision, FeatureUpdate, GROUP_VERSION, KRAFT_VERSION, METADATA_VERSION,
-    METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UpgradeType, bootstrap, feature_level,
-    metadata_version_check, supported_features, update_features,
+    METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UpgradeType, bootstrap,
+    check_metadata_version, feature_level, supported_features, update_features,
 };
 pub use health::{HealthReport, depends_on, plan_handover, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
@@ -55,7 +55,7 @@ pub use leaderships::{
 };
 pub(crate) use names::collision_key;
 pub use names::{
-    CLUSTER_METADATA_TOPIC, TOPIC_NAME_CHARS_MAX, is_internal_topic, topic_name_check,
+    CLUSTER_METADATA_TOPIC, TOPIC_NAME_CHARS_MAX, check_topic_name, is_internal_topic,
 };
 pub use partitions::{NewPartitions, create_partitions};
 pub use quotas::{AlterQuota, CLIENT_ID, IP, USER, alter_client_quotas};
@@ -66,7 +66,7 @@ pub use recovery::plan_recovery;
 pub use registration::{RegistrationRequest, register, unregister_broker};
 pub use scram::{SCRAM_ITERATIONS, UserResponses, alter_scram_credentials};
 pub use tokens::{
-    TokenChange, TokenLifetimes, TokenRefused, change_token, is_token_of, is_token_over,
+    TokenChange, TokenError, TokenLifetimes, change_token, is_token_expired, is_token_of,
 };
 pub use topics::{CreatedTopic, NewTopic, TopicRef, create_topics, delete_topics};
 

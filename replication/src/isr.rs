@@ -54,7 +54,7 @@ pub struct Proposal {
 
 /// The replica state that a follower's Fetch request reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FollowerFetch {
     /// The follower's broker id.
     pub broker: BrokerId,
     /// The follower's broker epoch, or -1 if it is unknown.
@@ -152,7 +152,7 @@ impl Leading {
     /// Records a follower's fetch. `end` is the leader's log end offset.
     ///
     /// Returns `false` if the broker is not a replica of the partition.
-    pub fn on_fetch(&mut self, fetched: Fetched, end: i64, now_ms: u64) -> bool {
+    pub fn on_fetch(&mut self, fetched: FollowerFetch, end: i64, now_ms: u64) -> bool {
         let Some(follower) = self.followers.get_mut(&fetched.broker) else { return false };
 
         follower.is_idle = fetched.offset >= end;
@@ -192,7 +192,7 @@ impl Leading {
     ///
     /// Other records will be written at the later offsets. A follower that received those offsets
     /// from the previous leader must not count as having the new records.
-    pub fn on_end_fallen(&mut self, end: i64) {
+    pub fn on_log_end_rewound(&mut self, end: i64) {
         self.epoch_start = self.epoch_start.min(end);
         for follower in self.followers.values_mut() {
             follower.end = follower.end.min(end);
@@ -203,14 +203,19 @@ impl Leading {
     /// brokers.
     ///
     /// `log_start` is the leader's log start offset.
-    pub fn deleted_to(&self, image: &Image, log_start: i64) -> i64 {
+    pub fn low_watermark(&self, image: &Image, log_start: i64) -> i64 {
         let unfenced = self.followers.iter().filter(|(id, _)| is_unfenced(image, **id));
         unfenced.map(|(_, follower)| follower.log_start).fold(log_start, i64::min)
     }
 
     /// Selects a preferred read replica: an in-sync follower in the same rack as broker `near` that
     /// has `offset`. If there are several, the one with the highest log end offset is chosen.
-    pub fn replica_near(&self, image: &Image, near: BrokerId, offset: i64) -> Option<BrokerId> {
+    pub fn preferred_read_replica(
+        &self,
+        image: &Image,
+        near: BrokerId,
+        offset: i64,
+    ) -> Option<BrokerId> {
         let rack = |id| image.broker(id).and_then(|broker| broker.rack.as_deref());
         let wanted = rack(near)?;
 
@@ -288,7 +293,7 @@ impl Leading {
     }
 
     /// Whether all replicas are in sync.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_in_sync(&self) -> bool {
         self.isr.len() > self.followers.len()
     }
 
@@ -447,7 +452,8 @@ mod tests {
 
     fn fetch(leading: &mut Leading, broker: i32, offset: i64, end: i64, now: u64) {
         let broker_epoch = i64::from(broker) * 10;
-        let fetched = Fetched { broker: BrokerId(broker), broker_epoch, offset, log_start: 0 };
+        let fetched =
+            FollowerFetch { broker: BrokerId(broker), broker_epoch, offset, log_start: 0 };
         assert!(leading.on_fetch(fetched, end, now));
     }
 
@@ -563,7 +569,7 @@ mod tests {
         fetch(&mut leading, 3, 100, 100, 2);
 
         let near = |leading: &Leading, id, offset| {
-            leading.replica_near(&image(&[]), BrokerId(id), offset).map(|id| id.0)
+            leading.preferred_read_replica(&image(&[]), BrokerId(id), offset).map(|id| id.0)
         };
         assert_eq!(near(&leading, 3, 95), Some(3));
         assert_eq!(near(&leading, 2, 90), Some(2));
@@ -578,15 +584,16 @@ mod tests {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
         let deletes = |leading: &mut Leading, id, log_start| {
             let broker_epoch = i64::from(id) * 10;
-            let fetched = Fetched { broker: BrokerId(id), broker_epoch, offset: 100, log_start };
+            let fetched =
+                FollowerFetch { broker: BrokerId(id), broker_epoch, offset: 100, log_start };
             leading.on_fetch(fetched, 100, 2);
         };
 
         deletes(&mut leading, 2, 40);
-        assert_eq!(leading.deleted_to(&image(&[]), 40), 0, "3 has everything");
-        assert_eq!(leading.deleted_to(&image(&[3]), 40), 40, "3 is away");
+        assert_eq!(leading.low_watermark(&image(&[]), 40), 0, "3 has everything");
+        assert_eq!(leading.low_watermark(&image(&[3]), 40), 40, "3 is away");
         deletes(&mut leading, 3, 30);
-        assert_eq!(leading.deleted_to(&image(&[]), 40), 30);
+        assert_eq!(leading.low_watermark(&image(&[]), 40), 30);
     }
 
     #[test]
@@ -621,7 +628,8 @@ mod tests {
         fetch(&mut leading, 2, 100, 150, 3);
         assert_eq!(leading.propose(&image(&[2]), (150, 50), (3, LAG)), None, "fenced");
 
-        let stale = Fetched { broker: BrokerId(2), broker_epoch: 19, offset: 100, log_start: 0 };
+        let stale =
+            FollowerFetch { broker: BrokerId(2), broker_epoch: 19, offset: 100, log_start: 0 };
         leading.on_fetch(stale, 150, 3);
         assert_eq!(leading.propose(&image(&[]), (150, 50), (3, LAG)), None, "an earlier process");
 
@@ -637,7 +645,7 @@ mod tests {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 7, 1);
         fetch(&mut leading, 2, 7, 3, 2);
-        leading.on_end_fallen(3);
+        leading.on_log_end_rewound(3);
         assert_eq!(leading.high_watermark(&image, 5, 2, (3, LAG)), Some(3), "2 has other records");
 
         fetch(&mut leading, 3, 3, 3, 3);

@@ -95,10 +95,10 @@ pub(super) fn host(sources: &MetricSources) -> String {
     let findings = check_here(&data_dir).unwrap_or_default();
     let problems = findings.iter().filter(|finding| finding.grade > Grade::Good);
 
-    let rows = problems.map(|Finding { name, grade, found, wanted, why, who, .. }| {
+    let rows = problems.map(|Finding { name, grade, current, recommended, reason, role, .. }| {
         json!({
-            "name": name, "grade": grade.name(), "found": found, "wanted": wanted, "why": why,
-            "who": who.name(),
+            "name": name, "grade": grade.name(), "found": current, "wanted": recommended, "why": reason,
+            "who": role.name(),
         })
     });
     text(&rows.collect())

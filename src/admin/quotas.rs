@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use millrace_net::quota::{Holder, QuotaKind};
+use millrace_net::quota::{QuotaEntity, QuotaKind};
 
 use super::metrics::{COUNTER, Family, GAUGE, Label, seconds, write_header};
 use crate::metrics::counters::Counters;
@@ -64,7 +64,7 @@ pub(super) fn quota_families() -> [(Family, &'static str); 6] {
 /// Appends all quota metrics to `out`.
 pub(super) fn write(out: &mut String, shards: &[&Counters]) {
     let published: Vec<Arc<QuotaUse>> = shards.iter().map(|shard| shard.quota_use.read()).collect();
-    let mut sums: BTreeMap<&Holder, Totals> = BTreeMap::new();
+    let mut sums: BTreeMap<&QuotaEntity, Totals> = BTreeMap::new();
     for (holder, totals) in published.iter().flat_map(|shard| &shard.holders) {
         let sum = sums.entry(holder).or_default();
         *sum = sum.plus(*totals);
@@ -95,7 +95,7 @@ pub(super) fn write(out: &mut String, shards: &[&Counters]) {
 fn write_family(
     out: &mut String,
     metric: &(Family, &str),
-    sums: &BTreeMap<&Holder, Totals>,
+    sums: &BTreeMap<&QuotaEntity, Totals>,
     value_of: impl Fn(QuotaKind, Totals) -> Option<String>,
 ) {
     let (family, labels) = metric;
@@ -131,13 +131,13 @@ mod tests {
     #[test]
     fn usage_is_summed_over_shards_in_the_unit_of_its_quota() {
         let holder = |kind, user: &str, client: &str| {
-            Arc::new(Holder { kind, user: user.into(), client: client.into() })
+            Arc::new(QuotaEntity { kind, user: user.into(), client: client.into() })
         };
         let producer = holder(QuotaKind::Produce, "", "a\"b");
         let busy = holder(QuotaKind::Request, "ANONYMOUS", "");
         let creator = holder(QuotaKind::Mutation, "ANONYMOUS", "c");
         let totals = |used| Totals { used, waits: 1, wait_ms: 1_500 };
-        let shard = |holders: Vec<(&Arc<Holder>, Totals)>, omitted| {
+        let shard = |holders: Vec<(&Arc<QuotaEntity>, Totals)>, omitted| {
             let counters = Counters::default();
             let holders = holders.into_iter().map(|(holder, totals)| (Arc::clone(holder), totals));
             let reported = QuotaUse { holders: holders.collect(), omitted };

@@ -155,7 +155,7 @@ fn own_value(layers: &[LayerValue<'_>], name: &str, key: &ConfigKey) -> Option<S
     if key.is_sensitive() {
         return None;
     }
-    layers.iter().find(|layer| layer.name == name).map(|layer| key.plain(layer.written))
+    layers.iter().find(|layer| layer.name == name).map(|layer| key.normalize(layer.written))
 }
 
 /// Describes the cluster-wide dynamic broker settings. Only those that are set are returned.
@@ -200,7 +200,7 @@ pub fn describe_group(
             }
 
             for layer in &mut layers {
-                layer.value = key.plain(&layer.value);
+                layer.value = key.normalize(&layer.value);
             }
             describe_known(key, &layers, false)
         })

@@ -423,7 +423,7 @@ fn has_no_effect(name: &str) -> bool {
                         .any(|prefix| key.name.starts_with(prefix));
                 key.name != name && !is_of_listeners
             }
-            Status::Promise(_) => false,
+            Status::Unsupported(_) => false,
         },
     }
 }
@@ -445,7 +445,7 @@ fn check_supported(statics: &Statics) -> Result<(), ConfigError> {
     let unsupported: Vec<_> = statics
         .iter()
         .filter_map(|(name, setting)| {
-            let effect = any_key(name)?.promise(&setting.value)?;
+            let effect = any_key(name)?.unsupported_feature(&setting.value)?;
             Some(UnsupportedSetting {
                 name: name.to_owned(),
                 origin: setting.origin.clone(),

@@ -167,7 +167,7 @@ const fn status(status: Status) -> &'static str {
         Status::Accepted => "accepted",
         Status::Internal => "internal",
         Status::InternalUsed => "used, internal",
-        Status::Promise(_) => "refused",
+        Status::Unsupported(_) => "refused",
     }
 }
 

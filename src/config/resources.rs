@@ -94,8 +94,8 @@ pub(crate) enum SettingError {
     BelowBrokerBound { name: String, number: i64, min: NumberKey, bound: i64 },
     #[error("{name} is {number}, must be at most {max}, {bound}")]
     AboveBrokerBound { name: String, number: i64, max: NumberKey, bound: i64 },
-    #[error("{name} would {promise}, which Millrace does not support")]
-    Unsupported { name: String, promise: &'static str },
+    #[error("{name} would {unsupported_feature}, which Millrace does not support")]
+    Unsupported { name: String, unsupported_feature: &'static str },
     #[error("Cannot update these configs dynamically: [{name}]")]
     NotDynamic { name: String },
     #[error("{name}: {error}")]
@@ -235,13 +235,13 @@ pub fn unsupported_metadata_warnings(image: &Image, has_authorizer: bool) -> Vec
                     None
                 }
             };
-            if let Some(promise) = key.and_then(|key| key.promise(value)) {
+            if let Some(unsupported_feature) = key.and_then(|key| key.unsupported_feature(value)) {
                 let scope = match resource.name.as_str() {
                     "" => "all brokers",
                     name => name,
                 };
                 warnings.push(format!(
-                    "{name} is set in the cluster metadata for {scope}: it would {promise}, \
+                    "{name} is set in the cluster metadata for {scope}: it would {unsupported_feature}, \
                      which Millrace does not support"
                 ));
             }
@@ -275,8 +275,8 @@ pub(crate) fn check_broker_value(
     value: &str,
 ) -> Result<(), SettingError> {
     if let Some(key) = any_key(name) {
-        if let Some(promise) = key.promise(value) {
-            return Err(SettingError::Unsupported { name: name.to_owned(), promise });
+        if let Some(unsupported_feature) = key.unsupported_feature(value) {
+            return Err(SettingError::Unsupported { name: name.to_owned(), unsupported_feature });
         }
 
         // Token settings must not change at run time: a request could otherwise make the broker
@@ -360,7 +360,7 @@ pub(crate) fn check_client_match(value: &str) -> Result<(), SettingError> {
         if !CLIENT_FIELDS.contains(&field) {
             return Err(SettingError::UnknownField { field: field.to_owned() });
         }
-        if !is_pattern(pattern) {
+        if !is_valid_pattern(pattern) {
             return Err(SettingError::InvalidPattern { pattern: pattern.to_owned() });
         }
     }
@@ -370,7 +370,7 @@ pub(crate) fn check_client_match(value: &str) -> Result<(), SettingError> {
 /// Detects common mistakes in a regular expression: unbalanced brackets, a repetition without an
 /// operand, and a trailing backslash. It is not compiled, because the Kafka brokers of a cluster
 /// support constructs that Millrace does not.
-fn is_pattern(pattern: &str) -> bool {
+fn is_valid_pattern(pattern: &str) -> bool {
     let mut open_groups = 0_u32;
     let mut in_class = false;
     let mut can_repeat = false;

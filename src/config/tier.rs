@@ -22,7 +22,9 @@ pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
                 "{URL} is set, but {SWITCH} is false; remove one of them"
             )))
         }
-        Some(url) => Location::parse(&url).map(drop).map_err(ConfigError::Invalid),
+        Some(url) => {
+            Location::parse(&url).map(drop).map_err(|error| ConfigError::Invalid(error.to_string()))
+        }
         None if view.flag(SWITCH) => Err(ConfigError::Invalid(format!(
             "{SWITCH} needs {URL}; Millrace cannot read what a Kafka plug-in has tiered"
         ))),

@@ -251,7 +251,7 @@ impl TlsConfig {
         };
 
         if config.client_auth != ClientAuth::None && config.truststore.is_none() {
-            let error = AcceptorError::NobodyTrusted;
+            let error = AcceptorError::EmptyTruststore;
             return Err(source.refuse(format_args!("ssl.client.auth: {error}")));
         }
 
@@ -292,7 +292,7 @@ impl TlsConfig {
     pub fn rules(&self) -> Rules {
         // The rules were validated earlier. If parsing failed anyway, the fallback admits no
         // client.
-        Rules::parse(&self.rules).unwrap_or_else(|_| Rules::nobody())
+        Rules::parse(&self.rules).unwrap_or_else(|_| Rules::reject_all())
     }
 
     /// Builds the acceptor of the listener and the connector to the same listener on other nodes.

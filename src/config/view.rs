@@ -83,7 +83,8 @@ impl<'a> View<'a> {
         ] {
             for (synonym, unit) in &synonyms {
                 if let Some(written) = self.in_layer(source, synonym) {
-                    let value = any_key(synonym).map_or(written.into(), |key| key.plain(written));
+                    let value =
+                        any_key(synonym).map_or(written.into(), |key| key.normalize(written));
                     let value = unit.convert(&value);
                     layers.push(LayerValue { name: synonym, written, value, source });
                 }
@@ -134,7 +135,7 @@ impl<'a> View<'a> {
             .map(|value| LayerValue {
                 name,
                 written: value,
-                value: key.map_or(value.trim().to_owned(), |key| key.plain(value)),
+                value: key.map_or(value.trim().to_owned(), |key| key.normalize(value)),
                 source: Source::Topic,
             });
 

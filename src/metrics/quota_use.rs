@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_net::quota::{Holder, Spent};
+use millrace_net::quota::{QuotaEntity, UsageTotals};
 
 /// The maximum number of entities that a shard reports. Each has several series.
 pub const HOLDERS_MAX: usize = 1_000;
@@ -37,8 +37,8 @@ impl Totals {
         }
     }
 
-    fn of(spent: Spent) -> Self {
-        let Spent { used, waits, wait_ms } = spent;
+    fn of(spent: UsageTotals) -> Self {
+        let UsageTotals { used, waits, wait_ms } = spent;
         // A refund applies to usage that was recorded in the same turn, so the sum is never
         // negative.
         Self { used: u64::try_from(used).unwrap_or(0), waits, wait_ms }
@@ -49,7 +49,7 @@ impl Totals {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuotaUse {
     /// The tracked entities, sorted.
-    pub holders: Vec<(Arc<Holder>, Totals)>,
+    pub holders: Vec<(Arc<QuotaEntity>, Totals)>,
     /// The number of recently active entities that were omitted because of the limit.
     pub omitted: usize,
 }
@@ -63,14 +63,14 @@ struct Entry {
 /// The quota entities that one shard tracks.
 #[derive(Debug, Default)]
 pub struct QuotaTable {
-    holders: BTreeMap<Arc<Holder>, Entry>,
+    holders: BTreeMap<Arc<QuotaEntity>, Entry>,
     omitted: usize,
     has_changed: bool,
 }
 
 impl QuotaTable {
     /// Adds recent usage and removes idle entities.
-    pub fn record(&mut self, now_ms: u64, usage: Vec<(Holder, Spent)>) {
+    pub fn record(&mut self, now_ms: u64, usage: Vec<(QuotaEntity, UsageTotals)>) {
         let previously_omitted = std::mem::take(&mut self.omitted);
         let previous_count = self.holders.len();
         self.holders.retain(|_, entry| now_ms.saturating_sub(entry.last_ms) < IDLE_MS);
@@ -122,10 +122,10 @@ mod tests {
     use super::*;
     use millrace_net::quota::QuotaKind;
 
-    fn spent(client: &str, used: i64) -> (Holder, Spent) {
+    fn spent(client: &str, used: i64) -> (QuotaEntity, UsageTotals) {
         let holder =
-            Holder { kind: QuotaKind::Produce, user: Box::default(), client: client.into() };
-        (holder, Spent { used, waits: 1, wait_ms: 7 })
+            QuotaEntity { kind: QuotaKind::Produce, user: Box::default(), client: client.into() };
+        (holder, UsageTotals { used, waits: 1, wait_ms: 7 })
     }
 
     #[test]

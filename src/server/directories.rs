@@ -15,7 +15,7 @@ use millrace_quorum::METADATA_DIRECTORY;
 use millrace_quorum::snapshot::BOOTSTRAP_FILE;
 use millrace_tuning::{PROBE_FILE, Probe};
 use millrace_uring::{
-    DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_way,
+    DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_method,
 };
 
 use tracing::{info, warn};
@@ -132,8 +132,8 @@ impl Directories {
                 warn!(target: target::STORAGE, "{}: {PROBE_FILE} cannot be used: {error}", dir.name);
                 None
             });
-            if let Some(method) = probe.and_then(|probe| probe.append_way())
-                && set_append_way(&dir.path, method).is_ok()
+            if let Some(method) = probe.and_then(|probe| probe.append_method())
+                && set_append_method(&dir.path, method).is_ok()
             {
                 let method = method.name();
                 info!(target: target::STORAGE, "{}: using append method `{method}` from {PROBE_FILE}", dir.name);
@@ -192,8 +192,8 @@ fn sync_if_copied(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 
     let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
     if !path.join(META_PROPERTIES_FILE).exists() {
         // If the disk is full this fails, and the next start does an unnecessary sync.
-        let _ = lock.begin(id);
-    } else if let Err(error) = lock.settle(id) {
+        let _ = lock.mark_synced(id);
+    } else if let Err(error) = lock.sync_if_copied(id) {
         warn!(
             target: target::STORAGE,
             "{}: cannot sync the file system ({error}); if the directory was copied here, run \

@@ -42,7 +42,7 @@ impl ShardSlots {
         let observations = Arc::clone(&self.observations);
         *self.lock(id) = Some(ShardSlot { shard, observations, reported_version: 0 });
         if self.all.len() > 1 {
-            driver.inline_turn_with(self.inline_turn());
+            driver.enable_inline_turns(self.inline_turn());
         }
 
         let mut period_end = Mono(0);
@@ -58,7 +58,7 @@ impl ShardSlots {
             turns_in_period += 1;
             if now.mono >= period_end {
                 if std::mem::take(&mut turns_in_period) <= QUIET_TURNS_MAX {
-                    sys::give_back_memory();
+                    sys::release_free_memory();
                 }
                 period_end = now.mono.plus_ms(QUIET_MS);
             }

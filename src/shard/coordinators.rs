@@ -34,7 +34,7 @@ use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_net::ErrorCode;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_share::{ClosedSession, SHARE_STATE_TOPIC, ShareKey};
-use millrace_transactions::{Marked, Place, TRANSACTION_TOPIC, TxnCoordinator};
+use millrace_transactions::{MarkerResult, TRANSACTION_TOPIC, TopicPartition, TxnCoordinator};
 
 use crate::shard::context::{
     Context, EndTransaction, Message, MessageBatch, OFFSETS_TOPIC, OwnerRequest, OwnerResponse,
@@ -94,7 +94,12 @@ enum Pending {
     /// The lag metrics wait for the summary of a share partition.
     ShareProgress(ShareKey),
     /// A transaction coordinator of this shard waits for a marker to be written to a partition.
-    Mark { coordinator: Instance, transactional_id: Arc<str>, place: Place, partition: PartitionId },
+    Mark {
+        coordinator: Instance,
+        transactional_id: Arc<str>,
+        topic_partition: TopicPartition,
+        partition: PartitionId,
+    },
     /// A marker is being appended to the partition of a group coordinator of this shard.
     Marker { partition: PartitionId, end: EndTransaction, requester: Ticket },
     /// A hanging transaction is being aborted. If that fails, the timer retries it.
@@ -281,17 +286,17 @@ impl CoordinatorsMut<'_> {
     /// Handles the response to a ticket of `Recipient::Coordinators`.
     pub(crate) fn on_response(&mut self, key: Key, response: OwnerResponse) {
         match self.state.requests.remove(key) {
-            Some(Pending::Mark { coordinator, transactional_id, place, partition }) => {
+            Some(Pending::Mark { coordinator, transactional_id, topic_partition, partition }) => {
                 let marked = match append_result(response) {
-                    Some(Ok(_)) => Marked::Done,
-                    _ if self.cx.image.topic_by_id(partition.topic).is_none() => Marked::Done,
+                    Some(Ok(_)) => MarkerResult::Done,
+                    _ if self.cx.image.topic_by_id(partition.topic).is_none() => MarkerResult::Done,
                     Some(Err(
                         ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced,
-                    )) => Marked::Refused,
-                    _ => Marked::NotYet,
+                    )) => MarkerResult::Refused,
+                    _ => MarkerResult::Retry,
                 };
                 self.with_transactions(coordinator, |coordinator, now, _| {
-                    coordinator.on_marked(now, &transactional_id, &place, marked);
+                    coordinator.on_marked(now, &transactional_id, &topic_partition, marked);
                 });
             }
             Some(Pending::GroupShareState(instance, group, partition)) => {

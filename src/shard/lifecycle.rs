@@ -51,7 +51,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_engine::{LeaderEpoch, ShardCheckpoint};
 use millrace_io::deadlines::Deadlines;
-use millrace_io::{Completion, Mono, Op, OpenMode, ShardId, Token};
+use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_replication::{Image, ImageDelta};
 
 use crate::shard::context::{
@@ -384,7 +384,7 @@ impl Supervisor<'_> {
             .filter_map(|partition| {
                 let directory = partition.name();
                 let checkpoint = match &partition.opening {
-                    Some(opening) => opening.carried()?,
+                    Some(opening) => opening.checkpoint_to_keep()?,
                     // Part of this log's state still describes the records being truncated.
                     None if partition.is_half_truncated() => return None,
                     None => partition.log.checkpoint(),
@@ -457,9 +457,4 @@ impl Supervisor<'_> {
 /// Returns a token for a lifecycle operation.
 const fn token(seq: u32) -> Token {
     TokenOwner::Lifecycle.token(seq)
-}
-
-/// Returns the operation that creates a file.
-fn create<M>(seq: u32, path: std::path::PathBuf) -> Op<M> {
-    Op::Open { token: token(seq), path, mode: OpenMode::Create }
 }

@@ -51,7 +51,7 @@ use millrace_io::ticket::REQUESTS_MAX;
 use millrace_io::{Mono, ShardId, SocketId};
 use millrace_net::quota::Usage;
 use millrace_replication::{BrokerId, Principal};
-use millrace_tls::Names;
+use millrace_tls::ChannelOps;
 
 use crate::metrics::slowest::SLOW_NS_MIN;
 use crate::shard::context::{Context, TokenOwner};
@@ -180,7 +180,7 @@ pub(crate) struct Network {
     frames: Vec<Bytes>,
     /// Connections whose TLS channels have work to do.
     active_tls: Vec<Key>,
-    tls_tokens: Names,
+    tls_tokens: ChannelOps,
     /// Sockets that are sending a TLS close notification, and when they are closed at the latest.
     tls_shutdowns: BTreeMap<SocketId, Mono>,
     reloads: Slab<Reload>,
@@ -230,7 +230,7 @@ impl Network {
             quota_use: QuotaReport::default(),
             frames: Vec::new(),
             active_tls: Vec::new(),
-            tls_tokens: Names::new(TokenOwner::ClientTls.id()),
+            tls_tokens: ChannelOps::new(TokenOwner::ClientTls.id()),
             tls_shutdowns: BTreeMap::new(),
             reloads: Slab::new(REQUESTS_MAX),
             logged_reload_error: None,

@@ -240,7 +240,7 @@ fn read_to_end(nodes: &[SocketAddr], topic: &str, partition: i32, mut offset: i6
 
         let start = offset;
         for view in BatchIter::new(&response.records.clone().unwrap_or_default()) {
-            assert!(view.is_crc_right(), "partition {partition}: wrong CRC at {offset}");
+            assert!(view.has_valid_crc(), "partition {partition}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
                 let value = record.unwrap().value.unwrap();
                 let number = i64::from_be_bytes(value.try_into().unwrap());

@@ -212,7 +212,7 @@ fn read(address: SocketAddr, topic: &str) -> (BTreeSet<i64>, i64) {
 
         let before = offset;
         for view in BatchIter::new(&response.records.unwrap_or_default()) {
-            assert!(view.is_crc_right(), "{topic}: wrong CRC at {offset}");
+            assert!(view.has_valid_crc(), "{topic}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
                 let record = record.unwrap();
                 let number = view.header.base_offset.0 + i64::from(record.offset_delta);

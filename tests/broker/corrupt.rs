@@ -69,7 +69,7 @@ fn fetch_each_offset(connection: &mut Connection, topic: &str) -> Vec<(i16, Opti
         let records = response.records.unwrap_or_default();
         let first = BatchIter::new(&records).next().map(|view| {
             assert_eq!(view.header.base_offset.0, offset);
-            view.is_crc_right()
+            view.has_valid_crc()
         });
         (response.error_code, first)
     };

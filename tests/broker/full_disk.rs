@@ -144,7 +144,7 @@ impl Partition {
             let records = response.records.unwrap_or_default();
             let before = offset;
             for view in BatchIter::new(&records) {
-                assert!(view.is_crc_right(), "wrong CRC at {offset}");
+                assert!(view.has_valid_crc(), "wrong CRC at {offset}");
                 for record in RecordIter::new(view.records(), view.header.record_count) {
                     let record = record.unwrap();
                     let record_offset = view.header.base_offset.0 + i64::from(record.offset_delta);

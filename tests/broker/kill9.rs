@@ -111,7 +111,7 @@ fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
         let records = response.records.clone().unwrap_or_default();
         let start = offset;
         for view in BatchIter::new(&records) {
-            assert!(view.is_crc_right(), "partition {partition}: wrong CRC at {offset}");
+            assert!(view.has_valid_crc(), "partition {partition}: wrong CRC at {offset}");
             for record in RecordIter::new(view.records(), view.header.record_count) {
                 let record = record.unwrap();
                 let record_offset = view.header.base_offset.0 + i64::from(record.offset_delta);

@@ -105,13 +105,13 @@ pub struct Finding {
     /// The severity.
     pub grade: Grade,
     /// The current state.
-    pub found: String,
+    pub current: String,
     /// The recommended state.
-    pub wanted: String,
+    pub recommended: String,
     /// The effect on a log broker.
-    pub why: &'static str,
+    pub reason: &'static str,
     /// The role that can make the change.
-    pub who: Role,
+    pub role: Role,
     /// The changes that fix the finding. The list is empty if manual action is required.
     pub changes: Vec<Change>,
 }
@@ -136,10 +136,10 @@ impl Recommendation {
         Finding {
             name: self.name,
             grade,
-            found: current.to_string(),
-            wanted: self.recommended.to_owned(),
-            why: self.reason,
-            who: self.role,
+            current: current.to_string(),
+            recommended: self.recommended.to_owned(),
+            reason: self.reason,
+            role: self.role,
             changes: if grade == Grade::Good { Vec::new() } else { changes },
         }
     }

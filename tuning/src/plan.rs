@@ -29,7 +29,7 @@ impl Plan {
     /// the checks that use measurements run last.
     pub fn of(findings: &[Finding]) -> Self {
         let changes = findings.iter().flat_map(|finding| {
-            finding.changes.iter().map(move |change| (change.clone(), finding.why))
+            finding.changes.iter().map(move |change| (change.clone(), finding.reason))
         });
         let mut paths = std::collections::BTreeSet::new();
         let is_last = |(change, _): &(Change, _)| match change {

@@ -1,8 +1,8 @@
 //! Measures the machine for a few seconds and stores the result in the log directory.
 //!
-//! A broker takes its append path ([`Probe::appends`]) from the result if the device and the kernel
-//! are unchanged. Otherwise it runs a shorter and noisier measurement itself. `millrace tune check`
-//! uses the result to evaluate fsync times.
+//! A broker takes its append method ([`Probe::appends`]) from the result if the device and the
+//! kernel are unchanged. Otherwise it runs a shorter and noisier measurement itself. `millrace tune
+//! check` uses the result to evaluate fsync times.
 
 mod disk;
 mod machine;
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use millrace_uring::{AppendWay, probe_append};
+use millrace_uring::{AppendMethod, probe_append};
 use serde::{Deserialize, Serialize};
 
 pub use disk::DiskSpeed;
@@ -26,7 +26,7 @@ use crate::host::Host;
 pub const PROBE_FILE: &str = "millrace-probe.json";
 /// The number of progress calls that [`Probe::take`] makes.
 pub const PROBE_STEPS: u64 = disk::STEPS + 2;
-/// The append paths are compared this many times, because other load can distort one comparison.
+/// The append methods are compared this many times, because other load can distort one comparison.
 const APPENDS_COMPARED: usize = 7;
 
 /// The measured performance of a machine.
@@ -38,7 +38,7 @@ pub struct Probe {
     pub kernel: String,
     /// The device of the directory, as reported by stat(2).
     pub device: u64,
-    /// The name of the cheapest [`AppendWay`], or `None` if io_uring is unavailable.
+    /// The name of the cheapest [`AppendMethod`], or `None` if io_uring is unavailable.
     pub appends: Option<String>,
     /// The performance of the directory's disk.
     pub disk: DiskSpeed,
@@ -55,7 +55,7 @@ impl Probe {
         let disk = disk::measure(directory, time, &mut on_progress)?;
         let machine = machine::measure();
         on_progress();
-        let appends = best_way(directory).context("cannot measure appends")?;
+        let appends = best_method(directory).context("cannot measure appends")?;
         on_progress();
 
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -63,7 +63,7 @@ impl Probe {
             taken_at: since.as_secs(),
             kernel: kernel(),
             device: fs::metadata(directory)?.dev(),
-            appends: appends.map(|way| way.name().to_owned()),
+            appends: appends.map(|method| method.name().to_owned()),
             disk,
             machine,
         })
@@ -92,20 +92,21 @@ impl Probe {
         fs::rename(&temporary, directory.join(PROBE_FILE))
     }
 
-    /// Returns the cheapest append path.
-    pub fn append_way(&self) -> Option<AppendWay> {
-        self.appends.as_deref().and_then(AppendWay::named)
+    /// Returns the cheapest append method.
+    pub fn append_method(&self) -> Option<AppendMethod> {
+        self.appends.as_deref().and_then(AppendMethod::from_name)
     }
 }
 
-/// Returns the append path that wins the most comparisons.
-fn best_way(directory: &Path) -> io::Result<Option<AppendWay>> {
+/// Returns the append method that wins the most comparisons.
+fn best_method(directory: &Path) -> io::Result<Option<AppendMethod>> {
     let mut winners = Vec::new();
     for _ in 0..APPENDS_COMPARED {
-        winners.push(probe_append(directory)?.way());
+        winners.push(probe_append(directory)?.method());
     }
-    let count = |way: &Option<AppendWay>| winners.iter().filter(|winner| *winner == way).count();
-    Ok(winners.iter().max_by_key(|way| count(way)).copied().flatten())
+    let count =
+        |method: &Option<AppendMethod>| winners.iter().filter(|winner| *winner == method).count();
+    Ok(winners.iter().max_by_key(|method| count(method)).copied().flatten())
 }
 
 fn kernel() -> String {

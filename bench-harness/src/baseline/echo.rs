@@ -14,7 +14,8 @@ use super::announce;
 pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
     let mut mesh =
         Mesh::<()>::new(&DriverConfig { backend: Backend::Uring, ..DriverConfig::default() })?;
-    let mut driver = mesh.take_seats().pop().context("the mesh has no shard")?.into_driver()?;
+    let mut driver =
+        mesh.take_shard_resources().pop().context("the mesh has no shard")?.into_driver()?;
     announce(driver.listen(addr)?.1)?;
 
     let mut ops = Vec::new();

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Result};
 use clap::Args;
 use millrace_bench::baseline::{Files, Kind};
 use millrace_bench::run::Target;
@@ -94,12 +94,12 @@ pub(super) fn profile_target(name: &str, config: Option<&Path>) -> Result<Target
     let path = path
         .with_context(|| format!("profile {name} does not exist; see `millrace profile list`"))?;
 
-    let mut properties = Properties::read(Some(&path), &[]).map_err(Error::msg)?;
+    let mut properties = Properties::read(Some(&path), &[])?;
     let bootstrap = properties.remove(profile::SERVERS);
     let bootstrap = bootstrap.with_context(|| format!("profile {name} has no address"))?;
-    properties.merge(Properties::read(config, &[]).map_err(Error::msg)?);
+    properties.merge(Properties::read(config, &[])?);
 
-    let security = Security::read(&properties).map_err(Error::msg)?;
+    let security = Security::read(&properties)?;
     Ok(Target { name: name.to_owned(), bootstrap, security, ..Target::default() })
 }
 

@@ -242,7 +242,7 @@ mod tests {
         for codec in [Codec::None, Codec::Lz4, Codec::Zstd] {
             let bytes = batch(codec);
             let view = BatchView::first(&bytes).unwrap();
-            assert!(view.is_crc_right() && view.bytes.len() == bytes.len());
+            assert!(view.has_valid_crc() && view.bytes.len() == bytes.len());
             let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
             let records: Vec<_> = open.records().map(Result::unwrap).collect();
 

@@ -64,7 +64,7 @@ pub(super) fn spawn_worker<T: Send + 'static>(
     spawn(name, move || {
         if is_realtime {
             // This fails without privileges. The generator check then reports any delay.
-            let _raised = millrace_uring::sys::become_urgent();
+            let _raised = millrace_uring::sys::become_realtime();
         }
         work()
     })

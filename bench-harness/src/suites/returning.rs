@@ -76,7 +76,7 @@ pub fn returning(
         for _ in 0..options.rounds {
             let server = Server::launch_at(&tls_spec, placement, free_port()?, &[])?;
             let prioritized = || {
-                let has_priority = sys::become_urgent().is_ok();
+                let has_priority = sys::become_realtime().is_ok();
                 Ok((measure(&server, &security, options.clients)?, has_priority))
             };
             let measured: Result<_> = std::thread::scope(|scope| scope.spawn(prioritized).join())

@@ -239,7 +239,7 @@ impl State {
 
     fn append(&mut self, partition: i32, batch: &Bytes) {
         let view = BatchView::first(batch).unwrap();
-        assert!(view.is_crc_right() && view.bytes.len() == batch.len());
+        assert!(view.has_valid_crc() && view.bytes.len() == batch.len());
         let log = &mut self.logs[usize::try_from(partition).unwrap()];
         let count = u64::try_from(view.header.record_count).unwrap();
 

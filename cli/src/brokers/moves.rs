@@ -10,7 +10,7 @@ use millrace_net::messages::alter_partition_reassignments::{
 };
 use millrace_net::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
 
-use super::plan::{Move, Placed};
+use super::plan::{Assignment, Move};
 use super::throttle::Throttle;
 use super::usage::Sizes;
 use crate::cluster::{Cluster, is_same_node};
@@ -227,7 +227,7 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<BTreeMap<TopicPartition, Mov
             let replicas_without = |ids: &[i32]| {
                 partition.replicas.iter().copied().filter(|id| !ids.contains(id)).collect()
             };
-            let from = Placed {
+            let from = Assignment {
                 topic: topic.name.clone(),
                 partition: partition.partition_index,
                 replicas: replicas_without(&partition.adding_replicas),

@@ -22,7 +22,7 @@ pub struct Host {
 
 /// A partition and its replicas, with the preferred leader first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct Assignment {
     /// The topic's name.
     pub topic: String,
     /// The partition's index.
@@ -35,7 +35,7 @@ pub struct Placed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The partition with its current replicas.
-    pub from: Placed,
+    pub from: Assignment,
     /// The new replicas.
     pub to: Vec<i32>,
 }
@@ -56,7 +56,7 @@ impl Move {
 /// A leader is never removed. Out-of-sync replicas are removed first, then those that add no rack.
 pub(crate) fn replicate(
     hosts: &[Host],
-    assignments: &[Placed],
+    assignments: &[Assignment],
     chosen: &Partitions,
     factor: usize,
 ) -> Option<Vec<Move>> {
@@ -91,7 +91,7 @@ pub(crate) fn replicate(
 
 /// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
 /// are enough hosts.
-pub fn balance(hosts: &[Host], assignments: &[Placed], replicas_min: usize) -> Vec<Move> {
+pub fn balance(hosts: &[Host], assignments: &[Assignment], replicas_min: usize) -> Vec<Move> {
     let mut plan = Plan::new(hosts, assignments, replicas_min);
     plan.even_replicas();
     plan.even_leaders();
@@ -99,7 +99,7 @@ pub fn balance(hosts: &[Host], assignments: &[Placed], replicas_min: usize) -> V
 }
 
 /// Moves the replicas of `broker` to `hosts`, which must not include it.
-pub fn drain(hosts: &[Host], assignments: &[Placed], broker: i32) -> Vec<Move> {
+pub fn drain(hosts: &[Host], assignments: &[Assignment], broker: i32) -> Vec<Move> {
     let mut moves = Plan::new(hosts, assignments, 1).moves(assignments);
     moves.retain(|planned| planned.from.replicas.contains(&broker));
     moves
@@ -124,7 +124,7 @@ struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     /// Keeps existing replicas where possible, and places missing ones on the least loaded hosts.
-    fn new(hosts: &'a [Host], assignments: &[Placed], replicas_min: usize) -> Self {
+    fn new(hosts: &'a [Host], assignments: &[Assignment], replicas_min: usize) -> Self {
         let racks: BTreeMap<i32, Option<&str>> =
             hosts.iter().map(|host| (host.id, host.rack.as_deref())).collect();
         let counts = hosts.iter().filter(|host| host.is_up).map(|host| (host.id, 0)).collect();
@@ -245,7 +245,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn moves(self, assignments: &[Placed]) -> Vec<Move> {
+    fn moves(self, assignments: &[Assignment]) -> Vec<Move> {
         self.check_invariants();
 
         let pairs = assignments.iter().zip(self.targets);
@@ -267,8 +267,8 @@ mod tests {
         racks.iter().map(host).collect()
     }
 
-    fn assignments(replicas: &[&[i32]]) -> Vec<Placed> {
-        let assignment = |(partition, replicas): (i32, &&[i32])| Placed {
+    fn assignments(replicas: &[&[i32]]) -> Vec<Assignment> {
+        let assignment = |(partition, replicas): (i32, &&[i32])| Assignment {
             topic: "t".to_owned(),
             partition,
             replicas: replicas.to_vec(),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     /// Counts the replicas and preferred leaderships of each broker after the moves.
-    fn after(assignments: &[Placed], moves: &[Move]) -> BTreeMap<i32, (usize, usize)> {
+    fn after(assignments: &[Assignment], moves: &[Move]) -> BTreeMap<i32, (usize, usize)> {
         let mut counts: BTreeMap<i32, (usize, usize)> = BTreeMap::new();
         for assignment in assignments {
             let planned = moves.iter().find(|planned| planned.from == *assignment);

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millrace_client::group::{GroupMember, Named, Offsets, PartitionCounts};
+use millrace_client::group::{GroupMember, Offsets, PartitionCounts, PartitionsByTopic};
 use millrace_client::{Client, Properties};
 use millrace_net::ErrorCode;
 
@@ -101,7 +101,10 @@ impl Membership {
     }
 
     /// Commits, rejoins and returns the new assignment, or `None` if the coordinator needs another attempt.
-    pub(super) fn join(&self, topics: &PartitionCounts) -> Result<Option<Named>, CliError> {
+    pub(super) fn join(
+        &self,
+        topics: &PartitionCounts,
+    ) -> Result<Option<PartitionsByTopic>, CliError> {
         let mut session = self.lock();
         if let Some(error) = session.failure.take() {
             return Err(error);
@@ -120,7 +123,7 @@ impl Membership {
         }
     }
 
-    pub(super) fn committed(&self, partitions: &Named) -> Result<Offsets, CliError> {
+    pub(super) fn committed(&self, partitions: &PartitionsByTopic) -> Result<Offsets, CliError> {
         self.lock().call(REQUEST_TIMEOUT, |member, client| member.committed(client, partitions))
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use millrace_client::group::Named;
+use millrace_client::group::PartitionsByTopic;
 use millrace_engine::{BatchEnd, BatchIter, LogRecord, OpenBatch};
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::{
@@ -16,7 +16,7 @@ use millrace_net::messages::metadata::MetadataResponseTopic;
 use super::format::{format_record, record_json};
 use super::group::Membership;
 use super::position::{Position, Range};
-use super::{Consume, UNPACKED_BYTES_MAX, WAIT_MS};
+use super::{Consume, DECOMPRESSED_BYTES_MAX, WAIT_MS};
 use crate::cluster::{Cluster, check_topic};
 use crate::error::{CliError, check};
 use crate::isolation::{AbortFilter, Isolation};
@@ -67,7 +67,7 @@ pub(super) struct Reader<'a> {
     failure: Option<CliError>,
     group: Option<&'a Membership>,
     /// The assigned or followed partitions that have no position yet.
-    unpositioned: Named,
+    unpositioned: PartitionsByTopic,
     /// When the partitions were chosen, or `None` during a rebalance.
     assigned_at: Option<Instant>,
     is_stopped: Arc<AtomicBool>,
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
             buffered: BTreeMap::new(),
             failure: None,
             group: None,
-            unpositioned: Named::new(),
+            unpositioned: PartitionsByTopic::new(),
             assigned_at: None,
             is_stopped: Arc::default(),
         })
@@ -413,12 +413,12 @@ impl<'a> Reader<'a> {
                     ))
             };
 
-            if !view.is_crc_right() {
+            if !view.has_valid_crc() {
                 return Err(damaged(&"CRC mismatch"));
             }
             if filter.is_visible(&view).map_err(|error| damaged(&error))? {
-                let open =
-                    OpenBatch::open(&view, UNPACKED_BYTES_MAX).map_err(|error| damaged(&error))?;
+                let open = OpenBatch::open(&view, DECOMPRESSED_BYTES_MAX)
+                    .map_err(|error| damaged(&error))?;
                 for record in open.records() {
                     let record = record.map_err(|error| damaged(&error))?;
                     if wanted.contains(&record.offset.0) {

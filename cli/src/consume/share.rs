@@ -13,7 +13,7 @@ use millrace_net::ErrorCode;
 use millrace_wire::Uuid;
 
 use super::format::{format_record, record_json};
-use super::{Consume, UNPACKED_BYTES_MAX, WAIT_MS, watch_signals};
+use super::{Consume, DECOMPRESSED_BYTES_MAX, WAIT_MS, watch_signals};
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
 use crate::group::coordinator;
@@ -195,11 +195,11 @@ impl Worker<'_> {
             .peekable();
         let mut batches = BatchIter::new(&delivery.records);
         for view in batches.by_ref() {
-            if !view.is_crc_right() {
+            if !view.has_valid_crc() {
                 return Err(damaged(&"CRC mismatch"));
             }
             let open =
-                OpenBatch::open(&view, UNPACKED_BYTES_MAX).map_err(|error| damaged(&error))?;
+                OpenBatch::open(&view, DECOMPRESSED_BYTES_MAX).map_err(|error| damaged(&error))?;
             if view.header.is_control() {
                 continue;
             }

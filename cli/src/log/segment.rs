@@ -89,10 +89,10 @@ impl SegmentReader {
             self.fill(SEARCH_BYTES)?;
 
             let reaches_end = from + self.batch.len() as u64 >= self.bytes;
-            let wanted = (self.base, Offset(i64::MAX));
-            match find_batch(&self.batch, 0, wanted, reaches_end) {
+            let offsets = self.base..Offset(i64::MAX);
+            match find_batch(&self.batch, 0, offsets, reaches_end) {
                 Hit::None => break,
-                Hit::Perhaps(distance) => from += distance as u64,
+                Hit::NeedsMoreData(distance) => from += distance as u64,
                 Hit::Batch(distance) => {
                     self.seek_to(from + distance as u64)?;
                     return Ok(true);

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::files::Directory;
 use super::missing::{Checkpoints, Gaps};
 use super::segment::{SegmentReader, Step, base_of};
-use crate::consume::UNPACKED_BYTES_MAX;
+use crate::consume::DECOMPRESSED_BYTES_MAX;
 use crate::error::CliError;
 use crate::output::grouped;
 
@@ -144,7 +144,7 @@ impl Report {
     fn track_corruption(&mut self, view: &BatchView<'_>, bytes: u64) {
         // A corrupt header may have a negative count.
         let records = u64::try_from(view.header.record_count).unwrap_or(0);
-        if !view.is_crc_right() {
+        if !view.has_valid_crc() {
             let tail = self.tail.get_or_insert(Tail { bytes, records: 0 });
             tail.records += records;
             return;
@@ -251,7 +251,7 @@ fn check_segment(
                 check_batch(report, &format!("{} at byte {position}", path.display()), &view);
                 let header = &view.header;
                 report.gaps.on_batch(Offset(base), header);
-                let aborted = report.abort_finder.take(header, view.bytes);
+                let aborted = report.abort_finder.add_batch(header, view.bytes);
                 report.aborts.extend(aborted.map(|txn| txn.last_offset));
                 let summary = BatchSummary {
                     base_offset: header.base_offset.0,
@@ -293,7 +293,7 @@ fn check_batch(report: &mut Report, location: &str, view: &BatchView<'_>) {
     }
     report.next_offset = report.next_offset.max(header.next_offset().0);
 
-    if !view.is_crc_right() {
+    if !view.has_valid_crc() {
         let stored = header.crc;
         let computed = view.crc_computed();
         let problem =
@@ -302,7 +302,7 @@ fn check_batch(report: &mut Report, location: &str, view: &BatchView<'_>) {
         return;
     }
 
-    match OpenBatch::open(view, UNPACKED_BYTES_MAX) {
+    match OpenBatch::open(view, DECOMPRESSED_BYTES_MAX) {
         Ok(open) => {
             if let Some(Err(error)) = open.records().find(Result::is_err) {
                 report.problem(location, error);

@@ -25,7 +25,7 @@ pub(super) struct Source {
 impl Source {
     /// Reads a properties file, and the stores that it names.
     pub(super) fn read(file: Option<&Path>) -> Result<Self, CliError> {
-        let properties = Properties::read(file, &[]).map_err(CliError::usage)?;
+        let properties = Properties::read(file, &[])?;
         let replaced =
             [("bootstrap.servers", "--from"), ("ssl.ca.location", "ssl.truststore.location")];
         properties.unsupported(&replaced).iter().for_each(|text| output::warn(text));
@@ -34,8 +34,7 @@ impl Source {
         let mut load =
             |path: &str| std::fs::read(path).inspect(|bytes| stored.add_file(path, bytes));
         let clock = Clock::at(millrace_uring::sys::now().wall);
-        let security =
-            Security::read_with(&properties, &mut load, &clock).map_err(CliError::usage)?;
+        let security = Security::read_with(&properties, &mut load, &clock)?;
         properties.unused().iter().for_each(|text| output::warn(text));
 
         let is_needed = |name: &str| {

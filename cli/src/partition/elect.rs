@@ -12,7 +12,7 @@ use serde_json::json;
 use super::partitions_json;
 use super::reassign::check_not_moving;
 use crate::brokers::moves;
-use crate::brokers::plan::{Move, Placed};
+use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
 use crate::selector::{Partitions, SELECTOR, Selector, TopicPartition, group_by, select};
@@ -105,7 +105,7 @@ fn prefer(cluster: &mut Cluster, partitions: &Partitions, leader: i32) -> Result
 
         let mut to = state.replica_nodes.clone();
         to.sort_by_key(|id| *id != leader);
-        let from = Placed {
+        let from = Assignment {
             topic: topic.clone(),
             partition: *index,
             replicas: state.replica_nodes.clone(),

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args};
 use serde_json::Value;
 
 use crate::brokers::moves::{self, Execution, Wait};
-use crate::brokers::plan::{self, Move, Placed};
+use crate::brokers::plan::{self, Assignment, Move};
 use crate::brokers::{disk, drained, replicas_of};
 use crate::cluster::Cluster;
 use crate::error::CliError;
@@ -84,7 +84,7 @@ impl Reassign {
             let to = targets.remove(&key).unwrap_or_else(|| self.to.clone());
             let (topic, partition) = key;
             let planned =
-                Move { from: Placed { topic, partition, replicas: state.replica_nodes }, to };
+                Move { from: Assignment { topic, partition, replicas: state.replica_nodes }, to };
             if planned.to != planned.from.replicas {
                 check_running(&cluster, &planned)?;
                 moves.push(planned);

@@ -57,7 +57,7 @@ impl PendingBatch {
 
     /// Returns the uncompressed size so far.
     pub(super) const fn bytes(&self) -> usize {
-        self.builder.bytes_plain()
+        self.builder.uncompressed_bytes()
     }
 
     /// Returns the line number of the first record.
@@ -177,7 +177,7 @@ mod tests {
         batch.stamp = Some(ProducerStamp { id: ProducerId(7), epoch: 1, base_sequence: 9 });
         let bytes = batch.stamped();
         let view = BatchView::first(&bytes).expect("a batch");
-        assert!(view.is_crc_right());
+        assert!(view.has_valid_crc());
         assert_eq!((view.header.producer_id, view.header.last_sequence()), (ProducerId(7), 13));
     }
 }

@@ -94,7 +94,7 @@ impl Store {
 
     pub(crate) fn load(&self, name: &str) -> Result<SavedProfile, CliError> {
         let path = self.existing(name)?;
-        let properties = Properties::read(Some(&path), &[]).map_err(CliError::usage)?;
+        let properties = Properties::read(Some(&path), &[])?;
 
         let is_shared = path.metadata().is_ok_and(|metadata| metadata.mode() & 0o044 != 0);
         if is_shared && properties.pairs().any(|(name, _)| redact::is_secret(name)) {

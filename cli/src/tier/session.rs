@@ -28,11 +28,13 @@ impl Session {
             &|name| settings.get(name).cloned(),
             &millrace_store::process_variable,
         )
-        .map_err(CliError::usage)?;
+        .map_err(|error| CliError::usage(error.to_string()))?;
 
         let start = || {
-            let mut driver =
-                Mesh::new(&DriverConfig::default())?.take_seats().remove(0).into_driver()?;
+            let mut driver = Mesh::new(&DriverConfig::default())?
+                .take_shard_resources()
+                .remove(0)
+                .into_driver()?;
             driver.set_store(StorePool::start(&client, THREADS, TASKS_MAX)?);
             std::io::Result::Ok(Self { driver, owner: 0 })
         };

@@ -150,7 +150,7 @@ pub enum Details {
     /// Reports details for every entry.
     All,
     /// Reports details for entries whose names end with this suffix.
-    Ending(&'static str),
+    WithSuffix(&'static str),
     /// Reports names only.
     None,
 }
@@ -158,10 +158,10 @@ pub enum Details {
 impl Details {
     /// Returns whether details are reported for an entry with this name.
     #[must_use]
-    pub fn cover(self, name: &str) -> bool {
+    pub fn covers(self, name: &str) -> bool {
         match self {
             Self::All => true,
-            Self::Ending(suffix) => name.ends_with(suffix),
+            Self::WithSuffix(suffix) => name.ends_with(suffix),
             Self::None => false,
         }
     }

@@ -48,7 +48,8 @@ pub enum Op<M> {
         chunks: Vec<Bytes>,
     },
     /// Like [`Op::Read`], for megabytes on their way to the object store. It never runs on the
-    /// shard's thread, and unlike [`Op::ReadBehind`] it keeps pace on a machine without idle time.
+    /// shard's thread, and unlike [`Op::ReadBackground`] it keeps pace on a machine without idle
+    /// time.
     ReadBulk {
         /// The token to return in the completion.
         token: Token,
@@ -80,7 +81,7 @@ pub enum Op<M> {
     /// Like [`Op::Read`], but runs in the background at low priority. [`Op::DropCache`] later
     /// evicts the pages that this read loaded, and leaves those that were already cached. Completes
     /// with [`crate::Completion::Read`].
-    ReadBehind {
+    ReadBackground {
         /// The token to return in the completion.
         token: Token,
         /// The file to read.
@@ -92,7 +93,7 @@ pub enum Op<M> {
     },
     /// Like [`Op::Write`], but runs in the background at low priority. Completes with
     /// [`crate::Completion::Wrote`].
-    WriteBehind {
+    WriteBackground {
         /// The token to return in the completion.
         token: Token,
         /// The file to write to.
@@ -252,7 +253,7 @@ pub enum Op<M> {
     /// for the event loop, such as a TLS handshake signature. It uses the CPU time that the shards
     /// leave idle and never queues behind low-priority work. Completes with
     /// [`crate::Completion::Computed`].
-    ComputeAside {
+    ComputeOffloaded {
         /// The token to return in the completion.
         token: Token,
         /// The function to run, with its input.
@@ -345,13 +346,13 @@ pub enum Op<M> {
 impl<M> Op<M> {
     /// Converts a background read or write into a normal one, for drivers that ignore priorities.
     #[must_use]
-    pub fn in_front(self) -> Self {
-        if let Self::ReadBehind { token, file, position, length }
+    pub fn into_foreground(self) -> Self {
+        if let Self::ReadBackground { token, file, position, length }
         | Self::ReadBulk { token, file, position, length } = self
         {
             return Self::Read { token, file, position, length };
         }
-        if let Self::WriteBehind { token, file, position, chunks }
+        if let Self::WriteBackground { token, file, position, chunks }
         | Self::WriteBulk { token, file, position, chunks } = self
         {
             return Self::Write { token, file, position, chunks };

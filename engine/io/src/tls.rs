@@ -27,7 +27,7 @@ pub struct TlsKey {
     /// The IV. In TLS 1.2 it is the salt followed by the explicit nonce that the kernel increments.
     pub iv: [u8; 12],
     /// The sequence number of the next record.
-    pub number: u64,
+    pub sequence: u64,
 }
 
 impl TlsStep {
@@ -42,6 +42,6 @@ impl TlsStep {
 
 impl std::fmt::Debug for TlsKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "TlsKey(from record {})", self.number)
+        write!(f, "TlsKey(from record {})", self.sequence)
     }
 }

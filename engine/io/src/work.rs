@@ -13,7 +13,7 @@ pub struct Work {
     class: WorkClass,
 }
 
-/// Selects the queue of an [`crate::Op::ComputeAside`].
+/// Selects the queue of an [`crate::Op::ComputeOffloaded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkClass {
     /// Work for a request, whose cost the client may control.

@@ -36,7 +36,7 @@ impl Log {
         if is_exhausted(error) {
             self.report_exhausted(action, error);
         } else {
-            self.events.push(LogEvent::SpaceGone);
+            self.events.push(LogEvent::DiskFull);
         }
         self.begin_space_recovery(retry_at, ops);
     }
@@ -62,11 +62,11 @@ impl Log {
         let queue = std::mem::take(&mut self.appender.queue);
         for queued in queue.into_iter().rev() {
             self.producers.rewind(queued.stamped.header.producer_id, queued.undo.as_deref());
-            self.producers.note_refused(&queued.stamped.header);
+            self.producers.record_rejected(&queued.stamped.header);
         }
         for (header, undo) in std::mem::take(&mut self.appender.in_flight).into_iter().rev() {
             self.producers.rewind(header.producer_id, undo.as_deref());
-            self.producers.note_refused(&header);
+            self.producers.record_rejected(&header);
         }
 
         self.offsets.discard_unwritten();
@@ -134,7 +134,7 @@ impl Log {
         match (step, result) {
             (Pending::Probed, Ok(())) => {
                 self.appender.storage = Storage::Healthy;
-                self.events.push(LogEvent::SpaceBack);
+                self.events.push(LogEvent::SpaceAvailable);
                 self.flush_sealed_indexes(ops);
             }
             (Pending::Probed, Err(_)) => {
@@ -234,7 +234,7 @@ impl Log {
         } else {
             // The segment file could not be created. The next append retries that.
             self.appender.storage = Storage::Healthy;
-            self.events.push(LogEvent::SpaceBack);
+            self.events.push(LogEvent::SpaceAvailable);
         }
     }
 }

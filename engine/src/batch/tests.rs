@@ -119,7 +119,7 @@ fn a_create_time_stamp_changes_sixteen_bytes_and_keeps_the_crc_right() {
     let whole = stamped_whole(&stamp, &original);
     assert_eq!(whole[16..], original[16..]);
     let view = BatchView::first(&whole).expect("batch");
-    assert!(view.is_crc_right());
+    assert!(view.has_valid_crc());
     assert_eq!(view.header, stamp.header);
     assert_eq!((view.header.base_offset, view.header.last_offset()), (Offset(77), Offset(79)));
     assert_eq!(view.header.leader_epoch, LeaderEpoch(5));
@@ -172,7 +172,7 @@ proptest! {
 
         let mut walk = BatchIter::new(&bytes);
         for view in walk.by_ref() {
-            let _ = view.is_crc_right();
+            let _ = view.has_valid_crc();
         }
 
         prop_assert!(walk.position() <= bytes.len());
@@ -194,7 +194,7 @@ proptest! {
 
         let whole = stamped_whole(&stamp, &original);
         let view = BatchView::first(&whole).expect("batch");
-        prop_assert!(view.is_crc_right());
+        prop_assert!(view.has_valid_crc());
         prop_assert_eq!(view.header.timestamp_type(), TimestampType::LogAppendTime);
         prop_assert_eq!(view.header.max_timestamp, now);
         prop_assert_eq!(view.header.base_timestamp, header.base_timestamp);
@@ -204,7 +204,7 @@ proptest! {
         let fixed =
             StampedHeader::with_timestamps(&parsed, Offset(1), LeaderEpoch(0), times);
         let whole = stamped_whole(&fixed, &original);
-        prop_assert!(BatchView::first(&whole).expect("batch").is_crc_right());
+        prop_assert!(BatchView::first(&whole).expect("batch").has_valid_crc());
         prop_assert_eq!(fixed.header.timestamp_type(), TimestampType::CreateTime);
         prop_assert_eq!(fixed.header.max_timestamp, now);
         prop_assert_eq!(fixed.header.codec(), header.codec());

@@ -42,7 +42,7 @@ impl<'a> BatchView<'a> {
     }
 
     /// Returns whether the stored checksum matches the data. This reads the whole batch.
-    pub fn is_crc_right(&self) -> bool {
+    pub fn has_valid_crc(&self) -> bool {
         self.crc_computed() == self.header.crc
     }
 

@@ -211,7 +211,7 @@ fn check_batch(view: &BatchView<'_>, bounds: &Bounds) -> Result<(), ChunkEnd> {
     if !is_within {
         return Err(ChunkEnd::Bad("a batch with invalid offsets"));
     }
-    if !view.is_crc_right() {
+    if !view.has_valid_crc() {
         return Err(ChunkEnd::Bad("a batch with a CRC mismatch"));
     }
     if is_message(view.bytes) {

@@ -11,7 +11,7 @@
 //!
 //! Before the first chunk, the run loads the log's aborted transactions if they are not in memory.
 //! It has one operation in flight at a time. After each chunk it pauses and emits
-//! [`CompactionEvent::Moved`], and the caller resumes it at its own pace with
+//! [`CompactionEvent::Progress`], and the caller resumes it at its own pace with
 //! [`Log::advance_compaction`]. The log does not change until a swap begins, so the run can be
 //! cancelled at any time before that.
 //!
@@ -44,7 +44,7 @@ use crate::log::Log;
 use crate::segment::{
     LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment, TIME_INDEX_SUFFIX, cleaned_name, log_name, swap_name,
 };
-use crate::validate::UNPACKED_BYTES_MAX;
+use crate::validate::DECOMPRESSED_BYTES_MAX;
 
 /// A dirty part up to this size stays in the page cache between the passes.
 const CACHED_BYTES_MAX: u64 = 64 << 20;
@@ -69,7 +69,7 @@ impl Log {
             rules: CleanRules {
                 now: now.wall,
                 delete_retention_ms: i64::try_from(retention_ms).unwrap_or(i64::MAX),
-                limit_bytes: UNPACKED_BYTES_MAX,
+                limit_bytes: DECOMPRESSED_BYTES_MAX,
                 tombstones_below: self.compacted.tombstones_kept_from,
             },
             first_dirty: cleanable.first_dirty,
@@ -142,7 +142,7 @@ impl Log {
     /// Discards the compaction state because the log has stopped.
     pub(crate) fn drop_compaction(&mut self) {
         if self.compaction.take().is_some() {
-            self.events.push(LogEvent::Compaction(CompactionEvent::GivenUp));
+            self.events.push(LogEvent::Compaction(CompactionEvent::Cancelled));
         }
     }
 
@@ -161,7 +161,7 @@ impl Log {
             Some(last_event) => self.events.push(LogEvent::Compaction(last_event)),
             None if self.accepts_writes() => self.compaction = Some(run),
             // A step has put the log into the failed state.
-            None => self.events.push(LogEvent::Compaction(CompactionEvent::GivenUp)),
+            None => self.events.push(LogEvent::Compaction(CompactionEvent::Cancelled)),
         }
     }
 
@@ -205,7 +205,7 @@ impl Compaction {
                 Ok(Next::Pause) if self.must_stop() => Err(RunError::Cancelled),
                 Ok(Next::Continue) => self.advance(log, now, ops),
                 Ok(Next::Pause) => {
-                    log.events.push(LogEvent::Compaction(CompactionEvent::Moved {
+                    log.events.push(LogEvent::Compaction(CompactionEvent::Progress {
                         bytes_read: std::mem::take(&mut self.unreported_bytes_read),
                         bytes_written: std::mem::take(&mut self.unreported_bytes_written),
                     }));
@@ -378,7 +378,7 @@ impl Compaction {
         let length = source.length.unwrap_or(self.limits.read_bytes).min(left);
         let file = source.file.clone();
         let position = source.position;
-        self.submit(log, Step::SourceRead, ops, |token| Op::ReadBehind {
+        self.submit(log, Step::SourceRead, ops, |token| Op::ReadBackground {
             token,
             file,
             position,
@@ -514,7 +514,7 @@ impl Compaction {
         self.unreported_bytes_written += bytes;
         self.report.bytes_written += bytes;
         let position = target.segment.bytes;
-        self.submit(log, Step::TargetWritten, ops, |token| Op::WriteBehind {
+        self.submit(log, Step::TargetWritten, ops, |token| Op::WriteBackground {
             token,
             file,
             position,
@@ -692,7 +692,7 @@ impl RunError {
         let dir = dir.display();
         let has_worker_died = matches!(self, Self::WorkerPanicked);
         let reason = match self {
-            Self::Cancelled => return CompactionEvent::GivenUp,
+            Self::Cancelled => return CompactionEvent::Cancelled,
             Self::Io(error, _) if is_transient(error) => return CompactionEvent::Postponed(error),
             Self::Io(error, action) => format!("{action} in {dir} failed: {error}"),
             Self::Corrupt { segment, position, reason } => {

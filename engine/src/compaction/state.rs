@@ -47,7 +47,7 @@ pub struct CompactionReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactionEvent {
     /// A chunk is finished. [`Log::advance_compaction`] processes the next one.
-    Moved {
+    Progress {
         /// The number of bytes read since the previous event.
         bytes_read: u64,
         /// The number of bytes written since the previous event.
@@ -57,7 +57,7 @@ pub enum CompactionEvent {
     Done(CompactionReport),
     /// The compaction was cancelled because its segments were deleted or the log is stopping. The
     /// log is unchanged or partly compacted.
-    GivenUp,
+    Cancelled,
     /// The disk is full or file descriptors are exhausted. The compaction can be retried later.
     Postponed(IoError),
     /// The compaction failed with an error that a retry will not fix.

@@ -40,7 +40,7 @@ fn batch(base_offset: i64, codec: Codec, records: &[Pair<'_>]) -> Bytes {
 
 fn view(bytes: &Bytes) -> BatchView<'_> {
     let view = BatchView::first(bytes).expect("batch");
-    assert!(view.is_crc_right());
+    assert!(view.has_valid_crc());
     view
 }
 

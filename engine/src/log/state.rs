@@ -130,16 +130,16 @@ impl Log {
         match (end_txn(header, Some(&batch.bytes)), batch.producer_rules) {
             (Some(marker), rules) => {
                 self.producers.check_marker(header, marker)?;
-                if rules == ProducerRules::Raised {
+                if rules == ProducerRules::EpochBump {
                     self.producers.check_raised(header)?;
                 }
                 Ok(Admission::Append)
             }
-            (None, ProducerRules::Unnumbered) => {
+            (None, ProducerRules::EpochOnly) => {
                 self.producers.check(&BatchHeader { base_sequence: -1, ..*header })
             }
-            (None, ProducerRules::Numbered | ProducerRules::Raised) => {
-                self.producers.check_room(header, self.spec.config.producers_max)?;
+            (None, ProducerRules::Sequenced | ProducerRules::EpochBump) => {
+                self.producers.check_producer_limit(header, self.spec.config.producers_max)?;
                 self.producers.check(header)
             }
         }

@@ -115,8 +115,8 @@ fn an_unknown_producer_may_start_anywhere() {
 fn an_unknown_producer_must_resume_at_its_rejected_batch() {
     let mut log = Log::default();
     // The first batch is rejected, and the second was sent before that response arrived.
-    log.state.note_refused(&batch(7, 0, 0, 5));
-    log.state.note_refused(&batch(7, 0, 5, 5));
+    log.state.record_rejected(&batch(7, 0, 0, 5));
+    log.state.record_rejected(&batch(7, 0, 5, 5));
 
     let error = log.produce(batch(7, 0, 5, 5)).unwrap_err();
     assert!(matches!(error, ProducerError::OutOfOrder { base_sequence: 5, .. }), "{error:?}");
@@ -124,7 +124,7 @@ fn an_unknown_producer_must_resume_at_its_rejected_batch() {
     assert_eq!(log.produce(batch(7, 0, 5, 5)), Ok(Appended(5)));
 
     // Another producer, or the same producer in a new epoch, is not affected.
-    log.state.note_refused(&batch(8, 0, 0, 1));
+    log.state.record_rejected(&batch(8, 0, 0, 1));
     assert_eq!(log.produce(batch(9, 0, 41, 1)), Ok(Appended(10)));
     assert_eq!(log.produce(batch(8, 1, 0, 1)), Ok(Appended(11)));
 }
@@ -133,7 +133,7 @@ fn an_unknown_producer_must_resume_at_its_rejected_batch() {
 fn refused_batches_are_remembered_up_to_a_bound() {
     let mut state = ProducerState::default();
     for id in 0..2 * i64::try_from(REFUSED_MAX).unwrap() {
-        state.note_refused(&batch(id, 0, 0, 1));
+        state.record_rejected(&batch(id, 0, 0, 1));
     }
 
     assert_eq!(state.refused.len(), REFUSED_MAX);

@@ -212,7 +212,7 @@ impl Log {
 
         job.is_waiting = true;
         let token = self.in_flight_ops.register(Pending::JobSearched { job: job.id });
-        ops.push(Op::ComputeAside { token, work });
+        ops.push(Op::ComputeOffloaded { token, work });
         Step::Wait
     }
 

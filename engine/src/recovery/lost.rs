@@ -30,7 +30,7 @@ impl Recovery {
                 .and_then(|checkpoint| producer_snapshot::decode(&checkpoint.producers).ok());
             AbortFinder::after(&producers.unwrap_or_default())
         });
-        let aborted = finder.take(header, batch.bytes.unwrap_or_default());
+        let aborted = finder.add_batch(header, batch.bytes.unwrap_or_default());
         self.recent_aborts.extend(aborted.map(|txn| txn.last_offset));
     }
 

@@ -19,7 +19,7 @@ impl Recovery {
         let outcome = &mut self.report.replayed;
         while let Some(tail) = self.opening.tails.get(self.tails_begun) {
             self.tails_begun += 1;
-            let segment = tail.entries[0].place.segment;
+            let segment = tail.entries[0].target.segment;
             let names = entries.iter().filter_map(|entry| parse_file_name(&entry.name));
             let last =
                 names.filter(|(_, suffix)| *suffix == LOG_SUFFIX).map(|(base, _)| base).max();
@@ -53,7 +53,7 @@ impl Recovery {
         let request = match (&mut self.replay, outcome) {
             (None, opened) => {
                 let tail = self.opening.tails[self.tails_begun - 1].clone();
-                let segment = tail.entries[0].place.segment;
+                let segment = tail.entries[0].target.segment;
                 // After a clean shutdown, the synced bytes may be those of another program.
                 let synced = if self.opening.is_clean { 0 } else { self.synced_bytes(segment) };
                 let (file, file_bytes) = opened.opened()?;

@@ -58,7 +58,7 @@ pub struct TailTruncated {
 
 impl RecoveryReport {
     /// Returns the lines that the broker should log for the operator.
-    pub fn remarks(&self) -> Vec<String> {
+    pub fn messages(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let start = self.log_start;
         let end = self.log_end;

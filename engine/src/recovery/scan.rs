@@ -488,10 +488,10 @@ impl Scanner {
         let mut skip = usize::from(self.position == search.from);
         let mut used = 0;
         let hit = loop {
-            let hit = find_batch(bytes, skip, (self.expected, self.limit), reaches_end);
+            let hit = find_batch(bytes, skip, self.expected..self.limit, reaches_end);
             let to = match hit {
                 Hit::None => bytes.len(),
-                Hit::Perhaps(at) | Hit::Batch(at) => at,
+                Hit::NeedsMoreData(at) | Hit::Batch(at) => at,
             };
             search.pass(self.position + used as u64, &bytes[used..to]);
             used = to;
@@ -505,7 +505,7 @@ impl Scanner {
         let has_hole = match hit {
             Hit::Batch(_) => Holes::has_any_before_batch,
             Hit::None => Holes::has_any_before_end,
-            Hit::Perhaps(_) => Holes::has_any,
+            Hit::NeedsMoreData(_) => Holes::has_any,
         };
         self.is_torn = search.holes.as_ref().is_some_and(has_hole);
         if self.is_torn || hit == Hit::None {

@@ -5,6 +5,8 @@
 //! at a batch or sector boundary, and ends at a sector boundary, at the start of the next write or
 //! at the end of the file. Later corruption leaves no hole, and the data after it is still intact.
 
+use std::ops::Range;
+
 use crate::batch::{ATTRIBUTES_AT, BatchHeader, HEADER_BYTES, MAGIC, MAGIC_AT, STAMP_BYTES};
 use crate::{Offset, crc};
 
@@ -91,18 +93,18 @@ pub enum Hit {
     /// No batch starts in the buffer.
     None,
     /// A batch may start at this position, but more data is needed to verify it.
-    Perhaps(usize),
+    NeedsMoreData(usize),
     /// A valid batch starts at this position.
     Batch(usize),
 }
 
 /// Finds the first valid batch in `bytes`, starting at position `skip`.
 ///
-/// - `wanted` is the offset range within which the batch must lie.
+/// - `offsets` is the range within which the batch must lie.
 /// - `is_all` is true if no data follows `bytes`.
 /// - A batch larger than one read is not found, but the batch after it is.
-pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: bool) -> Hit {
-    let (from, limit) = wanted;
+pub fn find_batch(bytes: &[u8], skip: usize, offsets: Range<Offset>, is_all: bool) -> Hit {
+    let Range { start: from, end: limit } = offsets;
     let magic = MAGIC.to_be_bytes()[0];
     let mut at = skip;
     while let Some(distance) = bytes.get(at + MAGIC_AT..).and_then(|rest| find(rest, magic)) {
@@ -119,7 +121,7 @@ pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: b
                 Some(batch) if crc::crc32c(&batch[ATTRIBUTES_AT..]) == header.crc => {
                     return Hit::Batch(at);
                 }
-                None if !is_all && at > 0 => return Hit::Perhaps(at),
+                None if !is_all && at > 0 => return Hit::NeedsMoreData(at),
                 Some(_) | None => {}
             }
         }
@@ -128,7 +130,7 @@ pub fn find_batch(bytes: &[u8], skip: usize, wanted: (Offset, Offset), is_all: b
 
     // A header that is cut off by the end of `bytes` needs more data.
     let unsearched = bytes.len().saturating_sub(HEADER_BYTES - 1).max(skip);
-    if is_all || unsearched == 0 { Hit::None } else { Hit::Perhaps(unsearched) }
+    if is_all || unsearched == 0 { Hit::None } else { Hit::NeedsMoreData(unsearched) }
 }
 
 fn find(bytes: &[u8], wanted: u8) -> Option<usize> {

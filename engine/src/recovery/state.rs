@@ -134,7 +134,7 @@ impl Opening {
     /// Returns the checkpoint to store for a log that could not be opened, which may still be
     /// repaired. The next startup takes it for a checkpoint of this boot, so data that an earlier
     /// boot wrote but did not sync is excluded.
-    pub fn carried(&self) -> Option<PartitionCheckpoint> {
+    pub fn checkpoint_to_keep(&self) -> Option<PartitionCheckpoint> {
         let mut checkpoint = self.checkpoint.clone()?;
         if !self.is_same_boot {
             checkpoint.written = checkpoint.written.min(checkpoint.recovery_point);

@@ -41,7 +41,7 @@ impl Log {
         self.aborted.load_state = LoadState::Loading(Box::default());
         let path = self.spec.dir.clone();
         let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
-        ops.push(Op::List { token, path, details: Details::Ending(TXN_INDEX_SUFFIX) });
+        ops.push(Op::List { token, path, details: Details::WithSuffix(TXN_INDEX_SUFFIX) });
         false
     }
 

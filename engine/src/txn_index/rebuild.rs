@@ -129,7 +129,7 @@ impl Log {
             scanner.feed(&outcome.read()?, &mut |batch| {
                 if rebuild.offsets.contains(&batch.header.base_offset)
                     && let Some(txn) =
-                        rebuild.finder.take(&batch.header, batch.bytes.unwrap_or(&[]))
+                        rebuild.finder.add_batch(&batch.header, batch.bytes.unwrap_or(&[]))
                 {
                     rebuild.aborted.push(txn);
                 }

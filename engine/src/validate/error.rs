@@ -155,7 +155,7 @@ pub enum ProduceError {
 impl ProduceError {
     /// Returns whether Kafka's log layer detects this error, in which case the response includes
     /// the log start offset. Kafka detects the others earlier, or during its size check.
-    pub const fn is_found_by_the_log(&self) -> bool {
+    pub const fn includes_log_start_offset(&self) -> bool {
         match self {
             Self::Empty
             | Self::ManyBatches

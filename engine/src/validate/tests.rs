@@ -294,7 +294,7 @@ fn assert_stamped_right(valid: &ValidatedBatch, stamp: &StampedHeader) {
     let mut whole = stamp.as_slice().to_vec();
     whole.extend_from_slice(&valid.bytes[stamp.resume_at()..]);
     let view = BatchView::first(&whole).expect("batch");
-    assert!(view.is_crc_right());
+    assert!(view.has_valid_crc());
     assert_eq!(view.header, stamp.header);
 }
 
@@ -607,7 +607,7 @@ fn the_path_for_ordinary_batches_changes_no_result() {
                         CLIENT,
                         &rules,
                         NOW,
-                        &mut Effort::unlimited(UNPACKED_BYTES_MAX)
+                        &mut Effort::unlimited(DECOMPRESSED_BYTES_MAX)
                     ),
                     "bit {bit}"
                 );

@@ -18,7 +18,7 @@ use crate::event::LogEvent;
 use crate::log::Log;
 use crate::sync::pass::{HeldState, WalEntries};
 use crate::wal::WalResponse;
-use crate::wal::format::Place;
+use crate::wal::format::SegmentPosition;
 
 /// The size in bytes of the largest write that goes to the WAL. Writing a larger one twice takes
 /// longer than syncing its segment.
@@ -41,7 +41,7 @@ impl Log {
     }
 
     /// Returns whether a first append would have to wait for the log's files to be created.
-    pub fn is_being_made(&self) -> bool {
+    pub fn is_being_created(&self) -> bool {
         self.is_running() && !self.is_touched && !self.in_flight_ops.is_empty()
     }
 
@@ -107,11 +107,11 @@ impl Log {
     pub(crate) fn cover_write(&mut self, now: Now, position: u64, chunks: &mut Vec<Bytes>) {
         let active = self.segments.active();
         if active.bytes - position <= SUBMITTED_BYTES_MAX && self.may_use_wal() {
-            let place = Place { segment: active.base_offset, position };
+            let target = SegmentPosition { segment: active.base_offset, position };
             let chunks = std::mem::take(chunks);
             self.cover.wal_entries = WalEntries::Writes;
             self.cover.submitted_end = self.offsets.written();
-            self.events.push(LogEvent::Wrote { place, chunks, end: self.offsets.written() });
+            self.events.push(LogEvent::Wrote { target, chunks, end: self.offsets.written() });
         } else {
             self.leave_to_own_sync(now);
         }

@@ -31,7 +31,7 @@ pub struct LogId {
 
 /// The destination of a write within a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SegmentPosition {
     /// Base offset of the segment.
     pub segment: Offset,
     /// The byte position in the segment file.
@@ -42,7 +42,7 @@ pub struct Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The segment and the position that the batches belong at.
-    pub place: Place,
+    pub target: SegmentPosition,
     /// The data, which consists of complete batches.
     pub chunks: Vec<Bytes>,
 }
@@ -68,7 +68,7 @@ pub struct Content {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatError {
     /// The file has groups but no valid header that says which of them are current.
-    Heads,
+    Headers,
     /// The file has a newer format version.
     Version(u32),
 }
@@ -76,7 +76,7 @@ pub enum FormatError {
 impl std::fmt::Display for FormatError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Heads => f.write_str("the file header is corrupt"),
+            Self::Headers => f.write_str("the file header is corrupt"),
             Self::Version(version) => {
                 write!(f, "the file has format {version}, which a newer version wrote")
             }
@@ -166,11 +166,16 @@ impl Group {
         Self(std::mem::replace(&mut self.0, next))
     }
 
-    pub(crate) fn push(&mut self, log: LogId, place: Place, chunks: &[impl AsRef<[u8]>]) {
+    pub(crate) fn push(
+        &mut self,
+        log: LogId,
+        target: SegmentPosition,
+        chunks: &[impl AsRef<[u8]>],
+    ) {
         self.0.put_u128(log.topic.0);
         self.0.put_i32(log.index);
-        self.0.put_i64(place.segment.0);
-        self.0.put_u64(place.position);
+        self.0.put_i64(target.segment.0);
+        self.0.put_u64(target.position);
         self.0.put_u32(u32::try_from(bytes_of(chunks)).expect("a segment is below 4 GiB"));
         for chunk in chunks {
             self.0.extend_from_slice(chunk.as_ref());
@@ -178,7 +183,7 @@ impl Group {
     }
 
     pub(crate) fn push_void(&mut self, log: LogId) {
-        self.push(log, Place { segment: Offset(-1), position: 0 }, &[[]]);
+        self.push(log, SegmentPosition { segment: Offset(-1), position: 0 }, &[[]]);
     }
 
     pub(crate) fn seal(mut self, header: FileHeader, generation: u64) -> Bytes {
@@ -199,7 +204,7 @@ pub fn encode(tails: &Tails) -> Bytes {
     let mut group = Group::default();
     for (log, writes) in tails {
         for write in writes {
-            group.push(*log, write.place, &write.chunks);
+            group.push(*log, write.target, &write.chunks);
         }
     }
 

@@ -25,7 +25,7 @@ use crate::event::LogEvent;
 use crate::in_flight::{Outcome, Pending};
 use crate::log::Log;
 use crate::sync::pass::{HeldState, WalEntries};
-use crate::wal::format::Place;
+use crate::wal::format::SegmentPosition;
 
 /// The size in bytes of the largest write that is held. A larger one gains nothing from merging.
 const WRITE_BYTES_MAX: u64 = 128 << 10;
@@ -60,22 +60,22 @@ impl Log {
     }
 
     /// Returns the batches of a [`LogEvent::Held`] event that has had no response yet.
-    pub fn held_at(&self, place: Place, length: usize) -> &[u8] {
+    pub fn held_at(&self, target: SegmentPosition, length: usize) -> &[u8] {
         let held = &self.cover.held;
-        let after_written = usize::try_from(place.position - self.segments.active().bytes)
+        let after_written = usize::try_from(target.position - self.segments.active().bytes)
             .expect("it is in memory");
         &held.all()[held.written_bytes + after_written..][..length]
     }
 
     /// Returns whether enough is held for a segment write. The caller starts it with
-    /// [`Self::follow_soon`].
-    pub fn holds_much(&self) -> bool {
+    /// [`Self::flush_held_soon`].
+    pub fn is_held_flush_due(&self) -> bool {
         self.cover.held.all().len() as u64 >= self.cover.held.bytes_max
     }
 
     /// Makes the next turn write the held batches. Call it when no request is waiting for the
     /// shard.
-    pub fn follow_soon(&mut self, now: Now) {
+    pub fn flush_held_soon(&mut self, now: Now) {
         if self.held_flush_deadline().is_some() {
             self.cover.held.until = now.mono;
         }
@@ -120,11 +120,11 @@ impl Log {
         appender.copy_into_flight(appender.queue.len(), &mut held.bytes);
         held.state = HeldState::AwaitingWal;
 
-        let place = Place { segment, position };
+        let target = SegmentPosition { segment, position };
         let length = held.bytes.len() - previous_length;
         self.cover.wal_entries = WalEntries::Writes;
         self.cover.submitted_end = self.offsets.log_end();
-        self.events.push(LogEvent::Held { place, length, end: self.offsets.log_end() });
+        self.events.push(LogEvent::Held { target, length, end: self.offsets.log_end() });
 
         self.after_write(now, ops);
         self.record_write(now);
@@ -153,7 +153,7 @@ impl Log {
 
     /// Sets the number of logs that share the write-ahead log. With more logs, each holds its
     /// batches longer.
-    pub fn note_wal_logs(&mut self, logs: usize) {
+    pub fn set_wal_log_count(&mut self, logs: usize) {
         self.cover.held.logs = logs as u64;
     }
 

@@ -90,7 +90,7 @@ impl Replay {
 
     /// Starts the next chunk. Returns `None` if the replay is complete.
     pub(crate) fn next_chunk(&mut self, outcome: &mut Replayed) -> Option<Request> {
-        self.position = self.tail.entries.get(self.chunk.end)?.place.position;
+        self.position = self.tail.entries.get(self.chunk.end)?.target.position;
         if self.position > self.segment_bytes {
             // The entry follows a lost write, so it was never acknowledged.
             outcome.is_partial = true;
@@ -99,7 +99,7 @@ impl Replay {
 
         let mut length = 0;
         while let Some(entry) = self.tail.entries.get(self.chunk.end)
-            && entry.place.position == self.position + u64::from(length)
+            && entry.target.position == self.position + u64::from(length)
             && u64::from(length) < CHUNK_BYTES
         {
             length = entry.length.saturating_add(length);
@@ -121,7 +121,7 @@ impl Replay {
         };
 
         for entry in &self.tail.entries[self.chunk.clone()] {
-            let start = usize::try_from(entry.place.position - self.position).expect("in memory");
+            let start = usize::try_from(entry.target.position - self.position).expect("in memory");
             let end = start + entry.length as usize;
             if let Some(batches) = fetched.take() {
                 if batches.len() != end - start || crc32c(batches) != entry.crc {

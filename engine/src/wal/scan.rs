@@ -13,7 +13,7 @@ use crate::Offset;
 use crate::crc::{combine, crc32c};
 use crate::wal::format::{
     CRC_BYTES, Content, ENTRY_HEADER_BYTES, FileHeader, FormatError, GROUP_HEADER_BYTES,
-    HEADER_PAGE_BYTES, LogId, Place, Write,
+    HEADER_PAGE_BYTES, LogId, SegmentPosition, Write,
 };
 
 /// The size of a read, unless it is for one large group.
@@ -30,7 +30,7 @@ const GROUP_HEADER_LENGTH: u64 = GROUP_HEADER_BYTES as u64;
 /// One write in a write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub(crate) place: Place,
+    pub(crate) target: SegmentPosition,
     /// The position of the batches in the write-ahead log.
     pub(crate) source: u64,
     pub(crate) length: u32,
@@ -41,7 +41,7 @@ pub struct Entry {
 impl Entry {
     /// Returns the position in the segment at which the write ends.
     pub(crate) const fn end(&self) -> u64 {
-        self.place.position + self.length as u64
+        self.target.position + self.length as u64
     }
 }
 
@@ -66,7 +66,7 @@ pub struct Scanner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    Heads,
+    Headers,
     /// The file has no header, so it must hold only zeros.
     Unused,
     /// A group is expected. It has this many bytes, or 0 if that is not known yet.
@@ -82,7 +82,7 @@ impl Scanner {
         Self {
             entries: BTreeMap::new(),
             damaged_groups: 0,
-            state: State::Heads,
+            state: State::Headers,
             file_bytes,
             header: FileHeader { salt: 0, half_bytes: 0, oldest: 0 },
             generations: 0..=0,
@@ -93,10 +93,10 @@ impl Scanner {
     }
 
     /// Returns the position and the length of the next read, or `None` if the scan is complete.
-    pub fn want(&self) -> Option<(u64, u32)> {
+    pub fn next_read(&self) -> Option<(u64, u32)> {
         let length = match self.state {
             State::Done => return None,
-            State::Heads => 2 * HEADER_PAGE_BYTES,
+            State::Headers => 2 * HEADER_PAGE_BYTES,
             State::Group(bytes) if bytes >= LARGE_GROUP_BYTES => bytes + GROUP_HEADER_LENGTH,
             State::Group(_) | State::Unused | State::Search(_) => READ_BYTES,
         };
@@ -107,13 +107,15 @@ impl Scanner {
     /// Processes the requested bytes. If there are fewer, the file is taken to end there.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
         let read_end = self.position + bytes.len() as u64;
-        if self.want().is_some_and(|(_, length)| bytes.len() < length as usize) {
+        if self.next_read().is_some_and(|(_, length)| bytes.len() < length as usize) {
             self.end = read_end;
         }
 
         match self.state {
-            State::Heads => self.on_headers(bytes)?,
-            State::Unused if bytes.iter().any(|byte| *byte != 0) => return Err(FormatError::Heads),
+            State::Headers => self.on_headers(bytes)?,
+            State::Unused if bytes.iter().any(|byte| *byte != 0) => {
+                return Err(FormatError::Headers);
+            }
             State::Unused if read_end < self.end => self.position = read_end,
             State::Unused | State::Done => self.state = State::Done,
             State::Group(_) => self.on_groups(bytes),
@@ -209,18 +211,18 @@ fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
 
     while rest.len() >= ENTRY_HEADER_BYTES {
         let log = LogId { topic: Uuid(rest.get_u128()), index: rest.get_i32() };
-        let place = Place { segment: Offset(rest.get_i64()), position: rest.get_u64() };
+        let target = SegmentPosition { segment: Offset(rest.get_i64()), position: rest.get_u64() };
         let length = rest.get_u32();
         let start = group.len() - rest.len();
         let batches = rest.split_off(..length as usize);
-        let (Some(batches), Ok(_)) = (batches, u32::try_from(place.position)) else { break };
+        let (Some(batches), Ok(_)) = (batches, u32::try_from(target.position)) else { break };
 
         let crc = crc32c(batches);
         if length >= COMBINED_BYTES {
             group_crc = combine(append(group_crc, &group[covered..start]), crc, length.into());
             covered = start + batches.len();
         }
-        entries.push((log, Entry { place, source: position + start as u64, length, crc }));
+        entries.push((log, Entry { target, source: position + start as u64, length, crc }));
     }
     (entries, append(group_crc, &group[covered..]))
 }
@@ -228,8 +230,9 @@ fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
 /// Adds an entry to a log's replay list. A write to another segment or an earlier position clears
 /// the list, because the log synced all earlier writes first.
 fn add_entry(entries: &mut Vec<Entry>, entry: Entry) {
-    let Place { segment, position } = entry.place;
-    if !entries.last().is_some_and(|last| last.place.segment == segment && last.end() <= position) {
+    let SegmentPosition { segment, position } = entry.target;
+    if !entries.last().is_some_and(|last| last.target.segment == segment && last.end() <= position)
+    {
         entries.clear();
     }
     if entry.length > 0 {
@@ -245,12 +248,12 @@ pub fn decode(file: &Bytes) -> Result<Content, FormatError> {
     };
 
     let mut scanner = Scanner::new(file.len() as u64);
-    while let Some((position, length)) = scanner.want() {
+    while let Some((position, length)) = scanner.next_read() {
         scanner.feed(&slice(position, length))?;
     }
 
     let write = |entry: &Entry| Write {
-        place: entry.place,
+        target: entry.target,
         chunks: vec![slice(entry.source, entry.length)],
     };
     let tails =
@@ -268,7 +271,7 @@ mod tests {
 
     fn write(segment: i64, position: u64) -> Write {
         Write {
-            place: Place { segment: Offset(segment), position },
+            target: SegmentPosition { segment: Offset(segment), position },
             chunks: vec![Bytes::from_static(b"0123456789")],
         }
     }
@@ -276,7 +279,7 @@ mod tests {
     fn group(header: FileHeader, generation: u64, write: Option<&Write>) -> Bytes {
         let mut group = Group::default();
         match write {
-            Some(write) => group.push(LOG, write.place, &write.chunks),
+            Some(write) => group.push(LOG, write.target, &write.chunks),
             None => group.push_void(LOG),
         }
         group.seal(header, generation)
@@ -339,7 +342,7 @@ mod tests {
         assert_eq!(decode(&Bytes::from(file.clone())), Ok(Content { tails, damaged_groups: 0 }));
 
         file[11] = 2;
-        assert_eq!(decode(&Bytes::from(file.clone())), Err(FormatError::Heads));
+        assert_eq!(decode(&Bytes::from(file.clone())), Err(FormatError::Headers));
 
         let crc = crc32c(&file[..36]);
         file[36..40].copy_from_slice(&crc.to_be_bytes());
@@ -361,7 +364,7 @@ mod tests {
 
         let mut scanner = Scanner::new(header.file_bytes());
         let mut read = 0;
-        while let Some((position, length)) = scanner.want() {
+        while let Some((position, length)) = scanner.next_read() {
             scanner.feed(&file[usize::try_from(position).unwrap()..][..length as usize]).unwrap();
             read += u64::from(length);
         }

@@ -10,7 +10,8 @@ use crate::s3::{ENCRYPTION, KMS_KEY};
 
 /// The settings or the environment do not describe a usable store.
 #[derive(Debug, Error)]
-pub(crate) enum ConfigError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ConfigError {
     #[error(
         "{URL} must be file:///ABSOLUTE/PATH, or s3://BUCKET/PREFIX with letters, digits \
          and - _ . = only; the endpoint and the credentials have settings of their own"
@@ -81,7 +82,7 @@ impl From<ureq::Error> for HttpError {
 /// A file with certificates, a profile or a token cannot be read or decoded.
 #[derive(Clone, Debug, Error)]
 #[error("{path}: {cause}")]
-pub(crate) struct FileError {
+pub struct FileError {
     path: String,
     cause: String,
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use millrace_io::{StoreRequest, StoreResult};
 
-use crate::error::ConfigError;
+pub use crate::error::{ConfigError, FileError};
 
 /// The setting that names the store.
 pub const URL: &str = "millrace.tier.url";
@@ -26,7 +26,7 @@ pub type Client = Arc<dyn Fn(StoreRequest) -> StoreResult + Send + Sync>;
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Creates the client for the `millrace.tier.*` settings. It sends no request yet.
-pub fn open(setting: Lookup<'_>, variable: Lookup<'_>) -> Result<Client, String> {
+pub fn open(setting: Lookup<'_>, variable: Lookup<'_>) -> Result<Client, ConfigError> {
     let trimmed = |value: Option<String>| {
         value.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
     };
@@ -39,8 +39,7 @@ pub fn open(setting: Lookup<'_>, variable: Lookup<'_>) -> Result<Client, String>
         }
         Location::Bucket { name, prefix } => {
             let variable = |name: &str| trimmed(variable(name));
-            let store = s3::S3::new(name, prefix, &setting, &variable)
-                .map_err(|error| error.to_string())?;
+            let store = s3::S3::new(name, prefix, &setting, &variable)?;
             Ok(Arc::new(move |request| store.execute(request)))
         }
     }
@@ -67,14 +66,14 @@ pub enum Location<'a> {
 
 impl<'a> Location<'a> {
     /// Parses a URL. The error does not quote it, because it may contain a password.
-    pub fn parse(url: &'a str) -> Result<Self, String> {
+    pub fn parse(url: &'a str) -> Result<Self, ConfigError> {
         if let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
             return Ok(Self::Directory(path));
         }
 
         let rest = url.strip_prefix("s3://").unwrap_or_default().trim_end_matches('/');
         if !rest.split('/').all(is_plain_component) {
-            return Err(ConfigError::InvalidUrl.to_string());
+            return Err(ConfigError::InvalidUrl);
         }
 
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));

@@ -85,7 +85,7 @@ pub(crate) fn contents(rig: &mut Rig) -> Vec<Entry> {
 
         let bytes = rig.fetch(&plan);
         for batch in BatchIter::new(&bytes) {
-            assert!(batch.is_crc_right());
+            assert!(batch.has_valid_crc());
             assert!(batch.header.next_offset().0 > next, "a read moves on");
             next = batch.header.next_offset().0;
             let open = OpenBatch::open(&batch, 1 << 20).expect("opens");
@@ -106,7 +106,7 @@ pub(crate) fn compact(rig: &mut Rig) -> Option<CompactionReport> {
         rig.settle();
         for event in std::mem::take(&mut rig.events) {
             match event {
-                LogEvent::Compaction(CompactionEvent::Moved { .. }) => {}
+                LogEvent::Compaction(CompactionEvent::Progress { .. }) => {}
                 LogEvent::Compaction(CompactionEvent::Done(report)) => return Some(report),
                 LogEvent::Compaction(other) => panic!("{other:?}"),
                 _ => {}
@@ -299,7 +299,7 @@ fn compact_with_dying_workers(seed: u64) -> bool {
     let before = contents(&mut rig);
 
     let mut sizes_after_failure = Vec::new();
-    rig.world.set_faults(Faults { work_dies: 200, ..Faults::none() });
+    rig.world.set_faults(Faults { worker_panic: 200, ..Faults::none() });
     // The worker may panic at any chunk of either pass. Completed swaps persist across retries.
     while let Some(has_worker_died) = failed_compaction(&mut rig) {
         assert!(has_worker_died);

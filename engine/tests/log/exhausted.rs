@@ -84,7 +84,7 @@ fn appends_fail_until_the_next_segment_can_be_created() {
 
     assert_eq!(error, AppendError::NoSpace);
     assert!(rig.has_event(|event| matches!(event, LogEvent::Exhausted { .. })));
-    assert!(!rig.has_event(|event| matches!(event, LogEvent::SpaceGone)), "the disk is not full");
+    assert!(!rig.has_event(|event| matches!(event, LogEvent::DiskFull)), "the disk is not full");
     rig.run_for_ms(30_000);
     assert!(!rig.has_event(is_fatal), "{:?}", rig.events);
 
@@ -173,7 +173,9 @@ fn compaction_without_descriptors_is_retried_and_loses_nothing() {
                     LogEvent::Compaction(CompactionEvent::Failed { reason, .. }) => {
                         panic!("seed {seed}: {reason}")
                     }
-                    LogEvent::Compaction(event) => !matches!(event, CompactionEvent::Moved { .. }),
+                    LogEvent::Compaction(event) => {
+                        !matches!(event, CompactionEvent::Progress { .. })
+                    }
                     _ => false,
                 };
                 if rig.has_event(is_end) || !rig.log.is_compacting() {

@@ -91,7 +91,7 @@ fn data_synced_only_in_the_wal_is_written_back_in_small_chunks() {
 fn batches_are_held_longer_but_not_indefinitely_if_many_logs_share_the_wal() {
     let mut rig = log_with_held_batch();
     rig.run_for_ms(1_000);
-    rig.log.note_wal_logs(1_000);
+    rig.log.set_wal_log_count(1_000);
     write(&mut rig, 100).unwrap();
 
     let written_after = (1..30).find(|_| {
@@ -145,12 +145,12 @@ fn batches_after_a_refused_one_are_committed_only_by_a_log_sync() {
 #[test]
 fn large_backlog_is_written_when_the_shard_is_idle() {
     let mut rig = log_with_held_batch();
-    while !rig.log.holds_much() {
+    while !rig.log.is_held_flush_due() {
         write(&mut rig, 100).unwrap();
     }
     assert!(held_bytes(&rig) >= 48 << 10);
 
-    rig.log.follow_soon(rig.world.now());
+    rig.log.flush_held_soon(rig.world.now());
     rig.settle();
     assert_eq!(held_bytes(&rig), 0);
 }

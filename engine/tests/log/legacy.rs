@@ -51,7 +51,7 @@ fn legacy_messages_decode_to_their_records() {
         let mut batches = BatchIter::new(&bytes);
         let mut records = Vec::new();
         for view in batches.by_ref() {
-            assert!(view.is_crc_right(), "{name}");
+            assert!(view.has_valid_crc(), "{name}");
             let open =
                 OpenBatch::open(&view, 1 << 20).unwrap_or_else(|error| panic!("{name}: {error}"));
             for record in open.records() {
@@ -131,7 +131,7 @@ fn old_messages_are_kept_and_served_and_new_batches_follow_them() {
                     };
                     let bytes = rig.fetch(&plan);
                     let view = BatchIter::new(&bytes).next().unwrap();
-                    assert!(view.is_crc_right() && view.header.last_offset().0 >= next, "{name}");
+                    assert!(view.has_valid_crc() && view.header.last_offset().0 >= next, "{name}");
                     next = view.header.next_offset().0;
                     batch_ends.push(next);
                 }

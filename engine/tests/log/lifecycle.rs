@@ -191,7 +191,7 @@ fn failure_to_remove_the_directory_is_reported() {
         log.on_completion(now, Completion::Done { token, result }, &mut ops, &mut events);
     }
 
-    let [.., LogEvent::Remains { path, error }, LogEvent::Deleted] = &events[..] else {
+    let [.., LogEvent::RemovalFailed { path, error }, LogEvent::Deleted] = &events[..] else {
         panic!("{events:?}")
     };
     assert_eq!((path, *error), (&spec(&config).dir, refused));
@@ -263,7 +263,7 @@ fn append_time_recovers_after_a_corrected_clock_jump() {
 
     let file = rig.file(FIRST_SEGMENT);
     let batches: Vec<_> = BatchIter::new(&file).collect();
-    assert!(batches.iter().all(millrace_engine::BatchView::is_crc_right));
+    assert!(batches.iter().all(millrace_engine::BatchView::has_valid_crc));
     let times: Vec<i64> = batches.iter().map(|batch| batch.header.max_timestamp).collect();
     assert!(times[0] >= START && times[2] >= times[0], "{times:?}");
     assert!(times[1] - times[2] >= 3_500_000);

@@ -5,7 +5,7 @@ use millrace_engine::{
     TruncationReason,
 };
 
-use millrace_world::{Broken, Faults};
+use millrace_world::{FailingOp, Faults};
 
 use super::TIMESTAMP;
 use super::rig::{DIR, FIRST_SEGMENT, Rig, base_offset_of, batch, small_segments};
@@ -111,7 +111,7 @@ fn recovery_deletes_the_segments_after_a_hole() {
             truncation.records >= lost_min.unsigned_abs(),
             "{lost_min} at least: {truncation:?}"
         );
-        assert!(report.remarks()[0].contains(&format!("at least {} records", truncation.records)));
+        assert!(report.messages()[0].contains(&format!("at least {} records", truncation.records)));
 
         rig.advance_high_watermark();
         assert_eq!(rig.read_all(0, 4096).len() as i64, base / 2 + complete_batches);
@@ -642,7 +642,7 @@ fn log_recovers_from_a_power_loss_after_a_failed_attempt_to_open_it() {
     rig.lose_power();
     rig.put_file(FIRST_SEGMENT, content);
 
-    rig.world.break_once(Broken::Read, DIR);
+    rig.world.fail_once(FailingOp::Read, DIR);
     let opening = Opening { checkpoint: Some(checkpoint), ..Opening::default() };
     rig.open(opening.clone());
     rig.settle();
@@ -650,7 +650,7 @@ fn log_recovers_from_a_power_loss_after_a_failed_attempt_to_open_it() {
     assert!(rig.log.has_failed());
 
     rig.kill();
-    let next = Opening { checkpoint: opening.carried(), is_same_boot: true, ..opening };
+    let next = Opening { checkpoint: opening.checkpoint_to_keep(), is_same_boot: true, ..opening };
     assert_eq!(rig.reopen(next).log_end, Offset(40));
 }
 
@@ -704,5 +704,5 @@ fn batches_with_repeated_offsets_are_truncated_and_reported() {
 
     let report = rig.reopen(Opening::default());
     assert_eq!(report.log_end, Offset(3));
-    assert!(report.remarks().concat().contains("with no known records"), "{report:?}");
+    assert!(report.messages().concat().contains("with no known records"), "{report:?}");
 }

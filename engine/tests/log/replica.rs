@@ -18,7 +18,7 @@ fn leader_batch(base: i64, records: i64, epoch: i32) -> ValidatedBatch {
     for record in 0..records {
         builder.append(1_767_225_000_000 + record, None, Some(&[b'x'; 100]), &[]);
     }
-    ValidatedBatch::own(builder.build().expect("not packed"), ProducerRules::Numbered)
+    ValidatedBatch::trusted(builder.build().expect("not packed"), ProducerRules::Sequenced)
 }
 
 /// Appends two-record batches, with a new leader epoch every ten batches.
@@ -130,7 +130,7 @@ fn empty_log_accepts_a_batch_that_contains_its_start_offset() {
     rig.restart_at(1000);
     rig.take_report();
 
-    assert!(!rig.log.takes(&leader_batch(980, 20, 9).header), "all of it lies below");
+    assert!(!rig.log.can_append_replica(&leader_batch(980, 20, 9).header), "all of it lies below");
     rig.replicate(&leader_batch(990, 20, 9)).unwrap();
     rig.settle();
     rig.advance_high_watermark();
@@ -138,7 +138,10 @@ fn empty_log_accepts_a_batch_that_contains_its_start_offset() {
     assert_eq!(bounds(&rig), (1000, 1010));
     assert_eq!(rig.read_all(1000, 1 << 20), [990]);
 
-    assert!(!rig.log.takes(&leader_batch(1005, 20, 9).header), "it is not empty any more");
+    assert!(
+        !rig.log.can_append_replica(&leader_batch(1005, 20, 9).header),
+        "it is not empty any more"
+    );
     rig.replicate(&leader_batch(1010, 2, 9)).unwrap();
     rig.settle();
 

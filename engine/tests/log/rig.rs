@@ -326,7 +326,7 @@ impl Rig {
             ReadOutcome::Ready(plan) => {
                 let bytes = self.fetch(&plan);
                 let batches: Vec<_> = BatchIter::new(&bytes).collect();
-                assert!(batches.iter().all(millrace_engine::BatchView::is_crc_right));
+                assert!(batches.iter().all(millrace_engine::BatchView::has_valid_crc));
                 assert_eq!(
                     batches.first().map(|batch| batch.header.base_offset),
                     Some(plan.base_offset)
@@ -353,7 +353,7 @@ impl Rig {
             let bytes = self.fetch(&plan);
             let before = next;
             for batch in BatchIter::new(&bytes) {
-                assert!(batch.is_crc_right());
+                assert!(batch.has_valid_crc());
                 base_offsets.push(batch.header.base_offset.0);
                 next = batch.header.next_offset().0;
             }

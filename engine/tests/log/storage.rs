@@ -25,7 +25,7 @@ fn full_disk_fails_appends_but_not_reads_until_space_is_freed() {
         for ticket in tickets {
             assert_eq!(rig.append_result(ticket), Err(AppendError::NoSpace));
         }
-        assert!(rig.has_event(|event| matches!(event, LogEvent::SpaceGone)));
+        assert!(rig.has_event(|event| matches!(event, LogEvent::DiskFull)));
         assert_eq!(rig.log.log_end_offset(), Offset(10), "offsets go back to the written end");
         assert_eq!(rig.queue(&batch(1, 1, TIMESTAMP)).outcome, Err(AppendError::NoSpace));
         assert_eq!(rig.read_all(0, 1 << 20).len(), 5, "reads go on");
@@ -41,7 +41,7 @@ fn full_disk_fails_appends_but_not_reads_until_space_is_freed() {
 
         rig.world.set_faults(Faults::none());
         rig.run_for_ms(5_000);
-        assert!(rig.has_event(|event| matches!(event, LogEvent::SpaceBack)));
+        assert!(rig.has_event(|event| matches!(event, LogEvent::SpaceAvailable)));
         assert_eq!(rig.append(&batch(2, 100, TIMESTAMP)), Ok(Offset(10)));
         assert_eq!(rig.read_all(0, 1 << 20), vec![0, 2, 4, 6, 8, 10]);
 

@@ -147,7 +147,7 @@ pub(crate) async fn verify_entry(io: &Io, prefix: Prefix, entry: Entry) -> Resul
     let mut batches = BatchIter::new(&bytes);
     let end = batches.try_fold(Offset(0), |end, batch| {
         let is_next = batch.header.base_offset >= end && batch.header.next_offset() > entry.id.base;
-        (is_next && batch.is_crc_right()).then(|| batch.header.next_offset())
+        (is_next && batch.has_valid_crc()).then(|| batch.header.next_offset())
     });
 
     if end.is_none_or(|end| end > entry.end) || batches.position() != entry.bytes as usize {

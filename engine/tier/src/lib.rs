@@ -60,7 +60,7 @@ pub enum Event {
     /// A read of the partition that had to wait may now have another result.
     Readable(PartitionKey),
     /// The lookup with this ticket has ended.
-    Found(PartitionKey, u64, Found),
+    LookedUp(PartitionKey, u64, LookupResult),
     /// The store has records that the replica lacks, so its log must change.
     Change(PartitionKey, LogChange),
     /// The store has other records than the leader, and groups may have read them.
@@ -93,7 +93,7 @@ pub enum LogChange {
 
 /// The result of a [`Lookup`].
 #[derive(Clone, Copy, Debug)]
-pub enum Found {
+pub enum LookupResult {
     /// The tier has this record.
     Record(TimestampedOffset),
     /// The last offset in the tier, or the first one after it.

@@ -17,7 +17,7 @@ use crate::partition::{self, Partition};
 use crate::progress::{self, Period, Progress};
 use crate::task::{Io, TaskId, Tasks, Traffic};
 use crate::{
-    Assignment, Error, ErrorKind, Event, Found, Lookup, PartitionKey, Result, Role, Settings,
+    Assignment, Error, ErrorKind, Event, Lookup, LookupResult, PartitionKey, Result, Role, Settings,
 };
 
 /// The result of any task.
@@ -26,7 +26,7 @@ pub(crate) enum Output {
     Reported(Result<progress::Written>),
     Cleaned(cleanup::Job, Result<()>),
     Partition { key: PartitionKey, result: Box<Result<partition::Outcome>>, has_retried: bool },
-    Searched(PartitionKey, Result<Found>),
+    Searched(PartitionKey, Result<LookupResult>),
     Cached(cache::Key, Result<Content>),
 }
 
@@ -297,12 +297,14 @@ impl Tier {
         if partition.is_unavailable(&self.control) { RETRY } else { ReadOutcome::Empty }
     }
 
-    /// Starts a lookup. [`Event::Found`] follows with `ticket`.
+    /// Starts a lookup. [`Event::LookedUp`] follows with `ticket`.
     pub fn look_up(&mut self, now: Now, key: PartitionKey, lookup: Lookup, ticket: u64) {
         self.env.now = now;
         match self.partitions.get_mut(&key) {
             Some(partition) => partition.lookups.push(&mut self.env, key, lookup, ticket),
-            None => self.env.events.push_back(Event::Found(key, ticket, Found::Unavailable)),
+            None => {
+                self.env.events.push_back(Event::LookedUp(key, ticket, LookupResult::Unavailable));
+            }
         }
         self.wake(now, key);
     }

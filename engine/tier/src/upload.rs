@@ -342,7 +342,7 @@ impl Scan {
                 wanted.start = wanted.end;
             } else if is_overlapping && (has_begun || !self.is_first) {
                 return Err(self.corrupt("is out of order"));
-            } else if !batch.is_crc_right() {
+            } else if !batch.has_valid_crc() {
                 return Err(self.corrupt("fails its checksum"));
             } else if header.record_count > 0 {
                 max_timestamp = header.max_timestamp.max(max_timestamp);

@@ -105,8 +105,8 @@ const CIRCLE_BYTES: u64 = 256 << 20;
 
 fn serve(mode: &str, config: &DriverConfig, options: &Options) {
     let mut mesh = Mesh::new(config).expect("a mesh");
-    println!("{}", mesh.report().why);
-    let seat = mesh.take_seats().remove(0);
+    println!("{}", mesh.report().reason);
+    let seat = mesh.take_shard_resources().remove(0);
     let mut driver: Driver<u64> = seat.into_driver().expect("a driver");
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let (_, addr) = driver.listen(any).expect("listens");
@@ -426,7 +426,7 @@ fn exchange_messages(config: DriverConfig, rounds: u64) {
     })
     .expect("starts");
 
-    println!("{}", running.report().why);
+    println!("{}", running.report().reason);
     let counters = running.counters().to_vec();
     running.join().expect("ends");
 

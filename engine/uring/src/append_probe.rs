@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, types};
 
-use crate::append_way::{AppendWay, set_append_way};
+use crate::append_method::{AppendMethod, set_append_method};
 use crate::files::write_all;
 use crate::sys::{self, FsKind};
 
@@ -47,24 +47,24 @@ impl Times {
 
 impl AppendReport {
     /// Returns the append path that the measurements favour, or `None` if io_uring is unavailable.
-    pub const fn way(&self) -> Option<AppendWay> {
+    pub const fn method(&self) -> Option<AppendMethod> {
         match self.ring_is_inline {
             None => None,
-            Some(true) => Some(AppendWay::Ring),
-            Some(false) if self.large.is_ring_expensive() => Some(AppendWay::Call),
-            Some(false) => Some(AppendWay::SmallByCall),
+            Some(true) => Some(AppendMethod::Ring),
+            Some(false) if self.large.is_ring_expensive() => Some(AppendMethod::Call),
+            Some(false) => Some(AppendMethod::SmallByCall),
         }
     }
 }
 
 impl std::fmt::Display for AppendReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let summary = match self.way() {
-            Some(AppendWay::Ring) => "appends use io_uring, which completes them inline",
-            Some(AppendWay::SmallByCall) => {
+        let summary = match self.method() {
+            Some(AppendMethod::Ring) => "appends use io_uring, which completes them inline",
+            Some(AppendMethod::SmallByCall) => {
                 "small appends use direct system calls, because io_uring passes writes to a worker thread"
             }
-            Some(AppendWay::Call) => {
+            Some(AppendMethod::Call) => {
                 "appends use direct system calls, because io_uring worker threads are \
                  expensive on this host"
             }
@@ -102,8 +102,8 @@ pub fn probe_append(dir: &Path) -> io::Result<AppendReport> {
     std::fs::remove_file(&path)?;
 
     let report = report?;
-    if let Some(way) = report.way() {
-        set_append_way(dir, way)?;
+    if let Some(method) = report.method() {
+        set_append_method(dir, method)?;
     }
     Ok(report)
 }
@@ -249,7 +249,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
-    use crate::append_way::append_way;
+    use crate::append_method::append_method;
 
     #[test]
     fn probe_removes_its_file_and_records_its_result() {
@@ -260,20 +260,21 @@ mod tests {
         assert!(report.small.call_ns > 0);
         assert_eq!(report.large != Times::default(), report.ring_is_inline == Some(false));
         let device = std::fs::metadata(dir.path()).expect("a directory").dev();
-        if let Some(way) = report.way() {
-            assert_eq!(append_way(device, FsKind::Other(0)), way);
+        if let Some(method) = report.method() {
+            assert_eq!(append_method(device, FsKind::Other(0)), method);
         }
     }
 
     #[test]
     fn large_appends_avoid_ring_if_its_worker_is_expensive() {
-        let way = |ring_is_inline, call_ns, ring_ns| {
+        let method = |ring_is_inline, call_ns, ring_ns| {
             let large = Times { call_ns, ring_ns };
-            AppendReport { fs: FsKind::Ext4, ring_is_inline, small: Times::default(), large }.way()
+            AppendReport { fs: FsKind::Ext4, ring_is_inline, small: Times::default(), large }
+                .method()
         };
-        assert_eq!(way(Some(false), 100_000, 110_000), Some(AppendWay::SmallByCall));
-        assert_eq!(way(Some(false), 100_000, 200_000), Some(AppendWay::Call));
-        assert_eq!(way(Some(true), 0, 0), Some(AppendWay::Ring));
-        assert_eq!(way(None, 0, 0), None);
+        assert_eq!(method(Some(false), 100_000, 110_000), Some(AppendMethod::SmallByCall));
+        assert_eq!(method(Some(false), 100_000, 200_000), Some(AppendMethod::Call));
+        assert_eq!(method(Some(true), 0, 0), Some(AppendMethod::Ring));
+        assert_eq!(method(None, 0, 0), None);
     }
 }

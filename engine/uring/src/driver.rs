@@ -28,8 +28,8 @@ use crate::store_pool::StorePool;
 use crate::waker::Inbox;
 use crate::{clock, sys};
 
-/// The driver of one shard. [`crate::Seat::into_driver`] creates it on the shard's thread, and it
-/// stays there.
+/// The driver of one shard. [`crate::ShardResources::into_driver`] creates it on the shard's
+/// thread, and it stays there.
 ///
 /// A shard's event loop calls `let now = driver.turn(&mut ops, shard.next_deadline(), &mut
 /// completions)` and then `shard.step(now, &mut completions, &mut ops)`.
@@ -381,10 +381,10 @@ impl<M: Send> Driver<M> {
             Op::Write { token, file, position, chunks } => {
                 self.write(token, file, position, chunks, completions);
             }
-            Op::ReadBehind { token, file, position, length } => {
+            Op::ReadBackground { token, file, position, length } => {
                 shared.in_background(token, BackgroundTask::Read { file, position, length });
             }
-            Op::WriteBehind { token, file, position, chunks } => {
+            Op::WriteBackground { token, file, position, chunks } => {
                 shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
                 shared.in_background(token, BackgroundTask::Write { file, position, chunks });
             }
@@ -430,7 +430,7 @@ impl<M: Send> Driver<M> {
             Op::Compute { token, work } => {
                 shared.in_background(token, BackgroundTask::Compute(work));
             }
-            Op::ComputeAside { token, work } => {
+            Op::ComputeOffloaded { token, work } => {
                 shared.counters.other_calls.bump();
                 shared.helpers.offload(&shared.inbox, token, work);
             }

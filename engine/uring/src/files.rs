@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use millrace_io::{BufferPool, Details, DirEntry, FileRef, Mono, OpenMode};
 
-use crate::append_way::{AppendWay, append_way};
+use crate::append_method::{AppendMethod, append_method};
 use crate::file_pool::{Chore, FilePool};
 use crate::sys::{self, FsKind};
 
@@ -24,7 +24,7 @@ pub struct FileHandle {
     /// This is `None` only during `drop`.
     fd: Option<OwnedFd>,
     fs: FsKind,
-    append_way: AppendWay,
+    append_method: AppendMethod,
     /// The number of consecutive slow inline writes.
     slow_streak: AtomicU32,
     /// After repeated slow writes, writes do not run inline until this monotonic time, in
@@ -108,8 +108,8 @@ impl FileHandle {
     }
 
     /// Returns the append path of this file.
-    pub(crate) const fn append_way(&self) -> AppendWay {
-        self.append_way
+    pub(crate) const fn append_method(&self) -> AppendMethod {
+        self.append_method
     }
 
     pub(crate) fn is_cold(&self) -> bool {
@@ -206,7 +206,7 @@ pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Resu
     let handle = FileHandle {
         fd: Some(file.into()),
         fs,
-        append_way: append_way(metadata.dev(), fs),
+        append_method: append_method(metadata.dev(), fs),
         slow_streak: AtomicU32::new(0),
         slow_until: AtomicU64::new(0),
         bytes_at_open: length,
@@ -525,7 +525,7 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
             continue;
         };
 
-        if !details.cover(&name) {
+        if !details.covers(&name) {
             // On most filesystems the directory entry holds the type, so this needs no `stat`.
             let is_dir = match entry.file_type() {
                 Ok(kind) => kind.is_dir() || kind.is_symlink() && entry.path().is_dir(),

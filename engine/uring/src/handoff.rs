@@ -29,7 +29,7 @@ use crate::mesh::MeshEnd;
 use crate::sync::{Mutex, MutexGuard};
 
 /// The callbacks that a driver needs to run other shards inline. See
-/// [`crate::Driver::inline_turn_with`].
+/// [`crate::Driver::enable_inline_turns`].
 pub struct InlineRunner<M> {
     /// Returns whether handling a message batch costs less than a wake-up.
     pub is_light: fn(&M) -> bool,

@@ -19,8 +19,8 @@
 
 mod alarm;
 mod allocator;
+mod append_method;
 mod append_probe;
-mod append_way;
 mod background;
 pub mod cgroup;
 mod clock;
@@ -54,8 +54,8 @@ mod uring;
 mod waker;
 
 pub use allocator::MapLargeBlocks;
+pub use append_method::{AppendMethod, keeps_reservations, set_append_method};
 pub use append_probe::{AppendReport, Times, probe_append};
-pub use append_way::{AppendWay, keeps_reservations, set_append_way};
 pub use config::{AppendPolicy, Backend, DriverConfig, UnknownBackend};
 pub use connect::connect_stream;
 pub use containment::abort_on_panic;
@@ -67,5 +67,5 @@ pub use handoff::{InlineRunner, Step};
 pub use lock::{DirectoryLock, LOCK_FILE, lock_directory};
 pub use monitor::ShardMonitor;
 pub use probe::{ProbeReport, probe};
-pub use shards::{Mesh, Seat, Shards, StopHandle, start_shards};
+pub use shards::{Mesh, ShardResources, Shards, StopHandle, start_shards};
 pub use store_pool::{StoreClient, StorePool};

@@ -36,7 +36,7 @@ impl DirectoryLock {
     ///
     /// A copied directory may never have been fsynced. Its files nevertheless claim to be durable,
     /// so nothing else would fsync them.
-    pub fn settle(&self, cache_id: u128) -> io::Result<()> {
+    pub fn sync_if_copied(&self, cache_id: u128) -> io::Result<()> {
         let expected = format_cache_id(cache_id);
         let mut stored = String::new();
         let mut start = (&self.file).take(expected.len() as u64);
@@ -45,7 +45,7 @@ impl DirectoryLock {
         }
 
         sys::sync_filesystem(self.file.as_fd())?;
-        self.begin(cache_id)
+        self.mark_synced(cache_id)
     }
 
     /// Writes one byte after the cache id and waits until it is durable, to test the disk.
@@ -56,7 +56,7 @@ impl DirectoryLock {
 
     /// Records that the directory with `cache_id` is new, so it holds no copied files. Later
     /// writers fsync their own files.
-    pub fn begin(&self, cache_id: u128) -> io::Result<()> {
+    pub fn mark_synced(&self, cache_id: u128) -> io::Result<()> {
         self.file.write_all_at(format_cache_id(cache_id).as_bytes(), 0)
     }
 }
@@ -107,8 +107,8 @@ mod tests {
             let lock = lock_directory(directory, Duration::ZERO).unwrap().unwrap();
             let id = lock.cache_id(boot_id).unwrap();
             // The second call finds the ID that the first one wrote.
-            lock.settle(id).unwrap();
-            lock.settle(id).unwrap();
+            lock.sync_if_copied(id).unwrap();
+            lock.sync_if_copied(id).unwrap();
             id
         };
         let [first, moved, copied] = ["first", "moved", "copied"].map(|name| dir.path().join(name));

@@ -16,7 +16,7 @@ pub struct ProbeReport {
     /// The backend, which is never `Auto`.
     pub backend: Backend,
     /// A one-line explanation for the log.
-    pub why: String,
+    pub reason: String,
     /// This is false if `backend` was explicitly requested and is unavailable.
     pub is_available: bool,
 }
@@ -25,22 +25,22 @@ pub struct ProbeReport {
 /// operation, and runs a multishot receive with provided buffers. It never panics.
 pub fn probe(wanted: Backend) -> ProbeReport {
     if wanted == Backend::Epoll {
-        let why = "epoll, as configured".to_owned();
-        return ProbeReport { backend: Backend::Epoll, why, is_available: true };
+        let reason = "epoll, as configured".to_owned();
+        return ProbeReport { backend: Backend::Epoll, reason, is_available: true };
     }
 
     match try_uring() {
         Ok(flags) => {
-            let why = format!("io_uring ({flags})");
-            ProbeReport { backend: Backend::Uring, why, is_available: true }
+            let reason = format!("io_uring ({flags})");
+            ProbeReport { backend: Backend::Uring, reason, is_available: true }
         }
         Err(reason) if wanted == Backend::Auto => {
-            let why = format!("epoll, because io_uring is not usable here: {reason}");
-            ProbeReport { backend: Backend::Epoll, why, is_available: true }
+            let reason = format!("epoll, because io_uring is not usable here: {reason}");
+            ProbeReport { backend: Backend::Epoll, reason, is_available: true }
         }
         Err(reason) => {
-            let why = format!("io_uring was requested but is not usable here: {reason}");
-            ProbeReport { backend: Backend::Uring, why, is_available: false }
+            let reason = format!("io_uring was requested but is not usable here: {reason}");
+            ProbeReport { backend: Backend::Uring, reason, is_available: false }
         }
     }
 }
@@ -164,7 +164,7 @@ mod tests {
         let report = probe(Backend::Auto);
         assert!(report.is_available);
         assert_ne!(report.backend, Backend::Auto);
-        assert!(!report.why.contains('\n'), "one line");
+        assert!(!report.reason.contains('\n'), "one line");
     }
 
     #[test]

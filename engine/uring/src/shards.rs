@@ -22,7 +22,7 @@ use crate::{clock, sys};
 /// thread.
 #[derive(Debug)]
 pub struct Mesh<M> {
-    seats: Vec<Seat<M>>,
+    seats: Vec<ShardResources<M>>,
     stop: StopHandle,
     counters: Vec<Arc<Counters>>,
     report: ProbeReport,
@@ -31,7 +31,7 @@ pub struct Mesh<M> {
 
 /// The resources of one shard, to be moved to its thread.
 #[derive(Debug)]
-pub struct Seat<M> {
+pub struct ShardResources<M> {
     mesh: MeshEnd<M>,
     handoffs: Arc<[HandoffSlot<M>]>,
     config: DriverConfig,
@@ -67,7 +67,7 @@ impl<M: Send> Mesh<M> {
         sys::ignore_broken_pipes();
         let report = probe(config.backend);
         if !report.is_available {
-            return Err(io::Error::other(report.why));
+            return Err(io::Error::other(report.reason));
         }
 
         let mut config = config.clone();
@@ -95,7 +95,7 @@ impl<M: Send> Mesh<M> {
         let ends = MeshEnd::connect(&inboxes, config.ring_capacity);
         let handoffs: Arc<[HandoffSlot<M>]> =
             (0..config.shards).map(|_| HandoffSlot::new()).collect();
-        let seats = ends.into_iter().zip(&counters).map(|(mesh, counters)| Seat {
+        let seats = ends.into_iter().zip(&counters).map(|(mesh, counters)| ShardResources {
             mesh,
             handoffs: Arc::clone(&handoffs),
             config: config.clone(),
@@ -107,7 +107,7 @@ impl<M: Send> Mesh<M> {
     }
 
     /// Returns the seats in shard order. A second call returns none.
-    pub fn take_seats(&mut self) -> Vec<Seat<M>> {
+    pub fn take_shard_resources(&mut self) -> Vec<ShardResources<M>> {
         std::mem::take(&mut self.seats)
     }
 
@@ -127,7 +127,7 @@ impl<M: Send> Mesh<M> {
     }
 }
 
-impl<M: Send> Seat<M> {
+impl<M: Send> ShardResources<M> {
     /// Returns the ID of this seat's shard.
     pub const fn shard(&self) -> ShardId {
         self.mesh.shard
@@ -226,7 +226,7 @@ where
 {
     let mut mesh = Mesh::new(config)?;
     let mut threads = Vec::new();
-    for seat in mesh.take_seats() {
+    for seat in mesh.take_shard_resources() {
         let shard = seat.shard();
         let body = body(shard);
         let thread = thread::Builder::new().name(format!("millrace-shard-{}", shard.0));

@@ -9,13 +9,13 @@ mod socket;
 mod tls;
 
 pub use poll::{Poller, Ready};
-pub use process::{
-    Halt, Usage, allowed_cpus, become_idle, become_urgent, block_stop_signals, confine_thread,
-    halt, ignore_broken_pipes, online_cpus, page_bytes, pin_thread, process_cpu_ns, resident_bytes,
-    unblock_stop_signals, usage, wait_stop_signal,
-};
 pub(crate) use process::{
     ThreadClock, become_preemptible, set_niceness, thread_blocks_read, thread_cpu_ns,
+};
+pub use process::{
+    Usage, allowed_cpus, become_idle, become_realtime, block_stop_signals, confine_thread,
+    ignore_broken_pipes, online_cpus, page_bytes, pin_thread, process_cpu_ns, resident_bytes,
+    resume, suspend, unblock_stop_signals, usage, wait_stop_signal,
 };
 pub use socket::{
     More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
@@ -78,7 +78,7 @@ pub fn device_writes(device: u64) -> Option<u64> {
 
 /// Makes mimalloc return this thread's free memory to the kernel. It otherwise does so only while
 /// it allocates.
-pub fn give_back_memory() {
+pub fn release_free_memory() {
     // SAFETY: the call takes no pointer, touches no memory that is in use, and is allowed on any
     // thread.
     unsafe { libmimalloc_sys::mi_collect(true) };

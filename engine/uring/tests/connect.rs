@@ -21,7 +21,7 @@ fn turn(driver: &mut Driver<()>, mut ops: Vec<Op<()>>) -> Vec<Completion<()>> {
 fn connects(backend: Backend) {
     let config = DriverConfig { backend, ..DriverConfig::default() };
     let mut mesh = Mesh::<()>::new(&config).expect("a mesh");
-    let mut driver = mesh.take_seats().remove(0).into_driver().expect("a driver");
+    let mut driver = mesh.take_shard_resources().remove(0).into_driver().expect("a driver");
 
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();

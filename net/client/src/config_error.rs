@@ -10,7 +10,8 @@ use millrace_tls::keystore::KeystoreError;
 
 /// A client's configuration is unusable. No message contains a password.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ConfigError {
     #[error("{path}: {error}")]
     PropertiesFile { path: PathBuf, error: FileError },
     #[error("{property}.file ({origin}): {path}: {error}")]
@@ -45,15 +46,10 @@ pub(crate) enum ConfigError {
     Connector(AcceptorError),
 }
 
-impl From<ConfigError> for String {
-    fn from(error: ConfigError) -> Self {
-        error.to_string()
-    }
-}
-
 /// A text file cannot be read or parsed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FileError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("{0}")]

@@ -205,7 +205,7 @@ impl Connection {
             if response.error_code != ErrorCode::None.code() {
                 return Ok(response);
             }
-            match login.response(&response.auth_bytes) {
+            match login.on_challenge(&response.auth_bytes) {
                 Ok(Some(next)) => message = next,
                 Ok(None) => return Ok(response),
                 Err(error) => return Err(self.protocol_error(error.0)),

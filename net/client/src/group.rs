@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use millrace_coordinator::subscription::{self, Subscription};
-pub use millrace_coordinator::subscription::{Named, assigned_partitions};
+pub use millrace_coordinator::subscription::{PartitionsByTopic, assigned_partitions};
 use millrace_net::ErrorCode;
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 use millrace_net::messages::join_group::{
@@ -82,7 +82,7 @@ impl GroupMember {
         &mut self,
         coordinator: &mut Client,
         topics: &PartitionCounts,
-    ) -> Result<Named, Error> {
+    ) -> Result<PartitionsByTopic, Error> {
         let metadata = encode_subscription(topics);
 
         let protocol = |name: &str| JoinGroupRequestProtocol {
@@ -183,7 +183,7 @@ impl GroupMember {
     pub fn committed(
         &mut self,
         coordinator: &mut Client,
-        partitions: &Named,
+        partitions: &PartitionsByTopic,
     ) -> Result<Offsets, Error> {
         let topics = partitions.iter().cloned();
         let topics = topics

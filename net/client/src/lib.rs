@@ -23,6 +23,7 @@ mod security;
 pub mod share;
 
 pub use client::{Client, Versions};
+pub use config_error::{ConfigError, FileError};
 pub use connection::{Connection, Sent};
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind, error_name};

@@ -51,7 +51,7 @@ pub struct Properties(BTreeMap<String, Property>);
 
 impl Properties {
     /// Reads `file`, then applies the properties in `given` over it.
-    pub fn read(file: Option<&Path>, given: &[(String, String)]) -> Result<Self, String> {
+    pub fn read(file: Option<&Path>, given: &[(String, String)]) -> Result<Self, ConfigError> {
         let mut properties = Self::default();
         if let Some(path) = file {
             properties

@@ -31,7 +31,7 @@ pub struct Security {
 impl Security {
     /// Reads the settings. Only `security.protocol` turns SASL on: credentials alone must not, or a typo
     /// in that name would send the password in clear text.
-    pub fn read(properties: &Properties) -> Result<Self, String> {
+    pub fn read(properties: &Properties) -> Result<Self, ConfigError> {
         let clock = Clock::at(millrace_uring::sys::now().wall);
         Self::read_with(properties, &mut |path| std::fs::read(path), &clock)
     }
@@ -42,7 +42,7 @@ impl Security {
         properties: &Properties,
         load: Load<'_>,
         clock: &Clock,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let name = properties.text("security.protocol").unwrap_or("PLAINTEXT");
         let protocol = SecurityProtocol::from_name(name)
             .ok_or_else(|| ConfigError::UnknownProtocol(name.to_owned()))?;

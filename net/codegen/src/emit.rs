@@ -113,7 +113,7 @@ fn struct_definition(out: &mut String, schema: &Schema, item: &Struct) {
 }
 
 fn field_doc(field: &Field, item: &Struct) -> String {
-    let mut text = field.note.clone().unwrap_or_default();
+    let mut text = field.doc.clone().unwrap_or_default();
     if !text.is_empty() {
         text.push(' ');
     }
@@ -127,7 +127,7 @@ fn field_doc(field: &Field, item: &Struct) -> String {
         let _ = write!(text, "Versions {min} to {max}");
     }
 
-    match field.null {
+    match field.nullable_versions {
         Some(null) if null == field.versions => text.push_str("; may be null"),
         Some(null) => {
             let _ = write!(text, "; may be null from version {}", null.min);
@@ -174,7 +174,7 @@ fn plain_type(kind: &Type) -> String {
 
 fn rust_type(field: &Field) -> String {
     let plain = plain_type(&field.kind);
-    match field.null {
+    match field.nullable_versions {
         Some(_) => format!("Option<{plain}>"),
         None => plain,
     }
@@ -193,7 +193,7 @@ fn default_value(field: &Field) -> String {
         (Type::Struct(name), _) => format!("{name}::default()"),
         (Type::Array(_), _) => "Vec::new()".to_owned(),
     };
-    match field.null {
+    match field.nullable_versions {
         Some(_) => format!("Some({value})"),
         None => value,
     }
@@ -421,12 +421,12 @@ fn statement(out: &mut String, condition: Option<String>, code: &str) {
 /// Returns the expression that reads `field`, including the `?` operator.
 fn read_field(schema: &Schema, item: &Struct, field: &Field) -> String {
     let form = Form::of(schema, item);
-    let nullable = if field.null.is_some() { "nullable_" } else { "" };
+    let nullable = if field.nullable_versions.is_some() { "nullable_" } else { "" };
     let value = match &field.kind {
         Type::Fixed(name) => format!("reader.{name}()?"),
         Type::Text => format!("field::read_{nullable}string(reader, {form})?"),
         Type::Bytes => format!("field::read_{nullable}bytes(reader, {form})?"),
-        Type::Struct(name) if field.null.is_some() => {
+        Type::Struct(name) if field.nullable_versions.is_some() => {
             format!(
                 "field::read_nullable_struct(reader, |reader| {{\n    {name}::decode(reader, version)\n}})?"
             )
@@ -448,7 +448,7 @@ fn read_field(schema: &Schema, item: &Struct, field: &Field) -> String {
         }
     };
 
-    match field.null.and_then(|null| condition(null, field.versions)) {
+    match field.nullable_versions.and_then(|null| condition(null, field.versions)) {
         Some(test) => format!("field::null_only_if({value}, {test})?"),
         None => value,
     }
@@ -474,10 +474,12 @@ fn min_size_in(schema: &Schema, kind: &Type, version: i16, null: Option<Versions
         Type::Struct(_) if null.is_some() => 1,
         Type::Struct(name) => {
             let fields = schema.find(name).map_or(&[][..], |item| &item.fields);
-            let present =
-                fields.iter().filter(|field| field.tag.is_none() && field.versions.holds(version));
-            let sum: usize =
-                present.map(|field| min_size_in(schema, &field.kind, version, field.null)).sum();
+            let present = fields
+                .iter()
+                .filter(|field| field.tag.is_none() && field.versions.contains(version));
+            let sum: usize = present
+                .map(|field| min_size_in(schema, &field.kind, version, field.nullable_versions))
+                .sum();
             sum + usize::from(compact)
         }
     }
@@ -519,7 +521,9 @@ fn write_tagged_fields(schema: &Schema, item: &Struct, tagged: &[&Field]) -> Str
         let name = ident(field);
         let is_not_default = match (&field.kind, field.default.as_deref()) {
             (_, Some("null")) => format!("self.{name}.is_some()"),
-            (Type::Array(_) | Type::Text | Type::Bytes, None) if field.null.is_none() => {
+            (Type::Array(_) | Type::Text | Type::Bytes, None)
+                if field.nullable_versions.is_none() =>
+            {
                 format!("!self.{name}.is_empty()")
             }
             (Type::Fixed("bool"), None | Some("false")) => format!("self.{name}"),
@@ -543,7 +547,7 @@ fn write_tagged_fields(schema: &Schema, item: &Struct, tagged: &[&Field]) -> Str
 fn write_field(schema: &Schema, item: &Struct, field: &Field) -> String {
     let form = Form::of(schema, item);
     let name = format!("self.{}", ident(field));
-    let (nullable, borrowed) = match field.null {
+    let (nullable, borrowed) = match field.nullable_versions {
         None => ("", format!("&{name}")),
         Some(null) => {
             let plain = match field.kind {
@@ -567,7 +571,7 @@ fn write_field(schema: &Schema, item: &Struct, field: &Field) -> String {
         }
         Type::Text => format!("field::write_{nullable}string(writer, {form}, {borrowed})"),
         Type::Bytes => format!("field::write_{nullable}bytes(writer, {form}, {borrowed})"),
-        Type::Struct(_) if field.null.is_some() => format!(
+        Type::Struct(_) if field.nullable_versions.is_some() => format!(
             "field::write_nullable_struct(writer, {borrowed}, |writer, item| {{\n    item.encode(writer, version);\n}})"
         ),
         Type::Struct(_) => format!("{name}.encode(writer, version)"),

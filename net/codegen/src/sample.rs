@@ -69,7 +69,7 @@ impl<'a> Sampler<'a> {
 
     fn structure(&mut self, item: &Struct, depth: usize) {
         let version = self.version;
-        let present = |field: &&Field| field.versions.holds(version);
+        let present = |field: &&Field| field.versions.contains(version);
         for field in item.fields.iter().filter(|field| field.tag.is_none()).filter(present) {
             self.field(field, depth);
         }
@@ -103,7 +103,8 @@ impl<'a> Sampler<'a> {
     }
 
     fn field(&mut self, field: &Field, depth: usize) {
-        let is_nullable = field.null.is_some_and(|versions| versions.holds(self.version));
+        let is_nullable =
+            field.nullable_versions.is_some_and(|versions| versions.contains(self.version));
         let is_null = is_nullable && self.random.one_in(4);
         match &field.kind {
             Type::Fixed(name) => self.fixed(name),
@@ -112,7 +113,7 @@ impl<'a> Sampler<'a> {
             Type::Bytes => self.bytes(),
             Type::Struct(_) if is_null => self.out.push(0xff),
             Type::Struct(name) => {
-                if field.null.is_some() {
+                if field.nullable_versions.is_some() {
                     self.out.push(1);
                 }
                 self.named_struct(name, depth);

@@ -37,7 +37,7 @@ pub struct Versions {
 
 impl Versions {
     /// Returns whether the range contains `version`.
-    pub fn holds(self, version: i16) -> bool {
+    pub fn contains(self, version: i16) -> bool {
         (self.min..=self.max).contains(&version)
     }
 
@@ -90,13 +90,13 @@ pub struct Field {
     /// The versions in which the field exists, within those of its struct.
     pub versions: Versions,
     /// The versions in which the field is nullable.
-    pub null: Option<Versions>,
+    pub nullable_versions: Option<Versions>,
     /// The tag number, if this is a tagged field.
     pub tag: Option<u32>,
     /// The default value as written in the schema.
     pub default: Option<String>,
     /// The text of the field's doc comment.
-    pub note: Option<String>,
+    pub doc: Option<String>,
 }
 
 impl Field {
@@ -351,7 +351,8 @@ impl Schema {
                     field.versions = item.versions;
                 }
                 field.versions = field.versions.intersection(item.versions);
-                field.null = field.null.map(|null| null.intersection(field.versions));
+                field.nullable_versions =
+                    field.nullable_versions.map(|range| range.intersection(field.versions));
             }
         }
     }
@@ -378,7 +379,7 @@ impl Schema {
 
 /// Parses `name TYPE [VERSIONS] [@TAG] [= DEFAULT] [# note]` in a file with the versions `outer`.
 fn parse_field(line: &str, outer: Versions) -> Result<Field, ParseError> {
-    let (line, note) = split_optional(line, " # ");
+    let (line, doc) = split_optional(line, " # ");
     let (line, default) = split_optional(line, " = ");
     let mut words = line.split_whitespace();
     let name = words.next().ok_or(Syntax("the field has no name"))?.to_owned();
@@ -395,12 +396,12 @@ fn parse_field(line: &str, outer: Versions) -> Result<Field, ParseError> {
         }
     }
 
-    let (kind, null) = match kind.split_once('?') {
+    let (kind, nullable_versions) = match kind.split_once('?') {
         None => (kind, None),
         Some((kind, "")) => (kind, Some(outer)),
         Some((kind, range)) => (kind, Some(parse_versions(range, outer)?)),
     };
-    Ok(Field { name, kind: parse_type(kind)?, versions, null, tag, default, note })
+    Ok(Field { name, kind: parse_type(kind)?, versions, nullable_versions, tag, default, doc })
 }
 
 /// Returns the text before `separator`, and the text after it if it occurs.

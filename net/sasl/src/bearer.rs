@@ -59,7 +59,7 @@ impl<'a> Bearer<'a> {
     }
 
     /// Returns whether the requested authorization ID, if any, matches `user`, the token's subject.
-    pub fn wants(&self, user: &str) -> bool {
+    pub fn is_authorized_as(&self, user: &str) -> bool {
         self.authorization_id.as_ref().is_none_or(|authorization_id| authorization_id == user)
     }
 }
@@ -86,7 +86,7 @@ mod tests {
         let java = b"n,a=CN=3Da=2CO=3Db,\x01auth=bearer  a.b-_c=\x01traceId=1 2\x01\x01";
         let bearer = Bearer::read(java).unwrap();
         assert_eq!(bearer.token, "a.b-_c=");
-        assert!(bearer.wants("CN=a,O=b") && !bearer.wants("b"));
+        assert!(bearer.is_authorized_as("CN=a,O=b") && !bearer.is_authorized_as("b"));
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl Login {
 
     /// Handles a server message. Returns the next message to send, or `None` if the exchange is
     /// over.
-    pub fn response(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
+    pub fn on_challenge(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
         let text = str::from_utf8(message).map_err(|_| INVALID_MESSAGE)?;
         match std::mem::replace(&mut self.state, State::Done) {
             State::Plain | State::Done => Ok(None),
@@ -166,9 +166,9 @@ mod tests {
         assert_eq!(first.user, "CN=a,O=b");
 
         let (message, challenge) = first.challenge(hash, stored, "def", SECRET);
-        let last = client.response(&message).map_err(|_| "challenge")?.ok_or("no proof")?;
+        let last = client.on_challenge(&message).map_err(|_| "challenge")?.ok_or("no proof")?;
         let signed = challenge.finish(&last).map_err(|_| "refused")?;
-        assert_eq!(client.response(&signed), Ok(None));
+        assert_eq!(client.on_challenge(&signed), Ok(None));
         assert!(client.is_done());
         Ok(())
     }
@@ -194,13 +194,13 @@ mod tests {
         let first = ClientFirst::read(&first).unwrap();
         let server_nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         let (message, challenge) = first.challenge(hash, Some(stored), server_nonce, SECRET);
-        let last = client.response(&message).unwrap().unwrap();
+        let last = client.on_challenge(&message).unwrap().unwrap();
         let text = String::from_utf8(last.clone()).unwrap();
         assert!(text.ends_with(",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="), "{text}");
 
         let signed = challenge.finish(&last).unwrap();
         assert_eq!(signed, b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
-        assert_eq!(client.response(&signed), Ok(None));
+        assert_eq!(client.on_challenge(&signed), Ok(None));
     }
 
     #[test]
@@ -284,12 +284,12 @@ mod tests {
         ] {
             let (_, mut client) =
                 Login::begin(Mechanism::Scram(Hash::Sha256), "a", Secret::new("b"), "abc");
-            assert!(client.response(challenge.as_bytes()).is_err(), "{challenge}");
+            assert!(client.on_challenge(challenge.as_bytes()).is_err(), "{challenge}");
         }
 
         let (_, mut client) =
             Login::begin(Mechanism::Scram(Hash::Sha256), "a", Secret::new("b"), "abc");
-        assert!(client.response(b"r=abcx,s=c2FsdA==,i=4096").unwrap().is_some());
-        assert!(client.response(b"v=c2FsdA==").is_err(), "the server proved nothing");
+        assert!(client.on_challenge(b"r=abcx,s=c2FsdA==,i=4096").unwrap().is_some());
+        assert!(client.on_challenge(b"v=c2FsdA==").is_err(), "the server proved nothing");
     }
 }

@@ -34,7 +34,7 @@ type Object = Map<String, Value>;
 
 /// The reason that a token is rejected, for the broker's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum TokenError {
     /// The token does not have three parts, or its header or claims are not JSON.
     Malformed,
     /// The token is unsigned or uses an unsupported algorithm.
@@ -47,7 +47,7 @@ pub enum Refused {
     /// The token has expired.
     Expired,
     /// The token is not valid yet.
-    NotYet,
+    NotYetValid,
     /// The named claim is missing or invalid.
     Claim(&'static str),
     /// The audience does not match `sasl.oauthbearer.expected.audience`.
@@ -58,7 +58,7 @@ pub enum Refused {
     Scope,
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for TokenError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Malformed => "the token is malformed",
@@ -69,7 +69,7 @@ impl std::fmt::Display for Refused {
             Self::NoKey => "no key of the provider matches the token",
             Self::Signature => "the token's signature is invalid",
             Self::Expired => "the token has expired",
-            Self::NotYet => "the token is not valid yet",
+            Self::NotYetValid => "the token is not valid yet",
             Self::Claim(claim) => {
                 return write!(f, "the token's {claim} claim is missing or invalid");
             }
@@ -84,11 +84,11 @@ impl std::fmt::Display for Refused {
 
 /// The identity that a valid token proves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proven {
+pub struct TokenIdentity {
     /// The user name from the subject claim.
     pub user: String,
     /// The token's expiry time in Unix milliseconds.
-    pub until_ms: i64,
+    pub expires_at_ms: i64,
 }
 
 /// The requirements that a token's claims must meet.
@@ -280,66 +280,76 @@ impl<'a> Parts<'a> {
 }
 
 /// Verifies a signed token and its claims. `now_ms` is the time in Unix milliseconds.
-pub fn check(token: &str, keys: &Keys, rules: &Rules, now_ms: i64) -> Result<Proven, Refused> {
+pub fn check(
+    token: &str,
+    keys: &Keys,
+    rules: &Rules,
+    now_ms: i64,
+) -> Result<TokenIdentity, TokenError> {
     let Parts { header, claims, signed, signature } =
-        Parts::read(token).ok_or(Refused::Malformed)?;
+        Parts::read(token).ok_or(TokenError::Malformed)?;
 
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or_default();
     let is_supported = rsa(algorithm).is_some()
         || Curve::ALL.into_iter().any(|curve| curve.algorithm() == algorithm);
     // `crit` lists extensions that must be understood, and none are supported.
     if !is_supported || header.contains_key("crit") {
-        return Err(Refused::Algorithm);
+        return Err(TokenError::Algorithm);
     }
 
     let id = header.get("kid").and_then(Value::as_str);
     let mut candidates =
         keys.0.iter().filter(|key| key.matches(id, algorithm)).take(CANDIDATE_KEYS_MAX).peekable();
     if candidates.peek().is_none() {
-        return Err(Refused::NoKey);
+        return Err(TokenError::NoKey);
     }
     if !candidates.any(|key| key.has_signed(algorithm, signed.as_bytes(), &signature)) {
-        return Err(Refused::Signature);
+        return Err(TokenError::Signature);
     }
 
     if seconds(&claims, "iat")?.is_none() {
-        return Err(Refused::Claim("iat"));
+        return Err(TokenError::Claim("iat"));
     }
     rules.check_claims(&claims, now_ms)
 }
 
 /// Checks the claims of an unsigned token, which any client can forge. Like Kafka's
 /// `OAuthBearerUnsecuredValidatorCallbackHandler`, it is meant only for testing.
-pub fn check_unsecured(token: &str, rules: &Rules, now_ms: i64) -> Result<Proven, Refused> {
-    let Parts { header, claims, signature, .. } = Parts::read(token).ok_or(Refused::Malformed)?;
+pub fn check_unsecured(
+    token: &str,
+    rules: &Rules,
+    now_ms: i64,
+) -> Result<TokenIdentity, TokenError> {
+    let Parts { header, claims, signature, .. } =
+        Parts::read(token).ok_or(TokenError::Malformed)?;
     let algorithm = header.get("alg").and_then(Value::as_str);
     if algorithm != Some("none") || !signature.is_empty() {
-        return Err(Refused::Algorithm);
+        return Err(TokenError::Algorithm);
     }
 
     let proven = rules.check_claims(&claims, now_ms)?;
     if let Some(issued) = seconds(&claims, "iat")? {
         if issued.saturating_mul(1000) > now_ms.saturating_add(rules.skew_ms) {
-            return Err(Refused::NotYet);
+            return Err(TokenError::NotYetValid);
         }
-        if issued.saturating_mul(1000) >= proven.until_ms {
-            return Err(Refused::Claim("exp"));
+        if issued.saturating_mul(1000) >= proven.expires_at_ms {
+            return Err(TokenError::Claim("exp"));
         }
     }
     Ok(proven)
 }
 
 /// Returns a time claim in whole seconds, or `None` if it is absent.
-fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, Refused> {
+fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, TokenError> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
     let text = value.as_number().map(ToString::to_string).unwrap_or_default();
     // Only an absurd time is printed with an exponent, and `1.5e20` must not be read as 1.
     if text.contains('e') {
-        return Err(Refused::Claim(claim));
+        return Err(TokenError::Claim(claim));
     }
 
     let integer = text.split('.').next().and_then(|integer| integer.parse().ok());
-    integer.filter(|seconds| *seconds >= 0).map(Some).ok_or(Refused::Claim(claim))
+    integer.filter(|seconds| *seconds >= 0).map(Some).ok_or(TokenError::Claim(claim))
 }
 
 /// Returns the strings of a claim that is a string or an array of strings.
@@ -352,37 +362,40 @@ fn strings(value: &Value) -> Option<Vec<&str>> {
 }
 
 impl Rules {
-    fn check_claims(&self, claims: &Object, now_ms: i64) -> Result<Proven, Refused> {
-        let until_ms = seconds(claims, "exp")?.ok_or(Refused::Claim("exp"))?.saturating_mul(1000);
-        if now_ms.saturating_sub(self.skew_ms) >= until_ms {
-            return Err(Refused::Expired);
+    fn check_claims(&self, claims: &Object, now_ms: i64) -> Result<TokenIdentity, TokenError> {
+        let expires_at_ms =
+            seconds(claims, "exp")?.ok_or(TokenError::Claim("exp"))?.saturating_mul(1000);
+        if now_ms.saturating_sub(self.skew_ms) >= expires_at_ms {
+            return Err(TokenError::Expired);
         }
         let from_ms = seconds(claims, "nbf")?.map_or(0, |from| from.saturating_mul(1000));
         if now_ms.saturating_add(self.skew_ms) < from_ms {
-            return Err(Refused::NotYet);
+            return Err(TokenError::NotYetValid);
         }
 
         if !self.audiences.is_empty() {
-            let audiences =
-                claims.get("aud").map_or(Some(Vec::new()), strings).ok_or(Refused::Claim("aud"))?;
+            let audiences = claims
+                .get("aud")
+                .map_or(Some(Vec::new()), strings)
+                .ok_or(TokenError::Claim("aud"))?;
             if !self.audiences.iter().any(|audience| audiences.contains(&audience.as_str())) {
-                return Err(Refused::Audience);
+                return Err(TokenError::Audience);
             }
         }
 
         let issuer = claims.get("iss").and_then(Value::as_str);
         if self.issuer.as_deref().is_some_and(|expected| issuer != Some(expected)) {
-            return Err(Refused::Issuer);
+            return Err(TokenError::Issuer);
         }
         self.check_scope(claims)?;
 
         let user = claims.get(&self.subject_claim).and_then(Value::as_str).map(str::trim);
-        let user = user.filter(|user| !user.is_empty()).ok_or(Refused::Claim("subject"))?;
-        Ok(Proven { user: user.to_owned(), until_ms })
+        let user = user.filter(|user| !user.is_empty()).ok_or(TokenError::Claim("subject"))?;
+        Ok(TokenIdentity { user: user.to_owned(), expires_at_ms })
     }
 
-    fn check_scope(&self, claims: &Object) -> Result<(), Refused> {
-        let invalid = Refused::Claim("scope");
+    fn check_scope(&self, claims: &Object) -> Result<(), TokenError> {
+        let invalid = TokenError::Claim("scope");
         let scopes = match claims.get(&self.scope_claim) {
             Some(value @ (Value::String(_) | Value::Array(_))) => strings(value).ok_or(invalid)?,
             // Kafka treats any other type as an empty scope.
@@ -399,7 +412,7 @@ impl Rules {
         let words: Vec<&str> =
             scopes.iter().flat_map(|scope| scope.split_ascii_whitespace()).collect();
         let has_all = self.scopes.iter().all(|scope| words.contains(&scope.as_str()));
-        if has_all { Ok(()) } else { Err(Refused::Scope) }
+        if has_all { Ok(()) } else { Err(TokenError::Scope) }
     }
 }
 

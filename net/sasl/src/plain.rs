@@ -16,7 +16,7 @@ pub struct Login<'a> {
 /// The reason that authentication failed, displayed with Kafka's messages. An unknown user is
 /// indistinguishable from a wrong password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum PlainError {
     /// The message has this many NUL-separated parts instead of three.
     Parts(usize),
     /// The message is not valid UTF-8.
@@ -31,7 +31,7 @@ pub enum Refused {
     Credentials,
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for PlainError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Parts(count) => {
@@ -51,19 +51,19 @@ impl std::fmt::Display for Refused {
 
 impl<'a> Login<'a> {
     /// Parses a client message, which holds the authorization ID, user name and password.
-    pub fn read(message: &'a [u8]) -> Result<Self, Refused> {
-        let text = str::from_utf8(message).map_err(|_| Refused::NoText)?;
+    pub fn read(message: &'a [u8]) -> Result<Self, PlainError> {
+        let text = str::from_utf8(message).map_err(|_| PlainError::NoText)?;
         let parts: Vec<&str> = text.splitn(4, '\0').collect();
         let [authorization_id, user, password] = parts[..] else {
-            return Err(Refused::Parts(text.split('\0').count()));
+            return Err(PlainError::Parts(text.split('\0').count()));
         };
 
         if user.is_empty() {
-            Err(Refused::NoUser)
+            Err(PlainError::NoUser)
         } else if password.is_empty() {
-            Err(Refused::NoPassword)
+            Err(PlainError::NoPassword)
         } else if !authorization_id.is_empty() && authorization_id != user {
-            Err(Refused::OtherUser)
+            Err(PlainError::OtherUser)
         } else {
             Ok(Self { user, password })
         }
@@ -72,10 +72,10 @@ impl<'a> Login<'a> {
     /// Compares the password in constant time.
     ///
     /// `stored` is the user's password, or `None` for an unknown user, which takes the same time.
-    pub fn check(&self, stored: Option<&Secret>) -> Result<(), Refused> {
+    pub fn check(&self, stored: Option<&Secret>) -> Result<(), PlainError> {
         let expected = stored.map_or(self.password, Secret::reveal);
         let is_equal: bool = expected.as_bytes().ct_eq(self.password.as_bytes()).into();
-        if is_equal && stored.is_some() { Ok(()) } else { Err(Refused::Credentials) }
+        if is_equal && stored.is_some() { Ok(()) } else { Err(PlainError::Credentials) }
     }
 }
 
@@ -96,26 +96,26 @@ mod tests {
 
         assert_eq!(login.user, "alice");
         assert_eq!(login.check(Some(&secret)), Ok(()));
-        assert_eq!(login.check(Some(&Secret::new("a;b\"d"))), Err(Refused::Credentials));
-        assert_eq!(login.check(None), Err(Refused::Credentials));
+        assert_eq!(login.check(Some(&Secret::new("a;b\"d"))), Err(PlainError::Credentials));
+        assert_eq!(login.check(None), Err(PlainError::Credentials));
     }
 
     /// Covers CVE-2017-12610, in which a user could authenticate as another by requesting that ID.
     #[test]
     fn authorization_id_must_match_the_user() {
-        assert_eq!(Login::read(b"bob\0alice\0pw"), Err(Refused::OtherUser));
+        assert_eq!(Login::read(b"bob\0alice\0pw"), Err(PlainError::OtherUser));
         assert!(Login::read(b"alice\0alice\0pw").is_ok());
     }
 
     #[test]
     fn malformed_messages_are_rejected() {
         for (message, error) in [
-            (&b"alice\0pw"[..], Refused::Parts(2)),
-            (b"", Refused::Parts(1)),
-            (b"\0alice\0pw\0more", Refused::Parts(4)),
-            (b"\0\0pw", Refused::NoUser),
-            (b"\0alice\0", Refused::NoPassword),
-            (b"\0\xff\0pw", Refused::NoText),
+            (&b"alice\0pw"[..], PlainError::Parts(2)),
+            (b"", PlainError::Parts(1)),
+            (b"\0alice\0pw\0more", PlainError::Parts(4)),
+            (b"\0\0pw", PlainError::NoUser),
+            (b"\0alice\0", PlainError::NoPassword),
+            (b"\0\xff\0pw", PlainError::NoText),
         ] {
             assert_eq!(Login::read(message), Err(error), "{message:?}");
         }

@@ -13,7 +13,7 @@ use super::QuotaKind;
 use super::meters::{METERS_MAX, key_of};
 use super::rate::WindowConfig;
 use super::rules::{Limit, Rules};
-use super::spent::{Holder, Spent};
+use super::spent::{QuotaEntity, UsageTotals};
 
 /// Billionths in one token.
 const BILLION: i128 = 1_000_000_000;
@@ -25,7 +25,7 @@ struct Bucket {
     tokens: i128,
     filled_at_ms: u64,
     /// The usage and throttling to report in metrics.
-    spent: Spent,
+    spent: UsageTotals,
 }
 
 impl Bucket {
@@ -49,11 +49,11 @@ impl Bucket {
 
 /// What happens to a client in debt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InDebt {
+pub enum DebtPolicy {
     /// The request is rejected, because the client's version supports the quota error.
-    Refused,
+    Reject,
     /// The request is accepted, and the client gets a throttle time.
-    WaitReported,
+    Throttle,
 }
 
 /// The error for a client that must wait this many milliseconds before it gets more tokens.
@@ -92,7 +92,7 @@ impl Buckets {
     pub fn take(
         &mut self,
         (user, client): (&str, &str),
-        in_debt: InDebt,
+        debt_policy: DebtPolicy,
         now_ms: u64,
         count: usize,
     ) -> Result<u64, Overdrawn> {
@@ -106,24 +106,24 @@ impl Buckets {
         let by_key = &self.by_key;
         let has_room = |key: &str| by_key.len() < METERS_MAX || by_key.contains_key(key);
         let key = key_of(rule, user, client, has_room);
-        let full = Bucket { tokens: burst, filled_at_ms: now_ms, spent: Spent::default() };
+        let full = Bucket { tokens: burst, filled_at_ms: now_ms, spent: UsageTotals::default() };
         let bucket = self.by_key.entry(key.into_boxed_str()).or_insert(full);
         bucket.refill(limit, burst, now_ms);
 
-        if bucket.has_debt() && in_debt == InDebt::Refused {
+        if bucket.has_debt() && debt_policy == DebtPolicy::Reject {
             return Err(Overdrawn(bucket.wait_ms(limit)));
         }
 
         bucket.spent.add_usage(i64::try_from(count).unwrap_or(i64::MAX));
         bucket.tokens = bucket.tokens.saturating_sub(count as i128 * BILLION);
-        Ok(match in_debt {
-            InDebt::Refused => 0,
-            InDebt::WaitReported => bucket.wait_ms(limit),
+        Ok(match debt_policy {
+            DebtPolicy::Reject => 0,
+            DebtPolicy::Throttle => bucket.wait_ms(limit),
         })
     }
 
     /// Records a throttle time in milliseconds that was sent to a client.
-    pub fn note_wait(&mut self, (user, client): (&str, &str), wait_ms: u64) {
+    pub fn record_throttle(&mut self, (user, client): (&str, &str), wait_ms: u64) {
         let Some(rule) = self.rules.find(user, client) else { return };
         let by_key = &mut self.by_key;
 
@@ -134,12 +134,12 @@ impl Buckets {
     }
 
     /// Returns each client's usage and throttling since the previous call.
-    pub fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
+    pub fn take_totals(&mut self) -> Vec<(QuotaEntity, UsageTotals)> {
         let mut totals = Vec::new();
         for (key, bucket) in &mut self.by_key {
             let spent = std::mem::take(&mut bucket.spent);
             if !spent.is_zero()
-                && let Some(holder) = Holder::of_meter(QuotaKind::Mutation, key)
+                && let Some(holder) = QuotaEntity::of_meter(QuotaKind::Mutation, key)
             {
                 totals.push((holder, spent));
             }
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn overdrawn_bucket_rejects_until_its_debt_is_repaid() {
         let mut buckets = buckets(2.0);
-        let mut take = |now_ms, count| buckets.take(CLIENT, InDebt::Refused, now_ms, count);
+        let mut take = |now_ms, count| buckets.take(CLIENT, DebtPolicy::Reject, now_ms, count);
         assert_eq!(take(5_000, 10), Ok(0));
         assert_eq!(take(5_000, 12), Ok(0), "the bucket held exactly 22 tokens");
         assert_eq!(take(5_000, 7), Ok(0), "a balance of zero is not a debt");
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn old_clients_are_throttled_instead_of_rejected() {
         let mut buckets = buckets(1.0);
-        let mut take = |now_ms, count| buckets.take(CLIENT, InDebt::WaitReported, now_ms, count);
+        let mut take = |now_ms, count| buckets.take(CLIENT, DebtPolicy::Throttle, now_ms, count);
         assert_eq!(take(0, 11), Ok(0));
         assert_eq!(take(0, 3), Ok(3_000));
         assert_eq!(take(1_000, 3), Ok(5_000));
@@ -212,28 +212,28 @@ mod tests {
     #[test]
     fn clients_of_a_user_share_a_bucket_and_other_users_are_unlimited() {
         let mut buckets = buckets(1.0);
-        assert_eq!(buckets.take(("u", "a"), InDebt::Refused, 0, 12), Ok(0));
-        assert_eq!(buckets.take(("u", "b"), InDebt::Refused, 0, 1), Err(Overdrawn(1_000)));
-        assert_eq!(buckets.take(("v", "b"), InDebt::Refused, 0, 1_000_000), Ok(0));
-        assert_eq!(buckets.take(("v", "b"), InDebt::Refused, 0, 1), Ok(0));
+        assert_eq!(buckets.take(("u", "a"), DebtPolicy::Reject, 0, 12), Ok(0));
+        assert_eq!(buckets.take(("u", "b"), DebtPolicy::Reject, 0, 1), Err(Overdrawn(1_000)));
+        assert_eq!(buckets.take(("v", "b"), DebtPolicy::Reject, 0, 1_000_000), Ok(0));
+        assert_eq!(buckets.take(("v", "b"), DebtPolicy::Reject, 0, 1), Ok(0));
     }
 
     #[test]
     fn sweep_removes_full_buckets_and_keeps_debts() {
         let mut buckets = buckets(1.0);
-        buckets.take(("u", "a"), InDebt::Refused, 0, 1_000).unwrap();
-        buckets.take_spent();
+        buckets.take(("u", "a"), DebtPolicy::Reject, 0, 1_000).unwrap();
+        buckets.take_totals();
         buckets.sweep(100_000);
 
-        assert!(buckets.take(("u", "a"), InDebt::Refused, 100_000, 1).is_err());
+        assert!(buckets.take(("u", "a"), DebtPolicy::Reject, 100_000, 1).is_err());
         buckets.sweep(2_000_000);
         assert_eq!(buckets.by_key.len(), 1);
 
-        buckets.take(("u", "a"), InDebt::Refused, 2_000_000, 1).unwrap();
+        buckets.take(("u", "a"), DebtPolicy::Reject, 2_000_000, 1).unwrap();
         buckets.sweep(2_011_000);
         assert_eq!(buckets.by_key.len(), 1, "its usage has not been collected yet");
 
-        buckets.take_spent();
+        buckets.take_totals();
         buckets.sweep(2_011_000);
         assert_eq!(buckets.by_key.len(), 0);
     }
@@ -241,14 +241,15 @@ mod tests {
     #[test]
     fn usage_is_reported_once_and_excludes_rejected_requests() {
         let mut buckets = buckets(1.0);
-        buckets.take(CLIENT, InDebt::Refused, 0, 12).unwrap();
-        let Overdrawn(wait_ms) = buckets.take(CLIENT, InDebt::Refused, 0, 5).unwrap_err();
-        buckets.note_wait(CLIENT, wait_ms);
-        buckets.note_wait(("v", "c"), 1);
+        buckets.take(CLIENT, DebtPolicy::Reject, 0, 12).unwrap();
+        let Overdrawn(wait_ms) = buckets.take(CLIENT, DebtPolicy::Reject, 0, 5).unwrap_err();
+        buckets.record_throttle(CLIENT, wait_ms);
+        buckets.record_throttle(("v", "c"), 1);
 
-        let holder = Holder { kind: QuotaKind::Mutation, user: "u".into(), client: Box::default() };
-        let spent = Spent { used: 12, waits: 1, wait_ms: 1_000 };
-        assert_eq!(buckets.take_spent(), [(holder, spent)]);
-        assert_eq!(buckets.take_spent(), []);
+        let holder =
+            QuotaEntity { kind: QuotaKind::Mutation, user: "u".into(), client: Box::default() };
+        let spent = UsageTotals { used: 12, waits: 1, wait_ms: 1_000 };
+        assert_eq!(buckets.take_totals(), [(holder, spent)]);
+        assert_eq!(buckets.take_totals(), []);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::rate::{Rate, WindowConfig};
 use super::rules::{MatchedRule, Rules};
-use super::spent::{Holder, Spent};
+use super::spent::{QuotaEntity, UsageTotals};
 use super::{Limit, QuotaKind};
 
 /// The maximum number of individually metered clients per quota kind. Further clients share one
@@ -28,7 +28,7 @@ struct Meter {
     /// The local usage that has not been reported to other shards.
     unreported: i64,
     /// The usage and throttling to report in metrics.
-    spent: Spent,
+    spent: UsageTotals,
 }
 
 /// One shard's usage meters for all clients that have a quota.
@@ -37,7 +37,7 @@ pub struct Meters {
     config: WindowConfig,
     rules: [Rules; QuotaKind::ALL.len()],
     by_key: [BTreeMap<Box<str>, Meter>; QuotaKind::ALL.len()],
-    has_news: bool,
+    has_unreported_usage: bool,
     /// A buffer for lookup keys, reused to avoid an allocation per lookup.
     key: String,
 }
@@ -62,7 +62,7 @@ impl Meters {
     }
 
     /// Returns whether any limit of this kind is set.
-    pub const fn limits(&self, kind: QuotaKind) -> bool {
+    pub const fn has_limits(&self, kind: QuotaKind) -> bool {
         !self.rules[kind as usize].is_empty()
     }
 
@@ -99,13 +99,13 @@ impl Meters {
             meter.rate.record(&self.config, now_ms, amount);
             meter.unreported = meter.unreported.saturating_add(amount);
             meter.spent.add_usage(amount);
-            self.has_news = true;
+            self.has_unreported_usage = true;
         }
         meter.rate.throttle_ms(&self.config, now_ms, rule.limit)
     }
 
     /// Records a throttle time in milliseconds that was sent to a client.
-    pub fn note_wait(&mut self, kind: QuotaKind, (user, client): (&str, &str), wait_ms: u64) {
+    pub fn record_throttle(&mut self, kind: QuotaKind, (user, client): (&str, &str), wait_ms: u64) {
         let Some(rule) = self.rules[kind.index()].find(user, client) else { return };
         write_key(&mut self.key, rule, user, client);
 
@@ -118,13 +118,13 @@ impl Meters {
     }
 
     /// Returns each client's usage and throttling since the previous call.
-    pub fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
+    pub fn take_totals(&mut self) -> Vec<(QuotaEntity, UsageTotals)> {
         let mut totals = Vec::new();
         for kind in QuotaKind::ALL {
             for (key, meter) in &mut self.by_key[kind.index()] {
                 let spent = std::mem::take(&mut meter.spent);
                 if !spent.is_zero()
-                    && let Some(holder) = Holder::of_meter(kind, key)
+                    && let Some(holder) = QuotaEntity::of_meter(kind, key)
                 {
                     totals.push((holder, spent));
                 }
@@ -142,13 +142,13 @@ impl Meters {
     }
 
     /// Returns whether there is usage that other shards have not been sent.
-    pub const fn has_news(&self) -> bool {
-        self.has_news
+    pub const fn has_unreported_usage(&self) -> bool {
+        self.has_unreported_usage
     }
 
     /// Returns the local usage since the previous call, to send to the other shards.
-    pub fn take_news(&mut self) -> Vec<Usage> {
-        self.has_news = false;
+    pub fn take_unreported_usage(&mut self) -> Vec<Usage> {
+        self.has_unreported_usage = false;
         let mut usages = Vec::new();
         for kind in QuotaKind::ALL {
             for (key, meter) in &mut self.by_key[kind.index()] {
@@ -162,10 +162,10 @@ impl Meters {
     }
 
     /// Adds the usage that another shard reported.
-    pub fn on_news(&mut self, now_ms: u64, usages: &[Usage]) {
+    pub fn add_remote_usage(&mut self, now_ms: u64, usages: &[Usage]) {
         for usage in usages {
             // The sender may not know yet that the limits were removed.
-            if !self.limits(usage.kind) {
+            if !self.has_limits(usage.kind) {
                 continue;
             }
 

@@ -6,7 +6,7 @@ use super::meters::{SEPARATOR, SHARED};
 
 /// An entity's usage and throttling since the last collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Spent {
+pub struct UsageTotals {
     /// The units used, net of refunds.
     pub used: i64,
     /// The number of responses that had a throttle time.
@@ -15,7 +15,7 @@ pub struct Spent {
     pub wait_ms: u64,
 }
 
-impl Spent {
+impl UsageTotals {
     /// Returns whether there was no usage and no throttling.
     pub const fn is_zero(&self) -> bool {
         self.used == 0 && self.waits == 0
@@ -33,7 +33,7 @@ impl Spent {
 
 /// The entity whose usage counts against a limit. A component that the limit ignores is empty.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Holder {
+pub struct QuotaEntity {
     /// The kind of quota.
     pub kind: QuotaKind,
     /// The user name, or empty if the limit is not per user.
@@ -42,7 +42,7 @@ pub struct Holder {
     pub client: Box<str>,
 }
 
-impl Holder {
+impl QuotaEntity {
     /// Returns the entity of a meter key, or `None` for the shared meter.
     pub(super) fn of_meter(kind: QuotaKind, key: &str) -> Option<Self> {
         if key == SHARED {

@@ -117,12 +117,15 @@ fn usage_on_other_shards_counts_toward_the_limit() {
     assert_eq!(sender.charge(QuotaKind::Fetch, client, 0, 10_000), 0);
     assert_eq!(receiver.charge(QuotaKind::Fetch, client, 0, 5_000), 0);
 
-    let usages = sender.take_news();
-    assert!(!sender.has_news() && sender.take_news().is_empty(), "usage is reported once");
-    receiver.on_news(0, &usages);
+    let usages = sender.take_unreported_usage();
+    assert!(
+        !sender.has_unreported_usage() && sender.take_unreported_usage().is_empty(),
+        "usage is reported once"
+    );
+    receiver.add_remote_usage(0, &usages);
     assert_eq!(receiver.charge(QuotaKind::Fetch, client, 0, 0), 5_000, "15,000 of 10,000");
     assert_eq!(receiver.charge(QuotaKind::Fetch, ("u", "other"), 0, 1), 0, "it has its own meter");
-    assert_eq!(receiver.take_news().len(), 2, "received usage is not forwarded");
+    assert_eq!(receiver.take_unreported_usage().len(), 2, "received usage is not forwarded");
 }
 
 #[test]
@@ -154,10 +157,10 @@ fn clients_beyond_the_meter_limit_share_one_meter() {
     assert!(meters.charge(QuotaKind::Produce, ("u", "later"), 0, 10_000) > 0);
     assert_eq!(meters.len(), METERS_MAX + 1);
 
-    meters.take_news();
+    meters.take_unreported_usage();
     meters.sweep(20_000);
     assert_eq!(meters.len(), METERS_MAX + 1, "the usage has not been collected yet");
-    assert_eq!(meters.take_spent().len(), METERS_MAX, "the shared meter has no entity");
+    assert_eq!(meters.take_totals().len(), METERS_MAX, "the shared meter has no entity");
     meters.sweep(20_000);
     assert!(meters.is_empty());
 }
@@ -173,20 +176,20 @@ fn metrics_report_local_usage_and_throttle_times() {
     let kind = QuotaKind::Fetch;
     meters.charge(kind, ("u", "a"), 0, 11_000);
     let wait_ms = meters.charge(kind, ("u", "b"), 0, 500);
-    meters.note_wait(kind, ("u", "b"), wait_ms);
+    meters.record_throttle(kind, ("u", "b"), wait_ms);
     // The reply is over the limit, so it is not sent and its usage is refunded.
     meters.charge(kind, ("v", "b"), 0, 700);
     meters.charge(kind, ("v", "b"), 0, -700);
-    meters.on_news(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
+    meters.add_remote_usage(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
 
-    let holder = Holder { kind, user: "u".into(), client: Box::default() };
-    let spent = Spent { used: 11_500, waits: 1, wait_ms: 1_500 };
-    assert_eq!(meters.take_spent(), [(holder, spent)]);
-    assert_eq!(meters.take_spent(), [], "usage is reported once");
+    let holder = QuotaEntity { kind, user: "u".into(), client: Box::default() };
+    let spent = UsageTotals { used: 11_500, waits: 1, wait_ms: 1_500 };
+    assert_eq!(meters.take_totals(), [(holder, spent)]);
+    assert_eq!(meters.take_totals(), [], "usage is reported once");
 
     meters.charge(kind, ("v", "b\n"), 0, 3);
-    let holder = Holder { kind, user: Box::default(), client: "b\n".into() };
-    assert_eq!(meters.take_spent(), [(holder, Spent { used: 3, ..Spent::default() })]);
+    let holder = QuotaEntity { kind, user: Box::default(), client: "b\n".into() };
+    assert_eq!(meters.take_totals(), [(holder, UsageTotals { used: 3, ..UsageTotals::default() })]);
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub enum AcceptorError {
     /// `ssl.cipher.suites` lists no suite that is supported for the enabled versions.
     Suites,
     /// Client authentication is enabled, but no certificate is trusted.
-    NobodyTrusted,
+    EmptyTruststore,
     /// Any other error, with the message from rustls.
     Other(String),
 }
@@ -72,7 +72,7 @@ impl std::fmt::Display for AcceptorError {
                     names.join(", ")
                 )
             }
-            Self::NobodyTrusted => f.write_str(
+            Self::EmptyTruststore => f.write_str(
                 "client authentication is enabled, but there is no truststore to verify client \
                  certificates",
             ),

@@ -1,11 +1,11 @@
 //! A TLS layer between a connection and the driver, which looks like a driver to the connection.
 //!
-//! The owner passes the connection's socket operations to [`Channel::request`], and passes in the
+//! The owner passes the connection's socket operations to [`Channel::submit`], and passes in the
 //! completions of the channel's own operations. [`Channel::next`] then yields the same events that
 //! a driver would deliver for a plaintext socket, so framing and reply ordering are unaware of TLS.
 //!
 //! ```text
-//! Received ─▶ incoming ─▶ (handshake: Op::ComputeAside) ─▶ decrypt ─▶ Event::Received, Filled
+//! Received ─▶ incoming ─▶ (handshake: ComputeOffloaded) ─▶ decrypt ─▶ Event::Received, Filled
 //! Op::Send ─▶ outgoing ─▶ window (file ranges are read) ─▶ encrypt ─▶ Op::Send ─▶ Event::Sent
 //! ```
 //!
@@ -64,7 +64,7 @@ pub enum Event {
 
 /// Maps the tokens of in-flight operations to their connections. Each shard has one.
 #[derive(Debug)]
-pub struct Names {
+pub struct ChannelOps {
     owner: u32,
     in_flight: Slab<(SocketId, Purpose)>,
 }
@@ -79,13 +79,13 @@ enum Purpose {
 
 /// Identifies the connection and purpose of a completed operation.
 #[derive(Clone, Copy, Debug)]
-pub struct Ended {
+pub struct CompletedOp {
     /// The connection that submitted the operation.
     pub socket: SocketId,
     purpose: Purpose,
 }
 
-impl Names {
+impl ChannelOps {
     /// Creates an empty table whose tokens all have this owner.
     pub const fn new(owner: u32) -> Self {
         Self { owner, in_flight: Slab::new(OPERATIONS_MAX) }
@@ -97,9 +97,9 @@ impl Names {
     }
 
     /// Resolves and releases a completed operation's token. The connection may have closed since.
-    pub fn ended(&mut self, token: Token) -> Option<Ended> {
+    pub fn complete(&mut self, token: Token) -> Option<CompletedOp> {
         let key = self.in_flight.key_at(token.seq)?;
-        self.in_flight.remove(key).map(|(socket, purpose)| Ended { socket, purpose })
+        self.in_flight.remove(key).map(|(socket, purpose)| CompletedOp { socket, purpose })
     }
 }
 
@@ -214,7 +214,7 @@ impl Channel {
 
     /// Returns the final chunks with `close_notify`, which lets the peer distinguish a clean close
     /// from truncation. Returns `None` if they cannot be sent.
-    pub fn part(mut self) -> Option<Vec<Chunk>> {
+    pub fn close(mut self) -> Option<Vec<Chunk>> {
         if self.is_sending || self.failure.is_some() || !self.is_opened {
             return None;
         }
@@ -237,7 +237,7 @@ impl Channel {
     /// Handles a socket operation from the connection. Operations other than sends and receives are
     /// passed through. [`Self::next`] does the resulting work.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other operations are passed through")]
-    pub fn request<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
+    pub fn submit<M>(&mut self, op: Op<M>, ops: &mut Vec<Op<M>>) {
         let is_lent = matches!(self.receiving, Receiving::Lent { .. });
         match op {
             // As in the driver, a bulk receive ends only when it is filled or the connection
@@ -283,7 +283,7 @@ impl Channel {
     }
 
     /// Handles the completed read of a file range that is to be sent.
-    pub fn on_read(&mut self, ended: Ended, result: Result<Bytes, IoError>) {
+    pub fn on_read(&mut self, ended: CompletedOp, result: Result<Bytes, IoError>) {
         let Purpose::File(index) = ended.purpose else {
             debug_assert!(false, "a handshake step completed as a read");
             return;
@@ -357,11 +357,11 @@ impl Channel {
     pub fn next<M>(
         &mut self,
         pool: &BufferPool,
-        names: &mut Names,
+        channel_ops: &mut ChannelOps,
         ops: &mut Vec<Op<M>>,
     ) -> Option<Event> {
         if self.failure.is_none()
-            && let Some(event) = self.advance(pool, names, ops)
+            && let Some(event) = self.advance(pool, channel_ops, ops)
         {
             return Some(event);
         }
@@ -380,13 +380,13 @@ impl Channel {
     fn advance<M>(
         &mut self,
         pool: &BufferPool,
-        names: &mut Names,
+        channel_ops: &mut ChannelOps,
         ops: &mut Vec<Op<M>>,
     ) -> Option<Event> {
         // No progress is possible while a worker thread has the session.
         let phase = self.session.as_ref()?.phase();
         if phase == Phase::Opening {
-            self.advance_handshake(pool, names, ops);
+            self.advance_handshake(pool, channel_ops, ops);
             return None;
         }
         if !self.is_opened {
@@ -405,7 +405,7 @@ impl Channel {
         if self.maybe_offload() {
             self.send(ops);
         }
-        self.seal(pool, names, ops);
+        self.seal(pool, channel_ops, ops);
         let is_flushed = !self.is_sending && self.records.is_none() && self.failure.is_none();
         if self.owes_sent_event && is_flushed && self.is_all_sealed() {
             self.owes_sent_event = false;
@@ -415,7 +415,12 @@ impl Channel {
     }
 
     /// Runs the next handshake step on a worker thread, because it may compute a signature.
-    fn advance_handshake<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
+    fn advance_handshake<M>(
+        &mut self,
+        pool: &BufferPool,
+        channel_ops: &mut ChannelOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
         if !std::mem::take(&mut self.has_arrived) {
             return;
         }
@@ -437,8 +442,8 @@ impl Channel {
             result: Ok(Phase::Opening),
         };
 
-        let token = names.register(self.socket, Purpose::Handshake);
-        ops.push(Op::ComputeAside {
+        let token = channel_ops.register(self.socket, Purpose::Handshake);
+        ops.push(Op::ComputeOffloaded {
             token,
             work: Work::new(step, HandshakeStep::run).with_class(class),
         });
@@ -490,7 +495,7 @@ impl Channel {
         let session = self.session.as_mut().expect("the handshake is over");
         // Receiving rarely produces records to send, so this vector rarely allocates.
         let mut records = Vec::new();
-        let (gap, result) = session.take_in_place(&mut bytes[start..], &mut records);
+        let (gap, result) = session.process_in_place(&mut bytes[start..], &mut records);
 
         let partial = &bytes[start + gap.end..];
         if !partial.is_empty() {
@@ -535,12 +540,12 @@ impl Channel {
     }
 
     /// Encrypts the next window of output, once the previous one has been sent.
-    fn seal<M>(&mut self, pool: &BufferPool, names: &mut Names, ops: &mut Vec<Op<M>>) {
+    fn seal<M>(&mut self, pool: &BufferPool, channel_ops: &mut ChannelOps, ops: &mut Vec<Op<M>>) {
         if self.is_sending || self.is_all_sealed() {
             return;
         }
         if self.window.is_empty() {
-            self.fill_window(names, ops);
+            self.fill_window(channel_ops, ops);
         }
 
         let Some(session) = &mut self.session else {
@@ -566,7 +571,7 @@ impl Channel {
     }
 
     /// Moves the next window's worth of output from the queue, and starts reading its file ranges.
-    fn fill_window<M>(&mut self, names: &mut Names, ops: &mut Vec<Op<M>>) {
+    fn fill_window<M>(&mut self, channel_ops: &mut ChannelOps, ops: &mut Vec<Op<M>>) {
         let mut room = self.window_bytes;
         while room > 0
             && let Some(chunk) = self.outgoing.pop_front()
@@ -588,7 +593,7 @@ impl Channel {
                 Chunk::File { file, position, length } => {
                     // `taken` is at most `length`, so it fits.
                     let read_length = u32::try_from(taken).unwrap_or(length);
-                    let token = names.register(self.socket, Purpose::File(self.window.len()));
+                    let token = channel_ops.register(self.socket, Purpose::File(self.window.len()));
                     ops.push(Op::Read { token, file: file.clone(), position, length: read_length });
                     self.window.push(WindowPart::Reading(taken));
                     if read_length < length {
@@ -686,7 +691,7 @@ impl Channel {
 impl HandshakeStep {
     fn run(mut self) -> Self {
         let plain = self.plain.as_mut_vec();
-        self.result = self.session.take(
+        self.result = self.session.process(
             self.incoming.as_mut_vec(),
             &mut |payload| plain.extend_from_slice(payload),
             &mut self.records,

@@ -41,7 +41,7 @@ pub enum KeystoreError {
     /// The store has no certificate.
     NoCertificate,
     /// None of the certificates matches the private key.
-    OtherKey,
+    KeyMismatch,
     /// The store has this many certificates, but none has Java's trusted-entry attribute.
     NotMarked(usize),
     /// The key's type or encryption is not supported.
@@ -61,7 +61,7 @@ impl std::fmt::Display for KeystoreError {
             ),
             Self::NoKey => f.write_str("it contains no private key"),
             Self::NoCertificate => f.write_str("it contains no certificate"),
-            Self::OtherKey => f.write_str("none of its certificates matches its private key"),
+            Self::KeyMismatch => f.write_str("none of its certificates matches its private key"),
             Self::NotMarked(count) => write!(
                 f,
                 "none of its {count} certificates is marked as trusted, which Java also \
@@ -137,8 +137,8 @@ pub fn read_key(bytes: &[u8], passwords: Passwords<'_>) -> Result<KeyMaterial, K
 
     let signing = rustls::crypto::ring::sign::any_supported_type(&key)
         .map_err(|error| KeystoreError::Unusable(error.to_string()))?;
-    let public = signing.public_key().ok_or(KeystoreError::OtherKey)?;
-    let chain = chain_of(&public, &contents.certificates).ok_or(KeystoreError::OtherKey)?;
+    let public = signing.public_key().ok_or(KeystoreError::KeyMismatch)?;
+    let chain = chain_of(&public, &contents.certificates).ok_or(KeystoreError::KeyMismatch)?;
     Ok(KeyMaterial { key, chain })
 }
 

@@ -26,7 +26,7 @@ mod verifier;
 
 pub use acceptor::{Acceptor, AcceptorError, ClientAuth, Settings};
 pub use certificate::{Certificate, CertificateError};
-pub use channel::{Channel, Ended, Event, Names};
+pub use channel::{Channel, ChannelOps, CompletedOp, Event};
 pub use clock::Clock;
 pub use connector::{Connector, HostCheck};
 pub use records::KernelSealer;

@@ -270,14 +270,14 @@ impl Records {
         body.len() < body_bytes && body_bytes <= PLAIN_BYTES_MAX + EXTRA_BYTES_MAX
     }
 
-    /// Implements [`crate::Session::take`] after the handshake.
-    pub(crate) fn take(
+    /// Implements [`crate::Session::process`] after the handshake.
+    pub(crate) fn process(
         &mut self,
         incoming: &mut Vec<u8>,
         plain: &mut dyn FnMut(&[u8]),
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        let (gap, result) = self.take_in_place(incoming, out);
+        let (gap, result) = self.process_in_place(incoming, out);
         if gap.start > 0 {
             plain(&incoming[..gap.start]);
         }
@@ -285,9 +285,9 @@ impl Records {
         result
     }
 
-    /// Implements [`crate::Session::take_in_place`]. After an error the alert is in `out`, unless
-    /// kernel TLS is active.
-    pub(crate) fn take_in_place(
+    /// Implements [`crate::Session::process_in_place`]. After an error the alert is in `out`,
+    /// unless kernel TLS is active.
+    pub(crate) fn process_in_place(
         &mut self,
         incoming: &mut [u8],
         out: &mut Vec<u8>,
@@ -309,7 +309,7 @@ impl Records {
             let record_end = record_start + HEADER_BYTES + body_bytes;
             // The last record may be incomplete.
             let Some(bytes) = incoming.get_mut(plain_end..record_end) else { break };
-            match self.take_record(bytes, record_start - plain_end, out) {
+            match self.process_record(bytes, record_start - plain_end, out) {
                 Ok(plain_bytes) => plain_end += plain_bytes,
                 Err(error) => result = Err(error),
             }
@@ -338,7 +338,7 @@ impl Records {
 
     /// Processes the record that runs from `start` to the end of `bytes`. Returns the number of
     /// application bytes that are now at the start of `bytes`.
-    fn take_record(
+    fn process_record(
         &mut self,
         bytes: &mut [u8],
         start: usize,

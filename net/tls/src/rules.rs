@@ -79,7 +79,7 @@ impl Rules {
     }
 
     /// Creates an empty list, which maps no subject and so rejects every client certificate.
-    pub const fn nobody() -> Self {
+    pub const fn reject_all() -> Self {
         Self(Vec::new())
     }
 

@@ -129,7 +129,7 @@ impl Session {
     ///
     /// - `plain` receives the peer's application data, in order.
     /// - `records` receives the output that must be sent now, even after a failure.
-    pub fn take(
+    pub fn process(
         &mut self,
         incoming: &mut Vec<u8>,
         plain: &mut dyn FnMut(&[u8]),
@@ -144,21 +144,21 @@ impl Session {
                 let phase = advance_handshake(&mut ***connection, incoming, plain, records);
                 phase.and_then(|phase| self.finish_handshake_step(phase))
             }
-            Stage::Records(layer) => layer.take(incoming, plain, records),
+            Stage::Records(layer) => layer.process(incoming, plain, records),
             Stage::Failed => Err(Error::HandshakeNotComplete),
         };
         self.on_input_processed(result)
     }
 
-    /// Like [`Self::take`] after the handshake, but without a copy. It returns a gap in `incoming`,
-    /// with the plaintext before the gap and any partial record after it.
-    pub(crate) fn take_in_place(
+    /// Like [`Self::process`] after the handshake, but without a copy. It returns a gap in
+    /// `incoming`, with the plaintext before the gap and any partial record after it.
+    pub(crate) fn process_in_place(
         &mut self,
         incoming: &mut [u8],
         records: &mut Vec<u8>,
     ) -> (Range<usize>, Result<Phase, Failure>) {
         let (gap, result) = match self.records() {
-            Some(layer) => layer.take_in_place(incoming, records),
+            Some(layer) => layer.process_in_place(incoming, records),
             None => (0..0, Err(Error::HandshakeNotComplete)),
         };
         (gap, self.on_input_processed(result))

@@ -42,7 +42,7 @@ impl ClientVerifier {
     ) -> Result<Self, AcceptorError> {
         let hints = root_store(trusted).subjects();
         if hints.is_empty() {
-            return Err(AcceptorError::NobodyTrusted);
+            return Err(AcceptorError::EmptyTruststore);
         }
 
         let authorities = root_store(&authorities(trusted));

@@ -39,7 +39,7 @@ pub(crate) use member::{
     ConsumerMember, EPOCH_AWAY, EPOCH_LEFT, HeldPartitions, MemberState, Target, target_of,
     target_value,
 };
-pub use pattern::is_valid as is_pattern;
+pub use pattern::is_valid as is_valid_pattern;
 
 use member::target_record;
 use record::{ConsumerRecord, EpochValue, RegexValue, TargetEpochValue, TopicsValue};

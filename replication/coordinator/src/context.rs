@@ -12,7 +12,7 @@ use millrace_wire::Uuid;
 use millrace_wire::field::STRING_BYTES_MAX;
 
 use super::config::GroupConfig;
-use super::consumer::pattern::Resolving;
+use super::consumer::pattern::RegexJob;
 use super::continuation::Continuation;
 use super::member::MemberNumber;
 use super::membership::MemberTimer;
@@ -43,7 +43,7 @@ pub enum Output {
         /// The group id.
         group: Arc<str>,
         /// The expressions and the topics to match them against.
-        requested: Resolving,
+        job: RegexJob,
     },
     /// Change the state of a share partition at its share coordinator, and report the result with
     /// `on_share_state`.

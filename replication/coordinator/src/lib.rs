@@ -15,7 +15,7 @@
 //!   while loading and at run time.
 //! - A classic group rebalances in memory, ahead of the log, as in Kafka. The log has the last
 //!   stable generation, and the members of a lost generation rejoin.
-//! - Until [`GroupCoordinator::loaded`] is called, every request gets a retriable error.
+//! - Until [`GroupCoordinator::on_loaded`] is called, every request gets a retriable error.
 //! - Appends commit or fail in the order in which they were requested, because they go to one log.
 //! - Offsets committed in a transaction take effect when its marker is in the log
 //!   (`txn_offsets.rs`).
@@ -76,8 +76,8 @@ pub use config::{
     Bounded, ConsumerConfig, GroupConfig, Migration, ShareConfig, StreamsConfig, Timing,
 };
 pub use consumer::assignor::Assignor;
-pub use consumer::is_pattern;
-pub use consumer::pattern::{Pattern, Resolved, Resolving, resolve};
+pub use consumer::is_valid_pattern;
+pub use consumer::pattern::{Pattern, RegexJob, RegexMatches, resolve};
 pub use context::{AppendId, Output};
 pub use memory::Growth;
 pub use offsets::COPIED_EPOCH;
@@ -155,7 +155,7 @@ impl GroupCoordinator {
     }
 
     /// Applies a record while loading. Records must be passed in log order, before
-    /// [`Self::loaded`].
+    /// [`Self::on_loaded`].
     pub fn replay(&mut self, record: &GroupRecord) {
         assert!(!self.is_loaded, "replay is for loading; what is appended replays itself");
         self.apply(record);
@@ -184,7 +184,7 @@ impl GroupCoordinator {
     }
 
     /// Like [`Self::replay`], but takes an encoded record that belongs to an open transaction.
-    pub fn replay_undecided(
+    pub fn replay_transactional(
         &mut self,
         producer_id: i64,
         key: &[u8],
@@ -291,7 +291,7 @@ impl GroupCoordinator {
 
     /// Finishes loading and starts accepting requests. Members from the log get a full session
     /// timeout to reconnect.
-    pub fn loaded(&mut self, now: Now) {
+    pub fn on_loaded(&mut self, now: Now) {
         self.cx.now = now;
         self.is_loaded = true;
 
@@ -313,7 +313,7 @@ impl GroupCoordinator {
         self.on_topics_deleted(now, &deleted);
     }
 
-    /// True once [`Self::loaded`] was called.
+    /// True once [`Self::on_loaded`] was called.
     pub const fn is_loaded(&self) -> bool {
         self.is_loaded
     }

@@ -270,7 +270,7 @@ impl GroupRequest {
     }
 
     /// Whether the request can create a group.
-    pub fn makes_groups(&self) -> bool {
+    pub fn can_create_group(&self) -> bool {
         match self {
             Self::Join(..) | Self::Commit(..) | Self::CommitInTransaction { .. } => true,
             Self::ConsumerHeartbeat(request, _) => request.member_epoch == 0,

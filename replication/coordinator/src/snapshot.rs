@@ -16,7 +16,7 @@
 //! A snapshot must not contain changes that the log lacks. For example, a group that is being
 //! deleted leaves the map before its tombstones are committed. A snapshot is therefore valid only
 //! once all appends that were in flight at its end have completed and none has failed
-//! ([`GroupCoordinator::has_decided`]).
+//! ([`GroupCoordinator::has_finished_appends`]).
 //!
 //! A classic group's in-memory state is ahead of the log, so the walk writes the group's last
 //! committed record instead.
@@ -94,13 +94,13 @@ impl GroupCoordinator {
         true
     }
 
-    /// Returns the number of appends requested so far, for use with [`Self::has_decided`].
+    /// Returns the number of appends requested so far, for use with [`Self::has_finished_appends`].
     pub const fn appends_begun(&self) -> u64 {
         self.cx.appends_begun()
     }
 
     /// True once the first `count` appends are committed or have failed.
-    pub fn has_decided(&self, count: u64) -> bool {
+    pub fn has_finished_appends(&self, count: u64) -> bool {
         self.cx.appends.first_key_value().is_none_or(|(id, _)| id.0 >= count)
     }
 

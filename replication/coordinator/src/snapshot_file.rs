@@ -33,12 +33,38 @@ use millrace_wire::{Reader, WireError, Writer};
 /// The name of the snapshot file.
 pub const SNAPSHOT_FILE: &str = "coordinator.state";
 /// The temporary name of a snapshot that is being written.
-pub const SNAPSHOT_ASIDE: &str = "coordinator.state.new";
+pub const SNAPSHOT_TEMPORARY_FILE: &str = "coordinator.state.new";
 /// The size of the trailer in bytes.
 pub const TRAILER_BYTES: u32 = 64;
 
 const MAGIC: &[u8; 8] = b"MILLRGRP";
 const VERSION: u32 = 1;
+
+/// A snapshot file is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FormatError {
+    #[error("the file is too short")]
+    TooShort,
+    #[error("the file has no snapshot trailer")]
+    NoTrailer,
+    #[error("the trailer has a wrong CRC")]
+    TrailerCrc,
+    #[error("the format version is not supported")]
+    UnsupportedVersion,
+    #[error("a batch has a wrong CRC")]
+    BatchCrc,
+    #[error("a batch is missing")]
+    MissingBatch,
+    #[error("a batch is compressed or is a control batch")]
+    UnexpectedBatch,
+    #[error("a record cannot be read")]
+    InvalidRecord,
+    #[error("a record has no key, or no value")]
+    IncompleteRecord,
+    #[error("the file contains an invalid batch")]
+    InvalidBatch,
+}
 
 /// The trailer at the end of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +76,7 @@ pub struct Trailer {
     /// The log start offset when the snapshot was started.
     pub log_start: i64,
     /// When the snapshot was started.
-    pub at: WallMs,
+    pub started_at: WallMs,
     /// The number of records in the snapshot.
     pub records: u64,
 }
@@ -65,7 +91,7 @@ impl Trailer {
         writer.i64(self.from);
         writer.i64(self.until);
         writer.i64(self.log_start);
-        writer.i64(self.at.0);
+        writer.i64(self.started_at.0);
         writer.i64(i64::try_from(self.records).unwrap_or(i64::MAX));
         writer.u32(0);
 
@@ -74,16 +100,16 @@ impl Trailer {
         Bytes::from(writer.into_vec())
     }
 
-    /// Decodes a trailer. The error describes what is invalid.
-    pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
+    /// Decodes a trailer.
+    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let Some((front, crc)) = bytes.split_last_chunk::<4>() else {
-            return Err("the file is too short");
+            return Err(FormatError::TooShort);
         };
         if !bytes.starts_with(MAGIC) {
-            return Err("the file has no snapshot trailer");
+            return Err(FormatError::NoTrailer);
         }
         if crc32c(front) != u32::from_be_bytes(*crc) {
-            return Err("the trailer has a wrong CRC");
+            return Err(FormatError::TrailerCrc);
         }
 
         let mut reader = Reader::new(&front[MAGIC.len()..]);
@@ -94,7 +120,7 @@ impl Trailer {
                 from: reader.i64()?,
                 until: reader.i64()?,
                 log_start: reader.i64()?,
-                at: WallMs(reader.i64()?),
+                started_at: WallMs(reader.i64()?),
                 records: u64::try_from(reader.i64()?).unwrap_or(0),
             };
             Ok((version, trailer))
@@ -102,20 +128,20 @@ impl Trailer {
 
         match read_fields() {
             Ok((VERSION, trailer)) => Ok(trailer),
-            Ok(_) => Err("the format version is not supported"),
-            Err(_) => Err("the file is too short"),
+            Ok(_) => Err(FormatError::UnsupportedVersion),
+            Err(_) => Err(FormatError::TooShort),
         }
     }
 }
 
 /// A snapshot batch that is being built.
 #[derive(Debug)]
-pub struct Piece {
+pub struct SnapshotBatch {
     builder: BatchBuilder,
     records: u64,
 }
 
-impl Piece {
+impl SnapshotBatch {
     /// Creates an empty batch. `records` is the number of records that precede it in the snapshot.
     pub fn new(records: u64) -> Self {
         let base_offset = Offset(i64::try_from(records).unwrap_or(i64::MAX));
@@ -139,63 +165,68 @@ impl Piece {
     }
 }
 
-/// The progress that [`read_piece`] made.
+/// The progress that [`read_batches`] made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Read {
+pub struct ReadProgress {
     /// The number of bytes consumed, which are all complete batches.
-    pub used: usize,
+    pub consumed_bytes: usize,
     /// The number of the next record.
-    pub next: u64,
-    /// The size of the incomplete batch at `used`, if it is known.
-    pub wanted: Option<usize>,
+    pub next_record: u64,
+    /// The size of the incomplete batch at `consumed_bytes`, if it is known.
+    pub next_batch_bytes: Option<usize>,
 }
 
-/// Passes the records of all complete batches to `on_record`. `next` is the expected number of the
-/// first record. The error describes what is invalid.
-pub fn read_piece(
+/// Passes the records of all complete batches to `on_record`. `next_record` is the expected number
+/// of the first record.
+pub fn read_batches(
     bytes: &[u8],
-    mut next: u64,
+    mut next_record: u64,
     mut on_record: impl FnMut(&[u8], &[u8]) -> Result<(), WireError>,
-) -> Result<Read, &'static str> {
+) -> Result<ReadProgress, FormatError> {
     let mut batches = BatchIter::new(bytes);
     for batch in batches.by_ref() {
-        if !batch.is_crc_right() {
-            return Err("a batch has a wrong CRC");
+        if !batch.has_valid_crc() {
+            return Err(FormatError::BatchCrc);
         }
-        if u64::try_from(batch.header.base_offset.0) != Ok(next) {
-            return Err("a batch is missing");
+        if u64::try_from(batch.header.base_offset.0) != Ok(next_record) {
+            return Err(FormatError::MissingBatch);
         }
         let is_plain = batch.header.codec() == Ok(millrace_engine::Codec::None);
         if !is_plain || batch.header.is_control() {
-            return Err("a batch is compressed or is a control batch");
+            return Err(FormatError::UnexpectedBatch);
         }
 
         for record in RecordIter::new(batch.records(), batch.header.record_count) {
-            let Ok(record) = record else { return Err("a record cannot be read") };
+            let Ok(record) = record else { return Err(FormatError::InvalidRecord) };
             let (Some(key), Some(value)) = (record.key, record.value) else {
-                return Err("a record has no key, or no value");
+                return Err(FormatError::IncompleteRecord);
             };
-            on_record(key, value).map_err(|_| "a record cannot be read")?;
-            next += 1;
+            on_record(key, value).map_err(|_| FormatError::InvalidRecord)?;
+            next_record += 1;
         }
     }
 
-    let wanted = match batches.end() {
+    let next_batch_bytes = match batches.end() {
         Some(BatchEnd::Torn { batch_bytes, .. }) => batch_bytes,
         Some(BatchEnd::Clean) | None => None,
         Some(BatchEnd::Blank { .. } | BatchEnd::Corrupt { .. }) => {
-            return Err("the file contains an invalid batch");
+            return Err(FormatError::InvalidBatch);
         }
     };
-    Ok(Read { used: batches.position(), next, wanted })
+    Ok(ReadProgress { consumed_bytes: batches.position(), next_record, next_batch_bytes })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TRAILER: Trailer =
-        Trailer { from: 100, until: 120, log_start: 7, at: WallMs(1_700_000_000_000), records: 3 };
+    const TRAILER: Trailer = Trailer {
+        from: 100,
+        until: 120,
+        log_start: 7,
+        started_at: WallMs(1_700_000_000_000),
+        records: 3,
+    };
 
     #[test]
     fn a_trailer_is_64_bytes_and_reads_as_written() {
@@ -216,10 +247,10 @@ mod tests {
     }
 
     fn two_batches() -> (Bytes, usize) {
-        let mut first = Piece::new(0);
+        let mut first = SnapshotBatch::new(0);
         first.add(WallMs(1), b"a", b"1");
         first.add(WallMs(1), b"b", b"2");
-        let mut second = Piece::new(2);
+        let mut second = SnapshotBatch::new(2);
         second.add(WallMs(1), b"c", b"3");
 
         let first = first.finish().expect("two records").0;
@@ -227,9 +258,9 @@ mod tests {
         (Bytes::from([&first[..], &second[..]].concat()), first.len())
     }
 
-    fn read(bytes: &[u8], next: u64) -> Result<(Read, String), &'static str> {
+    fn read(bytes: &[u8], next_record: u64) -> Result<(ReadProgress, String), FormatError> {
         let mut keys = String::new();
-        let read = read_piece(bytes, next, |key, value| {
+        let read = read_batches(bytes, next_record, |key, value| {
             keys.push(char::from(key[0]));
             keys.push(char::from(value[0]));
             Ok(())
@@ -240,26 +271,31 @@ mod tests {
     #[test]
     fn a_piece_gives_its_whole_batches() {
         let (bytes, first) = two_batches();
-        let whole = Read { used: bytes.len(), next: 3, wanted: None };
+        let whole =
+            ReadProgress { consumed_bytes: bytes.len(), next_record: 3, next_batch_bytes: None };
         assert_eq!(read(&bytes, 0), Ok((whole, "a1b2c3".to_owned())));
 
-        let truncated = Read { used: first, next: 2, wanted: Some(bytes.len() - first) };
+        let truncated = ReadProgress {
+            consumed_bytes: first,
+            next_record: 2,
+            next_batch_bytes: Some(bytes.len() - first),
+        };
         assert_eq!(read(&bytes[..bytes.len() - 1], 0), Ok((truncated, "a1b2".to_owned())));
 
-        let short = Read { used: first, next: 2, wanted: None };
+        let short = ReadProgress { consumed_bytes: first, next_record: 2, next_batch_bytes: None };
         assert_eq!(read(&bytes[..first + 5], 0), Ok((short, "a1b2".to_owned())));
     }
 
     #[test]
     fn missing_or_corrupt_batch_is_reported() {
         let (bytes, first) = two_batches();
-        assert_eq!(read(&bytes[first..], 0), Err("a batch is missing"));
-        assert_eq!(read(&bytes, 1), Err("a batch is missing"));
+        assert_eq!(read(&bytes[first..], 0), Err(FormatError::MissingBatch));
+        assert_eq!(read(&bytes, 1), Err(FormatError::MissingBatch));
 
         let mut corrupted = bytes.to_vec();
         let last = corrupted.len() - 3;
         corrupted[last] ^= 1;
-        assert_eq!(read(&corrupted, 0), Err("a batch has a wrong CRC"));
-        assert_eq!(read(&[0; 200], 0), Err("the file contains an invalid batch"));
+        assert_eq!(read(&corrupted, 0), Err(FormatError::BatchCrc));
+        assert_eq!(read(&[0; 200], 0), Err(FormatError::InvalidBatch));
     }
 }

@@ -19,7 +19,7 @@ const RACK_FROM: i16 = 3;
 const TOPIC_BYTES_MIN: usize = 6;
 
 /// Partitions by topic name, in their encoded order.
-pub type Named = Vec<(String, Vec<i32>)>;
+pub type PartitionsByTopic = Vec<(String, Vec<i32>)>;
 
 /// The metadata that a consumer sends in JoinGroup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Subscription {
     pub topics: Vec<String>,
     /// The partitions that the consumer owns. It is empty if the consumer revokes all of them
     /// before it joins.
-    pub owned: Named,
+    pub owned: PartitionsByTopic,
     /// The consumer's rack.
     pub rack: Option<String>,
 }
@@ -83,9 +83,9 @@ fn read_string(reader: &mut Reader<'_>) -> Result<String, WireError> {
     Ok(text.to_owned())
 }
 
-fn read_partitions(reader: &mut Reader<'_>) -> Result<Named, WireError> {
+fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, WireError> {
     let count = reader.array_count(TOPIC_BYTES_MIN)?.unwrap_or(0);
-    let mut topics = Named::new();
+    let mut topics = PartitionsByTopic::new();
     for _ in 0..count {
         let topic = read_string(reader)?;
         let mut partitions = Vec::new();
@@ -101,7 +101,7 @@ fn read_partitions(reader: &mut Reader<'_>) -> Result<Named, WireError> {
 ///
 /// Returns `None` if the assignment is malformed or has assignor user data, which a group without
 /// that assignor would lose.
-pub fn assigned(assignment: &[u8]) -> Option<Named> {
+pub fn assigned(assignment: &[u8]) -> Option<PartitionsByTopic> {
     let (topics, mut rest) = read_assignment(assignment)?;
 
     if assignment.is_empty() {
@@ -113,15 +113,15 @@ pub fn assigned(assignment: &[u8]) -> Option<Named> {
 }
 
 /// Like [`assigned`], but ignores the assignor's user data.
-pub fn assigned_partitions(assignment: &[u8]) -> Option<Named> {
+pub fn assigned_partitions(assignment: &[u8]) -> Option<PartitionsByTopic> {
     read_assignment(assignment).map(|(topics, _)| topics)
 }
 
 /// Returns the partitions, and a reader of what follows them.
-fn read_assignment(assignment: &[u8]) -> Option<(Named, Reader<'_>)> {
+fn read_assignment(assignment: &[u8]) -> Option<(PartitionsByTopic, Reader<'_>)> {
     let mut reader = Reader::new(assignment);
     if assignment.is_empty() {
-        return Some((Named::new(), reader));
+        return Some((PartitionsByTopic::new(), reader));
     }
 
     let version = reader.i16().ok()?;

@@ -79,7 +79,7 @@ impl Bench {
             image: Arc::new(Image::empty()),
             snapshotter: snapshots::Snapshotter::default(),
         };
-        bench.coordinator.loaded(bench.now());
+        bench.coordinator.on_loaded(bench.now());
         bench
     }
 
@@ -120,8 +120,8 @@ impl Bench {
                             self.commit_held();
                         }
                     }
-                    Output::Resolve { group, requested } => {
-                        let resolved = resolve(requested);
+                    Output::Resolve { group, job } => {
+                        let resolved = resolve(job);
                         self.coordinator.on_resolved(self.now(), &group, Some(&resolved));
                     }
                     Output::ShareState { partition, change, .. } => {
@@ -205,7 +205,7 @@ impl Bench {
             coordinator.replay(&read.expect("of a known kind"));
         }
         coordinator.set_image(Arc::clone(&self.image));
-        coordinator.loaded(self.now());
+        coordinator.on_loaded(self.now());
 
         self.coordinator = coordinator;
         self.held.clear();

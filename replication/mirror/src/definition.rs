@@ -57,11 +57,7 @@ impl Settings {
     }
 
     /// Validates the settings and compiles their patterns.
-    pub fn check(&self) -> Result<Filter, String> {
-        self.compile().map_err(|error| error.to_string())
-    }
-
-    pub(crate) fn compile(&self) -> Result<Filter, MirrorError> {
+    pub fn compile(&self) -> Result<Filter, MirrorError> {
         if self.from.is_empty() || self.from.iter().any(|address| split_address(address).is_none())
         {
             return Err(MirrorError::InvalidAddress);

@@ -65,7 +65,7 @@ impl<'a> MirroredTopic<'a> {
     }
 
     /// Whether the topic has all partitions and settings of its original.
-    pub fn is_like(self, source: &SourceTopic) -> bool {
+    pub fn matches_source(self, source: &SourceTopic) -> bool {
         !self.lacks_partitions(source) && self.setting_changes(source).is_empty()
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use millrace_replication::BrokerId;
 
 use crate::election::ElectionState;
-use crate::message::{Address, Batch, Control, Known, LogEnd, Request, Response};
+use crate::message::{Address, Batch, Control, LogEnd, Request, Response, ResponseStatus};
 
 /// An action for the owner of the log and the connections. Actions must be executed immediately and
 /// in order.
@@ -64,7 +64,7 @@ pub enum Action {
         /// The ticket that was passed in with the request.
         ticket: u64,
         /// The error, if any, and the leader as far as this node knows.
-        status: Known,
+        status: ResponseStatus,
         /// The response body.
         response: Response,
     },
@@ -87,7 +87,7 @@ pub enum Action {
         leader: Option<BrokerId>,
     },
     /// Terminate the process with this message, because continuing would lose committed records.
-    End(String),
+    Fatal(String),
 }
 
 impl Action {
@@ -102,7 +102,7 @@ impl Action {
             | Self::Committed(_)
             | Self::Lead { .. }
             | Self::Follow { .. }
-            | Self::End(_) => false,
+            | Self::Fatal(_) => false,
         }
     }
 }

@@ -296,7 +296,7 @@ impl Quorum {
 
         // A former voter does not rejoin automatically, because it was removed deliberately. One
         // that another disk has replaced meanwhile takes the place of that disk.
-        let joins = self.config.joining == Joining::ByItself
+        let joins = self.config.joining == Joining::Automatic
             && voters.kraft_version > 0
             && !self.voters.was_last(self.me)
             && !self.is_stopping;

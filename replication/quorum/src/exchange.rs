@@ -4,7 +4,7 @@ use millrace_io::Mono;
 use millrace_replication::BrokerId;
 
 use crate::calls::Target;
-use crate::message::{Fault, Known, Request, Response, ResponseBody};
+use crate::message::{Fault, Request, Response, ResponseBody, ResponseStatus};
 use crate::role::{Role, RoleName};
 use crate::vote::VoteRequest;
 use crate::{Action, Quorum};
@@ -105,7 +105,13 @@ impl Quorum {
     }
 
     /// Handles the response to the request `call`.
-    pub fn on_response(&mut self, now: Mono, call: u64, status: Known, response: ResponseBody) {
+    pub fn on_response(
+        &mut self,
+        now: Mono,
+        call: u64,
+        status: ResponseStatus,
+        response: ResponseBody,
+    ) {
         if let Some(target) = self.calls.end(call) {
             self.calls.record_response(target);
             if let (Some(leader), Some(address)) = (status.leader, status.address.clone())

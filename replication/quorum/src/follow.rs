@@ -287,7 +287,7 @@ impl Quorum {
         let to = if own.epoch == end.epoch { own.offset.min(end.offset) } else { own.offset };
         let committed = self.high_watermark.unwrap_or(0);
         if to < committed {
-            return self.emit(Action::End(format!(
+            return self.emit(Action::Fatal(format!(
                 "the metadata log diverges from the leader's log at offset {to}, below the \
                  high watermark {committed}; truncating it would lose committed records"
             )));

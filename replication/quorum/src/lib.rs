@@ -54,8 +54,8 @@ pub use election::ElectionState;
 pub use epochs::{EpochStart, Epochs};
 use follow::Following;
 pub use message::{
-    Ack, Address, Batch, Control, Fault, Fetch, Known, LogEnd, Request, Response, ResponseBody,
-    VoteKind, VoterKey,
+    Ack, Address, Batch, Control, Fault, Fetch, LogEnd, Request, Response, ResponseBody,
+    ResponseStatus, VoteKind, VoterKey,
 };
 pub use role::RoleName;
 use role::{Cause, Resignation, Role, VoterStatus, Votes};
@@ -75,9 +75,9 @@ pub const RECOVERY_EPOCHS: i32 = 1 << 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Joining {
     /// The node asks to be added (`controller.quorum.auto.join.enable`).
-    ByItself,
+    Automatic,
     /// The node waits until an operator adds it.
-    WhenAdded,
+    Manual,
 }
 
 /// The quorum's configuration. Times are in ms, and the names follow Kafka's settings.
@@ -115,7 +115,7 @@ impl Config {
         Self {
             own,
             bootstrap_servers: Vec::new(),
-            joining: Joining::WhenAdded,
+            joining: Joining::Manual,
             election_timeout_ms: 1000,
             election_backoff_ms_max: 1000,
             fetch_timeout_ms: 2000,
@@ -406,10 +406,10 @@ impl Quorum {
     }
 
     /// Builds the error and leader information that every response carries.
-    fn status(&self, fault: Option<Fault>) -> Known {
+    fn status(&self, fault: Option<Fault>) -> ResponseStatus {
         let leader = self.leader();
         let address = leader.and_then(|id| self.address_of(id));
-        Known { fault, epoch: self.epoch, leader, address }
+        ResponseStatus { fault, epoch: self.epoch, leader, address }
     }
 
     fn voter_status(&self) -> VoterStatus {
@@ -476,7 +476,7 @@ impl Quorum {
         let previous = self.leader.replace(leader);
         if let Some(other) = previous.filter(|previous| *previous != leader) {
             self.leader = previous;
-            self.emit(Action::End(format!(
+            self.emit(Action::Fatal(format!(
                 "epoch {epoch} of the metadata quorum has two leaders: {} and {}",
                 other.0, leader.0
             )));

@@ -173,7 +173,7 @@ pub enum Fault {
 
 /// The fields that every response carries: an error and the sender's view of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct ResponseStatus {
     /// The error, if the request was rejected.
     pub fault: Option<Fault>,
     /// The sender's epoch, or -1 if the response has none.

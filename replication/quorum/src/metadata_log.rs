@@ -26,7 +26,9 @@ use millrace_io::{Completion, IoError, Mono, Now, Op, Token};
 use millrace_replication::BrokerId;
 
 use crate::election::FILE_NAME;
-use crate::message::{Address, Batch, Fault, Known, LogEnd, Request, Response, ResponseBody};
+use crate::message::{
+    Address, Batch, Fault, LogEnd, Request, Response, ResponseBody, ResponseStatus,
+};
 use crate::wire::responses::Content;
 use crate::{Action, Config, Quorum, Voters, records};
 
@@ -83,7 +85,7 @@ pub enum Event {
         /// The ticket that was passed in with the request.
         ticket: u64,
         /// The error, if any, and the leader as far as this node knows.
-        known: Known,
+        status: ResponseStatus,
         /// The response body.
         response: Response,
         /// The records or the snapshot chunk to include.
@@ -108,14 +110,14 @@ pub enum Event {
         leader: Option<BrokerId>,
     },
     /// A fatal error occurred. The process must terminate with this message.
-    End(String),
+    Fatal(String),
 }
 
 /// A response that is waiting for its records to be read.
 #[derive(Clone, Debug)]
 struct PendingReply {
     ticket: u64,
-    status: Known,
+    status: ResponseStatus,
     response: Response,
 }
 
@@ -188,12 +190,7 @@ impl MetadataLog {
     }
 
     /// Handles a request. The response is an [`Event::Reply`] with the same ticket.
-    pub fn on_request<M>(
-        &mut self,
-        now: Now,
-        ops: &mut Vec<Op<M>>,
-        (ticket, request): (u64, Request),
-    ) {
+    pub fn on_request<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, ticket: u64, request: Request) {
         self.quorum.on_request(now.mono, ticket, request);
         self.execute_actions(now, ops);
     }
@@ -203,7 +200,9 @@ impl MetadataLog {
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
-        (call, status, response): (u64, Known, ResponseBody),
+        call: u64,
+        status: ResponseStatus,
+        response: ResponseBody,
     ) {
         self.quorum.on_response(now.mono, call, status, response);
         self.execute_actions(now, ops);
@@ -242,7 +241,8 @@ impl MetadataLog {
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
-        (epoch, batch): (i32, &ValidatedBatch),
+        epoch: i32,
+        batch: &ValidatedBatch,
     ) -> Result<i64, AppendError> {
         if !self.quorum.may_propose(epoch) {
             return Err(AppendError::Closed);
@@ -261,7 +261,7 @@ impl MetadataLog {
 
     /// Writes a snapshot of the state at a committed offset, so that the log before it can be
     /// deleted.
-    pub fn keep_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
+    pub fn write_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
         if self.pending_snapshot.is_none() {
             let path = self.spec.directory.join(snapshot_name(id));
             ops.push(self.write_whole(SEQ_SNAPSHOT_MADE, path, bytes.clone()));
@@ -304,7 +304,7 @@ impl MetadataLog {
             (SEQ_ELECTION, Ok(())) => self.quorum.on_done(now.mono),
             (SEQ_ELECTION, Err(error)) => {
                 // This is fatal, because a node that forgets its vote could vote twice.
-                self.events.push(Event::End(format!("{FILE_NAME} cannot be written: {error}")));
+                self.events.push(Event::Fatal(format!("{FILE_NAME} cannot be written: {error}")));
             }
             (SEQ_SNAPSHOT_MADE, result) => {
                 // After a failed write, the previous snapshot and the log remain valid.
@@ -392,14 +392,14 @@ impl MetadataLog {
                 | LogEvent::TimestampReady { .. }
                 | LogEvent::LogStartAdvanced
                 | LogEvent::Compaction(_)
-                | LogEvent::SpaceGone
-                | LogEvent::SpaceBack
+                | LogEvent::DiskFull
+                | LogEvent::SpaceAvailable
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Closed
-                | LogEvent::Remains { .. }
+                | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }
         }
@@ -410,7 +410,7 @@ impl MetadataLog {
 
     /// Reports a fatal error to the owner.
     fn fail(&mut self, reason: String) {
-        self.events.push(Event::End(reason));
+        self.events.push(Event::Fatal(reason));
     }
 
     /// Continues after the log was truncated or restarted.
@@ -501,12 +501,12 @@ impl MetadataLog {
             Action::Committed(offset) => self.commit(offset),
             Action::Lead { epoch, offset } => self.events.push(Event::Lead { epoch, offset }),
             Action::Follow { epoch, leader } => self.events.push(Event::Follow { epoch, leader }),
-            Action::End(reason) => self.fail(reason),
+            Action::Fatal(reason) => self.fail(reason),
         }
     }
 
     fn append_replicated<M>(&mut self, now: Now, batch: Batch, ops: &mut Vec<Op<M>>) {
-        let validated = ValidatedBatch::own(batch.bytes.clone(), ProducerRules::Numbered);
+        let validated = ValidatedBatch::trusted(batch.bytes.clone(), ProducerRules::Sequenced);
         match self.log.append_replica(now, &validated, 0, ops) {
             Ok(()) => self.held.push_back(batch),
             Err(error) => self.fail(format!("cannot append to the metadata log: {error:?}")),
@@ -567,7 +567,7 @@ impl MetadataLog {
             | Response::Nothing => {}
         }
 
-        self.events.push(Event::Reply { ticket, known: status, response, content });
+        self.events.push(Event::Reply { ticket, status, response, content });
     }
 
     /// Starts the reads for waiting responses whose records have been written to the file.
@@ -617,7 +617,7 @@ impl MetadataLog {
     fn respond_to_read(&mut self, number: u32, bytes: Bytes) {
         if let Some(PendingReply { ticket, status, response }) = self.reading.remove(&number) {
             let content = Content { bytes, size: 0 };
-            self.events.push(Event::Reply { ticket, known: status, response, content });
+            self.events.push(Event::Reply { ticket, status, response, content });
         }
     }
 }

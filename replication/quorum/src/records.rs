@@ -11,7 +11,7 @@ use crate::message::{Batch, Control};
 
 /// Returns the leading batches of `bytes` that are complete and have valid checksums.
 pub fn read(bytes: &Bytes) -> Vec<Batch> {
-    let whole = BatchIter::new(bytes).take_while(millrace_engine::BatchView::is_crc_right);
+    let whole = BatchIter::new(bytes).take_while(millrace_engine::BatchView::has_valid_crc);
     let batch = |view: millrace_engine::BatchView<'_>| {
         let header = view.header;
         let controls = if header.is_control() {
@@ -69,7 +69,7 @@ pub fn write(now: WallMs, controls: &[Control]) -> ValidatedBatch {
     }
 
     let bytes = builder.build().expect("packing without a codec cannot fail");
-    ValidatedBatch::own(bytes, ProducerRules::Numbered)
+    ValidatedBatch::trusted(bytes, ProducerRules::Sequenced)
 }
 
 #[cfg(test)]

@@ -217,7 +217,7 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
     let is_segment =
         |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "log");
     for (name, bytes) in files.iter().filter(|(name, _)| is_segment(name)) {
-        for batch in BatchIter::new(bytes).take_while(BatchView::is_crc_right) {
+        for batch in BatchIter::new(bytes).take_while(BatchView::has_valid_crc) {
             if batch.header.base_offset.0 > end.offset {
                 return Err(corrupt(format!(
                     "{name}: the log is corrupt at offset {}",

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchIter, BatchSpec, Offset, RecordIter};
 use millrace_io::WallMs;
 use millrace_replication::control::{self, ControlRecord, ControlType};
-use millrace_replication::controller::{METADATA_VERSION, metadata_version_check};
+use millrace_replication::controller::{METADATA_VERSION, check_metadata_version};
 use millrace_replication::image::SNAPSHOT_BATCH_RECORDS_MAX;
 use millrace_replication::{Image, ImageDraft, Record};
 
@@ -105,7 +105,7 @@ pub fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, String> {
 
     let level = records.iter().find_map(metadata_version_in);
     match level {
-        Some(level) => metadata_version_check(level).map(|()| Some(records)),
+        Some(level) => check_metadata_version(level).map(|()| Some(records)),
         None => Err("it has no metadata.version; format the directory again".to_owned()),
     }
 }
@@ -146,7 +146,7 @@ fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), String> {
     let mut controls = Vec::new();
     let mut is_complete = false;
     for batch in BatchIter::new(bytes) {
-        if !batch.is_crc_right() {
+        if !batch.has_valid_crc() {
             return Err(format!("the batch at byte {} has a wrong CRC", batch.position));
         }
 

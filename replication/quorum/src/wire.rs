@@ -13,8 +13,10 @@ use millrace_wire::Uuid;
 
 use crate::message::{Fault, VoterKey};
 
-/// Name and id of the metadata log's topic; its partition is 0.
-pub const TOPIC: (&str, Uuid) = (CLUSTER_METADATA_TOPIC, Uuid(1));
+/// The name of the metadata log's topic, whose only partition is 0.
+pub const TOPIC_NAME: &str = CLUSTER_METADATA_TOPIC;
+/// The id of the metadata log's topic.
+pub const TOPIC_ID: Uuid = Uuid(1);
 
 /// The first Vote version that supports pre-votes. A pre-vote to an older voter fails with
 /// [`Fault::UnsupportedVersion`], and the sender starts a real election at once.

@@ -49,7 +49,7 @@ pub enum Effect {
     /// Append a record, and pass the result to [`ShareCoordinator::on_appended`].
     Append {
         /// The share partition that the record describes.
-        of: ShareKey,
+        share: ShareKey,
         /// The record's key.
         key: Vec<u8>,
         /// The record's value, or `None` for a tombstone.
@@ -224,7 +224,7 @@ impl ShareCoordinator {
                 let needs_sync =
                     matches!(job.operation, None | Some(StateOperation::Initialize { .. }));
                 self.effects.push_back(Effect::Append {
-                    of: share.clone(),
+                    share: share.clone(),
                     key,
                     value,
                     needs_sync,

@@ -28,7 +28,7 @@ pub use state::{
     StateResult,
 };
 pub use window::{
-    DeadLetter, Demand, LogBatch, Tally, Window, WindowConfig, check_acknowledgements,
+    DeadLetter, Demand, LogBatch, OutcomeCounts, Window, WindowConfig, check_acknowledgements,
 };
 pub use wire::StateApi;
 

@@ -81,7 +81,7 @@ impl Sessions {
     }
 
     /// Returns a member's session if it is still open.
-    pub fn of(&mut self, member: &Member) -> Option<&mut Session> {
+    pub fn session_mut(&mut self, member: &Member) -> Option<&mut Session> {
         let session = self.find(&member.group, &member.id, member.address)?;
         // A session that has replaced this member's is stored under the same ids.
         if member.is_closed() { None } else { Some(session) }

@@ -41,7 +41,7 @@ pub struct WindowConfig {
 
 /// The number of offsets that had each outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct OutcomeCounts {
     /// They were delivered.
     pub acquired: u64,
     /// A member accepted them.
@@ -106,7 +106,7 @@ pub struct Window {
     /// The settings, which may change at any time.
     pub config: WindowConfig,
     /// The outcomes since the host last took them.
-    pub tally: Tally,
+    pub tally: OutcomeCounts,
     /// The dead letters since the host last took them.
     pub dead_letters: Vec<DeadLetter>,
     start: i64,
@@ -129,7 +129,7 @@ impl Window {
         sorted.merge(&stored.batches);
         let mut window = Self {
             config,
-            tally: Tally::default(),
+            tally: OutcomeCounts::default(),
             dead_letters: Vec::new(),
             start: stored.start_offset,
             spans: VecDeque::new(),

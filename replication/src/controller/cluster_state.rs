@@ -71,7 +71,7 @@ impl ClusterState {
     }
 
     /// Resets the state to the committed image and discards uncommitted decisions. O(partitions).
-    pub fn become_image(&mut self, image: Arc<Image>) {
+    pub fn reset_to(&mut self, image: Arc<Image>) {
         self.replicas = ReplicaIndex::of(&image);
         self.image = image;
     }

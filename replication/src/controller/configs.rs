@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::features::{ELR_VERSION, MIN_ISR};
-use super::names::topic_name_check;
+use super::names::check_topic_name;
 use super::{Context, Decision, Mode, Refusal, RefusalKind, count_occurrences, mirror, tier};
 use crate::config_key::{ConfigKey, ConfigKind, ConfigTables, UpdateMode, find_key, split_list};
 use crate::image::{Image, Overrides};
@@ -201,7 +201,7 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
             if resource.name.is_empty() {
                 return Err(invalid_request("a topic configuration requires a topic name"));
             }
-            topic_name_check(&resource.name)
+            check_topic_name(&resource.name)
                 .map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
 
             if context.image.topic(&resource.name).is_none() {

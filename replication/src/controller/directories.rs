@@ -49,7 +49,7 @@ pub fn assign_directories(
 
 /// A replica that a broker has found in one of its log directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoundReplica {
+pub struct ReplicaDirectory {
     /// The directory id.
     pub directory: Uuid,
     /// The topic id.
@@ -63,13 +63,13 @@ pub fn assign_replicas(
     state: &ClusterState,
     broker: BrokerId,
     broker_epoch: i64,
-    replicas: &[FoundReplica],
+    replicas: &[ReplicaDirectory],
 ) -> Result<Decision<()>, Refusal> {
     let registration = check_epoch(state.image(), broker, broker_epoch)?;
 
     let mut decision = Decision::with_capacity(replicas.len());
     let mut assigned = BTreeSet::new();
-    for FoundReplica { directory, topic, partition } in replicas {
+    for ReplicaDirectory { directory, topic, partition } in replicas {
         let replica = find_replica(state.image(), broker, *topic, *partition);
         // If the request lists a replica twice, only its first entry takes effect.
         if let Ok((topic, partition)) = replica

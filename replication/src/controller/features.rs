@@ -126,7 +126,7 @@ pub(super) fn disabled_by_first_broker(
 }
 
 /// Checks that this broker supports a metadata version. The error explains why it does not.
-pub fn metadata_version_check(level: i16) -> Result<(), String> {
+pub fn check_metadata_version(level: i16) -> Result<(), String> {
     let max = FEATURES
         .iter()
         .find(|feature| feature.name == METADATA_VERSION)

@@ -206,7 +206,7 @@ impl Heartbeats {
 
     /// Expires the session of a process that is known to have exited: the previous incarnation of
     /// the controller's own node.
-    pub fn forget(&mut self, broker: BrokerId) {
+    pub fn expire_session(&mut self, broker: BrokerId) {
         if let Some(session) = self.sessions.get_mut(&broker) {
             session.expires_ms = 0;
         }

@@ -8,7 +8,7 @@ pub const TOPIC_NAME_CHARS_MAX: usize = 249;
 pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Checks that a topic name is well formed. The error is Kafka's message.
-pub fn topic_name_check(name: &str) -> Result<(), String> {
+pub fn check_topic_name(name: &str) -> Result<(), String> {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     if name.is_empty() {
         Err("Topic name is invalid: the empty string is not allowed".to_owned())

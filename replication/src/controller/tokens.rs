@@ -53,7 +53,7 @@ pub struct TokenLifetimes {
 /// Why a token operation is rejected. The discriminants are Kafka's error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i16)]
-pub enum TokenRefused {
+pub enum TokenError {
     /// Kafka's `DELEGATION_TOKEN_NOT_FOUND` error.
     NotFound = 62,
     /// Kafka's `DELEGATION_TOKEN_OWNER_MISMATCH` error: the principal is neither owner nor renewer.
@@ -69,7 +69,7 @@ pub fn is_token_of(token: &DelegationTokenRecord, principal: &Principal) -> bool
 }
 
 /// Whether a token has expired.
-pub const fn is_token_over(token: &DelegationTokenRecord, now_ms: i64) -> bool {
+pub const fn is_token_expired(token: &DelegationTokenRecord, now_ms: i64) -> bool {
     token.max_timestamp < now_ms || token.expiration_timestamp < now_ms
 }
 
@@ -86,12 +86,12 @@ pub fn change_token(
     lifetimes: TokenLifetimes,
     now_ms: i64,
     new_id: String,
-) -> (Vec<Record>, Result<DelegationTokenRecord, TokenRefused>) {
+) -> (Vec<Record>, Result<DelegationTokenRecord, TokenError>) {
     let changed = decide(image, change, lifetimes, now_ms, new_id);
     let changed_id = changed.as_ref().ok().map(|(token, _)| token.token_id.clone());
 
     let expired = image.delegation_tokens().filter(|token| {
-        is_token_over(token, now_ms) && changed_id.as_ref() != Some(&token.token_id)
+        is_token_expired(token, now_ms) && changed_id.as_ref() != Some(&token.token_id)
     });
     let remove = |id: &str| {
         Record::RemoveDelegationToken(RemoveDelegationTokenRecord { token_id: id.to_owned() })
@@ -116,11 +116,11 @@ fn decide(
     lifetimes: TokenLifetimes,
     now_ms: i64,
     new_id: String,
-) -> Result<(DelegationTokenRecord, bool), TokenRefused> {
+) -> Result<(DelegationTokenRecord, bool), TokenError> {
     let bounded = |requested: i64, max: i64| if requested > 0 { requested.min(max) } else { max };
     let find_token = |id: Option<String>| {
         let token = id.and_then(|id| image.delegation_token(&id).cloned());
-        token.ok_or(TokenRefused::NotFound)
+        token.ok_or(TokenError::NotFound)
     };
 
     match change {
@@ -141,11 +141,11 @@ fn decide(
         }
         TokenChange::Renew { id, by, period_ms } => {
             let mut token = find_token(id)?;
-            if is_token_over(&token, now_ms) {
-                return Err(TokenRefused::Expired);
+            if is_token_expired(&token, now_ms) {
+                return Err(TokenError::Expired);
             }
             if !is_token_of(&token, &by) {
-                return Err(TokenRefused::OwnerMismatch);
+                return Err(TokenError::OwnerMismatch);
             }
 
             let until = now_ms.saturating_add(bounded(period_ms, lifetimes.renewal_ms_max));
@@ -155,15 +155,15 @@ fn decide(
         TokenChange::Expire { id, by, period_ms } => {
             let mut token = find_token(id)?;
             if !is_token_of(&token, &by) {
-                return Err(TokenRefused::OwnerMismatch);
+                return Err(TokenError::OwnerMismatch);
             }
 
             if period_ms < 0 {
                 token.expiration_timestamp = now_ms;
                 return Ok((token, true));
             }
-            if is_token_over(&token, now_ms) {
-                return Err(TokenRefused::Expired);
+            if is_token_expired(&token, now_ms) {
+                return Err(TokenError::Expired);
             }
             token.expiration_timestamp = token.max_timestamp.min(now_ms.saturating_add(period_ms));
             Ok((token, false))
@@ -186,7 +186,7 @@ mod tests {
             &mut self,
             now_ms: i64,
             change: TokenChange,
-        ) -> Result<DelegationTokenRecord, TokenRefused> {
+        ) -> Result<DelegationTokenRecord, TokenError> {
             let id = format!("t{now_ms}");
             let (records, response) = change_token(&self.0, change, LIFETIMES, now_ms, id);
             let mut draft = ImageDraft::new(&self.0);
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!((token.expiration_timestamp, token.max_timestamp), (110, 1010));
         assert_eq!(tokens.change(50, renew("t10", "r", -1)).unwrap().expiration_timestamp, 150);
         assert_eq!(tokens.change(60, renew("t10", "a", 20)).unwrap().expiration_timestamp, 80);
-        assert_eq!(tokens.change(81, renew("t10", "a", 20)), Err(TokenRefused::Expired));
+        assert_eq!(tokens.change(81, renew("t10", "a", 20)), Err(TokenError::Expired));
         assert!(tokens.ids().is_empty(), "the next change removes expired tokens");
 
         let short = tokens.change(100, create(30)).unwrap();
@@ -237,13 +237,13 @@ mod tests {
         let mut tokens = Tokens(Image::empty().into());
         tokens.change(10, create(0)).unwrap();
         for by in ["admin", "b"] {
-            assert_eq!(tokens.change(20, renew("t10", by, 1)), Err(TokenRefused::OwnerMismatch));
-            assert_eq!(tokens.change(20, expire("t10", by, -1)), Err(TokenRefused::OwnerMismatch));
+            assert_eq!(tokens.change(20, renew("t10", by, 1)), Err(TokenError::OwnerMismatch));
+            assert_eq!(tokens.change(20, expire("t10", by, -1)), Err(TokenError::OwnerMismatch));
         }
 
-        assert_eq!(tokens.change(20, renew("t11", "a", 1)), Err(TokenRefused::NotFound));
+        assert_eq!(tokens.change(20, renew("t11", "a", 1)), Err(TokenError::NotFound));
         let unknown = TokenChange::Renew { id: None, by: Principal::user("a"), period_ms: 1 };
-        assert_eq!(tokens.change(20, unknown), Err(TokenRefused::NotFound));
+        assert_eq!(tokens.change(20, unknown), Err(TokenError::NotFound));
         assert_eq!(tokens.change(20, expire("t10", "a", 5)).unwrap().expiration_timestamp, 25);
         assert_eq!(tokens.change(21, expire("t10", "r", -1)).unwrap().expiration_timestamp, 21);
         assert!(tokens.ids().is_empty());

@@ -6,7 +6,7 @@ use millrace_wire::Uuid;
 
 use super::configs::{AlterConfig, AlterOp, plan_overrides};
 use super::directories::choose_directories;
-use super::names::{CLUSTER_METADATA_TOPIC, collision_key, topic_name_check};
+use super::names::{CLUSTER_METADATA_TOPIC, check_topic_name, collision_key};
 use super::partitions::partition_records;
 use super::placement::{Placement, place};
 use super::{
@@ -122,7 +122,7 @@ fn create_topic(
 }
 
 fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
-    topic_name_check(name).map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
+    check_topic_name(name).map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
     if name == CLUSTER_METADATA_TOPIC {
         return Err(Refusal::new(
             RefusalKind::InvalidRequest,

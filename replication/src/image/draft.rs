@@ -112,7 +112,7 @@ impl ImageDraft {
     }
 
     /// Replaces the draft's state with an image that was loaded from a snapshot.
-    pub fn become_image(&mut self, image: &Image) {
+    pub fn reset_to(&mut self, image: &Image) {
         for version in [&self.base, &self.image, image] {
             self.touched.add_all(version);
         }

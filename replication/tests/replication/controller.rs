@@ -52,7 +52,7 @@ mod tests {
             UpdateMode::ClusterWide,
         ),
         ConfigKey {
-            status: Status::Promise("keep older data in remote storage"),
+            status: Status::Unsupported("keep older data in remote storage"),
             ..key(
                 "remote.storage.enable",
                 ConfigKind::Boolean,
@@ -491,8 +491,8 @@ mod tests {
 
     #[test]
     fn topic_names_are_ascii_and_internal_topics_are_recognized() {
-        assert!(topic_name_check("A-z_0.9").is_ok());
-        assert!(topic_name_check("ä").is_err());
+        assert!(check_topic_name("A-z_0.9").is_ok());
+        assert!(check_topic_name("ä").is_err());
         assert!(is_internal_topic("__consumer_offsets") && !is_internal_topic("logs"));
     }
 
@@ -681,8 +681,8 @@ mod tests {
         assert_eq!(image.cluster_config().unwrap()["min.insync.replicas"], "2");
         assert!(bootstrap(&image, Some(Vec::new()), "1").is_empty(), "it has begun");
 
-        assert!(metadata_version_check(33).is_ok());
-        assert!(metadata_version_check(34).unwrap_err().contains("newer"));
+        assert!(check_metadata_version(33).is_ok());
+        assert!(check_metadata_version(34).unwrap_err().contains("newer"));
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl TxnCoordinator {
     }
 
     /// Retries the waiting InitProducerId requests after producer ids have become available.
-    pub fn on_ids(&mut self, now: Now, unused_ids: &mut Range<i64>) {
+    pub fn on_producer_ids(&mut self, now: Now, unused_ids: &mut Range<i64>) {
         self.now = now;
         for request in std::mem::take(&mut self.waiting_inits) {
             self.init_or_wait(unused_ids, request);

@@ -47,7 +47,9 @@ use end::EndAction;
 use init::{INIT_WAIT_MS, InitRequest};
 use records::transaction_log_key::TransactionLogKey;
 use records::transaction_log_value::TransactionLogValue;
-pub use request::{Decision, Described, Place, Producer, Protocol, TxnRequest, TxnResponse};
+pub use request::{
+    Decision, Producer, Protocol, TopicPartition, TxnDescription, TxnRequest, TxnResponse,
+};
 pub use state::Status;
 use state::{AddRequest, Change, EPOCH_LAST, TimeoutTracking, Txn};
 
@@ -69,7 +71,7 @@ pub struct TxnConfig {
     pub expiration_check_ms: u64,
     /// How long a request that adds partitions waits for the previous transaction to complete, in
     /// ms.
-    pub timeout_ms: u64,
+    pub add_wait_ms: u64,
     /// The cluster's `transaction.version` level.
     pub version: i16,
     /// Whether the log has other replicas, one of which may have taken over without this
@@ -98,7 +100,7 @@ pub enum Effect {
         /// The transactional id whose transaction the marker ends.
         transactional_id: Arc<str>,
         /// The partition to write the marker to.
-        place: Place,
+        partition: TopicPartition,
         /// The producer id and epoch for the marker's batch.
         producer: Producer,
         /// Whether the marker commits or aborts.
@@ -122,11 +124,11 @@ pub enum Effect {
 
 /// The result of writing a transaction marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Marked {
+pub enum MarkerResult {
     /// The marker is in the log, or the partition no longer exists.
     Done,
     /// The write failed with a temporary error and will be retried.
-    NotYet,
+    Retry,
     /// The marker was rejected because a newer coordinator is active. This one stops completing the
     /// transaction.
     Refused,
@@ -138,6 +140,15 @@ struct ParkedDeadline {
     at: Mono,
     transactional_id: Arc<str>,
     ticket: Ticket,
+}
+
+/// The size of a coordinator's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TxnCounts {
+    /// The number of transactional ids.
+    pub ids: usize,
+    /// The number of ids with an open transaction or change.
+    pub open: usize,
 }
 
 /// The transactional ids of one `__transaction_state` partition. The crate documentation describes
@@ -184,7 +195,7 @@ impl TxnCoordinator {
     }
 
     /// Applies an encoded record while loading. Records must be passed in log order, before
-    /// [`Self::loaded`].
+    /// [`Self::on_loaded`].
     ///
     /// A record with an unknown type, version or state is skipped.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
@@ -214,7 +225,7 @@ impl TxnCoordinator {
     }
 
     /// Finishes loading, starts accepting requests and resumes prepared transactions.
-    pub fn loaded(&mut self, now: Now, unused_ids: &mut Range<i64>) {
+    pub fn on_loaded(&mut self, now: Now, unused_ids: &mut Range<i64>) {
         self.now = now;
         if self.is_loaded {
             return;
@@ -233,10 +244,10 @@ impl TxnCoordinator {
         }
 
         self.schedule_check();
-        self.on_ids(now, unused_ids);
+        self.on_producer_ids(now, unused_ids);
     }
 
-    /// True once [`Self::loaded`] was called.
+    /// True once [`Self::on_loaded`] was called.
     pub const fn is_loaded(&self) -> bool {
         self.is_loaded
     }
@@ -261,8 +272,8 @@ impl TxnCoordinator {
 
     /// Returns the number of known transactional ids, and the number with an open transaction or
     /// change.
-    pub fn counts(&self) -> (usize, usize) {
-        (self.txns.len(), self.open.len())
+    pub fn counts(&self) -> TxnCounts {
+        TxnCounts { ids: self.txns.len(), open: self.open.len() }
     }
 
     fn reply(&mut self, ticket: Ticket, response: TxnResponse) {
@@ -331,8 +342,8 @@ impl TxnCoordinator {
     }
 
     /// Describes the ids that match the filters of [`TxnRequest::List`].
-    fn list(&self, states: &[String], producer_ids: &[i64], open_ms: i64) -> Vec<Described> {
-        let matches = |txn: &Described| {
+    fn list(&self, states: &[String], producer_ids: &[i64], open_ms: i64) -> Vec<TxnDescription> {
+        let matches = |txn: &TxnDescription| {
             let age_ms = self.now.wall.0.saturating_sub(txn.start_ms);
             (states.is_empty() || states.iter().any(|state| state == txn.status.name()))
                 && (producer_ids.is_empty() || producer_ids.contains(&txn.producer.id))
@@ -359,7 +370,7 @@ impl TxnCoordinator {
         if let Some(txn) = self.txns.get(&id)
             && txn.parked.iter().any(|parked| parked.ticket == ticket)
         {
-            let at = self.now.mono.plus_ms(self.config.timeout_ms);
+            let at = self.now.mono.plus_ms(self.config.add_wait_ms);
             self.parked_deadlines.push_back(ParkedDeadline { at, transactional_id: id, ticket });
         }
     }
@@ -414,8 +425,8 @@ impl TxnCoordinator {
         &self,
         id: &str,
         producer: Producer,
-        partitions: &[Place],
-    ) -> Result<Vec<Place>, ErrorCode> {
+        partitions: &[TopicPartition],
+    ) -> Result<Vec<TopicPartition>, ErrorCode> {
         let txn = self.txns.get(id).filter(|txn| txn.value.producer_id == producer.id);
         let txn = txn.ok_or(ErrorCode::InvalidProducerIdMapping)?;
 
@@ -633,7 +644,7 @@ impl TxnCoordinator {
             *is_in_flight = true;
             self.effects.push(Effect::Mark {
                 transactional_id: Arc::clone(id),
-                place: partition.clone(),
+                partition: partition.clone(),
                 producer,
                 decision,
                 protocol,
@@ -651,7 +662,13 @@ impl TxnCoordinator {
     }
 
     /// Reports the result of an [`Effect::Mark`].
-    pub fn on_marked(&mut self, now: Now, id: &str, partition: &Place, marked: Marked) {
+    pub fn on_marked(
+        &mut self,
+        now: Now,
+        id: &str,
+        partition: &TopicPartition,
+        marked: MarkerResult,
+    ) {
         self.now = now;
         // A late result may belong to an id that has expired.
         let Some(id) = self.shared_id(id) else { return };
@@ -659,15 +676,15 @@ impl TxnCoordinator {
 
         let is_trusted = txn.value.producer_id >= self.config.first_trusted_id;
         match marked {
-            Marked::Refused if is_trusted => {}
+            MarkerResult::Refused if is_trusted => {}
             // The partition has a later epoch, so it got its marker before the recovery.
-            Marked::Done | Marked::Refused => {
+            MarkerResult::Done | MarkerResult::Refused => {
                 txn.unmarked.remove(partition);
                 if txn.unmarked.is_empty() {
                     self.send_markers(&id);
                 }
             }
-            Marked::NotYet => {
+            MarkerResult::Retry => {
                 if let Some(is_in_flight) = txn.unmarked.get_mut(partition) {
                     *is_in_flight = false;
                     self.check_soon();

@@ -5,7 +5,7 @@ use millrace_net::ErrorCode;
 use crate::Status;
 
 /// Identifies a partition by topic name and index.
-pub type Place = (String, i32);
+pub type TopicPartition = (String, i32);
 
 /// A producer's id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,7 @@ pub enum TxnRequest {
         /// The producer's id and epoch.
         producer: Producer,
         /// The partitions to add.
-        partitions: Vec<Place>,
+        partitions: Vec<TopicPartition>,
         /// The protocol version that the producer uses.
         protocol: Protocol,
     },
@@ -65,7 +65,7 @@ pub enum TxnRequest {
         /// The producer's id and epoch.
         producer: Producer,
         /// The partitions to check.
-        partitions: Vec<Place>,
+        partitions: Vec<TopicPartition>,
     },
     /// An EndTxn request, which commits or aborts the transaction.
     End {
@@ -103,16 +103,16 @@ pub enum TxnResponse {
     /// The response to `Add`.
     Added(Result<(), ErrorCode>),
     /// The response to `Verify`: the partitions that are not in the transaction.
-    Missing(Result<Vec<Place>, ErrorCode>),
+    Missing(Result<Vec<TopicPartition>, ErrorCode>),
     /// The response to `Describe`.
-    Described(Result<Box<Described>, ErrorCode>),
+    Described(Result<Box<TxnDescription>, ErrorCode>),
     /// The response to `List`.
-    Listed(Result<Vec<Described>, ErrorCode>),
+    Listed(Result<Vec<TxnDescription>, ErrorCode>),
 }
 
 /// The state of a transactional id, for DescribeTransactions and ListTransactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
+pub struct TxnDescription {
     /// The transactional id.
     pub transactional_id: String,
     /// The state of the current or last transaction.

@@ -6,7 +6,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 
 use crate::records::transaction_log_value::{PartitionsSchema, TransactionLogValue};
-use crate::request::{Decision, Described, Place, Producer, Protocol, TxnResponse};
+use crate::request::{Decision, Producer, Protocol, TopicPartition, TxnDescription, TxnResponse};
 
 /// The state of a transactional id, with Kafka's names. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Status {
 pub(crate) struct AddRequest {
     pub(crate) ticket: Ticket,
     pub(crate) producer: Producer,
-    pub(crate) partitions: Vec<Place>,
+    pub(crate) partitions: Vec<TopicPartition>,
     pub(crate) protocol: Protocol,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Txn {
     pub(crate) timeout_tracking: Option<TimeoutTracking>,
     pub(crate) change: Option<Change>,
     /// The partitions that still need a marker, and whether one is in flight.
-    pub(crate) unmarked: BTreeMap<Place, bool>,
+    pub(crate) unmarked: BTreeMap<TopicPartition, bool>,
     /// The requests that are waiting for the previous transaction or change to complete.
     pub(crate) parked: Vec<AddRequest>,
 }
@@ -182,15 +182,15 @@ impl Txn {
 
     /// Whether a transaction is open and includes all these partitions. Without an open transaction
     /// it is `false` even for an empty list.
-    pub(crate) fn has_all(&self, partitions: &[Place]) -> bool {
+    pub(crate) fn has_all(&self, partitions: &[TopicPartition]) -> bool {
         self.status == Status::Ongoing && self.missing(partitions).next().is_none()
     }
 
     /// Returns those of `partitions` that are not in the open transaction.
     pub(crate) fn missing<'a>(
         &'a self,
-        partitions: &'a [Place],
-    ) -> impl Iterator<Item = &'a Place> {
+        partitions: &'a [TopicPartition],
+    ) -> impl Iterator<Item = &'a TopicPartition> {
         let topics = self.value.transaction_partitions.as_deref().unwrap_or_default();
         let topics = if self.status == Status::Ongoing { topics } else { &[] };
         partitions.iter().filter(move |(name, index)| {
@@ -201,7 +201,7 @@ impl Txn {
     /// Returns the record that adds partitions to the transaction, starting one if needed.
     pub(crate) fn add_record(
         &self,
-        partitions: &[Place],
+        partitions: &[TopicPartition],
         protocol: Protocol,
         now: WallMs,
     ) -> TransactionLogValue {
@@ -310,9 +310,9 @@ impl Txn {
             || (tracking.is_loaded && start_ms.saturating_add(timeout_ms.into()) < now.wall.0)
     }
 
-    pub(crate) fn describe(&self, transactional_id: &str) -> Described {
+    pub(crate) fn describe(&self, transactional_id: &str) -> TxnDescription {
         let topics = self.value.transaction_partitions.iter().flatten();
-        Described {
+        TxnDescription {
             transactional_id: transactional_id.to_owned(),
             status: self.status,
             producer: self.producer(),

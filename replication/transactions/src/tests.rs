@@ -37,7 +37,7 @@ const CONFIG: TxnConfig = TxnConfig {
     check_ms: 10_000,
     expiration_ms: 604_800_000,
     expiration_check_ms: 3_600_000,
-    timeout_ms: 100,
+    add_wait_ms: 100,
     version: 2,
     first_trusted_id: 0,
     is_replicated: false,
@@ -72,7 +72,7 @@ struct Bench {
     responses: BTreeMap<u32, TxnResponse>,
     /// The records and markers in flight.
     appends: VecDeque<(Arc<str>, Option<Vec<u8>>)>,
-    marks: Vec<(Place, Producer, Decision)>,
+    marks: Vec<(TopicPartition, Producer, Decision)>,
     /// Whether records and markers stay in flight until `complete_in_flight`.
     holds: bool,
 }
@@ -97,7 +97,7 @@ impl Bench {
             holds: true,
         };
 
-        bench.coordinator.loaded(bench.now(), &mut bench.ids);
+        bench.coordinator.on_loaded(bench.now(), &mut bench.ids);
         bench.pump();
         bench
     }
@@ -114,8 +114,8 @@ impl Bench {
                 Effect::Append { transactional_id, value, .. } => {
                     self.appends.push_back((transactional_id, value));
                 }
-                Effect::Mark { place, producer, decision, .. } => {
-                    self.marks.push((place, producer, decision));
+                Effect::Mark { partition, producer, decision, .. } => {
+                    self.marks.push((partition, producer, decision));
                 }
                 Effect::Reply { ticket, response } => {
                     assert!(
@@ -139,7 +139,7 @@ impl Bench {
             self.coordinator.on_appended(self.now(), &id, result);
         }
         for (partition, ..) in std::mem::take(&mut self.marks) {
-            self.coordinator.on_marked(self.now(), "ledger-open", &partition, Marked::Done);
+            self.coordinator.on_marked(self.now(), "ledger-open", &partition, MarkerResult::Done);
         }
         self.pump();
     }
@@ -228,7 +228,7 @@ fn timed_out_transaction_is_aborted_with_kafkas_records() {
     assert_eq!(bench.coordinator.open_producers().collect::<Vec<_>>(), [3]);
 
     bench.complete_in_flight(Ok(()));
-    assert_eq!(bench.coordinator.counts(), (1, 0));
+    assert_eq!(bench.coordinator.counts(), TxnCounts { ids: 1, open: 0 });
 
     // No other producer has replaced this one, so it may reinitialize with its old epoch.
     bench.holds = false;
@@ -287,13 +287,13 @@ fn only_a_coordinator_that_can_commit_refuses_a_producer() {
 fn a_second_load_changes_nothing() {
     let mut bench = Bench::new(&[PREPARE_ABORT]);
     bench.coordinator.replay(&bytes(KEY), Some(&bytes(ONGOING))).expect("a record");
-    bench.coordinator.loaded(bench.now(), &mut bench.ids);
+    bench.coordinator.on_loaded(bench.now(), &mut bench.ids);
     bench.pump();
     assert_eq!(bench.marks.len(), 2, "each marker is sent once");
 
     bench.holds = false;
     bench.pump();
-    assert_eq!(bench.coordinator.counts(), (1, 0));
+    assert_eq!(bench.coordinator.counts(), TxnCounts { ids: 1, open: 0 });
 }
 
 /// A prepared commit is decided. An abort would contradict the response to its producer.
@@ -435,7 +435,7 @@ fn init_waits_briefly_for_the_load_and_for_producer_ids() {
     let first = bench.request(init_request(None));
     assert!(bench.responses.is_empty(), "it loads");
 
-    bench.coordinator.loaded(bench.now(), &mut bench.ids);
+    bench.coordinator.on_loaded(bench.now(), &mut bench.ids);
     bench.pump();
     assert!(bench.responses.is_empty(), "there are no ids");
 
@@ -445,7 +445,7 @@ fn init_waits_briefly_for_the_load_and_for_producer_ids() {
 
     let second = bench.request(init_request(None));
     bench.ids = ids;
-    bench.coordinator.on_ids(bench.now(), &mut bench.ids);
+    bench.coordinator.on_producer_ids(bench.now(), &mut bench.ids);
     bench.pump();
     let expected = TxnResponse::Producer(Ok(Producer { id: 1002, epoch: 0 }));
     assert_eq!(bench.responses.remove(&second), Some(expected));
@@ -545,7 +545,7 @@ fn failed_appends_and_markers_are_retried_or_reported() {
 
     bench.complete_in_flight(Ok(()));
     let (partition, ..) = bench.marks.remove(0);
-    bench.coordinator.on_marked(bench.now(), "ledger-open", &partition, Marked::NotYet);
+    bench.coordinator.on_marked(bench.now(), "ledger-open", &partition, MarkerResult::Retry);
     bench.marks.clear();
     bench.tick(200);
     assert_eq!(bench.timed_out, 1, "reported once");
@@ -559,7 +559,7 @@ fn failed_appends_and_markers_are_retried_or_reported() {
     bench.complete_in_flight(Err(ErrorCode::KafkaStorageError));
     let expected = TxnResponse::Producer(Err(ErrorCode::NotCoordinator));
     assert_eq!(bench.responses.remove(&item), Some(expected));
-    assert_eq!(bench.coordinator.counts(), (0, 0), "it never was");
+    assert_eq!(bench.coordinator.counts(), TxnCounts { ids: 0, open: 0 }, "it never was");
 }
 
 #[test]
@@ -573,7 +573,7 @@ fn an_id_that_is_not_used_is_forgotten() {
     assert_eq!(bench.appends[0].1, None);
 
     bench.complete_in_flight(Ok(()));
-    assert_eq!(bench.coordinator.counts(), (0, 0));
+    assert_eq!(bench.coordinator.counts(), TxnCounts { ids: 0, open: 0 });
     let unknown = bench.end(producer(3, 1), Decision::Commit, Protocol::V1);
     assert_eq!(unknown, Err(ErrorCode::InvalidProducerIdMapping));
 }
@@ -587,7 +587,7 @@ fn replay_skips_deleted_ids_and_unknown_records() {
     coordinator.replay(&bytes(KEY), Some(&[0, 99])).expect("a newer version is skipped");
 
     assert!(coordinator.replay(&bytes(KEY), Some(&[0, 1, 7])).is_err());
-    assert_eq!(coordinator.counts(), (0, 0));
+    assert_eq!(coordinator.counts(), TxnCounts { ids: 0, open: 0 });
 }
 
 proptest! {
@@ -600,7 +600,7 @@ proptest! {
         let _ = coordinator.replay(&key, Some(&value));
         let _ = coordinator.replay(&bytes(KEY), Some(&value));
 
-        coordinator.loaded(Now::default(), &mut (0..1));
+        coordinator.on_loaded(Now::default(), &mut (0..1));
         let now = Now { mono: Mono(u64::MAX / 2), wall: WallMs(i64::MAX) };
         coordinator.on_timer(now, &mut (0..1));
     }
@@ -611,7 +611,7 @@ fn producer_from_before_a_recovery_finishes_its_transaction_and_gets_a_new_id() 
     let mut bench = Bench::new(&[PREPARE_ABORT]);
     bench.coordinator.set_config(TxnConfig { first_trusted_id: 1002, ..CONFIG });
     for (partition, ..) in std::mem::take(&mut bench.marks) {
-        bench.coordinator.on_marked(bench.now(), "ledger-open", &partition, Marked::Refused);
+        bench.coordinator.on_marked(bench.now(), "ledger-open", &partition, MarkerResult::Refused);
     }
     bench.holds = false;
     bench.pump();

@@ -359,7 +359,7 @@ fn another_value(key: &ConfigKey) -> &'static str {
 #[test]
 fn unsupported_features_are_rejected_and_tuning_settings_are_accepted() {
     for key in BROKER.iter().chain(AUTHORIZER) {
-        let Status::Promise(promise) = key.status else { continue };
+        let Status::Unsupported(unsupported_feature) = key.status else { continue };
         let name = key.name;
         for prefix in ["", "listener.name.external."] {
             let setting = format!("{prefix}{name}");
@@ -368,7 +368,7 @@ fn unsupported_features_are_rejected_and_tuning_settings_are_accepted() {
             }
             let text = format!("node.id=1\n{setting}={}", another_value(key));
             let message = file(&text).unwrap_err().to_string();
-            let begin = format!("{setting} (line 2 of the file) would {promise}");
+            let begin = format!("{setting} (line 2 of the file) would {unsupported_feature}");
             assert!(message.starts_with(&begin), "{message}");
             assert!(message.contains("remove it") && message.contains("keep Apache Kafka"));
         }
@@ -390,7 +390,7 @@ fn unsupported_features_are_rejected_and_tuning_settings_are_accepted() {
         !is_own_login && (protects && is_secret || is_class)
     };
     for key in BROKER.iter().filter(is_security_relevant) {
-        let is_decided = matches!(key.status, Status::Promise(_) | Status::Used);
+        let is_decided = matches!(key.status, Status::Unsupported(_) | Status::Used);
         assert!(is_decided, "{} is {:?}", key.name, key.status);
     }
 

@@ -8,7 +8,7 @@ use millrace_replication::config_key::{
     Rule::{
         Any, AtLeast, Between, BetweenOr, Fraction, NotEmpty, OneOf, OneOfAnyCase, Set, SetNotEmpty,
     },
-    Status::{Accepted, Internal, InternalUsed, Promise, Used},
+    Status::{Accepted, Internal, InternalUsed, Unsupported, Used},
     UpdateMode,
 };
 
@@ -36,7 +36,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Initial backoff before adding a partition to a transaction is retried, in milliseconds.";
     "advertised.listeners" List None, SetNotEmpty(&[]), ReadOnly, Used,
         "Addresses that are advertised to clients, one per listener. If not set, they are derived from listeners.";
-    "alter.config.policy.class.name" Class None, Any, ReadOnly, Promise("reject changes that violate the policy"),
+    "alter.config.policy.class.name" Class None, Any, ReadOnly, Unsupported("reject changes that violate the policy"),
         "Java class that validates configuration changes.";
     "alter.log.dirs.replication.quota.window.num" Int Some("11"), AtLeast(1), ReadOnly, Accepted,
         "Number of samples kept for the quota on moves between log directories.";
@@ -58,7 +58,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Rack of the broker. It is reported to clients and used for replica placement.";
     "broker.session.timeout.ms" Int Some("9000"), Any, ReadOnly, Used,
         "Time without heartbeats after which a broker is fenced, in milliseconds.";
-    "client.quota.callback.class" Class None, Any, ReadOnly, Promise("compute each client's quota"),
+    "client.quota.callback.class" Class None, Any, ReadOnly, Unsupported("compute each client's quota"),
         "Java class that computes client quotas.";
     "compression.gzip.level" Int Some("-1"), BetweenOr(1, 9, -1), ClusterWide, Used,
         "Compression level when compression.type is gzip; -1 selects the codec's default.";
@@ -114,7 +114,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Timeout of connections to the controller, in milliseconds.";
     "cordoned.log.dirs" List Some(""), Set(&[]), PerBroker, Used,
         "Entries of log.dirs that keep their replicas and take no new ones, or * for all.";
-    "create.topic.policy.class.name" Class None, Any, ReadOnly, Promise("reject topics that violate the policy"),
+    "create.topic.policy.class.name" Class None, Any, ReadOnly, Unsupported("reject topics that violate the policy"),
         "Java class that validates new topics.";
     "default.replication.factor" Int Some("1"), Any, ReadOnly, Used,
         "Replication factor of a topic that is created without one.";
@@ -282,7 +282,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Session timeout of members of streams groups, in milliseconds.";
     "group.streams.task.offset.interval.ms" Int Some("60000"), AtLeast(1), ReadOnly, InternalUsed,
         "Interval at which members of streams groups report their offsets, in milliseconds.";
-    "group.streams.topology.description.plugin.class" Class None, Any, ReadOnly, Promise("store the topology descriptions of streams groups"),
+    "group.streams.topology.description.plugin.class" Class None, Any, ReadOnly, Unsupported("store the topology descriptions of streams groups"),
         "Java class that stores descriptions of topologies.";
     "initial.broker.registration.timeout.ms" Int Some("60000"), Any, ReadOnly, Accepted,
         "Timeout for a broker's registration at startup, in milliseconds.";
@@ -574,7 +574,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Replication factor of the offsets topic, limited to the number of brokers.";
     "offsets.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
         "Segment size of the offsets topic, in bytes.";
-    "principal.builder.class" Class Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"), Any, PerBroker, Promise("derive principals by custom rules"),
+    "principal.builder.class" Class Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"), Any, PerBroker, Unsupported("derive principals by custom rules"),
         "Java class that builds the principal of a connection.";
     "process.roles" List Some("broker,controller"), SetNotEmpty(&["broker", "controller"]), ReadOnly, Used,
         "Roles of this node: broker, controller, or both.";
@@ -688,9 +688,9 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Path of kinit.";
     "sasl.kerberos.min.time.before.relogin" Long Some("60000"), Any, PerBroker, Accepted,
         "Minimum time between two Kerberos logins, in milliseconds.";
-    "sasl.kerberos.principal.to.local.rules" List Some("DEFAULT"), Set(&[]), PerBroker, Promise(SASL),
+    "sasl.kerberos.principal.to.local.rules" List Some("DEFAULT"), Set(&[]), PerBroker, Unsupported(SASL),
         "Rules that map Kerberos principals to user names.";
-    "sasl.kerberos.service.name" String None, Any, PerBroker, Promise(SASL),
+    "sasl.kerberos.service.name" String None, Any, PerBroker, Unsupported(SASL),
         "Kerberos name of the service.";
     "sasl.kerberos.ticket.renew.jitter" Double Some("0.05"), Any, PerBroker, Accepted,
         "Random jitter of a Kerberos ticket's renewal time, as a fraction.";
@@ -782,7 +782,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum size of a client's SASL message, in bytes.";
     "security.inter.broker.protocol" String Some("PLAINTEXT"), OneOf(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]), ReadOnly, Used,
         "Security protocol between brokers. It applies if inter.broker.listener.name is not set.";
-    "security.providers" String None, Any, ReadOnly, Promise(TLS),
+    "security.providers" String None, Any, ReadOnly, Unsupported(TLS),
         "Java classes of security providers.";
     "server.max.startup.time.ms" Long Some("9223372036854775807"), AtLeast(0), ReadOnly, Internal,
         "Maximum duration of startup, in milliseconds.";
@@ -838,7 +838,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "The TLS versions that are enabled.";
     "ssl.endpoint.identification.algorithm" String Some("https"), Any, PerBroker, Used,
         "Host name verification of server certificates. An empty value disables it.";
-    "ssl.engine.factory.class" Class None, Any, PerBroker, Promise(TLS),
+    "ssl.engine.factory.class" Class None, Any, PerBroker, Unsupported(TLS),
         "Java class that creates TLS engines.";
     "ssl.key.password" Password None, Any, PerBroker, Used,
         "Password of the private key.";
@@ -892,7 +892,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Replication factor of the transaction state topic, limited to the number of brokers.";
     "transaction.state.log.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
         "Segment size of the transaction topic, in bytes.";
-    "transaction.two.phase.commit.enable" Boolean Some("false"), Any, ReadOnly, Promise("keep prepared transactions until an outside coordinator ends them"),
+    "transaction.two.phase.commit.enable" Boolean Some("false"), Any, ReadOnly, Unsupported("keep prepared transactions until an outside coordinator ends them"),
         "Whether an external coordinator may prepare transactions (two-phase commit).";
     "transactional.id.expiration.ms" Int Some("604800000"), AtLeast(1), ReadOnly, Used,
         "Time after which an idle transactional ID expires, in milliseconds.";

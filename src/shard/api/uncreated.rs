@@ -3,7 +3,7 @@
 
 use millrace_io::Mono;
 use millrace_net::messages::metadata::MetadataRequest;
-use millrace_replication::controller::{RefusalKind, topic_name_check};
+use millrace_replication::controller::{RefusalKind, check_topic_name};
 use tracing::info;
 
 use crate::logging::target;
@@ -50,7 +50,7 @@ impl Handler<'_> {
         let is_off = !self.cx.setup.auto_create_topics;
         let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
         let refused = names.find_map(|name| {
-            let reason = match topic_name_check(name) {
+            let reason = match check_topic_name(name) {
                 Err(reason) => reason,
                 Ok(()) if is_off => "auto.create.topics.enable is false".to_owned(),
                 Ok(()) => return None,

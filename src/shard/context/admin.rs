@@ -7,12 +7,12 @@ use millrace_io::ShardId;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_partition::ResponsePartitionData;
-use millrace_net::quota::InDebt;
+use millrace_net::quota::DebtPolicy;
 use millrace_replication::controller::{
     AclFilter, AlterQuota, AlterResource, CreatedTopic, ElectionType, FactorChange, FeatureUpdate,
-    FoundReplica, HealthReport, HeartbeatOutcome, HeartbeatRequest, IsrChange, Mode, NewPartitions,
-    NewTopic, ProducerIdBlock, Reassignment, Refusal, RegistrationRequest, TokenChange,
-    TokenRefused, TopicRef, UserResponses,
+    HealthReport, HeartbeatOutcome, HeartbeatRequest, IsrChange, Mode, NewPartitions, NewTopic,
+    ProducerIdBlock, Reassignment, Refusal, RegistrationRequest, ReplicaDirectory, TokenChange,
+    TokenError, TopicRef, UserResponses,
 };
 use millrace_replication::image::{AccessControlEntry, DelegationToken, Partition};
 use millrace_replication::isr::Proposal;
@@ -58,7 +58,7 @@ pub(crate) struct Charge {
     pub user: Principal,
     pub client_id: Box<str>,
     /// How an exceeded quota is handled, which depends on the request's API version.
-    pub in_debt: InDebt,
+    pub debt_policy: DebtPolicy,
 }
 
 /// The result of an [`AdminRequest`]. A list has one entry per item, in request order.
@@ -71,7 +71,7 @@ pub(crate) enum AdminResponse {
     /// Holds the deleted ACLs for each filter.
     DeletedAcls(Vec<Vec<AccessControlEntry>>),
     /// Holds the token after the change.
-    ChangedToken(Result<DelegationToken, TokenRefused>),
+    ChangedToken(Result<DelegationToken, TokenError>),
     ProducerIds(ProducerIdBlock),
     /// Holds the new broker epoch.
     Registered(i64),
@@ -121,7 +121,7 @@ pub(crate) enum BrokerRequest {
     AssignReplicas {
         broker: BrokerId,
         epoch: i64,
-        replicas: Vec<FoundReplica>,
+        replicas: Vec<ReplicaDirectory>,
     },
     /// Allocates a block of producer ids to the broker.
     ProducerIds {

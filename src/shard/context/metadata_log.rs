@@ -8,7 +8,7 @@ use millrace_io::Mono;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_quorum::{Node, ReplicaState};
 use millrace_quorum::wire::responses::Content;
-use millrace_quorum::{Fetch, Known, LogEnd, Request, Response, VoterKey};
+use millrace_quorum::{Fetch, LogEnd, Request, Response, ResponseStatus, VoterKey};
 use millrace_replication::random::Random;
 use millrace_wire::Uuid;
 
@@ -148,7 +148,7 @@ pub(crate) struct QuorumStatus {
 #[derive(Debug)]
 pub(crate) struct QuorumResponse {
     /// The current leader and the error, if any.
-    pub known: Known,
+    pub status: ResponseStatus,
     pub response: Response,
     /// The log or snapshot bytes that accompany the response.
     pub content: Content,

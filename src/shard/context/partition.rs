@@ -12,7 +12,7 @@ use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::ProducerState;
 use millrace_replication::BrokerId;
-use millrace_replication::isr::Fetched;
+use millrace_replication::isr::FollowerFetch;
 use millrace_share::{StateRequest, StateResult};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
 use millrace_wire::Uuid;
@@ -186,7 +186,7 @@ pub(crate) struct PartitionRead {
     /// Whether to register a waiter for new records.
     pub watch: Watch,
     /// The follower's fetch state, if a follower is reading. It may read past the high watermark.
-    pub follower: Option<Fetched>,
+    pub follower: Option<FollowerFetch>,
     /// True if the read follows a wake-up, and therefore does not show that a follower is alive.
     pub is_repeated: bool,
     /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.

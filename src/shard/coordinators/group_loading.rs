@@ -5,7 +5,7 @@
 //! another log is removed, and the whole log is replayed.
 
 use bytes::Bytes;
-use millrace_coordinator::snapshot_file::{TRAILER_BYTES, Trailer, read_piece};
+use millrace_coordinator::snapshot_file::{FormatError, TRAILER_BYTES, Trailer, read_batches};
 use millrace_engine::{Log, Offset};
 use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Op, OpenMode, Token, WallMs};
 use tracing::warn;
@@ -39,7 +39,7 @@ enum SnapshotError {
     #[error("{0}")]
     Io(IoError),
     #[error("{0}")]
-    Malformed(String),
+    Malformed(#[from] FormatError),
     #[error("it is too short")]
     TooShort,
     #[error("it ends within a batch")]
@@ -52,12 +52,6 @@ enum SnapshotError {
     AheadOfLog,
     #[error("it is older than delete.retention.ms")]
     Expired,
-}
-
-impl SnapshotError {
-    fn malformed(error: impl ToString) -> Self {
-        Self::Malformed(error.to_string())
-    }
 }
 
 impl CoordinatorsMut<'_> {
@@ -104,20 +98,19 @@ impl CoordinatorsMut<'_> {
         // This is set if the next batch is larger than the chunk that was read.
         let mut batch_bytes = None;
         if reading.trailer.is_none() {
-            let trailer = Trailer::decode(bytes).map_err(SnapshotError::malformed)?;
+            let trailer = Trailer::decode(bytes)?;
             let Some(partition) = self.replicas.partitions().get(id) else { return Ok(()) };
             check_snapshot(&partition.log, self.cx.now.wall, &trailer)?;
             reading.trailer = Some(trailer);
         } else {
             let coordinator = &mut hosted.coordinator;
             let replay = |key: &[u8], value: &[u8]| coordinator.replay_bytes(key, Some(value));
-            let read =
-                read_piece(bytes, reading.records, replay).map_err(SnapshotError::malformed)?;
-            reading.position += read.used as u64;
-            reading.records = read.next;
+            let read = read_batches(bytes, reading.records, replay)?;
+            reading.position += read.consumed_bytes as u64;
+            reading.records = read.next_record;
 
-            if read.used == 0 {
-                batch_bytes = Some(read.wanted.ok_or(SnapshotError::Truncated)? as u64);
+            if read.consumed_bytes == 0 {
+                batch_bytes = Some(read.next_batch_bytes.ok_or(SnapshotError::Truncated)? as u64);
             }
         }
 
@@ -151,7 +144,7 @@ impl CoordinatorsMut<'_> {
         hosted.next_offset = trailer.from;
         self.cx.counters.group_records_loaded.add(reading.records);
         let bytes = reading.bytes;
-        hosted.snapshots.on_loaded(bytes, trailer.at.0);
+        hosted.snapshots.on_loaded(bytes, trailer.started_at.0);
         self.replicas.keep_tombstones_from(id, Offset(trailer.from));
         self.cx.counters.group_snapshots_loaded.add(1);
 
@@ -261,7 +254,7 @@ impl CoordinatorsMut<'_> {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         hosted.load = Load::Done;
         hosted.snapshots.tail_bytes += progress.bytes;
-        hosted.coordinator.loaded(self.cx.now);
+        hosted.coordinator.on_loaded(self.cx.now);
         self.state.group_memory.charge(self.cx, hosted.coordinator.member_bytes());
         self.cx.counters.group_records_loaded.add(progress.records);
 
@@ -293,7 +286,7 @@ fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), Snaps
 
     let retention_ms = log.spec().config.delete_retention_ms;
     // The age counts as 0 if the clock was set back.
-    let age_ms = u64::try_from(now.0.saturating_sub(trailer.at.0)).unwrap_or(0);
+    let age_ms = u64::try_from(now.0.saturating_sub(trailer.started_at.0)).unwrap_or(0);
     if age_ms >= retention_ms {
         return Err(SnapshotError::Expired);
     }

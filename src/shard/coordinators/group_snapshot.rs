@@ -21,7 +21,9 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use millrace_coordinator::SnapshotWalk;
-use millrace_coordinator::snapshot_file::{Piece, SNAPSHOT_ASIDE, SNAPSHOT_FILE, Trailer};
+use millrace_coordinator::snapshot_file::{
+    SNAPSHOT_FILE, SNAPSHOT_TEMPORARY_FILE, SnapshotBatch, Trailer,
+};
 use millrace_engine::Offset;
 use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 use tracing::warn;
@@ -145,7 +147,7 @@ impl CoordinatorsMut<'_> {
     }
 
     fn begin_snapshot(&mut self, id: PartitionId) {
-        let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) else { return };
+        let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_TEMPORARY_FILE) else { return };
         let Some(partition) = self.replicas.partitions().get(id) else { return };
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
 
@@ -158,7 +160,13 @@ impl CoordinatorsMut<'_> {
 
         hosted.snapshots.tail_bytes = 0;
         hosted.snapshots.writing = Some(Box::new(WritingSnapshot {
-            trailer: Trailer { from, until: from, log_start, at: self.cx.now.wall, records: 0 },
+            trailer: Trailer {
+                from,
+                until: from,
+                log_start,
+                started_at: self.cx.now.wall,
+                records: 0,
+            },
             stage: Stage::Opening,
             walk: SnapshotWalk::default(),
             file: None,
@@ -230,7 +238,7 @@ impl CoordinatorsMut<'_> {
             }
             Stage::Syncing => {
                 writing.stage = Stage::Renaming;
-                let paths = offsets_file(self.replicas, id, SNAPSHOT_ASIDE)
+                let paths = offsets_file(self.replicas, id, SNAPSHOT_TEMPORARY_FILE)
                     .zip(snapshot_path(self.replicas, id));
                 let Some((from, to)) = paths else { return };
                 self.snapshot_op(id, |token| Op::Rename { token, from, to });
@@ -241,9 +249,9 @@ impl CoordinatorsMut<'_> {
                 self.snapshot_op(id, |token| Op::SyncDir { token, path });
             }
             Stage::SyncingDirectory => {
-                let Trailer { from, at, .. } = writing.trailer;
+                let Trailer { from, started_at, .. } = writing.trailer;
                 hosted.snapshots.stored =
-                    Some(StoredSnapshot { bytes: writing.bytes, at_ms: at.0 });
+                    Some(StoredSnapshot { bytes: writing.bytes, at_ms: started_at.0 });
                 hosted.snapshots.writing = None;
                 self.replicas.keep_tombstones_from(id, Offset(from));
                 self.cx.counters.group_snapshots.add(1);
@@ -257,7 +265,7 @@ impl CoordinatorsMut<'_> {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         let Some(writing) = &mut hosted.snapshots.writing else { return };
 
-        let mut piece = Piece::new(writing.trailer.records);
+        let mut piece = SnapshotBatch::new(writing.trailer.records);
         let now = self.cx.now.wall;
         let add = |key: &[u8], value: &[u8]| piece.add(now, key, value);
         let has_more = hosted.coordinator.snapshot_piece(&mut writing.walk, CHUNK_RECORDS, add);
@@ -283,7 +291,7 @@ impl CoordinatorsMut<'_> {
         let position = writing.bytes;
         writing.bytes += bytes.len() as u64;
         let chunks = vec![bytes];
-        let write = |token| Op::WriteBehind { token, file, position, chunks };
+        let write = |token| Op::WriteBackground { token, file, position, chunks };
         self.snapshot_op(id, write);
     }
 
@@ -300,7 +308,7 @@ impl CoordinatorsMut<'_> {
             return;
         }
 
-        if !writing.is_decided && hosted.coordinator.has_decided(writing.begun) {
+        if !writing.is_decided && hosted.coordinator.has_finished_appends(writing.begun) {
             writing.is_decided = true;
             writing.trailer.until = hosted.next_offset;
         }
@@ -342,7 +350,7 @@ impl CoordinatorsMut<'_> {
             hosted.snapshots.not_before = self.cx.now.mono.plus_ms(PAUSE_MS);
         }
 
-        if let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_ASIDE) {
+        if let Some(path) = offsets_file(self.replicas, id, SNAPSHOT_TEMPORARY_FILE) {
             // The result is ignored, because the next snapshot overwrites the file.
             let token = TokenOwner::GroupTasks.token(u32::MAX);
             self.cx.ops.push(Op::Remove { token, path });

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_coordinator::{
-    AppendId, GroupCoordinator, GroupRequest, Output, Resolved, SnapshotWalk, StateChange, resolve,
+    AppendId, GroupCoordinator, GroupRequest, Output, RegexMatches, SnapshotWalk, StateChange,
+    resolve,
 };
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -53,7 +54,7 @@ impl StateMachine for GroupCoordinator {
         match entry {
             Entry::Record { producer_id: None, key, value } => self.replay_bytes(key, value),
             Entry::Record { producer_id: Some(id), key, value } => {
-                self.replay_undecided(id, key, value)
+                self.replay_transactional(id, key, value)
             }
             Entry::End { producer_id, is_committed } => {
                 self.on_transaction_ended(now, producer_id, is_committed);
@@ -80,7 +81,7 @@ impl Coordinators {
     pub(crate) fn group_states(&self, replicas: &Replicas) -> Vec<GroupState> {
         let state = |(id, hosted): (&PartitionId, &Hosted<GroupCoordinator>)| {
             let coordinator = &hosted.coordinator;
-            let is_quiet = coordinator.has_decided(coordinator.appends_begun());
+            let is_quiet = coordinator.has_finished_appends(coordinator.appends_begun());
             let partition = replicas.partitions().get(*id)?;
             if !coordinator.is_loaded() || !is_quiet {
                 return None;
@@ -222,10 +223,10 @@ impl CoordinatorsMut<'_> {
                     self.count_tail(id, batch.bytes.len());
                     self.state.groups.append(self.cx, self.replicas, id, append, batch);
                 }
-                Output::Resolve { group, requested } => {
+                Output::Resolve { group, job } => {
                     let key = self.state.requests.insert(Pending::GroupResolve(instance, group));
                     let token = TokenOwner::GroupTasks.token(key.slot);
-                    let work = Work::new(requested, resolve);
+                    let work = Work::new(job, resolve);
                     self.cx.ops.push(Op::Compute { token, work });
                 }
                 Output::ShareState { group, partition: (topic, index), change } => {
@@ -282,7 +283,7 @@ impl CoordinatorsMut<'_> {
         completion: Completion<MessageBatch>,
     ) {
         let Completion::Computed { result, .. } = completion else { return };
-        let resolved: Option<Resolved> = result.ok().and_then(Computed::take);
+        let resolved: Option<RegexMatches> = result.ok().and_then(Computed::take);
         if let Some(hosted) = self.state.groups.instance_mut(instance) {
             hosted.coordinator.on_resolved(self.cx.now, group, resolved.as_ref());
             self.drain_groups(instance.partition);

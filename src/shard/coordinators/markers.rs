@@ -21,12 +21,12 @@ pub(crate) fn marker(now: Now, end: EndTransaction) -> ValidatedBatch {
         Decision::Abort => TxnOutcome::Aborted,
     };
     let rules = match protocol {
-        Protocol::V1 => ProducerRules::Numbered,
-        Protocol::V2 => ProducerRules::Raised,
+        Protocol::V1 => ProducerRules::Sequenced,
+        Protocol::V2 => ProducerRules::EpochBump,
     };
 
     let marker = EndTxn { outcome, coordinator_epoch, timestamp: now.wall.0 };
-    ValidatedBatch::own(end_txn_batch(stamp, marker), rules)
+    ValidatedBatch::trusted(end_txn_batch(stamp, marker), rules)
 }
 
 impl CoordinatorsMut<'_> {

@@ -88,7 +88,7 @@ pub(crate) fn encode(
     }
 
     let bytes = builder.build().expect("an uncompressed batch always builds");
-    Ok(ValidatedBatch::own(bytes, ProducerRules::Unnumbered))
+    Ok(ValidatedBatch::trusted(bytes, ProducerRules::EpochOnly))
 }
 
 /// Returns the partition of an internal topic that coordinates the group or transactional id

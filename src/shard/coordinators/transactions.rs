@@ -13,7 +13,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
 use millrace_transactions::{
-    Effect, Marked, Place, TRANSACTION_TOPIC, TxnConfig, TxnCoordinator, TxnRequest,
+    Effect, MarkerResult, TRANSACTION_TOPIC, TopicPartition, TxnConfig, TxnCoordinator, TxnRequest,
 };
 use millrace_wire::WireError;
 use tracing::info;
@@ -152,7 +152,7 @@ impl CoordinatorsMut<'_> {
 
         let hosted = self.state.txns.hosted.iter().map(|(id, hosted)| hosted.instance(*id));
         for instance in hosted.collect::<Vec<_>>() {
-            self.with_transactions(instance, TxnCoordinator::on_ids);
+            self.with_transactions(instance, TxnCoordinator::on_producer_ids);
         }
     }
 
@@ -170,12 +170,18 @@ impl CoordinatorsMut<'_> {
                     let batch = transactions_topic::encode(self.cx.now, &key, value.as_deref());
                     self.state.txns.append(self.cx, self.replicas, id, transactional_id, batch);
                 }
-                Effect::Mark { transactional_id, place, producer, decision, protocol } => {
+                Effect::Mark {
+                    transactional_id,
+                    partition: topic_partition,
+                    producer,
+                    decision,
+                    protocol,
+                } => {
                     let partition = self.replicas.partitions().get(id);
                     let coordinator_epoch =
                         partition.map_or(0, |partition| partition.log.spec().leader_epoch.0);
                     let end = EndTransaction { producer, decision, protocol, coordinator_epoch };
-                    self.mark(instance, transactional_id, place, end);
+                    self.mark(instance, transactional_id, topic_partition, end);
                 }
                 Effect::Reply { ticket, response } => {
                     self.cx.respond(ticket, OwnerResponse::Transaction(Box::new(response)));
@@ -192,7 +198,7 @@ impl CoordinatorsMut<'_> {
         }
 
         let open: usize =
-            self.state.txns.hosted.values().map(|hosted| hosted.coordinator.counts().1).sum();
+            self.state.txns.hosted.values().map(|hosted| hosted.coordinator.counts().open).sum();
         self.cx.counters.transactions_open.set(open as u64);
     }
 
@@ -228,17 +234,18 @@ impl CoordinatorsMut<'_> {
         &mut self,
         instance: Instance,
         transactional_id: Arc<str>,
-        place: Place,
+        topic_partition: TopicPartition,
         end: EndTransaction,
     ) {
-        let Ok(partition) = self.cx.partition_id(&place.0, place.1) else {
+        let Ok(partition) = self.cx.partition_id(&topic_partition.0, topic_partition.1) else {
             self.with_transactions(instance, |coordinator, now, _| {
-                coordinator.on_marked(now, &transactional_id, &place, Marked::Done);
+                coordinator.on_marked(now, &transactional_id, &topic_partition, MarkerResult::Done);
             });
             return;
         };
 
-        let pending = Pending::Mark { coordinator: instance, transactional_id, place, partition };
+        let pending =
+            Pending::Mark { coordinator: instance, transactional_id, topic_partition, partition };
         self.send_marker(partition, pending, end);
     }
 
@@ -269,7 +276,9 @@ impl CoordinatorsMut<'_> {
         let Some(Hosted { coordinator, .. }) = self.state.txns.hosted.get_mut(&id) else { return };
 
         match event {
-            Event::Loaded(_) => coordinator.loaded(self.cx.now, &mut self.state.transactions.ids),
+            Event::Loaded(_) => {
+                coordinator.on_loaded(self.cx.now, &mut self.state.transactions.ids);
+            }
             Event::Appended(name, result) => {
                 coordinator.on_appended(self.cx.now, &name, result.map(|_| ()));
             }

@@ -41,7 +41,7 @@ pub(crate) fn config(view: &View<'_>, image: &Image) -> TxnConfig {
         expiration_check_ms: time(setting!(
             "transaction.remove.expired.transaction.cleanup.interval.ms"
         )),
-        timeout_ms: time(setting!("add.partitions.to.txn.retry.backoff.max.ms")),
+        add_wait_ms: time(setting!("add.partitions.to.txn.retry.backoff.max.ms")),
         version: image.feature_level("transaction.version"),
         first_trusted_id: millrace_quorum::recover::first_producer_id(image),
         is_replicated: image
@@ -55,5 +55,5 @@ pub(crate) fn encode(now: Now, key: &[u8], value: Option<&[u8]>) -> ValidatedBat
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(now.wall.0, Some(key), value, &[]);
     let bytes = builder.build().expect("an uncompressed batch always builds");
-    ValidatedBatch::own(bytes, ProducerRules::Numbered)
+    ValidatedBatch::trusted(bytes, ProducerRules::Sequenced)
 }

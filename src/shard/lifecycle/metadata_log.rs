@@ -7,7 +7,7 @@ use millrace_engine::{
     LeaderEpoch, Log, LogEvent, LogSpec, Offset, Opening, ReadOutcome, ReadRequest,
 };
 use millrace_io::{Completion, IoError, Op};
-use millrace_quorum::wire::TOPIC;
+use millrace_quorum::wire::TOPIC_ID;
 use millrace_replication::{Image, ImageDraft};
 use tracing::warn;
 
@@ -42,7 +42,7 @@ impl Supervisor<'_> {
         let spec = LogSpec {
             owner: TokenOwner::Metadata.id(),
             dir: self.cx.metadata_directory(),
-            topic_id: TOPIC.1,
+            topic_id: TOPIC_ID,
             config: Arc::new(metadata_log_config()),
             leader_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),
         };
@@ -141,13 +141,13 @@ impl Supervisor<'_> {
                 | LogEvent::CommittedAdvanced
                 | LogEvent::LogStartAdvanced
                 | LogEvent::Compaction(_)
-                | LogEvent::SpaceGone
-                | LogEvent::SpaceBack
+                | LogEvent::DiskFull
+                | LogEvent::SpaceAvailable
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Closed
-                | LogEvent::Remains { .. }
+                | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }
         }

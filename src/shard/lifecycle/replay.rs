@@ -59,7 +59,7 @@ impl Supervisor<'_> {
             }
         };
 
-        if let Some((position, length)) = scanner.want() {
+        if let Some((position, length)) = scanner.next_read() {
             self.cx.ops.push(Op::Read { token: TOKEN, file: file.clone(), position, length });
             start.replays.scan = Some((file, scanner));
             return start.replays.files.push(path);

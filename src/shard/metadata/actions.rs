@@ -76,7 +76,7 @@ impl MetadataMut<'_> {
         match action {
             ControllerAction::Response(PendingResponse { ticket, response, wait_ms }) => {
                 let spent = || {
-                    self.state.controller.as_mut().map(Controller::take_spent).unwrap_or_default()
+                    self.state.controller.as_mut().map(Controller::take_totals).unwrap_or_default()
                 };
                 self.network.record_mutations(self.cx.now.mono, spent);
                 self.cx.respond_admin(ticket, response, wait_ms);

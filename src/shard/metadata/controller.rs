@@ -29,10 +29,10 @@ use millrace_engine::{
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, WallMs};
-use millrace_net::quota::{Buckets, Holder, Overdrawn, Rules, Spent};
+use millrace_net::quota::{Buckets, Overdrawn, QuotaEntity, Rules, UsageTotals};
 use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
-    self, Context, METADATA_VERSION, Refusal, TokenChange, TokenRefused,
+    self, Context, METADATA_VERSION, Refusal, TokenChange, TokenError,
 };
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
@@ -281,7 +281,7 @@ impl Controller {
         self.unregistered = Some(registration);
 
         let level = self.image.feature_level(METADATA_VERSION);
-        if let Err(error) = controller::metadata_version_check(level) {
+        if let Err(error) = controller::check_metadata_version(level) {
             self.actions.push(ControllerAction::End(error));
         } else if level > 0 {
             self.append_registration(now, ops, None);
@@ -449,7 +449,7 @@ impl Controller {
         if wait_ms > 0
             && let Some(charge) = charge
         {
-            self.buckets.note_wait((charge.user.name(), &charge.client_id), wait_ms);
+            self.buckets.record_throttle((charge.user.name(), &charge.client_id), wait_ms);
         }
         Some((entries, PendingResponse { ticket, response, wait_ms }))
     }
@@ -461,8 +461,8 @@ impl Controller {
     }
 
     /// Takes the mutation quota usage since the last call.
-    pub(crate) fn take_spent(&mut self) -> Vec<(Holder, Spent)> {
-        self.buckets.take_spent()
+    pub(crate) fn take_totals(&mut self) -> Vec<(QuotaEntity, UsageTotals)> {
+        self.buckets.take_totals()
     }
 
     /// Validates a request and returns its records and response. `wait_ms` receives the throttle time.
@@ -475,8 +475,9 @@ impl Controller {
     ) -> Result<(Entries, AdminResponse), Refusal> {
         let buckets = &mut self.buckets;
         let meter = &mut |count: usize| {
-            let Some(Charge { user, client_id, in_debt }) = charge else { return true };
-            let taken = buckets.take((user.name(), client_id), *in_debt, brokers::ms(now), count);
+            let Some(Charge { user, client_id, debt_policy }) = charge else { return true };
+            let taken =
+                buckets.take((user.name(), client_id), *debt_policy, brokers::ms(now), count);
             *wait_ms = taken.unwrap_or_else(|Overdrawn(wait_ms)| wait_ms);
             taken.is_ok()
         };
@@ -570,7 +571,7 @@ impl Controller {
     fn change_token(&mut self, now: WallMs, change: TokenChange) -> Planned {
         let Some(lifetimes) = self.setup.delegation.as_ref().map(|delegation| delegation.lifetimes)
         else {
-            return (Vec::new(), AdminResponse::ChangedToken(Err(TokenRefused::NotFound)));
+            return (Vec::new(), AdminResponse::ChangedToken(Err(TokenError::NotFound)));
         };
 
         let id = self.random.uuid().to_string();
@@ -730,15 +731,15 @@ impl Controller {
             | LogEvent::TimestampReady { .. }
             | LogEvent::LogStartAdvanced
             | LogEvent::Compaction(_)
-            | LogEvent::SpaceGone
+            | LogEvent::DiskFull
             | LogEvent::Wrote { .. }
             | LogEvent::Held { .. }
             | LogEvent::Void
             | LogEvent::Exhausted { .. }
             | LogEvent::Corrupt { .. }
-            | LogEvent::Remains { .. }
+            | LogEvent::RemovalFailed { .. }
             | LogEvent::Deleted => {}
-            LogEvent::SpaceBack => self.must_register_again = self.unregistered.is_some(),
+            LogEvent::SpaceAvailable => self.must_register_again = self.unregistered.is_some(),
             LogEvent::Closed => self.is_closed = true,
         }
     }
@@ -759,7 +760,7 @@ impl Controller {
             if !entries.records.is_empty() {
                 self.image = draft.finish().0;
                 if let Some(brokers) = &mut self.brokers {
-                    brokers.state.become_image(Arc::clone(&self.image));
+                    brokers.state.reset_to(Arc::clone(&self.image));
                 }
                 self.append(now, ops, requester, entries);
                 return;
@@ -855,5 +856,5 @@ fn encode_controls(now: Now, records: &[ControlRecord]) -> ValidatedBatch {
 
 fn finish(builder: BatchBuilder) -> ValidatedBatch {
     let bytes = builder.build().expect("an uncompressed batch always builds");
-    ValidatedBatch::own(bytes, ProducerRules::Numbered)
+    ValidatedBatch::trusted(bytes, ProducerRules::Sequenced)
 }

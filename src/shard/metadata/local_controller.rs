@@ -7,7 +7,7 @@ use millrace_io::slab::Key;
 use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;
 use millrace_replication::controller::{
-    AlterConfig, AlterOp, AlterResource, FoundReplica, IsrChange, Mode,
+    AlterConfig, AlterOp, AlterResource, IsrChange, Mode, ReplicaDirectory,
 };
 use millrace_replication::isr::Proposal;
 use millrace_replication::{BrokerId, ConfigResource};
@@ -162,7 +162,7 @@ impl MetadataMut<'_> {
         let request = BrokerRequest::AssignReplicas {
             broker: BrokerId(self.cx.setup.node_id),
             epoch: self.cx.broker_epoch(),
-            replicas: vec![FoundReplica {
+            replicas: vec![ReplicaDirectory {
                 directory,
                 topic: partition.topic,
                 partition: partition.index,

@@ -26,7 +26,7 @@ use millrace_net::messages::fetch_snapshot::{
 use millrace_net::messages::vote::VoteRequest;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_quorum::LogEnd;
-use millrace_quorum::wire::TOPIC;
+use millrace_quorum::wire::{TOPIC_ID, TOPIC_NAME};
 use millrace_replication::controller::METADATA_VERSION;
 use millrace_replication::{BrokerId, Image, ImageDraft};
 
@@ -123,7 +123,7 @@ impl Observer {
 
     /// Replaces the state with a snapshot whose end offset and epoch are `end`.
     pub(super) fn load_snapshot(&mut self, end: LogEnd, bytes: &Bytes) -> Result<(), String> {
-        self.draft.become_image(&*snapshot::read(end.offset, bytes)?);
+        self.draft.reset_to(&*snapshot::read(end.offset, bytes)?);
         self.end = end;
         self.replayed = end;
         self.is_ahead = true;
@@ -159,7 +159,7 @@ impl Observer {
     fn hold(&mut self, records: &Bytes) {
         for batch in BatchIter::new(records) {
             let end = batch.header.next_offset().0;
-            if batch.header.base_offset.0 < self.end.offset || !batch.is_crc_right() {
+            if batch.header.base_offset.0 < self.end.offset || !batch.has_valid_crc() {
                 break;
             }
 
@@ -250,7 +250,7 @@ impl MetadataMut<'_> {
                 replica_id,
                 max_bytes: BYTES_MAX,
                 topics: vec![TopicSnapshot {
-                    name: TOPIC.0.to_owned(),
+                    name: TOPIC_NAME.to_owned(),
                     partitions: vec![partition],
                 }],
             };
@@ -277,8 +277,8 @@ impl MetadataMut<'_> {
             max_bytes: BYTES_MAX,
             session_epoch: -1,
             topics: vec![FetchTopic {
-                topic: TOPIC.0.to_owned(),
-                topic_id: TOPIC.1,
+                topic: TOPIC_NAME.to_owned(),
+                topic_id: TOPIC_ID,
                 partitions: vec![partition],
             }],
             ..FetchRequest::default()

@@ -19,12 +19,12 @@ use millrace_engine::{Durability, Log, LogConfig, ValidatedBatch};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono};
 use millrace_net::messages::vote::VoteRequest;
-use millrace_quorum::metadata_log::{Event, MetadataLog, Spec, Starting};
+use millrace_quorum::metadata_log::{Event, MetadataLog, Spec, StartError, Starting};
 use millrace_quorum::wire::requests::Message;
 use millrace_quorum::wire::{PRE_VOTE_FROM, requests, responses};
 use millrace_quorum::{
-    Address, Config, Fault, Joining, Known, LogEnd, Request, Response, ResponseBody, VoteKind,
-    Voters,
+    Address, Config, Fault, Joining, LogEnd, Request, Response, ResponseBody, ResponseStatus,
+    VoteKind, Voters,
 };
 use millrace_replication::control::{Voter, read_kraft_voters};
 use millrace_replication::{BrokerId, Image};
@@ -311,11 +311,11 @@ impl MetadataMut<'_> {
         self.on_quorum_opened(opened);
     }
 
-    fn on_quorum_opened(&mut self, opened: Result<Option<MetadataLog>, String>) {
+    fn on_quorum_opened(&mut self, opened: Result<Option<MetadataLog>, StartError>) {
         match (opened, &mut self.state.quorum) {
             (Ok(Some(log)), Some(quorum)) => quorum.stage = Stage::Open(Box::new(log)),
             (Ok(_), _) => {}
-            (Err(reason), _) => return self.cx.fail_all(reason),
+            (Err(error), _) => return self.cx.fail_all(error.to_string()),
         }
         self.settle_quorum();
     }
@@ -331,7 +331,7 @@ impl MetadataMut<'_> {
                 self.on_quorum_event(event);
             }
             self.find_leader();
-            self.maybe_keep_snapshot();
+            self.maybe_write_quorum_snapshot();
             self.publish_metadata();
             self.maybe_report_caught_up();
             if !self.settle_change() {
@@ -388,11 +388,11 @@ impl MetadataMut<'_> {
             Event::Send { call, to, address, request } => {
                 self.request_from_node(call, to, address, request);
             }
-            Event::Reply { ticket, known, response, content } => {
+            Event::Reply { ticket, status, response, content } => {
                 respond_to_node(
                     self.cx,
                     Ticket::unpack(ticket),
-                    QuorumResponse { known, response, content },
+                    QuorumResponse { status, response, content },
                 );
             }
             Event::Loaded(id, bytes) => self.load_snapshot(id, &bytes),
@@ -434,7 +434,7 @@ impl MetadataMut<'_> {
                 }
                 self.stop_controlling();
             }
-            Event::End(reason) => self.cx.fail_all(reason),
+            Event::Fatal(reason) => self.cx.fail_all(reason),
         }
     }
 
@@ -517,7 +517,7 @@ impl MetadataMut<'_> {
         let epoch = quorum.leads.map_or(-1, |(epoch, _)| epoch);
         let Some(log) = quorum.log() else { return };
 
-        match log.append(self.cx.now, &mut self.cx.ops, (epoch, batch)) {
+        match log.append(self.cx.now, &mut self.cx.ops, epoch, batch) {
             Ok(base_offset) => {
                 assert_eq!(base_offset, expected, "the batch is not at the planned offset");
                 if let Some(controller) = &mut self.state.controller {
@@ -562,7 +562,7 @@ impl MetadataMut<'_> {
         true
     }
 
-    fn maybe_keep_snapshot(&mut self) {
+    fn maybe_write_quorum_snapshot(&mut self) {
         let (Some(member), Some(quorum)) = (&self.state.member, &mut self.state.quorum) else {
             return;
         };
@@ -578,7 +578,7 @@ impl MetadataMut<'_> {
 
         quorum.bytes_since_snapshot = 0;
         if let Some(log) = quorum.log() {
-            log.keep_snapshot(&mut self.cx.ops, end, bytes);
+            log.write_snapshot(&mut self.cx.ops, end, bytes);
         }
     }
 
@@ -587,7 +587,7 @@ impl MetadataMut<'_> {
         if !self.state.probes.is_checking()
             && let Some(log) = self.state.quorum.as_deref_mut().and_then(QuorumNode::log)
         {
-            log.on_request(self.cx.now, &mut self.cx.ops, (ticket.pack(), request));
+            log.on_request(self.cx.now, &mut self.cx.ops, ticket.pack(), request);
             self.settle_quorum();
         } else {
             refuse_node(self.cx, ticket, Fault::BrokerNotAvailable);
@@ -685,8 +685,8 @@ impl MetadataMut<'_> {
         if !is_sent {
             // The peer is too old to support the request.
             let fault = Some(Fault::UnsupportedVersion);
-            let known = Known { fault, epoch: -1, leader: None, address: None };
-            self.deliver_response(channel, call, known, ResponseBody::Nothing);
+            let status = ResponseStatus { fault, epoch: -1, leader: None, address: None };
+            self.deliver_response(channel, call, status, ResponseBody::Nothing);
         }
     }
 
@@ -696,17 +696,23 @@ impl MetadataMut<'_> {
         sent: InFlightRequest,
         frame: &Bytes,
     ) {
-        match responses::read(frame, (sent.key, sent.version)) {
-            Ok((known, body)) => self.deliver_response(channel, sent.number, known, body),
+        match responses::read(frame, sent.key, sent.version) {
+            Ok((status, body)) => self.deliver_response(channel, sent.number, status, body),
             Err(_) => self.network.reset_channel(self.cx, channel),
         }
     }
 
-    fn deliver_response(&mut self, channel: Channel, call: u64, known: Known, body: ResponseBody) {
+    fn deliver_response(
+        &mut self,
+        channel: Channel,
+        call: u64,
+        status: ResponseStatus,
+        body: ResponseBody,
+    ) {
         let Some(quorum) = &mut self.state.quorum else { return };
         quorum.requested.remove(&channel);
         if let Some(log) = quorum.log() {
-            log.on_response(self.cx.now, &mut self.cx.ops, (call, known, body));
+            log.on_response(self.cx.now, &mut self.cx.ops, call, status, body);
         }
         self.settle_quorum();
     }
@@ -729,7 +735,7 @@ fn quorum_config(setup: &Setup, own: Voter) -> Config {
     let joins = setup.controller_role().is_none()
         || view.flag(setting!("controller.quorum.auto.join.enable"));
     Config {
-        joining: if joins { Joining::ByItself } else { Joining::WhenAdded },
+        joining: if joins { Joining::Automatic } else { Joining::Manual },
         election_timeout_ms: time(setting!("controller.quorum.election.timeout.ms")),
         election_backoff_ms_max: time(setting!("controller.quorum.election.backoff.max.ms")),
         fetch_timeout_ms: time(setting!("controller.quorum.fetch.timeout.ms")),
@@ -783,7 +789,7 @@ fn respond_to_node(cx: &mut Context, ticket: Ticket, response: QuorumResponse) {
 }
 
 pub(super) fn refuse_node(cx: &mut Context, ticket: Ticket, fault: Fault) {
-    let known = Known { fault: Some(fault), epoch: -1, leader: None, address: None };
-    let response = QuorumResponse { known, response: Response::Nothing, content: <_>::default() };
+    let status = ResponseStatus { fault: Some(fault), epoch: -1, leader: None, address: None };
+    let response = QuorumResponse { status, response: Response::Nothing, content: <_>::default() };
     respond_to_node(cx, ticket, response);
 }

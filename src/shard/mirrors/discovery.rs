@@ -100,7 +100,7 @@ impl Comparison {
 
             topic.add_settings(cx.setup.tables.topic, result.configs);
             if MirroredTopic::named(&cx.image, mirror, &name)
-                .is_none_or(|copy| !copy.is_like(&topic))
+                .is_none_or(|copy| !copy.matches_source(&topic))
             {
                 self.result.topics.push(topic);
             }

@@ -440,7 +440,7 @@ impl Mirrored {
 
         self.gap_check = None;
         self.starved_since = None;
-        if !log.takes(&first) {
+        if !log.can_append_replica(&first) {
             return self.fail(replaced(end.0 - 1));
         }
         if !self.catch_up.admits(env.cx.now.wall, log, &data.records, Offset(data.high_watermark)) {

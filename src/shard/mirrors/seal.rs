@@ -45,7 +45,7 @@ impl Seal {
             let timestamp = env.cx.now.wall.0;
             let abort = EndTxn { outcome: TxnOutcome::Aborted, coordinator_epoch, timestamp };
             let bytes = end_txn_batch(ProducerStamp { id, epoch, base_sequence: -1 }, abort);
-            let mut batch = ValidatedBatch::own(bytes, ProducerRules::Numbered);
+            let mut batch = ValidatedBatch::trusted(bytes, ProducerRules::Sequenced);
             batch.header.base_offset = Offset(offset);
             batch.header.leader_epoch = log.spec().leader_epoch;
             batch

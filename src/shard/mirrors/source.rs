@@ -34,7 +34,7 @@ enum SecurityError {
     #[error("the source's credentials were not restored from the backup")]
     NotRestored,
     #[error("{0}")]
-    Invalid(String),
+    Invalid(millrace_client::ConfigError),
 }
 
 #[derive(Debug)]

@@ -120,7 +120,7 @@ impl Task {
         }
 
         Self {
-            filter: if cx.id == ShardId(0) { mirror.settings.check().ok() } else { None },
+            filter: if cx.id == ShardId(0) { mirror.settings.compile().ok() } else { None },
             source: Source::new(cx, &mirror),
             mirror,
             partitions,

@@ -186,7 +186,7 @@ impl Network {
             cx.ops.push(Op::ReadWhole { token, path, length_max: STORE_BYTES_MAX });
         } else {
             let token = register(Reload::Building { requested });
-            cx.ops.push(Op::ComputeAside { token, work: Work::new(input, build_configs) });
+            cx.ops.push(Op::ComputeOffloaded { token, work: Work::new(input, build_configs) });
         }
     }
 

@@ -186,7 +186,7 @@ impl Client {
         let result = act(&mut self.connection, &mut plaintext_ops);
         if !plaintext_ops.is_empty() {
             for op in plaintext_ops {
-                channel.request(op, ops);
+                channel.submit(op, ops);
             }
             active_tls.push(key);
         }

@@ -419,7 +419,7 @@ impl Network {
 
         let socket = client.socket();
         self.sockets[socket.slot as usize] = None;
-        match client.tls.take().and_then(|channel| channel.part()) {
+        match client.tls.take().and_then(|channel| channel.close()) {
             Some(records) => self.begin_tls_shutdown(cx, socket, records),
             None => cx.ops.push(Op::Close { socket }),
         }

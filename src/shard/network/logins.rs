@@ -185,24 +185,24 @@ fn read_bearer(
             jwt::check_unsecured(bearer.token, rules, now.0)
         }
         Some(BearerConfig { rules, .. }) => {
-            let verified = keys.map_or(Err(jwt::Refused::NoKey), |keys| {
+            let verified = keys.map_or(Err(jwt::TokenError::NoKey), |keys| {
                 jwt::check(bearer.token, &keys.current(), rules, now.0)
             });
-            if let (Err(jwt::Refused::NoKey), Some(keys)) = (&verified, keys) {
+            if let (Err(jwt::TokenError::NoKey), Some(keys)) = (&verified, keys) {
                 keys.request_refresh();
             }
             verified
         }
-        None => Err(jwt::Refused::NoKey),
+        None => Err(jwt::TokenError::NoKey),
     };
 
     match verified {
-        Ok(jwt::Proven { user, until_ms }) if bearer.wants(&user) => {
-            let until = Some(WallMs(until_ms));
+        Ok(jwt::TokenIdentity { user, expires_at_ms }) if bearer.is_authorized_as(&user) => {
+            let until = Some(WallMs(expires_at_ms));
             let principal = Principal::user(&user);
             Ok(Step::Authenticated(Authenticated { principal, message: Vec::new(), until }))
         }
-        Ok(jwt::Proven { user, .. }) => {
+        Ok(jwt::TokenIdentity { user, .. }) => {
             let reason = "the authorization ID does not match the token's subject";
             Err(LoginFailure::generic(Mechanism::Bearer, Some(user), reason))
         }

@@ -15,7 +15,7 @@ use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
 use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
 use millrace_net::{ApiKey, Connection};
 use millrace_sasl::client::{Login, LoginError};
-use millrace_tls::{Channel as TlsChannel, Clock, Connector, Ended, Event};
+use millrace_tls::{Channel as TlsChannel, Clock, CompletedOp, Connector, Event};
 
 use crate::config::{ConfigError, PeerConfig, PeerLogin};
 use crate::shard::context::{Context, MessageBatch, TokenOwner};
@@ -108,7 +108,7 @@ impl Link {
         let mut plaintext_ops = Vec::new();
         let result = act(connection, &mut plaintext_ops);
         for op in plaintext_ops {
-            tls.request(op, ops);
+            tls.submit(op, ops);
         }
         Some(result)
     }
@@ -209,7 +209,7 @@ impl Network {
     pub(super) fn on_peer_tls_completion(
         &mut self,
         cx: &Context,
-        ended: Ended,
+        ended: CompletedOp,
         completion: Completion<MessageBatch>,
     ) {
         let Some(channel) = self.peers.sockets.get(&ended.socket).copied() else { return };
@@ -309,7 +309,7 @@ impl Network {
         let token = TokenOwner::Peers.token(link.seq);
         let step = Step { login, server_message: response.auth_bytes, result: Ok(None) };
         let work = Work::new(step, Step::compute).with_class(WorkClass::OutgoingHandshake);
-        cx.ops.push(Op::ComputeAside { token, work });
+        cx.ops.push(Op::ComputeOffloaded { token, work });
         self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(GREETING_MS)));
         Ok(())
     }
@@ -351,7 +351,7 @@ impl Network {
 
 impl Step {
     fn compute(mut self) -> Self {
-        self.result = self.login.response(&self.server_message);
+        self.result = self.login.on_challenge(&self.server_message);
         self
     }
 }

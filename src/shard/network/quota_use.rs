@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use millrace_io::Mono;
-use millrace_net::quota::{Holder, Spent};
+use millrace_net::quota::{QuotaEntity, UsageTotals};
 
 use crate::metrics::quota_use::QuotaTable;
 use crate::shard::context::Context;
@@ -61,7 +61,7 @@ impl Network {
 
     /// Moves the accumulated usage from the meters into the table.
     pub(super) fn gather_quota_use(&mut self, now: Mono) {
-        let spent = self.quotas.meters.take_spent();
+        let spent = self.quotas.meters.take_totals();
         self.quota_use.table.record(ms(now), spent);
     }
 
@@ -69,7 +69,7 @@ impl Network {
     pub(crate) fn record_mutations(
         &mut self,
         now: Mono,
-        spent: impl FnOnce() -> Vec<(Holder, Spent)>,
+        spent: impl FnOnce() -> Vec<(QuotaEntity, UsageTotals)>,
     ) {
         if self.quotas.is_active {
             self.quota_use.table.record(ms(now), spent());

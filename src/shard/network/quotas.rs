@@ -18,7 +18,7 @@ use millrace_io::slab::Key;
 use millrace_io::{Mono, Op, ShardId, SocketId};
 use millrace_net::Connection;
 use millrace_net::quota::{
-    EntityName, InDebt, Limit, METERS_MAX, Meters, QuotaKind, Rate, Rules, Usage, WindowConfig,
+    DebtPolicy, EntityName, Limit, METERS_MAX, Meters, QuotaKind, Rate, Rules, Usage, WindowConfig,
 };
 use millrace_net::throttle::throttle_time_leads_from;
 use millrace_replication::controller::{CLIENT_ID, IP, USER};
@@ -190,7 +190,7 @@ impl Network {
                 .and_then(|client| client.client_id())
                 .unwrap_or("")
                 .into(),
-            in_debt: if is_strict { InDebt::Refused } else { InDebt::WaitReported },
+            debt_policy: if is_strict { DebtPolicy::Reject } else { DebtPolicy::Throttle },
         }
     }
 
@@ -234,7 +234,7 @@ impl Network {
     ) {
         let user = self.user_of(key);
         let client = (user.name(), client_id.unwrap_or_default());
-        self.quotas.meters.note_wait(kind, client, wait_ms);
+        self.quotas.meters.record_throttle(kind, client, wait_ms);
         self.throttle_client(cx, key, wait_ms);
     }
 
@@ -242,7 +242,7 @@ impl Network {
     /// client's earlier requests incurred; the connection is throttled from now on.
     #[inline]
     pub(crate) fn begin_quotas(&mut self, cx: &mut Context, request: &Request) -> i32 {
-        if !self.quotas.meters.limits(QuotaKind::Request) || self.is_node(request.to.client) {
+        if !self.quotas.meters.has_limits(QuotaKind::Request) || self.is_node(request.to.client) {
             return 0;
         }
 
@@ -269,7 +269,7 @@ impl Network {
     /// Charges the size of a Produce request and returns the client's throttle time in ms.
     pub(crate) fn charge_produce(&mut self, cx: &mut Context, request: &Request) -> i32 {
         let to = &request.to;
-        if !self.quotas.meters.limits(QuotaKind::Produce) {
+        if !self.quotas.meters.has_limits(QuotaKind::Produce) {
             return to.throttle_ms;
         }
 
@@ -410,7 +410,7 @@ impl Network {
 
     /// Returns true if a request time quota is configured.
     pub(crate) const fn needs_turn_time(&self) -> bool {
-        self.quotas.meters.limits(QuotaKind::Request)
+        self.quotas.meters.has_limits(QuotaKind::Request)
     }
 
     /// Sends this shard's usage to the other shards and removes the meters of idle clients.
@@ -418,8 +418,8 @@ impl Network {
         let now = cx.now.mono;
         self.quotas.timer = None;
 
-        if self.quotas.meters.has_news() {
-            let usage: Arc<[Usage]> = self.quotas.meters.take_news().into();
+        if self.quotas.meters.has_unreported_usage() {
+            let usage: Arc<[Usage]> = self.quotas.meters.take_unreported_usage().into();
             for shard in (0..cx.setup.shards).map(ShardId) {
                 if shard != cx.id {
                     cx.send(shard, NetworkMessage::QuotaUsage(Arc::clone(&usage)));
@@ -439,7 +439,7 @@ impl Network {
 
     /// Adds the usage that another shard reported.
     pub(super) fn on_quota_usage(&mut self, cx: &Context, usage: &[Usage]) {
-        self.quotas.meters.on_news(ms(cx.now.mono), usage);
+        self.quotas.meters.add_remote_usage(ms(cx.now.mono), usage);
         if self.quotas.timer.is_none() && !self.quotas.meters.is_empty() {
             self.set_quota_timer(cx.now.mono);
         }

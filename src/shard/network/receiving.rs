@@ -138,7 +138,7 @@ impl Network {
         }
 
         // A reservation that has waited is used in any case, or it would be held in vain.
-        if let Some(bytes) = client.connection.wanted_bytes()
+        if let Some(bytes) = client.connection.bytes_to_reserve()
             && (may_receive || client.sender.is_waiting())
         {
             may_receive &= self.admit_frame(cx, key, bytes);

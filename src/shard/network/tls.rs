@@ -52,7 +52,7 @@ impl Network {
         token: Token,
         completion: Completion<MessageBatch>,
     ) {
-        let Some(ended) = self.tls_tokens.ended(token) else { return };
+        let Some(ended) = self.tls_tokens.complete(token) else { return };
         let Some(key) = self.client_of(ended.socket) else {
             return self.on_peer_tls_completion(cx, ended, completion);
         };

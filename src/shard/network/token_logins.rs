@@ -5,7 +5,7 @@
 
 use millrace_io::{Completion, Computed, Op, Token, WallMs, Work};
 use millrace_replication::Principal;
-use millrace_replication::controller::is_token_over;
+use millrace_replication::controller::is_token_expired;
 use millrace_sasl::delegation;
 use millrace_sasl::scram::{ClientFirst, Credential, Hash};
 
@@ -58,7 +58,7 @@ impl Network {
         let login = TokenLogin { to, first, hash, nonce };
         let key = self.pending_logins.insert(PendingLogin::TokenLogin(Box::new(login)));
         let token = TokenOwner::Logins.token(key.slot);
-        cx.ops.push(Op::ComputeAside { token, work: Work::new(hashing, Hashing::run) });
+        cx.ops.push(Op::ComputeOffloaded { token, work: Work::new(hashing, Hashing::run) });
     }
 
     /// Continues a login after hashing. The client may have disconnected.
@@ -98,6 +98,6 @@ impl Network {
 
 /// Returns a token's owner and expiry time, or `None` if the token is unknown or has expired.
 pub(super) fn token_holder(cx: &Context, id: &str, now: WallMs) -> Option<(Principal, WallMs)> {
-    let token = cx.image.delegation_token(id).filter(|token| !is_token_over(token, now.0))?;
+    let token = cx.image.delegation_token(id).filter(|token| !is_token_expired(token, now.0))?;
     Some((Principal::parse(&token.owner)?, WallMs(token.expiration_timestamp)))
 }

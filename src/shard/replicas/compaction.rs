@@ -306,11 +306,11 @@ impl CompactionsMut<'_> {
         let mut failed = Vec::new();
         for (slot, event) in std::mem::take(&mut self.state.events) {
             match event {
-                CompactionEvent::Moved { bytes_read, bytes_written } => {
+                CompactionEvent::Progress { bytes_read, bytes_written } => {
                     self.on_progress(cx, slot, bytes_read, bytes_written);
                 }
                 CompactionEvent::Done(report) => self.on_compacted(cx, slot, report),
-                CompactionEvent::GivenUp => self.end_compaction(cx),
+                CompactionEvent::Cancelled => self.end_compaction(cx),
                 CompactionEvent::Postponed(error) => {
                     let name = self.partitions.name(slot);
                     warn!(

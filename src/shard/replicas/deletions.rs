@@ -26,7 +26,7 @@ impl Deletion {
     fn result(&self, cx: &Context, role: &Role, log_start: i64) -> Option<Result<i64, ErrorCode>> {
         let Role::Leading(leading) = role else { return Some(Err(ErrorCode::NotLeaderOrFollower)) };
 
-        let deleted_to = leading.deleted_to(&cx.image, log_start);
+        let deleted_to = leading.low_watermark(&cx.image, log_start);
         if deleted_to >= self.offset {
             Some(Ok(deleted_to))
         } else if self.until <= cx.now.mono {

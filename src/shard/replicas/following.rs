@@ -418,7 +418,7 @@ impl Replicas {
 
         let mut appended = 0;
         for batch in valid_batches(&data.records) {
-            let is_next = partition.log.takes(&batch.header);
+            let is_next = partition.log.can_append_replica(&batch.header);
             // A batch from a later epoch than the request's is another leader's. It is refetched.
             let is_from_leader = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
             if !is_next || !is_from_leader {
@@ -716,7 +716,7 @@ fn position_of(cx: &Context, id: PartitionId, log: &Log) -> FetchPartition {
 
 /// Returns the longest prefix of `records` that consists of complete, valid batches.
 pub(crate) fn valid_batches(records: &Bytes) -> impl Iterator<Item = ValidatedBatch> {
-    let mut valid = BatchIter::new(records).take_while(BatchView::is_crc_right).peekable();
+    let mut valid = BatchIter::new(records).take_while(BatchView::has_valid_crc).peekable();
     std::iter::from_fn(move || {
         let BatchView { header, position, .. } = valid.next()?;
         // The checksum does not cover the base offset.
@@ -730,7 +730,7 @@ pub(crate) fn valid_batches(records: &Bytes) -> impl Iterator<Item = ValidatedBa
             header,
             bytes: records.slice(position..position + header.bytes_total()),
             timestamps: TimestampPlan::Keep,
-            producer_rules: ProducerRules::Numbered,
+            producer_rules: ProducerRules::Sequenced,
         })
     })
 }

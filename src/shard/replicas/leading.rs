@@ -13,7 +13,7 @@ use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;
 use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::image::Partition;
-use millrace_replication::isr::{Fetched, Leading};
+use millrace_replication::isr::{FollowerFetch, Leading};
 use millrace_replication::{BrokerId, Image};
 
 use crate::metrics::counters::Stage;
@@ -117,7 +117,7 @@ impl Replica {
         match &self.role {
             Role::Leading(_) if read.nearby_broker == BrokerId::NONE => Ok(None),
             Role::Leading(leading) => {
-                Ok(leading.replica_near(image, read.nearby_broker, read.offset))
+                Ok(leading.preferred_read_replica(image, read.nearby_broker, read.offset))
             }
             // Consumers may read from a follower, up to the high watermark that it knows.
             Role::Following { .. } if read.follower.is_none() => Ok(None),
@@ -178,7 +178,7 @@ impl Replica {
         self.queued.retain(|(queued, _)| *queued != ticket);
         self.epoch_start = self.epoch_start.min(end);
         if let Role::Leading(leading) = &mut self.role {
-            leading.on_end_fallen(end);
+            leading.on_log_end_rewound(end);
         }
     }
 }
@@ -426,7 +426,7 @@ impl Replicas {
             let Some(replica) = &partition.replica else { continue };
             match &replica.role {
                 Role::Leading(leading) => {
-                    under_replicated += u64::from(!leading.is_whole());
+                    under_replicated += u64::from(!leading.is_fully_in_sync());
                     under_min_isr += u64::from(leading.is_under_min_isr(replica.min_isr));
                 }
                 Role::Following { is_ahead, .. } => {
@@ -468,7 +468,7 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         id: PartitionId,
-        fetched: Fetched,
+        fetched: FollowerFetch,
     ) {
         let (now_ms, _) = lag_time(cx);
         let Some(partition) = self.partitions.get_mut(id) else { return };

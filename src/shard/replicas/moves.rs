@@ -441,7 +441,8 @@ impl Replicas {
                 self.moves.cancel(id);
             }
             End::Undecided(reason) => {
-                partition.log.fail_move(reason);
+                // Only the next startup can tell which directory is the valid one.
+                partition.log.fail(reason);
                 self.moves.requested.remove(&id);
                 return cx.counters.log_dir_moves_failed.add(1);
             }

@@ -467,7 +467,9 @@ impl Replicas {
         id: PartitionId,
     ) -> Option<PathBuf> {
         let mut path = None;
-        self.remove_partition(cx, id, |log, unique, ops| path = Some(log.set_aside(unique, ops)));
+        self.remove_partition(cx, id, |log, unique, ops| {
+            path = Some(log.keep_as_stray(unique, ops));
+        });
         path
     }
 
@@ -595,7 +597,7 @@ impl Replicas {
         if let OwnerRequest::Append { batch, .. }
         | OwnerRequest::AppendInTransaction { batch, .. } = request
         {
-            partition.log.note_refused(&batch.header);
+            partition.log.record_rejected(&batch.header);
         }
         cx.respond(ticket, response);
         None
@@ -636,7 +638,7 @@ impl Replicas {
                 match partition.transaction_refusal(producer, Some(header.base_sequence), verified)
                 {
                     Some(refusal) => {
-                        partition.log.note_refused(header);
+                        partition.log.record_rejected(header);
                         Some(refusal)
                     }
                     None => partition.append(cx.now, &batch, Acks::All, ticket),

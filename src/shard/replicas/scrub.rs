@@ -353,7 +353,7 @@ impl ScrubberMut<'_> {
         }
         if let Some(file) = job.file.clone() {
             job.step = Step::Reading;
-            cx.ops.push(Op::ReadBehind { token: TOKEN, file, position, length });
+            cx.ops.push(Op::ReadBackground { token: TOKEN, file, position, length });
         } else {
             job.step = Step::Opening;
             let path = log.spec().dir.join(log_name(segment.base));
@@ -563,7 +563,7 @@ impl ScrubberMut<'_> {
         let Some(mut job) = self.state.job.take_if(is_waiting) else { return };
         let segment = job.scrub.segment();
         let Some(log) = self.log_of(&job) else { return self.drop_job(cx, &job) };
-        let Some(first) = BatchIter::new(&fetched).next().filter(BatchView::is_crc_right) else {
+        let Some(first) = BatchIter::new(&fetched).next().filter(BatchView::has_valid_crc) else {
             return self.try_next_source(cx, network, job);
         };
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
-use millrace_engine::wal::format::{LogId, Place};
+use millrace_engine::wal::format::{LogId, SegmentPosition};
 use millrace_engine::wal::{Wal, WalResponse, WalSpec};
 use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::{Completion, Mono, ShardId, Token};
@@ -138,12 +138,12 @@ impl Wals {
     }
 
     /// Appends batches to the WAL on behalf of a log that does not fsync them itself. They belong
-    /// at `place` in the log and end at offset `end`.
+    /// at `target` in the log and end at offset `end`.
     pub(super) fn append(
         &mut self,
         cx: &mut Context,
         partition: &mut Partition,
-        place: Place,
+        target: SegmentPosition,
         end: Offset,
         batches: Batches<'_>,
     ) {
@@ -156,11 +156,11 @@ impl Wals {
         };
 
         match batches {
-            Batches::Written(chunks) => _ = wal.append(now, log, place, end, chunks),
+            Batches::Written(chunks) => _ = wal.append(now, log, target, end, chunks),
             Batches::Held { length } => {
-                if wal.append(now, log, place, end, &[partition.log.held_at(place, length)]) {
+                if wal.append(now, log, target, end, &[partition.log.held_at(target, length)]) {
                     cx.counters.wal_writes_held.add(1);
-                    if partition.log.holds_much() {
+                    if partition.log.is_held_flush_due() {
                         self.to_follow.push(partition.id);
                     }
                 }
@@ -246,7 +246,7 @@ impl Wals {
         if wal.is_writing_group() {
             for id in self.to_follow.drain(..) {
                 if let Some(partition) = partitions.touch_id(id) {
-                    partition.log.follow_soon(cx.now);
+                    partition.log.flush_held_soon(cx.now);
                 }
             }
         }
@@ -263,7 +263,7 @@ impl Wals {
             cx.counters.stage(Stage::Sync).observe(cx.now.mono.since(*idle_at));
         }
 
-        if wal.is_gone() {
+        if wal.is_removed() {
             wal.take_responses(&mut self.responses);
             self.by_dir.remove(&dir);
             if self.outgrown.remove(&dir) {
@@ -283,7 +283,7 @@ impl Wals {
         let mut has_touched = false;
         for (wal, idle_at) in self.by_dir.values_mut() {
             // The WAL can reuse the space of a log's entries once the log has synced them itself.
-            wal.urge(|id, end| {
+            wal.request_log_syncs(|id, end| {
                 let unsynced = partitions
                     .get_mut(id.into())
                     .filter(|partition| !partition.log.has_synced(end));
@@ -321,7 +321,7 @@ impl Wals {
             }
             if let Some(partition) = partitions.touch_id(id.into()) {
                 if let Some((wal, _)) = self.by_dir.get(&partition.log_dir) {
-                    partition.log.note_wal_logs(wal.log_count());
+                    partition.log.set_wal_log_count(wal.log_count());
                 }
                 partition.log.on_wal(cx.now, response);
                 partitions.mark_offsets_changed();
@@ -380,8 +380,8 @@ impl Wals {
         let dir = partition.log_dir;
         let is_wal_pending = self.grown.contains(&dir)
             || self.outgrown.contains(&dir)
-            || self.by_dir.get(&dir).is_some_and(|(wal, _)| wal.is_making());
-        !partition.log.is_being_made() && !is_wal_pending
+            || self.by_dir.get(&dir).is_some_and(|(wal, _)| wal.is_creating());
+        !partition.log.is_being_created() && !is_wal_pending
     }
 
     /// Prepares a new log's files in advance, so that its first record does not wait for them.

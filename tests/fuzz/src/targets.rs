@@ -102,7 +102,7 @@ pub(crate) fn fetch(data: &[u8]) {
 pub(crate) fn batch(data: &[u8]) {
     for view in BatchIter::new(data) {
         assert!(data[view.position..].starts_with(view.bytes));
-        let _ = (view.is_crc_right(), millrace_engine::control::end_txn_of(&view));
+        let _ = (view.has_valid_crc(), millrace_engine::control::end_txn_of(&view));
         if view.header.codec() != Ok(Codec::None) {
             continue;
         }
@@ -327,7 +327,7 @@ pub(crate) fn handshake(data: &[u8]) {
     });
 
     let mut session = acceptor.session().expect("a session");
-    let _ = session.take(
+    let _ = session.process(
         &mut data.to_vec(),
         &mut |_| panic!("plaintext arrived without a handshake"),
         &mut Vec::new(),

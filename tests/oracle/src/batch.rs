@@ -176,7 +176,7 @@ fn decode(bytes: &[u8]) -> Result<Value> {
     let leader_epoch = input.int(4, true)?;
     let magic = input.int(1, true)?;
     let crc = input.int(4, false)?;
-    let is_crc_right = crc == i64::from(crc32c(&bytes[input.position..]));
+    let has_valid_crc = crc == i64::from(crc32c(&bytes[input.position..]));
     let attributes = input.int(2, true)?;
     let last_offset_delta = input.int(4, true)?;
     let base_timestamp = input.int(8, true)?;
@@ -202,7 +202,7 @@ fn decode(bytes: &[u8]) -> Result<Value> {
 
     Ok(json!({
         "base_offset": base_offset, "leader_epoch": leader_epoch, "magic": magic,
-        "crc_right": is_crc_right, "attributes": attributes, "last_offset_delta": last_offset_delta,
+        "crc_right": has_valid_crc, "attributes": attributes, "last_offset_delta": last_offset_delta,
         "base_timestamp": base_timestamp, "max_timestamp": max_timestamp,
         "producer_id": producer_id, "producer_epoch": producer_epoch,
         "base_sequence": base_sequence, "count": count, "payload": payload_summary,

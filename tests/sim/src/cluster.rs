@@ -50,7 +50,7 @@ use overload::Overload;
 pub use plant::Plant;
 use rules::Rules;
 use share::ShareGroup;
-pub use terms::Terms;
+pub use terms::Parameters;
 use terms::{Control, Scenario};
 
 /// The number of replicas of each partition.
@@ -63,7 +63,7 @@ const HEALING_NS: u64 = 90 * SECOND;
 const TRANSACTIONS_PACE_NS: u64 = 5 * MS;
 
 struct Cluster {
-    terms: Terms,
+    terms: Parameters,
     now: u64,
     nodes: Vec<Node>,
     network: Network,
@@ -87,14 +87,14 @@ struct Cluster {
 
 /// Runs one cluster simulation. If `report` is given, it receives each machine's event log at the
 /// end.
-pub fn play(terms: Terms, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
+pub fn play(terms: Parameters, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut cluster = Cluster::new(terms, report.is_some());
     let violation = cluster.play().err();
     cluster.finish(violation, report)
 }
 
 impl Cluster {
-    fn new(terms: Terms, is_traced: bool) -> Self {
+    fn new(terms: Parameters, is_traced: bool) -> Self {
         let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
         let node = |index| Node::new(index, terms, rng.word(), is_traced);
         Self {
@@ -127,7 +127,7 @@ impl Cluster {
 
         if let Some(report) = report {
             for (node, number) in self.nodes.iter_mut().zip(1..) {
-                for line in node.world.trace_mut().take_story() {
+                for line in node.world.trace_mut().take_log() {
                     report(&format!("{number}: {line}"));
                 }
             }
@@ -262,7 +262,7 @@ impl Cluster {
     fn set_time(&mut self, time: u64) {
         self.now = self.now.max(time);
         for node in &mut self.nodes {
-            node.world.pass_to(self.now);
+            node.world.advance_to(self.now);
         }
     }
 
@@ -284,7 +284,7 @@ impl Cluster {
                 self.nodes[index].maybe_end()
             }
             Next::Client(client) => self.on_socket_ready(Socket { node: index, client }),
-            Next::Nobody => Ok(()),
+            Next::Idle => Ok(()),
         }
     }
 

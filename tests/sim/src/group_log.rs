@@ -70,7 +70,7 @@ fn replay(disk: &Disk, directory: &Path, held: &[u8], until: i64) -> Option<(Rec
                 let key = record.record.key.unwrap_or_default();
                 let value = record.record.value;
                 if header.is_transactional() {
-                    coordinator.replay_undecided(producer_id, key, value).ok()?;
+                    coordinator.replay_transactional(producer_id, key, value).ok()?;
                 } else {
                     coordinator.replay_bytes(key, value).ok()?;
                 }
@@ -190,7 +190,7 @@ pub fn snapshots<M>(world: &World<M>) -> Vec<(PathBuf, Vec<u8>)> {
         .filter(|directory| directory.to_string_lossy().contains("__consumer_offsets-"))
         .collect();
 
-    let at_ms = world.wall_beyond_ms() + i64::try_from(world.time() / 1_000_000).unwrap_or(0);
+    let at_ms = world.wall_offset_ms() + i64::try_from(world.time() / 1_000_000).unwrap_or(0);
     let snapshot = |directory: PathBuf| {
         let (records, start) = replay(disk, &directory, &[], i64::MAX)?;
         Some((directory.join("coordinator.state"), encode(&records, start, at_ms)?))

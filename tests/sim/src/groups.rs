@@ -311,7 +311,7 @@ impl Groups {
 
     /// Copies the ledgers' log lines to the trace, if that is enabled.
     fn flush_logs<M>(&mut self, world: &mut World<M>) {
-        if !world.trace().reports() {
+        if !world.trace().is_logging() {
             return;
         }
 

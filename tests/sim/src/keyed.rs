@@ -443,7 +443,7 @@ impl Keyed {
         let before = reading.next;
         let bytes = part.records.clone().unwrap_or_default();
         for batch in BatchIter::new(&bytes) {
-            if !batch.is_crc_right() {
+            if !batch.has_valid_crc() {
                 return Err(format!("a wrong CRC at {:?}", batch.header.base_offset));
             }
             let after = batch.header.next_offset().0;

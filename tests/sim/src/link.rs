@@ -66,7 +66,7 @@ impl Link {
     /// Connects to the given listener without authenticating.
     pub fn to<M>(world: &mut World<M>, address: ListenerId) -> Self {
         let client = world.connect(address);
-        let tls = world.is_veiled().then(|| Box::new(begin_tls()));
+        let tls = world.is_encrypted().then(|| Box::new(begin_tls()));
         let mut link = Self {
             client,
             tls,

@@ -96,7 +96,7 @@ struct LogRun {
 pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = LogRun::new(seed, plant);
     if report.is_some() {
-        run.world.trace_mut().report();
+        run.world.trace_mut().enable_log();
     }
 
     let steps = run.rng.between(20, 600);
@@ -107,13 +107,13 @@ pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)
         run.act();
         run.turn();
         if let Some(report) = &mut report {
-            run.world.trace_mut().take_story().iter().for_each(|line| report(line));
+            run.world.trace_mut().take_log().iter().for_each(|line| report(line));
         }
     }
 
     run.audit();
     if let Some(report) = &mut report {
-        run.world.trace_mut().take_story().iter().for_each(|line| report(line));
+        run.world.trace_mut().take_log().iter().for_each(|line| report(line));
     }
 
     Outcome {
@@ -629,13 +629,13 @@ impl LogRun {
                 | LogEvent::CommittedAdvanced
                 | LogEvent::LogStartAdvanced
                 | LogEvent::Compaction(_)
-                | LogEvent::SpaceGone
-                | LogEvent::SpaceBack
+                | LogEvent::DiskFull
+                | LogEvent::SpaceAvailable
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
-                | LogEvent::Remains { .. }
+                | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }
         }

@@ -81,7 +81,7 @@ impl Machine {
         let config = WorldConfig {
             shards: plan.shards,
             faults: plan.faults.clone(),
-            is_veiled: plan.uses_tls,
+            is_encrypted: plan.uses_tls,
             ..WorldConfig::new(plan.seed)
         };
         let mut machine = Self {
@@ -134,10 +134,10 @@ impl Machine {
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
         setup.wal_bytes = self.wal_bytes;
         // Tiny budgets send batches to the worker thread, and a batch on which it panics is refused.
-        if self.incarnations % 3 == 2 && self.world.faults().work_dies == 0 {
+        if self.incarnations % 3 == 2 && self.world.faults().worker_panic == 0 {
             setup.shared.memory = Arc::new(setup::tiny_memory(self.shard_count));
         }
-        if self.world.is_veiled() {
+        if self.world.is_encrypted() {
             setup::secure(&mut setup);
             setup.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);
         }

@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use millrace_sim::cluster::Terms;
+use millrace_sim::cluster::Parameters;
 use millrace_sim::outcome::Outcome;
 use millrace_sim::plan::{Plan, Plant};
 use millrace_sim::{cluster, log_run, run};
@@ -239,9 +239,9 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),
         Kind::BadStore => cluster::tier::boundaries::play(seed, report),
         Kind::Log => log_run::run_seed(seed, plant, report),
-        Kind::Cluster => cluster::play(Terms::of_brokers(seed, options.cluster_plant), report),
-        Kind::Quorum => cluster::play(Terms::of_quorum(seed, options.cluster_plant), report),
-        Kind::Share => cluster::play(Terms::of_share_group(seed), report),
+        Kind::Cluster => cluster::play(Parameters::of_brokers(seed, options.cluster_plant), report),
+        Kind::Quorum => cluster::play(Parameters::of_quorum(seed, options.cluster_plant), report),
+        Kind::Share => cluster::play(Parameters::of_share_group(seed), report),
         Kind::Broker => run::run_traced(Plan { plant, ..Plan::of_seed(seed) }, report),
         Kind::Transactions => {
             run::run_traced(Plan { plant, ..Plan::of_transactions(seed) }, report)

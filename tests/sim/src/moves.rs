@@ -8,7 +8,7 @@ use millrace_net::messages::alter_replica_log_dirs::{
 };
 use millrace_world::{Disk, Rng};
 
-use crate::cluster::{self, Terms};
+use crate::cluster::{self, Parameters};
 use crate::outcome::Outcome;
 use crate::plan::{Event, Plan};
 use crate::{run, setup};
@@ -23,8 +23,10 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let plant = cluster::Plant::default();
     let mut plan = match seed % 16 {
         0 => Plan { uses_tls: false, ..Plan::of_seed(inner_seed) },
-        1..=3 => return cluster::play(Terms::of_brokers(inner_seed, plant).with_moves(), report),
-        4 => return cluster::play(Terms::of_quorum(inner_seed, plant).with_moves(), report),
+        1..=3 => {
+            return cluster::play(Parameters::of_brokers(inner_seed, plant).with_moves(), report);
+        }
+        4 => return cluster::play(Parameters::of_quorum(inner_seed, plant).with_moves(), report),
         5..=9 => Plan::of_transactions(inner_seed),
         _ => Plan::of_power_losses(inner_seed),
     };

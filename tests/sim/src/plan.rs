@@ -1,7 +1,7 @@
 //! Derives a run's plan from a seed: the machine, topics, clients and fault schedule.
 
 use millrace_engine::Codec;
-use millrace_world::{Broken, Faults, Rng};
+use millrace_world::{FailingOp, Faults, Rng};
 
 use crate::admin::TopicSpec;
 use crate::oracle::{Contract, Guarantee};
@@ -105,7 +105,7 @@ pub enum Event {
     /// The disk has free space again.
     FreeDisk,
     /// One operation of this kind fails with EIO in one of the broker's directories.
-    Break(Broken),
+    Break(FailingOp),
     /// An operator restarts the broker after an I/O error.
     Repair,
     /// The wall clock jumps by this many ms.
@@ -175,7 +175,7 @@ impl Plan {
             seed,
             shards,
             // This takes no random number, so that the other draws of existing seeds stay the same.
-            faults: Faults { work_dies: if seed % 16 == 9 { 10 } else { 0 }, ..faults(rng) },
+            faults: Faults { worker_panic: if seed % 16 == 9 { 10 } else { 0 }, ..faults(rng) },
             topics,
             producers,
             consumers,
@@ -421,8 +421,13 @@ fn events(rng: &mut Rng, faults_end: u64, has_groups: bool) -> Vec<(u64, Event)>
 
     if rng.chance(250) {
         for _ in 0..rng.between(1, 3) {
-            let operations =
-                [Broken::Read, Broken::Write, Broken::Sync, Broken::Open, Broken::Name];
+            let operations = [
+                FailingOp::Read,
+                FailingOp::Write,
+                FailingOp::Sync,
+                FailingOp::Open,
+                FailingOp::Name,
+            ];
             events.push((
                 rng.below(faults_end),
                 Event::Break(operations[rng.index(operations.len())]),

@@ -98,7 +98,7 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(Offset, RecordId)>, String> {
 fn read_batch(batch: &BatchView<'_>, records: &mut Vec<(Offset, RecordId)>) -> Result<(), String> {
     let header = &batch.header;
     let base = header.base_offset;
-    if !batch.is_crc_right() {
+    if !batch.has_valid_crc() {
         return Err(format!("the CRC of the batch at {base:?} is wrong"));
     }
 

@@ -1,6 +1,6 @@
 //! Executes a seed's plan to its end, with all clients and checkers.
 
-use millrace_world::{Broken, ClientId, Faults, Next, Rng};
+use millrace_world::{ClientId, FailingOp, Faults, Next, Rng};
 
 use crate::admin::{Admin, AdminResult, Task};
 use crate::consumer::{self, Consumer, Session};
@@ -85,13 +85,13 @@ pub fn run(plan: Plan) -> Outcome {
 pub fn run_traced(plan: Plan, mut report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let mut run = Run::new(plan);
     if report.is_some() {
-        run.machine.world.trace_mut().report();
+        run.machine.world.trace_mut().enable_log();
     }
 
     while run.phase != Phase::Done && run.oracle.violation().is_none() {
         run.step();
         if let Some(report) = &mut report {
-            run.machine.world.trace_mut().take_story().iter().for_each(|line| report(line));
+            run.machine.world.trace_mut().take_log().iter().for_each(|line| report(line));
         }
     }
 
@@ -174,14 +174,14 @@ impl Run {
         match self.machine.advance(until) {
             Next::Shard(shard) => self.machine.step(shard),
             Next::Client(client) => self.on_client(client),
-            Next::Nobody => {}
+            Next::Idle => {}
         }
 
         self.observe_io_errors();
         if let Some(groups) = &mut self.groups {
             let deleted = self.machine.take_deleted_groups();
             let world = &self.machine.world;
-            groups.observe_wall_clock(world.time(), world.wall_beyond_ms());
+            groups.observe_wall_clock(world.time(), world.wall_offset_ms());
             groups.on_groups_deleted(&deleted, world.time());
         }
 
@@ -453,9 +453,9 @@ impl Run {
     /// Records the operations that have failed with EIO. An operator restarts the broker later, and
     /// all other logs must be served meanwhile.
     fn observe_io_errors(&mut self) {
-        for (operation, path) in self.machine.world.take_broken() {
+        for (operation, path) in self.machine.world.take_failures() {
             let directory = path.parent().and_then(std::path::Path::file_name);
-            if let (Broken::Sync, Some(directory)) = (operation, directory) {
+            if let (FailingOp::Sync, Some(directory)) = (operation, directory) {
                 self.oracle.on_sync_failed(&directory.to_string_lossy());
                 if let Some(groups) = &mut self.groups {
                     groups.on_sync_failed(&directory.to_string_lossy());
@@ -469,7 +469,7 @@ impl Run {
     }
 
     /// Makes one operation fail with EIO, in most cases in a partition's directory.
-    fn inject_io_error(&mut self, operation: Broken) {
+    fn inject_io_error(&mut self, operation: FailingOp) {
         let places = self.oracle.places();
         let of_groups = self.groups.as_ref().map(Groups::directories).unwrap_or_default();
         let directory = match self.rng.below(10) {
@@ -488,7 +488,7 @@ impl Run {
 
         let is_second = self.plan.has_moves() && self.rng.chance(500);
         let directory = directory.replace("/data", moves::LOG_DIRS[usize::from(is_second)]);
-        self.machine.world.break_once(operation, directory);
+        self.machine.world.fail_once(operation, directory);
     }
 
     /// Kills the process, even during a stop, and starts another.

@@ -17,7 +17,7 @@ pub struct Faults {
     /// Operations that open a file and fail for lack of descriptors, per mille.
     pub open_exhausted: u32,
     /// Background computations whose worker panics, per mille.
-    pub work_dies: u32,
+    pub worker_panic: u32,
     /// Writes that reach the page cache in two steps, per mille.
     pub write_split: u32,
     /// Operations that suffer a latency spike, per mille.
@@ -50,7 +50,7 @@ impl Faults {
             write_error: 0,
             sync_error: 0,
             open_exhausted: 0,
-            work_dies: 0,
+            worker_panic: 0,
             write_split: 0,
             spike: 0,
             spike_ms_max: 0,
@@ -93,9 +93,9 @@ impl Faults {
     }
 }
 
-/// The kind of operation that fails once with EIO. See [`crate::World::break_once`].
+/// The kind of operation that fails once with EIO. See [`crate::World::fail_once`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum FailingOp {
     /// Reading a file or listing a directory.
     Read,
     /// Writing, truncating or preallocating. A prefix of a write may still be stored.

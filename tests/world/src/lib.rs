@@ -22,7 +22,7 @@ mod trace;
 mod world;
 
 pub use disk::Disk;
-pub use faults::{Broken, Faults};
+pub use faults::{FailingOp, Faults};
 pub use net::ClientId;
 pub use rng::Rng;
 pub use store::{Bucket, Store, StoreFaults};

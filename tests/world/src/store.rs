@@ -74,7 +74,7 @@ impl Bucket {
     }
 
     /// Lets the late requests take effect that are due at `time`, in nanoseconds.
-    pub fn pass_to(&mut self, time: u64) {
+    pub fn advance_to(&mut self, time: u64) {
         let due: Vec<_> = self.late.extract_if(.., |(due, _)| *due <= time).collect();
         for (_, request) in due {
             // The sender no longer waits for the result.
@@ -84,7 +84,7 @@ impl Bucket {
 
     /// Handles a machine's request, with faults.
     pub(crate) fn serve(&mut self, time: u64, rng: &mut Rng, request: StoreRequest) -> StoreResult {
-        self.pass_to(time);
+        self.advance_to(time);
         self.requests += 1;
         if matches!(request.action, StoreAction::Put(..) | StoreAction::CompleteUpload(..)) {
             self.puts += 1;

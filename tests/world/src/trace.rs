@@ -18,17 +18,17 @@ impl Trace {
     }
 
     /// Enables the readable log. It costs time and memory, so it is meant for replays.
-    pub fn report(&mut self) {
+    pub fn enable_log(&mut self) {
         self.lines.get_or_insert_default();
     }
 
-    /// The lines since the last call. Empty unless [`Trace::report`] was called.
-    pub fn take_story(&mut self) -> Vec<String> {
+    /// The lines since the last call. Empty unless [`Trace::enable_log`] was called.
+    pub fn take_log(&mut self) -> Vec<String> {
         self.lines.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns whether the readable log is enabled.
-    pub const fn reports(&self) -> bool {
+    pub const fn is_logging(&self) -> bool {
         self.lines.is_some()
     }
 

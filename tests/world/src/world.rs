@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use millrace_io::{BufferPool, Completion, Mono, Now, Op, ShardId, Token, WallMs};
 
 use crate::net::Net;
-use crate::{Broken, ClientId, Disk, Faults, Rng, Store, Trace};
+use crate::{ClientId, Disk, FailingOp, Faults, Rng, Store, Trace};
 use file_ops::handle;
 use sockets::NetEvent;
 pub use stalls::DiskStall;
@@ -32,7 +32,7 @@ pub struct WorldConfig {
     pub wall: WallMs,
     /// Whether socket data is encrypted. The keys do not depend on the seed, so the trace records
     /// only lengths.
-    pub is_veiled: bool,
+    pub is_encrypted: bool,
 }
 
 impl WorldConfig {
@@ -44,7 +44,7 @@ impl WorldConfig {
             listening: 1,
             faults: Faults::none(),
             wall: WallMs(1_767_225_600_000),
-            is_veiled: false,
+            is_encrypted: false,
         }
     }
 }
@@ -72,7 +72,7 @@ pub struct World<M> {
     /// A counter of the processes that have run.
     pub(crate) incarnation: u64,
     listening: u16,
-    pub(crate) is_veiled: bool,
+    pub(crate) is_encrypted: bool,
     /// The probability that the available bytes of a stream travel in one piece, per mille.
     pub(crate) unsplit: u32,
     /// The longest duration of a turn without a stall.
@@ -80,9 +80,9 @@ pub struct World<M> {
     /// The number of failed syncs, whether or not their completions were delivered.
     pub(crate) sync_failures: u64,
     /// The pending one-time failures and their directories.
-    pub(crate) breaks: Vec<(Broken, PathBuf)>,
+    pub(crate) breaks: Vec<(FailingOp, PathBuf)>,
     /// The one-time failures that have occurred.
-    pub(crate) broken: Vec<(Broken, PathBuf)>,
+    pub(crate) broken: Vec<(FailingOp, PathBuf)>,
     /// The syncs whose completions have not been delivered.
     syncs: Vec<PendingSync>,
     disk_stall: Option<DiskStall>,
@@ -130,13 +130,13 @@ pub enum Next {
     /// This client has data to read or was disconnected.
     Client(ClientId),
     /// No actor can run before the given time.
-    Nobody,
+    Idle,
 }
 
 impl<M> World<M> {
     /// Whether what goes over sockets is encrypted.
-    pub const fn is_veiled(&self) -> bool {
-        self.is_veiled
+    pub const fn is_encrypted(&self) -> bool {
+        self.is_encrypted
     }
 
     /// A world with an empty disk and a process that has just started.
@@ -164,7 +164,7 @@ impl<M> World<M> {
             wall_offset_ms: config.wall.0,
             incarnation: 0,
             listening: config.listening,
-            is_veiled: config.is_veiled,
+            is_encrypted: config.is_encrypted,
             unsplit: 600,
             turn_ns_max: 20_000,
             sync_failures: 0,
@@ -263,7 +263,7 @@ impl<M> World<M> {
                 if until < u64::MAX {
                     self.time = self.time.max(until);
                 }
-                return Next::Nobody;
+                return Next::Idle;
             }
 
             if event == next {
@@ -276,12 +276,12 @@ impl<M> World<M> {
 
     /// Advances time without running any shard, as if the process were suspended. Returns a client
     /// that has new events, if any.
-    pub fn stand_still(&mut self, until: u64) -> Next {
+    pub fn advance_suspended(&mut self, until: u64) -> Next {
         while self.next_event_time().is_some_and(|time| time <= until) {
             self.run_event();
         }
         self.time = self.time.max(until);
-        self.net.ready_clients.pop_front().map_or(Next::Nobody, Next::Client)
+        self.net.ready_clients.pop_front().map_or(Next::Idle, Next::Client)
     }
 
     /// Returns the [`World::time`] of the next event outside the process, or `u64::MAX` if there is
@@ -301,7 +301,7 @@ impl<M> World<M> {
     }
 
     /// Advances the time to match other machines. No local event may be due before it.
-    pub fn pass_to(&mut self, time: u64) {
+    pub fn advance_to(&mut self, time: u64) {
         self.time = self.time.max(time);
     }
 
@@ -425,7 +425,7 @@ impl<M> World<M> {
     }
 
     /// Makes the next operation of kind `kind` on an entry of `directory` fail with EIO.
-    pub fn break_once(&mut self, kind: Broken, directory: impl Into<PathBuf>) {
+    pub fn fail_once(&mut self, kind: FailingOp, directory: impl Into<PathBuf>) {
         self.breaks.push((kind, directory.into()));
     }
 
@@ -434,8 +434,8 @@ impl<M> World<M> {
         self.breaks.clear();
     }
 
-    /// Returns the failures caused by [`World::break_once`] since the last call, with their paths.
-    pub fn take_broken(&mut self) -> Vec<(Broken, PathBuf)> {
+    /// Returns the failures caused by [`World::fail_once`] since the last call, with their paths.
+    pub fn take_failures(&mut self) -> Vec<(FailingOp, PathBuf)> {
         std::mem::take(&mut self.broken)
     }
 
@@ -445,7 +445,7 @@ impl<M> World<M> {
     }
 
     /// Returns the offset of the wall clock from the world's time, in milliseconds.
-    pub const fn wall_beyond_ms(&self) -> i64 {
+    pub const fn wall_offset_ms(&self) -> i64 {
         self.wall_offset_ms
     }
 
@@ -488,7 +488,7 @@ impl<M> World<M> {
     }
 
     fn submit_one(&mut self, shard: ShardId, op: Op<M>) {
-        let op = op.in_front();
+        let op = op.into_foreground();
         self.record_op(shard, &op);
 
         if let Op::Sync { token, file } = &op {
@@ -690,8 +690,8 @@ mod tests {
             other => panic!("{other:?}"),
         };
 
-        world.break_once(Broken::Write, "/d");
-        world.break_once(Broken::Name, "/d");
+        world.fail_once(FailingOp::Write, "/d");
+        world.fail_once(FailingOp::Name, "/d");
         assert_eq!(result(&mut world, write(&outside, 1, 0, b"abc")), Ok(()));
         assert!(result(&mut world, write(&inside, 2, 0, b"abc")).is_err());
         assert_eq!(result(&mut world, write(&inside, 3, 0, b"abc")), Ok(()));
@@ -699,8 +699,8 @@ mod tests {
         assert!(result(&mut world, remove).is_err());
         assert!(world.disk().content("/d/f").is_some());
 
-        let broken = world.take_broken();
-        assert_eq!(broken, [(Broken::Write, "/d/f".into()), (Broken::Name, "/d/f".into())]);
+        let broken = world.take_failures();
+        assert_eq!(broken, [(FailingOp::Write, "/d/f".into()), (FailingOp::Name, "/d/f".into())]);
     }
 
     #[test]

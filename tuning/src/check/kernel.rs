@@ -16,7 +16,7 @@ impl Kernel {
     /// Probes the running kernel.
     pub fn here() -> Self {
         let report = millrace_uring::probe(millrace_uring::Backend::Auto);
-        Self { has_uring: report.backend == millrace_uring::Backend::Uring, reason: report.why }
+        Self { has_uring: report.backend == millrace_uring::Backend::Uring, reason: report.reason }
     }
 }
 

@@ -184,7 +184,7 @@ mod tests {
         check_backlog(&host, 1e8, &mut findings);
 
         assert_eq!([findings[0].grade, findings[1].grade], [Grade::Good, Grade::Advice]);
-        assert_eq!(findings[1].found, "3.7 GiB: 40 s at 95 MiB/s");
+        assert_eq!(findings[1].current, "3.7 GiB: 40 s at 95 MiB/s");
     }
 
     #[test]
@@ -199,7 +199,7 @@ mod tests {
         check_backlog(&host, 1e8, &mut findings);
 
         assert_eq!(findings[0].changes.len(), 1);
-        let measured = (findings[1].changes[0].clone(), findings[1].why);
+        let measured = (findings[1].changes[0].clone(), findings[1].reason);
         assert_eq!(crate::plan::Plan::of(&findings).changes, [measured]);
     }
 }

@@ -146,7 +146,7 @@ fn cgroup_v1_limits_are_reported() {
     ];
     let (_root, limited) = host(&[&groups[..], &limits[..]].concat());
     let problems: Vec<_> =
-        problems(&limited).into_iter().map(|finding| (finding.name, finding.found)).collect();
+        problems(&limited).into_iter().map(|finding| (finding.name, finding.current)).collect();
     let expected = [("CPU quota", "0.50 CPUs"), ("memory limit", "512 MiB")];
     assert_eq!(problems, expected.map(|(name, current)| (name, current.to_owned())));
 }
@@ -178,7 +178,7 @@ fn probed_problems_are_reported_with_their_cause() {
     let (_root, filtered) = host(&[("/proc/self/status", "Seccomp:\t2\n")]);
     let findings = problems_with(&filtered, false, SPACE);
     assert_eq!((findings.len(), findings[0].name), (1, "io_uring"));
-    assert!(findings[0].found.contains("seccomp") && findings[0].changes.is_empty());
+    assert!(findings[0].current.contains("seccomp") && findings[0].changes.is_empty());
 
     let (_root, off) = host(&[("/proc/sys/kernel/io_uring_disabled", "2\n")]);
     let findings = problems_with(&off, false, SPACE);

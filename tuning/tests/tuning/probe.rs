@@ -24,7 +24,7 @@ fn probe_measures_everything_and_removes_its_files() {
     let all = [write, read, sync_us, new_pages, copy, checksum, wake_up_us];
     let read_rates = reads.iter().map(|(_, rate)| rate);
     assert!(all.into_iter().chain(read_rates).all(|figure| *figure > 0.0), "{probe:?}");
-    assert!(probe.append_way().is_some());
+    assert!(probe.append_method().is_some());
 
     probe.write(dir.path()).expect("a directory");
     let read = Probe::read(dir.path()).expect("whole").expect("of this machine");

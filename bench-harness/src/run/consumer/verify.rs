@@ -32,7 +32,7 @@ pub(in crate::run) fn verify_batch(
     Fetched { group, partition, from, last, now }: Fetched,
 ) {
     let open = match OpenBatch::open(view, BODY_BYTES_MAX) {
-        Ok(open) if view.is_crc_right() => open,
+        Ok(open) if view.has_valid_crc() => open,
         _ => {
             for index in 0..view.header.record_count.max(1) {
                 consumer_ledger

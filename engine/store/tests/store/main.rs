@@ -13,7 +13,7 @@ fn open(values: &[(&str, &str)]) -> Result<Client, String> {
         let mut all = values.iter().chain(&[("AWS_EC2_METADATA_DISABLED", "true")]);
         all.find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
     };
-    millrace_store::open(&lookup, &lookup)
+    millrace_store::open(&lookup, &lookup).map_err(|error| error.to_string())
 }
 
 fn call(store: &Client, key: &str, action: StoreAction) -> StoreResult {

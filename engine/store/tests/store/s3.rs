@@ -221,7 +221,7 @@ fn an_invalid_url_is_rejected_without_being_quoted() {
         "s3://bucket/a+b",
         "s3://bucket/é",
     ] {
-        let error = millrace_store::Location::parse(url).unwrap_err();
+        let error = millrace_store::Location::parse(url).unwrap_err().to_string();
         assert!(error.contains("must be") && !error.contains("SECRET"), "{url}");
     }
 }

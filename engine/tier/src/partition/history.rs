@@ -47,5 +47,5 @@ fn checksum_at(batches: &[u8], offset: Offset) -> Option<u32> {
     let batch = BatchIter::new(batches).find(|batch| batch.header.next_offset() > offset)?;
     let header = batch.header;
     let is_whole = header.base_offset <= offset && header.record_count > header.last_offset_delta;
-    (is_whole && batch.is_crc_right()).then_some(header.crc)
+    (is_whole && batch.has_valid_crc()).then_some(header.crc)
 }

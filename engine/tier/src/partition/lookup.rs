@@ -10,7 +10,7 @@ use super::leader::LOG_WAIT_MS;
 use crate::control::Control;
 use crate::service::{Env, Output};
 use crate::task::{Io, TaskId};
-use crate::{Event, Found, PartitionKey, Result, read};
+use crate::{Event, LookupResult, PartitionKey, Result, read};
 
 /// The most lookups that wait in one partition. Further ones fail at once.
 const QUEUED_MAX: usize = 1024;
@@ -49,33 +49,38 @@ impl Lookups {
 
     pub(crate) fn push(&mut self, env: &mut Env, key: PartitionKey, lookup: Lookup, ticket: u64) {
         if self.queue.len() >= QUEUED_MAX {
-            return env.events.push_back(Event::Found(key, ticket, Found::Unavailable));
+            return env.events.push_back(Event::LookedUp(key, ticket, LookupResult::Unavailable));
         }
 
         let deadline = env.now.mono.plus_ms(env.settings.lookup_timeout_ms);
         self.queue.push_back(Queued { lookup, ticket, deadline });
     }
 
-    pub(crate) fn on_searched(&mut self, env: &mut Env, key: PartitionKey, result: Result<Found>) {
+    pub(crate) fn on_searched(
+        &mut self,
+        env: &mut Env,
+        key: PartitionKey,
+        result: Result<LookupResult>,
+    ) {
         let outcome = result.unwrap_or_else(|error| {
             env.report_failure(key, error);
-            Found::Unavailable
+            LookupResult::Unavailable
         });
         self.finish_first(env, key, outcome);
     }
 
     pub(super) fn fail_all(&mut self, env: &mut Env, key: PartitionKey) {
         while !self.queue.is_empty() {
-            self.finish_first(env, key, Found::Unavailable);
+            self.finish_first(env, key, LookupResult::Unavailable);
         }
     }
 
-    fn finish_first(&mut self, env: &mut Env, key: PartitionKey, outcome: Found) {
+    fn finish_first(&mut self, env: &mut Env, key: PartitionKey, outcome: LookupResult) {
         if let Some(task) = self.task.take() {
             env.tasks.cancel(task);
         }
         if let Some(Queued { ticket, .. }) = self.queue.pop_front() {
-            env.events.push_back(Event::Found(key, ticket, outcome));
+            env.events.push_back(Event::LookedUp(key, ticket, outcome));
         }
     }
 }
@@ -93,7 +98,7 @@ impl Partition {
         let has_lookups = !self.lookups.queue.is_empty();
         while let Some(&Queued { lookup, deadline, .. }) = self.lookups.queue.front() {
             let outcome = if deadline <= env.now.mono {
-                Some(Found::Unavailable)
+                Some(LookupResult::Unavailable)
             } else if self.lookups.task.is_some() {
                 None
             } else if let Some(end) = self.common_end(log)
@@ -101,7 +106,7 @@ impl Partition {
             {
                 self.look_up(env, log, lookup, end, ops)
             } else {
-                self.is_unavailable(control).then_some(Found::Unavailable)
+                self.is_unavailable(control).then_some(LookupResult::Unavailable)
             };
 
             let Some(outcome) = outcome else { break };
@@ -118,15 +123,15 @@ impl Partition {
         lookup: Lookup,
         end: Offset,
         ops: &mut Vec<Op<M>>,
-    ) -> Option<Found> {
+    ) -> Option<LookupResult> {
         let manifest = self.manifest.clone()?;
         let key = manifest.prefix.partition;
         let remote = log.log_start_offset()..log.local_start_offset();
 
         let target = match lookup {
-            Lookup::LastTiered if end <= remote.start => return Some(Found::Nothing),
-            Lookup::LastTiered => return Some(Found::Boundary(end.plus(-1))),
-            Lookup::FirstPending => return Some(Found::Boundary(end.max(remote.start))),
+            Lookup::LastTiered if end <= remote.start => return Some(LookupResult::Nothing),
+            Lookup::LastTiered => return Some(LookupResult::Boundary(end.plus(-1))),
+            Lookup::FirstPending => return Some(LookupResult::Boundary(end.max(remote.start))),
             Lookup::Timestamp(target) => target,
             Lookup::MaxTimestamp => {
                 let Some(local) = log.largest_timestamp(ops) else {
@@ -142,7 +147,7 @@ impl Partition {
 
         let task = |io: Io| async move {
             let record = read::search(&io, &manifest, remote, target).await?;
-            Ok(record.map_or(Found::Local(lookup), Found::Record))
+            Ok(record.map_or(LookupResult::Local(lookup), LookupResult::Record))
         };
         self.lookups.task = Some(env.spawn(task, move |result| Output::Searched(key, result)));
         None

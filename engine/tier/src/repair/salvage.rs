@@ -142,7 +142,7 @@ pub(super) fn intact_batches(object: &[u8], base: Offset) -> impl Iterator<Item 
             && header.base_offset.0 - base.0 <= i64::from(u32::MAX)
             && base < header.next_offset();
         end = header.next_offset();
-        is_next && batch.is_crc_right()
+        is_next && batch.has_valid_crc()
     })
 }
 

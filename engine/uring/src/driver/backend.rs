@@ -7,7 +7,7 @@ use std::sync::Arc;
 use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId, SocketLimit};
 
 use crate::alarm::Alarm;
-use crate::append_way::AppendWay;
+use crate::append_method::AppendMethod;
 use crate::config::{Backend, DriverConfig};
 use crate::connection::{Connection, Target};
 use crate::counters::Counters;
@@ -69,10 +69,10 @@ impl ActiveBackend {
 
         match self {
             Self::Epoll(_) => true,
-            Self::Uring(_) => match handle.append_way() {
-                AppendWay::Ring => false,
-                AppendWay::SmallByCall => bytes <= config.inline_write_bytes_max,
-                AppendWay::Call => true,
+            Self::Uring(_) => match handle.append_method() {
+                AppendMethod::Ring => false,
+                AppendMethod::SmallByCall => bytes <= config.inline_write_bytes_max,
+                AppendMethod::Call => true,
             },
         }
     }

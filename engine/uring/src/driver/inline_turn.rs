@@ -13,7 +13,7 @@ impl<M: Send> Driver<M> {
     /// Enables inline turns. The driver then runs a sleeping shard itself instead of waking it for
     /// a light message batch, and other drivers may do the same for this shard. Enable this on all
     /// drivers of a mesh or on none.
-    pub fn inline_turn_with(&mut self, inline_turn: InlineRunner<M>) {
+    pub fn enable_inline_turns(&mut self, inline_turn: InlineRunner<M>) {
         self.inline_turn = Some(inline_turn);
     }
 

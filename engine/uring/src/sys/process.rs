@@ -83,7 +83,7 @@ pub(crate) fn become_preemptible(niceness: i32, slice_ns: u64) -> io::Result<()>
 
 /// Gives the calling thread real-time priority (`SCHED_FIFO`), which requires privileges. Its
 /// children do not inherit the priority.
-pub fn become_urgent() -> io::Result<()> {
+pub fn become_realtime() -> io::Result<()> {
     let param = libc::sched_param { sched_priority: 1 };
     let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
     // SAFETY: `param` is valid for the length of the call; 0 is the calling thread.
@@ -211,18 +211,17 @@ pub fn page_bytes() -> usize {
     usize::try_from(bytes).expect("Linux always has a page size")
 }
 
-/// Selects whether to suspend or resume a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Halt {
-    /// Suspends the process with SIGSTOP.
-    Begin,
-    /// Resumes the process with SIGCONT.
-    End,
+/// Suspends a child process.
+pub fn suspend(child: &std::process::Child) -> io::Result<()> {
+    signal_child(child, libc::SIGSTOP)
 }
 
-/// Suspends or resumes a child process.
-pub fn halt(child: &std::process::Child, halt: Halt) -> io::Result<()> {
-    let signal = if halt == Halt::Begin { libc::SIGSTOP } else { libc::SIGCONT };
+/// Resumes a suspended child process.
+pub fn resume(child: &std::process::Child) -> io::Result<()> {
+    signal_child(child, libc::SIGCONT)
+}
+
+fn signal_child(child: &std::process::Child, signal: libc::c_int) -> io::Result<()> {
     // SAFETY: no memory is passed.
     check_int(unsafe { libc::kill(child.id().cast_signed(), signal) }).map(drop)
 }

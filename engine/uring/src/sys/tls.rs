@@ -16,7 +16,7 @@ pub fn probe_kernel_tls() -> io::Result<()> {
     for bytes in [16, 32] {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.connect_timeout(&address.into(), Duration::from_secs(1))?;
-        let key = TlsKey { is_tls13: true, key: vec![1; bytes], iv: [0; 12], number: 0 };
+        let key = TlsKey { is_tls13: true, key: vec![1; bytes], iv: [0; 12], sequence: 0 };
         set_tls_key(socket.as_fd(), &key)?;
     }
     Ok(())
@@ -40,7 +40,7 @@ pub(crate) fn set_tls_key(fd: BorrowedFd<'_>, key: &TlsKey) -> io::Result<()> {
     // This builds a `tls12_crypto_info_aes_gcm_*` struct, which has no padding.
     let version = version.to_ne_bytes();
     let cipher = cipher.to_ne_bytes();
-    let info = [&version[..], &cipher, iv, &key.key, salt, &key.number.to_be_bytes()].concat();
+    let info = [&version[..], &cipher, iv, &key.key, salt, &key.sequence.to_be_bytes()].concat();
     set_option(fd, libc::SOL_TLS, libc::TLS_TX, &info)
 }
 

@@ -188,7 +188,7 @@ pub(crate) fn directories_are_created_listed_and_removed(backend: Backend) {
             .map(|entry| (entry.length, entry.modified_ms > 0, entry.is_dir))
             .collect::<Vec<_>>()
     };
-    let some = lengths(list(&mut rig, &deep, Details::Ending("b")).expect("a directory"));
+    let some = lengths(list(&mut rig, &deep, Details::WithSuffix("b")).expect("a directory"));
     assert_eq!(some, [(0, false, false), (3, true, false), (0, false, false), (0, false, true)]);
     let none = lengths(list(&mut rig, &deep, Details::None).expect("a directory"));
     assert_eq!(none, [(0, false, false), (0, false, false), (0, false, false), (0, false, true)]);
@@ -372,7 +372,7 @@ pub(crate) fn background_read_leaves_page_cache_unchanged(backend: Backend) {
         // The file is opened separately, as compaction does.
         let (file, _) = rig.open(path.clone(), OpenMode::Read);
         let token = rig.token();
-        let read = Op::ReadBehind { token, file: file.clone(), position: 0, length: LENGTH };
+        let read = Op::ReadBackground { token, file: file.clone(), position: 0, length: LENGTH };
         rig.ops.push(read);
         assert_eq!(rig.read_result(token), Ok(content.clone()));
 
@@ -391,7 +391,7 @@ pub(crate) fn background_write_is_readable(backend: Backend) {
     let chunks = vec![content.slice(..300_000), Bytes::new(), content.slice(300_000..)];
 
     let token = rig.token();
-    rig.ops.push(Op::WriteBehind { token, file: file.clone(), position: 0, chunks });
+    rig.ops.push(Op::WriteBackground { token, file: file.clone(), position: 0, chunks });
     let result = rig.until("Wrote", |completion| match completion {
         Completion::Wrote { token: completed, result, .. } if *completed == token => Some(*result),
         _ => None,

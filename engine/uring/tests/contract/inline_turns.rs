@@ -136,7 +136,7 @@ fn run_requests(
 /// Runs the shard until it is stopped.
 fn serve(mut driver: Driver<Message>, test_shards: &Arc<[Mutex<TestShard>]>) {
     let all = Arc::clone(test_shards);
-    driver.inline_turn_with(InlineRunner {
+    driver.enable_inline_turns(InlineRunner {
         is_light: |message| matches!(message, Message::Request(_, needs) if *needs != Needs::Waking),
         step: Box::new(move |shard, now, completions, ops| {
             let mut test_shard = all[usize::from(shard.0)].try_lock().expect("one thread at a time");

@@ -47,11 +47,14 @@ pub(crate) fn handshakes_do_not_wait_for_requests(backend: Backend) {
     let mut rig = Rig::new(backend);
     let (_release, released) = channel::<()>();
     let token = rig.token();
-    rig.ops.push(Op::ComputeAside { token, work: Work::new(released, |released| released.recv()) });
+    rig.ops.push(Op::ComputeOffloaded {
+        token,
+        work: Work::new(released, |released| released.recv()),
+    });
 
     for class in [WorkClass::IncomingHandshake, WorkClass::OutgoingHandshake] {
         let token = rig.token();
-        rig.ops.push(Op::ComputeAside { token, work: Work::new((), drop).with_class(class) });
+        rig.ops.push(Op::ComputeOffloaded { token, work: Work::new((), drop).with_class(class) });
         assert!(matches!(rig.next(), Completion::Computed { token: done, .. } if done == token));
     }
 }

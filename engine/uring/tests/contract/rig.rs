@@ -29,7 +29,7 @@ impl Rig {
 
     pub(crate) fn with(config: &DriverConfig) -> Self {
         let mut mesh = Mesh::new(config).expect("a mesh");
-        let seat = mesh.take_seats().remove(0);
+        let seat = mesh.take_shard_resources().remove(0);
         Self {
             driver: seat.into_driver().expect("a driver"),
             ops: Vec::new(),

@@ -34,7 +34,8 @@ pub(crate) fn panic_repeatedly() {
 fn results(backend: Backend, count: usize, panic_every: usize) -> Vec<Option<usize>> {
     let config = DriverConfig { backend, ..DriverConfig::default() };
     let mut mesh = Mesh::<()>::new(&config).expect("a mesh");
-    let mut driver: Driver<()> = mesh.take_seats().remove(0).into_driver().expect("a driver");
+    let mut driver: Driver<()> =
+        mesh.take_shard_resources().remove(0).into_driver().expect("a driver");
 
     let mut ops: Vec<Op<()>> = Vec::new();
     for number in 1..=count {

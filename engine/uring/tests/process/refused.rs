@@ -51,15 +51,16 @@ pub(crate) fn epoll_serves_when_io_uring_is_forbidden() {
 fn serves(errno_name: &str) {
     let report = probe(Backend::Auto);
     assert_eq!(report.backend, Backend::Epoll);
-    assert!(report.is_available && report.why.contains(errno_name), "{}", report.why);
+    assert!(report.is_available && report.reason.contains(errno_name), "{}", report.reason);
 
     let forced = probe(Backend::Uring);
-    assert!(!forced.is_available && forced.why.contains(errno_name), "{}", forced.why);
+    assert!(!forced.is_available && forced.reason.contains(errno_name), "{}", forced.reason);
     let config = DriverConfig { backend: Backend::Uring, ..DriverConfig::default() };
     assert!(Mesh::<()>::new(&config).is_err(), "what was asked for by name is not replaced");
 
     let mut mesh = Mesh::<()>::new(&DriverConfig::default()).expect("a mesh");
-    let mut driver: Driver<()> = mesh.take_seats().remove(0).into_driver().expect("a driver");
+    let mut driver: Driver<()> =
+        mesh.take_shard_resources().remove(0).into_driver().expect("a driver");
     assert_eq!(driver.backend_name(), "epoll");
 
     let any = SocketAddr::from(([127, 0, 0, 1], 0));

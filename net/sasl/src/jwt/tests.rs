@@ -73,14 +73,14 @@ fn signed(header: &Value, claims: &Value) -> String {
     format!("{token}.{}", encode(&signature))
 }
 
-fn validate(claims: &Value) -> Result<Proven, Refused> {
+fn validate(claims: &Value) -> Result<TokenIdentity, TokenError> {
     let token = signed(&json!({"alg": "RS256", "kid": "a"}), claims);
     check(&token, &keys(&[rsa_jwk("a")]), &rules(), NOW_MS)
 }
 
 #[test]
 fn valid_token_yields_user_and_expiry() {
-    let proven = Proven { user: "alice".to_owned(), until_ms: (NOW + 60) * 1000 };
+    let proven = TokenIdentity { user: "alice".to_owned(), expires_at_ms: (NOW + 60) * 1000 };
     assert_eq!(validate(&claims()), Ok(proven.clone()));
     assert_eq!(
         validate(&claims_with(&json!({"aud": "other", "sub": " alice "}))),
@@ -93,21 +93,21 @@ fn valid_token_yields_user_and_expiry() {
 #[test]
 fn each_invalid_claim_is_rejected() {
     for (changes, error) in [
-        (json!({"exp": NOW - 30}), Refused::Expired),
-        (json!({"exp": null}), Refused::Claim("exp")),
-        (json!({"exp": "soon"}), Refused::Claim("exp")),
-        (json!({"exp": -1}), Refused::Claim("exp")),
-        (json!({"nbf": NOW + 31}), Refused::NotYet),
-        (json!({"nbf": 1.5e20}), Refused::Claim("nbf")),
-        (json!({"iat": null}), Refused::Claim("iat")),
-        (json!({"aud": "elsewhere"}), Refused::Audience),
-        (json!({"aud": null}), Refused::Audience),
-        (json!({"iss": "https://issuer/"}), Refused::Issuer),
-        (json!({"iss": null}), Refused::Issuer),
-        (json!({"sub": null}), Refused::Claim("subject")),
-        (json!({"sub": "  "}), Refused::Claim("subject")),
-        (json!({"sub": 7}), Refused::Claim("subject")),
-        (json!({"scope": ["a", "a "]}), Refused::Claim("scope")),
+        (json!({"exp": NOW - 30}), TokenError::Expired),
+        (json!({"exp": null}), TokenError::Claim("exp")),
+        (json!({"exp": "soon"}), TokenError::Claim("exp")),
+        (json!({"exp": -1}), TokenError::Claim("exp")),
+        (json!({"nbf": NOW + 31}), TokenError::NotYetValid),
+        (json!({"nbf": 1.5e20}), TokenError::Claim("nbf")),
+        (json!({"iat": null}), TokenError::Claim("iat")),
+        (json!({"aud": "elsewhere"}), TokenError::Audience),
+        (json!({"aud": null}), TokenError::Audience),
+        (json!({"iss": "https://issuer/"}), TokenError::Issuer),
+        (json!({"iss": null}), TokenError::Issuer),
+        (json!({"sub": null}), TokenError::Claim("subject")),
+        (json!({"sub": "  "}), TokenError::Claim("subject")),
+        (json!({"sub": 7}), TokenError::Claim("subject")),
+        (json!({"scope": ["a", "a "]}), TokenError::Claim("scope")),
     ] {
         assert_eq!(validate(&claims_with(&changes)), Err(error), "{changes}");
     }
@@ -125,23 +125,23 @@ fn signature_must_match_a_provider_key_and_its_algorithm() {
         Ok(()),
         "one key needs no name"
     );
-    assert_eq!(validate(&token(&header("RS256", "b")), &provider_keys), Err(Refused::NoKey));
-    assert_eq!(validate(&token(&header("RS512", "a")), &provider_keys), Err(Refused::Signature));
-    assert_eq!(validate(&token(&header("ES256", "a")), &provider_keys), Err(Refused::NoKey));
+    assert_eq!(validate(&token(&header("RS256", "b")), &provider_keys), Err(TokenError::NoKey));
+    assert_eq!(validate(&token(&header("RS512", "a")), &provider_keys), Err(TokenError::Signature));
+    assert_eq!(validate(&token(&header("ES256", "a")), &provider_keys), Err(TokenError::NoKey));
     let critical = json!({"alg": "RS256", "kid": "a", "crit": ["b64"]});
-    assert_eq!(validate(&token(&critical), &provider_keys), Err(Refused::Algorithm));
+    assert_eq!(validate(&token(&critical), &provider_keys), Err(TokenError::Algorithm));
 
     let mut pss_only = rsa_jwk("a");
     pss_only["alg"] = json!("PS256");
-    assert_eq!(validate(&token(&header("RS256", "a")), &keys(&[pss_only])), Err(Refused::NoKey));
+    assert_eq!(validate(&token(&header("RS256", "a")), &keys(&[pss_only])), Err(TokenError::NoKey));
 
     let good = token(&header("RS256", "a"));
     let (start, signature) = good.rsplit_once('.').unwrap();
     let (head, _) = start.split_once('.').unwrap();
     let forged = claims_with(&json!({"sub": "admin"})).to_string();
     let forged = format!("{head}.{}.{signature}", encode(forged.as_bytes()));
-    assert_eq!(validate(&forged, &provider_keys), Err(Refused::Signature));
-    assert_eq!(validate(&good, &Keys::default()), Err(Refused::NoKey));
+    assert_eq!(validate(&forged, &provider_keys), Err(TokenError::Signature));
+    assert_eq!(validate(&good, &Keys::default()), Err(TokenError::NoKey));
 }
 
 /// Covers algorithm confusion: a token "signed" by HMAC, with the public key as the secret.
@@ -155,7 +155,7 @@ fn unsigned_and_hmac_tokens_are_rejected() {
         let tag = ring::hmac::sign(&key, token.as_bytes());
         for token in [format!("{token}."), format!("{token}.{}", encode(tag.as_ref()))] {
             let error = check(&token, &provider_keys, &rules(), NOW_MS);
-            assert_eq!(error, Err(Refused::Algorithm), "{algorithm}");
+            assert_eq!(error, Err(TokenError::Algorithm), "{algorithm}");
         }
     }
 }
@@ -213,11 +213,11 @@ fn unsecured_token_must_declare_algorithm_none() {
 
     let good = claims_with(&json!({"scope": "b a", "iat": null}));
     assert_eq!(validate(&token("none", &good)), Ok("alice".to_owned()));
-    assert_eq!(validate(&token("RS256", &good)), Err(Refused::Algorithm));
-    assert_eq!(validate(&format!("{}YQ", token("none", &good))), Err(Refused::Algorithm));
-    assert_eq!(validate(&token("none", &claims())), Err(Refused::Scope));
+    assert_eq!(validate(&token("RS256", &good)), Err(TokenError::Algorithm));
+    assert_eq!(validate(&format!("{}YQ", token("none", &good))), Err(TokenError::Algorithm));
+    assert_eq!(validate(&token("none", &claims())), Err(TokenError::Scope));
     let later = claims_with(&json!({"scope": "a", "iat": NOW + 31}));
-    assert_eq!(validate(&token("none", &later)), Err(Refused::NotYet));
+    assert_eq!(validate(&token("none", &later)), Err(TokenError::NotYetValid));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn malformed_tokens_are_rejected() {
     for text in ["", ".", "..", "a.b", "a.b.c", "e30.e30", "e30.W10.", "!.e30.", "e30.e30.!"] {
         assert_eq!(
             check(text, &provider_keys, &rules(), NOW_MS),
-            Err(Refused::Malformed),
+            Err(TokenError::Malformed),
             "{text}"
         );
     }

@@ -7,7 +7,7 @@ use super::{Attributes, Credential, Hash, decode, encode, unescape, xor};
 /// The exchange failed because of an unknown user, a wrong password or a malformed message. The
 /// client does not learn which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused;
+pub struct ScramError;
 
 /// A client's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +26,8 @@ pub struct ClientFirst {
 impl ClientFirst {
     /// Parses the message. A client that requires or offers channel binding is rejected, because
     /// this server does not support it.
-    pub fn read(message: &[u8]) -> Result<Self, Refused> {
-        Self::parse(message).ok_or(Refused)
+    pub fn read(message: &[u8]) -> Result<Self, ScramError> {
+        Self::parse(message).ok_or(ScramError)
     }
 
     fn parse(message: &[u8]) -> Option<Self> {
@@ -94,8 +94,8 @@ pub struct Challenge {
 
 impl Challenge {
     /// Verifies the client's proof and returns the final message with the server's signature.
-    pub fn finish(&self, message: &[u8]) -> Result<Vec<u8>, Refused> {
-        self.check(message).ok_or(Refused)
+    pub fn finish(&self, message: &[u8]) -> Result<Vec<u8>, ScramError> {
+        self.check(message).ok_or(ScramError)
     }
 
     fn check(&self, message: &[u8]) -> Option<Vec<u8>> {

@@ -21,7 +21,7 @@ pub(super) struct Offload {
 impl Offload {
     pub(super) fn push(&mut self, step: TlsStep) {
         if let TlsStep::Key(key) = &step {
-            self.bytes = key.number * PLAIN_BYTES_MAX as u64;
+            self.bytes = key.sequence * PLAIN_BYTES_MAX as u64;
         }
         self.chunks.push(Chunk::Tls(Box::new(step)));
     }
@@ -37,7 +37,7 @@ impl Cipher {
             // flipping the top bit keeps it from repeating one.
             iv[4] ^= 0x80;
         }
-        Some(TlsKey { is_tls13, key: self.aes_key.clone()?, iv, number: self.sequence_number })
+        Some(TlsKey { is_tls13, key: self.aes_key.clone()?, iv, sequence: self.sequence_number })
     }
 }
 
@@ -91,7 +91,7 @@ impl KernelSealer {
     /// Applies a kernel TLS instruction and returns its wire bytes. It panics where a kernel would
     /// fail.
     pub fn step(&mut self, step: &TlsStep) -> Bytes {
-        let TlsKey { is_tls13, key, iv, number } = match step {
+        let TlsKey { is_tls13, key, iv, sequence } = match step {
             TlsStep::Record { kind, body } => return self.seal(*kind, body),
             TlsStep::Key(key) => key.clone(),
         };
@@ -99,7 +99,7 @@ impl KernelSealer {
         let algorithm = if key.len() == 16 { &AES_128_GCM } else { &AES_256_GCM };
         let key = LessSafeKey::new(UnboundKey::new(algorithm, &key).expect("a key of AES"));
         let form = if is_tls13 { Form::Tls13 } else { Form::Tls12Aes };
-        self.0 = Some(Cipher { key, aes_key: None, iv, sequence_number: number, form });
+        self.0 = Some(Cipher { key, aes_key: None, iv, sequence_number: sequence, form });
         Bytes::new()
     }
 

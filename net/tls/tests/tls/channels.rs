@@ -11,7 +11,9 @@ use millrace_io::{
 };
 use millrace_net::Connection;
 use millrace_tls::keystore::{Passwords, read_key, read_trusted};
-use millrace_tls::{Acceptor, Channel, ClientAuth, Clock, Event, KernelSealer, Names, Settings};
+use millrace_tls::{
+    Acceptor, Channel, ChannelOps, ClientAuth, Clock, Event, KernelSealer, Settings,
+};
 use rustls::{AlertDescription, ClientConfig, ClientConnection, RootCertStore};
 
 /// 2027-06-01.
@@ -48,7 +50,7 @@ fn channel_of(version: &str, suites: &[&str]) -> Channel {
 /// A mock shard and driver with one connection.
 struct Harness {
     pool: BufferPool,
-    names: Names,
+    channel_ops: ChannelOps,
     channel: Channel,
     kernel: KernelSealer,
     connection: Connection,
@@ -79,7 +81,7 @@ impl Harness {
     fn with(channel: Channel) -> Self {
         let mut harness = Self {
             pool: BufferPool::new(1 << 24),
-            names: Names::new(OWNER),
+            channel_ops: ChannelOps::new(OWNER),
             channel,
             kernel: KernelSealer::default(),
             connection: Connection::new(SOCKET, 100 << 20),
@@ -107,7 +109,7 @@ impl Harness {
         let mut ops = Vec::new();
         let result = action(&mut self.connection, &mut plain_ops);
         for op in plain_ops {
-            self.channel.request(op, &mut ops);
+            self.channel.submit(op, &mut ops);
         }
         self.run(ops);
         result
@@ -115,7 +117,7 @@ impl Harness {
 
     /// Passes the channel's events to the connection, and then performs the resulting operations.
     fn run(&mut self, mut ops: Vec<Op<()>>) {
-        while let Some(event) = self.channel.next(&self.pool, &mut self.names, &mut ops) {
+        while let Some(event) = self.channel.next(&self.pool, &mut self.channel_ops, &mut ops) {
             let mut plain_ops = Vec::new();
             let pool = &self.pool;
             match event {
@@ -135,7 +137,7 @@ impl Harness {
                 Event::Failed(failure) => self.end = Some(failure.to_string()),
             }
             for op in plain_ops {
-                self.channel.request(op, &mut ops);
+                self.channel.submit(op, &mut ops);
             }
         }
         self.channel.check_invariants();
@@ -174,7 +176,7 @@ impl Harness {
                 self.channel.on_sent();
                 self.run(Vec::new());
             }
-            Op::ComputeAside { token, work } => {
+            Op::ComputeOffloaded { token, work } => {
                 self.complete(Completion::Computed { token, result: Ok(work.run()) });
             }
             Op::Read { token, position, length, .. } => {
@@ -202,11 +204,11 @@ impl Harness {
     fn complete(&mut self, completion: Completion<()>) {
         match completion {
             Completion::Computed { token, result } => {
-                self.names.ended(token).expect("the operation is in flight");
+                self.channel_ops.complete(token).expect("the operation is in flight");
                 self.channel.on_computed(result, &self.pool);
             }
             Completion::Read { token, result } => {
-                let ended = self.names.ended(token).expect("the operation is in flight");
+                let ended = self.channel_ops.complete(token).expect("the operation is in flight");
                 self.channel.on_read(ended, result);
             }
             other => panic!("{other:?}"),
@@ -378,9 +380,9 @@ fn a_file_that_is_too_short_or_cannot_be_read_ends_the_connection() {
         let mut ops: Vec<Op<()>> = Vec::new();
         assert!(harness.connection.flush(&mut plain_ops));
         for op in plain_ops {
-            harness.channel.request(op, &mut ops);
+            harness.channel.submit(op, &mut ops);
         }
-        assert!(harness.channel.next(&harness.pool, &mut harness.names, &mut ops).is_none());
+        assert!(harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none());
         let Some(Op::Read { token, .. }) = ops.pop() else { panic!("nothing is read") };
 
         let result = error.map_or(Ok(Bytes::from_static(b"x")), Err);
@@ -399,15 +401,15 @@ fn a_client_that_floods_its_handshake_is_stopped() {
     harness.client.write_tls(&mut hello).expect("writing to a vector succeeds");
     let mut ops: Vec<Op<()>> = Vec::new();
     harness.channel.on_received(&hello, &harness.pool);
-    assert!(harness.channel.next(&harness.pool, &mut harness.names, &mut ops).is_none());
-    assert!(matches!(ops.pop(), Some(Op::ComputeAside { .. })));
+    assert!(harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none());
+    assert!(matches!(ops.pop(), Some(Op::ComputeOffloaded { .. })));
 
     let mut bytes = 0;
     while !matches!(ops.pop(), Some(Op::ReceiveStop { .. })) {
         harness.channel.on_received(&[0; 10_000], &harness.pool);
         bytes += 10_000;
         assert!(bytes < 100_000, "the channel buffers without limit");
-        assert!(harness.channel.next(&harness.pool, &mut harness.names, &mut ops).is_none());
+        assert!(harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none());
     }
 }
 
@@ -417,13 +419,15 @@ fn plaintext_request_gets_an_alert_and_a_helpful_error() {
     let mut ops = Vec::new();
     let frame = [0, 0, 0, 20, 0, 18, 0, 3, 0, 0, 0, 1];
     harness.channel.on_received(&frame, &harness.pool);
-    assert!(harness.channel.next(&harness.pool, &mut harness.names, &mut ops).is_none());
-    let Some(Op::<()>::ComputeAside { token, work }) = ops.pop() else { panic!("no handshake") };
-    harness.names.ended(token).expect("the operation is in flight");
+    assert!(harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none());
+    let Some(Op::<()>::ComputeOffloaded { token, work }) = ops.pop() else {
+        panic!("no handshake")
+    };
+    harness.channel_ops.complete(token).expect("the operation is in flight");
     harness.channel.on_computed(Ok(work.run()), &harness.pool);
 
     assert!(
-        harness.channel.next(&harness.pool, &mut harness.names, &mut ops).is_none(),
+        harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none(),
         "first the alert"
     );
     let Some(Op::Send { chunks, .. }) = ops.first() else { panic!("no alert") };

@@ -67,7 +67,7 @@ fn each_keystore_problem_has_its_own_error() {
     }
 
     let other_key = [store!("root-key.pem"), store!("pkcs1.pem")].concat();
-    assert_eq!(read_key(&other_key, none).err(), Some(KeystoreError::OtherKey));
+    assert_eq!(read_key(&other_key, none).err(), Some(KeystoreError::KeyMismatch));
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Pair {
                 self.incoming.extend_from_slice(piece);
                 let mut records = Vec::new();
                 let plain = &mut self.plain;
-                let result = self.session.take(
+                let result = self.session.process(
                     &mut self.incoming,
                     &mut |bytes| plain.extend_from_slice(bytes),
                     &mut records,
@@ -211,7 +211,7 @@ fn modified_or_replayed_record_ends_the_connection() {
             let mut plain = Vec::new();
             let mut records = Vec::new();
             let mut sink = |bytes: &[u8]| plain.extend_from_slice(bytes);
-            let result = pair.session.take(&mut bytes, &mut sink, &mut records);
+            let result = pair.session.process(&mut bytes, &mut sink, &mut records);
             let alert = pair.send_to_client(&records);
             (result.map(|_| plain), alert)
         };
@@ -375,7 +375,7 @@ fn unsupported_settings_are_rejected() {
 
     let without_truststore =
         Acceptor::new(&server(), &[], ClientAuth::Required, &settings, &Clock::at(NOW));
-    assert_eq!(without_truststore.err(), Some(AcceptorError::NobodyTrusted));
+    assert_eq!(without_truststore.err(), Some(AcceptorError::EmptyTruststore));
 }
 
 /// Invalid input must end the session with an error message, and never with a panic.
@@ -390,7 +390,7 @@ fn hostile_bytes_end_the_session() {
         let mut session = acceptor.session().expect("a session");
         let mut records = Vec::new();
         let result =
-            session.take(&mut bytes.to_vec(), &mut |_| panic!("no plain bytes"), &mut records);
+            session.process(&mut bytes.to_vec(), &mut |_| panic!("no plain bytes"), &mut records);
         result.map_err(|failure| failure.to_string())
     };
 
@@ -413,7 +413,8 @@ fn hostile_bytes_end_the_session() {
 fn exchange(from: &mut Session, to: &mut Session, records: &mut Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let mut received = Vec::new();
     let mut response = Vec::new();
-    to.take(records, &mut |plain| received.extend_from_slice(plain), &mut response).expect("taken");
+    to.process(records, &mut |plain| received.extend_from_slice(plain), &mut response)
+        .expect("taken");
     assert!(records.is_empty(), "{from:?} sends whole records");
     (received, response)
 }
@@ -429,7 +430,7 @@ fn client_and_server_sessions_interoperate() {
         let mut client = connector.expect("a connector").session("localhost").expect("a session");
 
         let mut records = Vec::new();
-        client.take(&mut Vec::new(), &mut |_| (), &mut records).expect("a ClientHello");
+        client.process(&mut Vec::new(), &mut |_| (), &mut records).expect("a ClientHello");
         while client.phase() == Phase::Opening || server.phase() == Phase::Opening {
             let (_, mut response) = exchange(&mut client, &mut server, &mut records);
             (_, records) = exchange(&mut server, &mut client, &mut response);
@@ -477,9 +478,9 @@ fn the_cn_names_the_host_unless_there_is_a_dns_alternative_name() {
 
         let mut hello = Vec::new();
         let mut response = Vec::new();
-        client.take(&mut Vec::new(), &mut |_| (), &mut hello).expect("a ClientHello");
-        server.take(&mut hello, &mut |_| (), &mut response).expect("a ServerHello");
-        let verified = client.take(&mut response, &mut |_| (), &mut Vec::new());
+        client.process(&mut Vec::new(), &mut |_| (), &mut hello).expect("a ClientHello");
+        server.process(&mut hello, &mut |_| (), &mut response).expect("a ServerHello");
+        let verified = client.process(&mut response, &mut |_| (), &mut Vec::new());
         assert_eq!(verified.is_ok(), is_valid, "{common_name} {alternative:?} for {host}");
     }
 }

@@ -27,7 +27,7 @@ use crate::context::non_negative_ms;
 use crate::join::MEMBER_ID_REQUIRED_FROM;
 use crate::membership::{MemberTimer, TimerUpdate, Timers};
 use crate::request::{Requester, refuse_join, refuse_sync};
-use crate::subscription::{self, CONSUMER, Named, Subscription};
+use crate::subscription::{self, CONSUMER, PartitionsByTopic, Subscription};
 
 impl Planner<'_> {
     /// Plans the change for a JoinGroup request. An error holds the response to send.
@@ -298,7 +298,7 @@ fn updated_by_join(
 }
 
 /// Converts topic names to ids, skipping topics that no longer exist.
-fn with_topic_ids(by_name: &Named, image: &Image) -> Vec<TopicPartitions> {
+fn with_topic_ids(by_name: &PartitionsByTopic, image: &Image) -> Vec<TopicPartitions> {
     let topics = by_name.iter().filter_map(|(name, partitions)| {
         let topic_id = image.topic(name)?.id;
         Some(TopicPartitions { topic_id, partitions: partitions.clone() })
@@ -345,7 +345,7 @@ pub(crate) fn assignment(member: &ConsumerMember, image: &Image) -> Bytes {
 /// that another member owns.
 pub(crate) fn held(
     group: &ConsumerGroup,
-    by_name: &Named,
+    by_name: &PartitionsByTopic,
     epoch: i32,
     image: &Image,
 ) -> HeldPartitions {

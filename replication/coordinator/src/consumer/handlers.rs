@@ -13,7 +13,7 @@ use millrace_net::messages::leave_group::LeaveGroupRequest;
 use super::classic::session_timer;
 use super::heartbeat::{Planner, check};
 use super::leave::Leaving;
-use super::pattern::{Resolved, Resolving};
+use super::pattern::{RegexJob, RegexMatches};
 use super::record::ConsumerRecord;
 use super::{ConsumerGroup, MemberState, convert};
 use crate::GroupCoordinator;
@@ -287,19 +287,19 @@ impl GroupCoordinator {
         let Some(expressions) = self.plan(name, |planner| planner.expressions()) else { return };
         if expressions.is_empty() {
             // The topic hash may still include topics that a removed expression matched.
-            self.store_resolved(name, &Resolved::default());
+            self.store_resolved(name, &RegexMatches::default());
             return;
         }
 
         if let Some(group) = self.groups.get_mut(name) {
             group.queue.is_busy = true;
         }
-        let requested = Resolving { expressions, image: Arc::clone(&self.cx.image) };
-        self.cx.outputs.push(Output::Resolve { group: Arc::clone(name), requested });
+        let job = RegexJob { expressions, image: Arc::clone(&self.cx.image) };
+        self.cx.outputs.push(Output::Resolve { group: Arc::clone(name), job });
     }
 
     /// Applies the result of [`Output::Resolve`]. `resolved` is `None` if the computation failed.
-    pub fn on_resolved(&mut self, now: Now, name: &Arc<str>, resolved: Option<&Resolved>) {
+    pub fn on_resolved(&mut self, now: Now, name: &Arc<str>, resolved: Option<&RegexMatches>) {
         self.cx.now = now;
         let Some(group) = self.groups.get_mut(name) else { return };
         group.queue.is_busy = false;
@@ -311,7 +311,7 @@ impl GroupCoordinator {
     }
 
     /// Stores resolved regular expressions, unless the group is no longer a consumer group.
-    fn store_resolved(&mut self, name: &Arc<str>, resolved: &Resolved) {
+    fn store_resolved(&mut self, name: &Arc<str>, resolved: &RegexMatches) {
         let Some(records) = self.plan(name, |planner| planner.resolve(resolved)) else { return };
 
         let resolved_at = (self.cx.now.mono, resolved.image_offset);

@@ -21,7 +21,7 @@ use millrace_replication::Image;
 
 use super::assignor::{self, Assignor, Counts, Subscriber, Subscribers};
 use super::member::target_record;
-use super::pattern::Resolved;
+use super::pattern::RegexMatches;
 use super::reconcile::Reconcile;
 use super::record::ConsumerRecord;
 use super::{
@@ -127,7 +127,7 @@ pub(crate) struct Change {
 enum RegexChange {
     Unchanged,
     /// The expression was removed, or the topics of the new one are already known.
-    Resolved,
+    RegexMatches,
     /// The new expression must still be matched against the topics.
     Unresolved,
 }
@@ -212,7 +212,7 @@ impl Planner<'_> {
 
         let regex_change = self.change_regex(before, &updated, &mut records)?;
         let topics_changed = before.topics != updated.topics;
-        let must_bump = topics_changed || regex_change == RegexChange::Resolved;
+        let must_bump = topics_changed || regex_change == RegexChange::RegexMatches;
         let epoch = self.change_epoch(sender, &updated, must_bump, &mut records);
         let (target_epoch, target) = self.change_target(sender, &updated, epoch, &mut records);
 
@@ -273,11 +273,15 @@ impl Planner<'_> {
         }
 
         if new.is_empty() {
-            return Ok(RegexChange::Resolved);
+            return Ok(RegexChange::RegexMatches);
         }
         if self.group.regex_count(new) > 0 {
             let is_resolved = self.group.regexes.contains_key(new);
-            return Ok(if is_resolved { RegexChange::Resolved } else { RegexChange::Unresolved });
+            return Ok(if is_resolved {
+                RegexChange::RegexMatches
+            } else {
+                RegexChange::Unresolved
+            });
         }
         if !pattern::is_valid(new) {
             let message =
@@ -409,7 +413,7 @@ impl Planner<'_> {
 
     /// Returns the records that store newly resolved regular expressions. Results that no member
     /// needs any more are ignored, and missing ones are left for a later resolution.
-    pub(crate) fn resolve(&self, matches: &Resolved) -> Vec<ConsumerRecord> {
+    pub(crate) fn resolve(&self, matches: &RegexMatches) -> Vec<ConsumerRecord> {
         let mut resolved = self.group.clone();
         let mut records = Vec::new();
         for regex in &self.expressions() {

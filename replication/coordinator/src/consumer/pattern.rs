@@ -23,33 +23,33 @@ const EXPRESSION_BYTES_MAX: usize = 8 << 10;
 /// A job that matches regular expressions against all topics. With thousands of both it would block
 /// the shard for too long, so the coordinator's owner runs it in the background.
 #[derive(Clone, Debug)]
-pub struct Resolving {
+pub struct RegexJob {
     pub(crate) expressions: BTreeSet<String>,
     pub(crate) image: Arc<Image>,
 }
 
 /// The topics that each regular expression matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resolved {
+pub struct RegexMatches {
     pub(crate) topics: BTreeMap<String, BTreeSet<String>>,
     /// The offset of the image whose topics were matched.
     pub(crate) image_offset: i64,
 }
 
-impl PartialEq for Resolving {
+impl PartialEq for RegexJob {
     fn eq(&self, other: &Self) -> bool {
         self.expressions == other.expressions && self.image.offset() == other.image.offset()
     }
 }
 
 /// Matches each expression against all topics of the image.
-pub fn resolve(requested: Resolving) -> Resolved {
-    let Resolving { expressions, image } = requested;
+pub fn resolve(requested: RegexJob) -> RegexMatches {
+    let RegexJob { expressions, image } = requested;
     let matches = expressions.into_iter().map(|expression| {
         let topics = topics(&expression, &image);
         (expression, topics)
     });
-    Resolved { topics: matches.collect(), image_offset: image.offset() }
+    RegexMatches { topics: matches.collect(), image_offset: image.offset() }
 }
 
 /// A compiled RE2 expression that matches whole names.

@@ -243,7 +243,7 @@ impl Run {
             other.replay(record);
         }
         other.set_image(Arc::clone(&self.bench.image));
-        other.loaded(self.bench.now());
+        other.on_loaded(self.bench.now());
 
         let GroupResponse::ConsumerDescribed(after) = other.describe_consumer("g") else {
             panic!("a description")

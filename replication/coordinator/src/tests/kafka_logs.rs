@@ -30,7 +30,7 @@ fn loaded(text: &str, config: GroupConfig) -> Bench {
     for (key, value) in records(text) {
         coordinator.replay_bytes(&key, value.as_deref()).expect("Kafka's own record");
     }
-    coordinator.loaded(bench.now());
+    coordinator.on_loaded(bench.now());
 
     let all = records(text);
     let is_last = |at: usize, key: &[u8]| all[at + 1..].iter().all(|(later, _)| later != key);

@@ -290,7 +290,7 @@ fn topic_deletion_during_the_load_is_applied_after_it() {
     coordinator.on_topics_deleted(bench.now(), &[("t", Uuid::ZERO)]);
     assert!(coordinator.take_outputs().is_empty(), "nothing is written into a log that is read");
 
-    coordinator.loaded(bench.now());
+    coordinator.on_loaded(bench.now());
     bench.coordinator = coordinator;
     bench.pump();
     assert_eq!(bench.fetch(), -1);

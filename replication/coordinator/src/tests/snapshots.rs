@@ -100,7 +100,7 @@ impl Bench {
 
         if self.coordinator.appends_failed() != partial.failed {
             self.snapshotter.partial = None;
-        } else if self.coordinator.has_decided(begun)
+        } else if self.coordinator.has_finished_appends(begun)
             && let Some(partial) = self.snapshotter.partial.take()
         {
             self.snapshotter.latest =

@@ -140,10 +140,10 @@ fn transaction_that_is_open_at_load_ends_with_its_marker() {
         let (key, value) = offset(0, 3);
         coordinator.replay_bytes(&key, Some(&value)).expect("a record");
         let (key, value) = offset(0, 4);
-        coordinator.replay_undecided(1, &key, Some(&value)).expect("a record");
-        coordinator.replay_undecided(2, &key, Some(&offset(0, 9).1)).expect("a record");
+        coordinator.replay_transactional(1, &key, Some(&value)).expect("a record");
+        coordinator.replay_transactional(2, &key, Some(&offset(0, 9).1)).expect("a record");
         coordinator.on_transaction_ended(Now::default(), 2, false);
-        coordinator.loaded(Now::default());
+        coordinator.on_loaded(Now::default());
 
         assert_eq!(bench.fetch_stable(), (-1, ErrorCode::UnstableOffsetCommit));
         bench.end(1, is_committed);

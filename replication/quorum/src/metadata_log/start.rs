@@ -19,7 +19,7 @@ use millrace_io::{Completion, Details, IoError, IoErrorKind, Now, Op, Token};
 use super::{Event, MetadataLog, Spec};
 use crate::election::{ElectionState, FILE_NAME, ParseError};
 use crate::message::{Batch, LogEnd};
-use crate::wire::TOPIC;
+use crate::wire::TOPIC_ID;
 use crate::{EpochStart, Epochs, History, Quorum, StartupState, records};
 
 const SEQ_ELECTION: u32 = 1;
@@ -36,7 +36,7 @@ const SNAPSHOT_SUFFIX: &str = ".checkpoint";
 
 /// Returns a snapshot's file name, in Kafka's format.
 pub fn snapshot_name(id: LogEnd) -> String {
-    format!("{:020}-{:010}{SNAPSHOT_SUFFIX}", id.offset, id.epoch)
+    crate::snapshot::name(id.offset, id.epoch)
 }
 
 /// Parses a snapshot's id from its file name.
@@ -65,12 +65,6 @@ pub enum StartError {
     UnreadableLog(IoError),
     #[error("the metadata log has no valid batch at offset {0}")]
     NoValidBatch(i64),
-}
-
-impl From<StartError> for String {
-    fn from(error: StartError) -> Self {
-        error.to_string()
-    }
 }
 
 /// A metadata log that is being opened.
@@ -132,7 +126,7 @@ impl Starting {
         now: Now,
         ops: &mut Vec<Op<M>>,
         completion: Completion<M>,
-    ) -> Result<Option<MetadataLog>, String> {
+    ) -> Result<Option<MetadataLog>, StartError> {
         let files_owner = self.spec.files_owner;
         if let Completion::Read { token, result } = &completion
             && token.owner == files_owner
@@ -157,7 +151,7 @@ impl Starting {
             self.on_log_events(ops, events)?;
         }
 
-        Ok(self.advance(now, ops)?)
+        self.advance(now, ops)
     }
 
     /// Processes the timeouts that have expired; see [`Log::on_timer`].
@@ -165,7 +159,7 @@ impl Starting {
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
-    ) -> Result<Option<MetadataLog>, String> {
+    ) -> Result<Option<MetadataLog>, StartError> {
         let mut events = Vec::new();
         if let Some(log) = &mut self.log {
             log.on_timer(now, ops);
@@ -173,7 +167,7 @@ impl Starting {
         }
 
         self.on_log_events(ops, events)?;
-        Ok(self.advance(now, ops)?)
+        self.advance(now, ops)
     }
 
     /// Returns when [`Self::on_time`] must be called next.
@@ -236,15 +230,15 @@ impl Starting {
                 | LogEvent::TimestampReady { .. }
                 | LogEvent::CommittedAdvanced
                 | LogEvent::LogStartAdvanced
-                | LogEvent::SpaceGone
-                | LogEvent::SpaceBack
+                | LogEvent::DiskFull
+                | LogEvent::SpaceAvailable
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Compaction(_)
                 | LogEvent::Closed
-                | LogEvent::Remains { .. }
+                | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }
         }
@@ -354,7 +348,7 @@ impl Starting {
         let spec = LogSpec {
             owner: self.spec.log_owner,
             dir: self.spec.directory.clone(),
-            topic_id: TOPIC.1,
+            topic_id: TOPIC_ID,
             config: Arc::new(self.spec.log.clone()),
             leader_epoch: LeaderEpoch(self.election.map_or(0, |state| state.epoch)),
         };

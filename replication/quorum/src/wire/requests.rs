@@ -18,7 +18,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
 use millrace_wire::Uuid;
 
-use super::{TOPIC, key};
+use super::{TOPIC_ID, TOPIC_NAME, key};
 use crate::message::{Ack, Address, Fetch, LogEnd, Request, VoteKind, VoterKey};
 
 /// The maximum number of log bytes that a Fetch asks for.
@@ -49,7 +49,7 @@ pub enum Message {
 /// Sizes, positions and times that exceed the protocol's signed fields are saturated.
 pub fn write(cluster_id: &str, listener: &str, request: Request) -> Message {
     let cluster_id = Some(cluster_id.to_owned()).filter(|id| !id.is_empty());
-    let topic_name = TOPIC.0.to_owned();
+    let topic_name = TOPIC_NAME.to_owned();
 
     match request {
         Request::Vote { receiver, candidate, epoch, last, kind } => {
@@ -174,8 +174,8 @@ fn write_fetch(cluster_id: Option<String>, fetch: &Fetch) -> FetchRequest {
         replica_directory_id: fetch.replica.directory_id,
         high_watermark: fetch.high_watermark,
     };
-    let topic = TOPIC.0.to_owned();
-    let topic_id = TOPIC.1;
+    let topic = TOPIC_NAME.to_owned();
+    let topic_id = TOPIC_ID;
     FetchRequest {
         cluster_id,
         replica_id,
@@ -201,7 +201,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
         Message::Vote(VoteRequest { cluster_id, voter_id, topics }) => {
             check_cluster(&cluster_id)?;
             let partition =
-                only_partition(topics, |topic| (topic.topic_name == TOPIC.0, topic.partitions))?;
+                only_partition(topics, |topic| (topic.topic_name == TOPIC_NAME, topic.partitions))?;
             Ok(Request::Vote {
                 receiver: receiver(voter_id, partition.voter_directory_id),
                 candidate: key(partition.replica_id, partition.replica_directory_id),
@@ -213,7 +213,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
         Message::BeginQuorumEpoch(body) => {
             check_cluster(&body.cluster_id)?;
             let partition = only_partition(body.topics, |topic| {
-                (topic.topic_name == TOPIC.0, topic.partitions)
+                (topic.topic_name == TOPIC_NAME, topic.partitions)
             })?;
             let endpoint = body.leader_endpoints.into_iter().next();
             Ok(Request::BeginEpoch {
@@ -226,7 +226,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
         Message::EndQuorumEpoch(body) => {
             check_cluster(&body.cluster_id)?;
             let partition = only_partition(body.topics, |topic| {
-                (topic.topic_name == TOPIC.0, topic.partitions)
+                (topic.topic_name == TOPIC_NAME, topic.partitions)
             })?;
             let candidates = partition.preferred_candidates.into_iter();
             let candidates =
@@ -247,7 +247,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
             // A negative wait time means no wait.
             let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
             let partition = only_partition(body.topics, |topic| {
-                (topic.topic == TOPIC.0 || topic.topic_id == TOPIC.1, topic.partitions)
+                (topic.topic == TOPIC_NAME || topic.topic_id == TOPIC_ID, topic.partitions)
             })?;
             Ok(Request::Fetch(Fetch {
                 replica: key(id, partition.replica_directory_id),
@@ -263,7 +263,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
         Message::FetchSnapshot(body) => {
             check_cluster(&body.cluster_id)?;
             let partition =
-                only_partition(body.topics, |topic| (topic.name == TOPIC.0, topic.partitions))?;
+                only_partition(body.topics, |topic| (topic.name == TOPIC_NAME, topic.partitions))?;
             let SnapshotId { end_offset: offset, epoch } = partition.snapshot_id;
             Ok(Request::FetchSnapshot {
                 replica: key(body.replica_id, partition.replica_directory_id),

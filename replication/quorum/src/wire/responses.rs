@@ -26,8 +26,8 @@ use millrace_net::{ApiKey, ErrorCode, header::read_response};
 use millrace_replication::BrokerId;
 use millrace_wire::{WireError, Writer};
 
-use super::{TOPIC, error_code, fault};
-use crate::message::{Address, Known, LogEnd, Response, ResponseBody};
+use super::{TOPIC_ID, TOPIC_NAME, error_code, fault};
+use crate::message::{Address, LogEnd, Response, ResponseBody, ResponseStatus};
 use crate::records;
 
 /// The name of the feature whose levels are the versions of the quorum's protocol.
@@ -54,8 +54,10 @@ struct WireStatus {
 /// Encodes the body of the response to a request with API `key` and `version`.
 pub fn write(
     writer: &mut Writer,
-    (key, version): (ApiKey, i16),
-    (status, response): (&Known, &Response),
+    key: ApiKey,
+    version: i16,
+    status: &ResponseStatus,
+    response: &Response,
     content: Content,
 ) {
     let leader_id = status.leader.map_or(-1, |id| id.0);
@@ -89,7 +91,7 @@ fn write_vote(writer: &mut Writer, version: i16, status: WireStatus, vote_grante
     };
 
     let node = status.node.map(|(node_id, host, port)| vote::NodeEndpoint { node_id, host, port });
-    let topic_name = TOPIC.0.to_owned();
+    let topic_name = TOPIC_NAME.to_owned();
     let topics = vec![vote::ResponseTopicData { topic_name, partitions: vec![partition] }];
     let node_endpoints = node.into_iter().collect();
     VoteResponse { error_code: 0, topics, node_endpoints }.encode(writer, version);
@@ -120,7 +122,7 @@ fn write_chunk(
         unaligned_records: content.bytes,
     };
 
-    let name = TOPIC.0.to_owned();
+    let name = TOPIC_NAME.to_owned();
     let node = status.node.map(|(node_id, host, port)| fetch_snapshot::NodeEndpoint {
         node_id,
         host,
@@ -166,8 +168,8 @@ fn write_fetch(
         let port = i32::from(port);
         NodeEndpoint { node_id, host, port, rack: None }
     };
-    let topic = TOPIC.0.to_owned();
-    let topic_id = TOPIC.1;
+    let topic = TOPIC_NAME.to_owned();
+    let topic_id = TOPIC_ID;
     let response = FetchResponse {
         responses: vec![FetchableTopicResponse { topic, topic_id, partitions: vec![data] }],
         node_endpoints: status.node.map(node).into_iter().collect(),
@@ -178,7 +180,7 @@ fn write_fetch(
 
 /// Encodes a response without a payload, including an error response of any API.
 fn write_without_payload(writer: &mut Writer, key: ApiKey, version: i16, status: WireStatus) {
-    let topic_name = TOPIC.0.to_owned();
+    let topic_name = TOPIC_NAME.to_owned();
     let WireStatus { error_code, leader_id, leader_epoch, .. } = status;
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the keys are Kafka's")]
@@ -238,21 +240,27 @@ fn read_status(
     leader_id: i32,
     epoch: i32,
     mut nodes: impl Iterator<Item = (i32, String, u16)>,
-) -> Known {
+) -> ResponseStatus {
     if top_level_error != 0 {
         // With a top-level error, the other fields are meaningless.
-        return Known { fault: fault(top_level_error), epoch: -1, leader: None, address: None };
+        return ResponseStatus {
+            fault: fault(top_level_error),
+            epoch: -1,
+            leader: None,
+            address: None,
+        };
     }
 
     let leader = (leader_id >= 0).then_some(BrokerId(leader_id));
     let endpoint = nodes.find(|(id, ..)| leader == Some(BrokerId(*id)));
     let address = endpoint.map(|(_, host, port)| Address { host, port });
-    Known { fault: fault(partition_error), epoch, leader, address }
+    ResponseStatus { fault: fault(partition_error), epoch, leader, address }
 }
 
 /// Builds a response that has only an error code.
-fn error_response(code: ErrorCode) -> (Known, ResponseBody) {
-    let status = Known { fault: fault(code.code()), epoch: -1, leader: None, address: None };
+fn error_response(code: ErrorCode) -> (ResponseStatus, ResponseBody) {
+    let status =
+        ResponseStatus { fault: fault(code.code()), epoch: -1, leader: None, address: None };
     (status, ResponseBody::Nothing)
 }
 
@@ -260,8 +268,9 @@ fn error_response(code: ErrorCode) -> (Known, ResponseBody) {
 /// prefix.
 pub fn read(
     frame: &[u8],
-    (key, version): (ApiKey, i16),
-) -> Result<(Known, ResponseBody), WireError> {
+    key: ApiKey,
+    version: i16,
+) -> Result<(ResponseStatus, ResponseBody), WireError> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the keys are Kafka's")]
     Ok(match key {
         ApiKey::Vote => {
@@ -346,7 +355,7 @@ pub fn read(
     })
 }
 
-fn read_fetch(body: FetchResponse) -> (Known, ResponseBody) {
+fn read_fetch(body: FetchResponse) -> (ResponseStatus, ResponseBody) {
     let nodes = body.node_endpoints.into_iter();
     // An invalid port becomes 0, to which no connection succeeds.
     let nodes = nodes.map(|node| (node.node_id, node.host, u16::try_from(node.port).unwrap_or(0)));
@@ -372,7 +381,7 @@ fn read_fetch(body: FetchResponse) -> (Known, ResponseBody) {
     (status, response)
 }
 
-fn read_chunk(body: FetchSnapshotResponse) -> (Known, ResponseBody) {
+fn read_chunk(body: FetchSnapshotResponse) -> (ResponseStatus, ResponseBody) {
     let nodes = body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
     let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
         return error_response(missing_partition_error(body.error_code));

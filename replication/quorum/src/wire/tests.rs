@@ -11,7 +11,7 @@ use super::requests::{self, Message};
 use super::responses::{self, Content};
 use super::*;
 use crate::message::{
-    Ack, Address, Control, Fetch, Known, LogEnd, Request, Response, ResponseBody, VoteKind,
+    Ack, Address, Control, Fetch, LogEnd, Request, Response, ResponseBody, ResponseStatus, VoteKind,
 };
 use crate::records;
 
@@ -108,19 +108,20 @@ fn requests_for_another_cluster_or_topic_are_rejected() {
 fn round_trip_response(
     key: ApiKey,
     version: i16,
-    status: &Known,
+    status: &ResponseStatus,
     response: &Response,
     content: Content,
-) -> (Known, ResponseBody) {
+) -> (ResponseStatus, ResponseBody) {
     let mut writer = begin_response(key, version, 9);
-    responses::write(&mut writer, (key, version), (status, response), content);
+    responses::write(&mut writer, key, version, status, response, content);
     let frame = finish_frame(writer);
-    responses::read(&frame[4..], (key, version)).unwrap()
+    responses::read(&frame[4..], key, version).unwrap()
 }
 
 #[test]
 fn responses_round_trip() {
-    let status = Known { fault: None, epoch: 5, leader: Some(BrokerId(2)), address: address() };
+    let status =
+        ResponseStatus { fault: None, epoch: 5, leader: Some(BrokerId(2)), address: address() };
     let end = LogEnd { epoch: 3, offset: 40 };
     let controls = [Control::KraftVersion(1), Control::Voters(vec![voter(1)])];
     let batch = records::write(WallMs(1), &controls).bytes;
@@ -167,7 +168,7 @@ fn version(key: ApiKey) -> i16 {
 #[test]
 fn error_responses_name_the_leader_if_their_api_can() {
     let fault = Some(Fault::FencedLeaderEpoch);
-    let status = Known { fault, epoch: 5, leader: Some(BrokerId(2)), address: address() };
+    let status = ResponseStatus { fault, epoch: 5, leader: Some(BrokerId(2)), address: address() };
     let with_leader = [
         ApiKey::Vote,
         ApiKey::BeginQuorumEpoch,

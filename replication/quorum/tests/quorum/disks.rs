@@ -19,7 +19,7 @@ use millrace_net::api_versions::advertised;
 use millrace_net::header::{begin_response, finish_frame};
 use millrace_quorum::metadata_log::{Event, MetadataLog, Spec, Starting};
 use millrace_quorum::wire::{requests, responses};
-use millrace_quorum::{Batch, Config, Known, LogEnd, Request, ResponseBody, Voters};
+use millrace_quorum::{Batch, Config, LogEnd, Request, ResponseBody, ResponseStatus, Voters};
 use millrace_replication::BrokerId;
 use millrace_replication::control::{self, ControlRecord, Voter};
 use millrace_wire::Uuid;
@@ -62,7 +62,7 @@ struct Call {
 
 enum Message {
     Request { to: usize, from: Call, request: Request },
-    Response { to: Call, status: Known, response: ResponseBody },
+    Response { to: Call, status: ResponseStatus, response: ResponseBody },
     Lost { to: Call },
 }
 
@@ -107,7 +107,7 @@ fn spec(id: i32, seed: u64) -> Spec {
 fn batch(payload: u64) -> ValidatedBatch {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(7, None, Some(&payload.to_be_bytes()), &[]);
-    ValidatedBatch::own(builder.build().unwrap(), ProducerRules::Numbered)
+    ValidatedBatch::trusted(builder.build().unwrap(), ProducerRules::Sequenced)
 }
 
 /// Encodes all committed batches as a snapshot, between a header and a footer as in Kafka.
@@ -278,13 +278,13 @@ impl Cluster {
                     let request = requests::read(CLUSTER, request).unwrap();
                     self.send(Message::Request { to: to - 1, from, request });
                 }
-                Event::Reply { ticket, known: status, response, content } => {
+                Event::Reply { ticket, status, response, content } => {
                     let Some((to, key)) = self.tickets.remove(&ticket) else { continue };
-                    let api = (key, advertised(key).unwrap().max);
-                    let mut writer = begin_response(key, api.1, 1);
-                    responses::write(&mut writer, api, (&status, &response), content);
+                    let version = advertised(key).unwrap().max;
+                    let mut writer = begin_response(key, version, 1);
+                    responses::write(&mut writer, key, version, &status, &response, content);
                     let frame = finish_frame(writer);
-                    let (status, response) = responses::read(&frame[4..], api).unwrap();
+                    let (status, response) = responses::read(&frame[4..], key, version).unwrap();
                     self.send(Message::Response { to, status, response });
                 }
                 Event::Loaded(end, bytes) => self.nodes[id].state.load(end, &bytes),
@@ -301,7 +301,7 @@ impl Cluster {
                 }
                 Event::Lead { epoch, .. } => self.nodes[id].leads = Some(epoch),
                 Event::Follow { .. } => self.nodes[id].leads = None,
-                Event::End(reason) => panic!("{id} ends: {reason}"),
+                Event::Fatal(reason) => panic!("{id} ends: {reason}"),
             }
         }
     }
@@ -316,14 +316,14 @@ impl Cluster {
 
                 self.last_ticket += 1;
                 self.tickets.insert(self.last_ticket, (from, api(&request).0));
-                log.on_request(world.now(), ops, (self.last_ticket, request));
+                log.on_request(world.now(), ops, self.last_ticket, request);
             }
             Message::Response { to, status, response } => {
                 let Node { process, world, ops, incarnation, .. } = &mut self.nodes[to.node];
                 if let Process::Running(log) = process
                     && *incarnation == to.incarnation
                 {
-                    log.on_response(world.now(), ops, (to.number, status, response));
+                    log.on_response(world.now(), ops, to.number, status, response);
                 }
             }
             Message::Lost { to } => {
@@ -343,17 +343,17 @@ impl Cluster {
         for Node { process, world, ops, leads, .. } in &mut self.nodes {
             if let (Process::Running(log), Some(epoch)) = (process, *leads) {
                 // The node may have lost its leadership since its last event.
-                let _ = log.append(world.now(), ops, (epoch, &batch(payload)));
+                let _ = log.append(world.now(), ops, epoch, &batch(payload));
             }
         }
     }
 
-    fn keep_snapshot(&mut self, id: usize) {
+    fn write_snapshot(&mut self, id: usize) {
         let Node { process, ops, state, .. } = &mut self.nodes[id];
         if let Process::Running(log) = process
             && state.end.offset > 0
         {
-            log.keep_snapshot(ops, state.end, snapshot(state));
+            log.write_snapshot(ops, state.end, snapshot(state));
             self.snapshots += 1;
         }
     }
@@ -374,7 +374,7 @@ fn committed_batches_survive_power_loss_on_any_node() {
                 cluster.nodes[id].restart(id, seed + step);
             }
             if step % 500 == 0 {
-                cluster.keep_snapshot(id);
+                cluster.write_snapshot(id);
             }
         }
 

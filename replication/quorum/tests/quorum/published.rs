@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_quorum::{
-    Action, Batch, Config, Control, Epochs, Fetch, History, Joining, Known, LogEnd, Quorum,
-    Request, Response, ResponseBody, RoleName, StartupState, VoteKind, VoterKey, Voters,
+    Action, Batch, Config, Control, Epochs, Fetch, History, Joining, LogEnd, Quorum, Request,
+    Response, ResponseBody, ResponseStatus, RoleName, StartupState, VoteKind, VoterKey, Voters,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
@@ -20,7 +20,7 @@ struct Node {
     now: Mono,
     /// The requests without a response, each with its call id and its destination.
     requested: Vec<(u64, i32, Request)>,
-    replies: Vec<(Known, Response)>,
+    replies: Vec<(ResponseStatus, Response)>,
 }
 
 impl Node {
@@ -33,7 +33,7 @@ impl Node {
             voters: History::new(Voters { kraft_version: 1, all }),
         };
         let config =
-            Config { joining: Joining::ByItself, introduction_ms: 100, ..Config::new(voter(1)) };
+            Config { joining: Joining::Automatic, introduction_ms: 100, ..Config::new(voter(1)) };
 
         let quorum = Quorum::start(Mono(0), config, 7, state);
         let mut node = Self { quorum, now: Mono(0), requested: Vec::new(), replies: Vec::new() };
@@ -91,7 +91,7 @@ impl Node {
     }
 
     /// Returns the reply, if there is one at once.
-    fn request(&mut self, request: Request) -> Option<(Known, Response)> {
+    fn request(&mut self, request: Request) -> Option<(ResponseStatus, Response)> {
         self.replies.clear();
         self.quorum.on_request(self.now, 1, request);
         self.execute_actions();
@@ -102,7 +102,8 @@ impl Node {
     fn respond(&mut self, from: i32, epoch: i32, leader: Option<i32>, response: ResponseBody) {
         let index =
             self.requested.iter().rposition(|(_, to, _)| *to == from).expect("it was asked");
-        let status = Known { fault: None, epoch, leader: leader.map(BrokerId), address: None };
+        let status =
+            ResponseStatus { fault: None, epoch, leader: leader.map(BrokerId), address: None };
         self.quorum.on_response(self.now, self.requested.remove(index).0, status, response);
         self.execute_actions();
     }

@@ -67,10 +67,10 @@ impl Rig {
         let mut results = Vec::new();
         while let Some(effect) = self.coordinator.next_effect() {
             match effect {
-                Effect::Append { of, key, value, .. } => {
+                Effect::Append { share, key, value, .. } => {
                     self.coordinator.on_appended(
                         at(0),
-                        &of,
+                        &share,
                         self.failure.map_or(Ok(self.log.len() as i64), Err),
                     );
                     if self.failure.is_none() {

@@ -197,7 +197,7 @@ fn new_controller_restarts_all_sessions() {
     assert_eq!(cluster.heartbeats.stale(cluster.now_ms), None);
 
     // The previous process of the controller's own node is known to have exited.
-    cluster.heartbeats.forget(BrokerId(1));
+    cluster.heartbeats.expire_session(BrokerId(1));
     let request = cluster.registration(1);
     assert!(cluster.register(&request).is_ok());
 }

@@ -35,7 +35,7 @@ fn broker_assigns_its_replicas_to_directories() {
     let topic = cluster.state.image().topic("t").unwrap().id;
     let other = |id: Uuid| if id == directory(1, 0) { directory(1, 1) } else { directory(1, 0) };
     let target = other(cluster.partition("t", 0).directory(BrokerId(1)));
-    let replica = |directory, topic, partition| FoundReplica { directory, topic, partition };
+    let replica = |directory, topic, partition| ReplicaDirectory { directory, topic, partition };
     let replicas = [
         replica(target, topic, 0),
         replica(target, topic, 1),

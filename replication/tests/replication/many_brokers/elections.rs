@@ -50,7 +50,7 @@ fn a_new_process_does_not_keep_the_leaderships_of_the_one_before() {
     cluster.create("t", &[&[1, 2]]);
     let epoch = cluster.partition("t", 0).leader_epoch;
 
-    cluster.heartbeats.forget(BrokerId(1));
+    cluster.heartbeats.expire_session(BrokerId(1));
     cluster.start(1);
     assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 | ");
     assert_eq!(cluster.partition("t", 0).leader_epoch, epoch + 1);

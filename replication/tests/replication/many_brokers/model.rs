@@ -226,7 +226,7 @@ impl World {
             return;
         }
 
-        self.cluster.heartbeats.forget(BrokerId(id));
+        self.cluster.heartbeats.expire_session(BrokerId(id));
         let previous_epoch = if self.stopped.remove(&id) { self.cluster.epoch(id) } else { -1 };
         let request = RegistrationRequest { previous_epoch, ..self.cluster.registration(id) };
         self.cluster.register(&request).unwrap();

@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Expires a broker's session and fences it.
     pub(crate) fn fence(&mut self, id: i32) {
-        self.heartbeats.forget(BrokerId(id));
+        self.heartbeats.expire_session(BrokerId(id));
         let records = fence_broker(&self.state, BrokerId(id));
         self.apply(&records);
     }

@@ -5,7 +5,7 @@ use millrace_net::messages::assign_replicas_to_dirs::{
     ResponsePartitionData, ResponseTopicData,
 };
 use millrace_replication::BrokerId;
-use millrace_replication::controller::FoundReplica;
+use millrace_replication::controller::ReplicaDirectory;
 
 use crate::shard::api::Handler;
 use crate::shard::context::BrokerRequest;
@@ -21,7 +21,7 @@ impl Handler<'_> {
         for directory in &body.directories {
             for topic in &directory.topics {
                 let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
-                replicas.extend(indexes.map(|partition| FoundReplica {
+                replicas.extend(indexes.map(|partition| ReplicaDirectory {
                     directory: directory.id,
                     topic: topic.topic_id,
                     partition,

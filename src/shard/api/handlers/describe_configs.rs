@@ -11,7 +11,7 @@ use millrace_net::messages::describe_configs::{
 use millrace_net::messages::list_config_resources::{
     ConfigResource as Listed, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
-use millrace_replication::controller::topic_name_check;
+use millrace_replication::controller::check_topic_name;
 use millrace_replication::{ConfigResource, ResourceType};
 
 use crate::config::describe::{self, NameFilter, SettingDescription};
@@ -111,7 +111,7 @@ impl Handler<'_> {
     }
 
     fn check_topic(&self, name: &str) -> Result<(), Outcome> {
-        if let Err(reason) = topic_name_check(name) {
+        if let Err(reason) = check_topic_name(name) {
             return Err(failure(ErrorCode::InvalidTopicException, &reason));
         }
         if self.cx.image.topic(name).is_none() {

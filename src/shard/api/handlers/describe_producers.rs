@@ -6,7 +6,7 @@ use millrace_net::messages::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, TopicRequest,
     TopicResponse,
 };
-use millrace_replication::controller::topic_name_check;
+use millrace_replication::controller::check_topic_name;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::amplification::is_repetitive;
@@ -34,7 +34,7 @@ impl Handler<'_> {
                 // Kafka has a message for an unknown topic, but not for an unknown partition.
                 let is_unknown = id == Err(ErrorCode::UnknownTopicOrPartition)
                     && handler.cx.image.topic(&topic.name).is_none();
-                if is_unknown && topic_name_check(&topic.name).is_err() {
+                if is_unknown && check_topic_name(&topic.name).is_err() {
                     id = Err(ErrorCode::InvalidTopicException);
                 }
                 PartitionResponse {

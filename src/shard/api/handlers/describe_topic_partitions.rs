@@ -10,7 +10,7 @@ use millrace_net::messages::describe_topic_partitions::{
     DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
 };
 use millrace_replication::BrokerId;
-use millrace_replication::controller::{is_internal_topic, topic_name_check};
+use millrace_replication::controller::{check_topic_name, is_internal_topic};
 use millrace_replication::image::{Partition, Topic};
 
 use crate::shard::api::Handler;
@@ -70,7 +70,7 @@ impl Handler<'_> {
             let topic = self.cx.image.topic(name);
             let error = match topic {
                 Some(_) => ErrorCode::None,
-                None if topic_name_check(name).is_ok() => ErrorCode::UnknownTopicOrPartition,
+                None if check_topic_name(name).is_ok() => ErrorCode::UnknownTopicOrPartition,
                 None => ErrorCode::InvalidTopicException,
             };
             let mut entry = entry(name, error);

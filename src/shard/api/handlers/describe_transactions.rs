@@ -4,7 +4,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
-use millrace_transactions::{Described, TxnRequest, TxnResponse};
+use millrace_transactions::{TxnDescription, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::amplification::is_repetitive;
@@ -41,7 +41,7 @@ impl Handler<'_> {
     }
 }
 
-fn state_of(described: Described) -> TransactionState {
+fn state_of(described: TxnDescription) -> TransactionState {
     let topics = described.topics.into_iter();
     TransactionState {
         error_code: ErrorCode::None.code(),

@@ -13,7 +13,7 @@ use millrace_net::messages::fetch::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_quorum::VoterKey;
-use millrace_quorum::wire::{TOPIC, responses};
+use millrace_quorum::wire::{TOPIC_ID, responses};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 use millrace_wire::{Uuid, WireError};
@@ -27,7 +27,7 @@ use crate::shard::context::{
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
 
-const METADATA_TOPIC_ID: Uuid = TOPIC.1;
+const METADATA_TOPIC_ID: Uuid = TOPIC_ID;
 /// The first version that identifies topics by id instead of by name.
 const TOPIC_IDS_FROM: i16 = 13;
 /// The last version that has the replica id as a top-level field.
@@ -117,8 +117,10 @@ impl Handler<'_> {
         self.network.reply_with(self.cx, &to, |writer, version| {
             responses::write(
                 writer,
-                (to.api, version),
-                (&quorum.known, &quorum.response),
+                to.api,
+                version,
+                &quorum.status,
+                &quorum.response,
                 quorum.content,
             );
         });

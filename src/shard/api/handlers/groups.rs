@@ -50,7 +50,7 @@ impl Handler<'_> {
         finish: impl FnOnce(GroupResponse) -> Option<R> + Send + 'static,
     ) {
         let creates = self.cx.image.topic(OFFSETS_TOPIC).is_none()
-            && request.makes_groups()
+            && request.can_create_group()
             && self.network.may_access_group(to.client, &request);
         let send = |handler: &mut Handler<'_>, to: &ReplyTo, ()| {
             handler.request_from_groups(to, [request], |handler, to, mut results| {

@@ -1,7 +1,7 @@
 //! ListTransactions, versions 0 to 2. Source: KIP-664, KIP-994, KIP-1152.
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{Pattern, is_pattern};
+use millrace_coordinator::{Pattern, is_valid_pattern};
 use millrace_net::ErrorCode;
 use millrace_net::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
@@ -38,7 +38,7 @@ impl Handler<'_> {
 
         let mut response = ListTransactionsResponse::default();
         let pattern = body.transactional_id_pattern.as_deref().unwrap_or_default();
-        if !is_pattern(pattern) {
+        if !is_valid_pattern(pattern) {
             response.error_code = ErrorCode::InvalidRegularExpression.code();
             return self.reply(to, &response);
         }

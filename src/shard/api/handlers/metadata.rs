@@ -16,7 +16,7 @@ use millrace_net::messages::metadata::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
 use millrace_replication::BrokerId;
-use millrace_replication::controller::{is_internal_topic, topic_name_check};
+use millrace_replication::controller::{check_topic_name, is_internal_topic};
 use millrace_replication::image::{Partition, Topic};
 use millrace_wire::Uuid;
 
@@ -90,7 +90,7 @@ impl Handler<'_> {
             .iter()
             .flatten()
             .filter_map(|topic| topic.name.as_ref())
-            .filter(|name| self.cx.image.topic(name).is_none() && topic_name_check(name).is_ok())
+            .filter(|name| self.cx.image.topic(name).is_none() && check_topic_name(name).is_ok())
             .filter(|name| {
                 self.network.can_see_topic(to.client, name) && self.may_create(to.client, name)
             })
@@ -237,7 +237,7 @@ impl Handler<'_> {
                     describe(listener_view, topic, operations(name))
                 }
                 Some(_) => unknown(Some(name), Uuid::ZERO, ErrorCode::LeaderNotAvailable),
-                None if topic_name_check(name).is_err() => {
+                None if check_topic_name(name).is_err() => {
                     unknown(Some(name), Uuid::ZERO, ErrorCode::InvalidTopicException)
                 }
                 None => unknown(Some(name), Uuid::ZERO, ErrorCode::UnknownTopicOrPartition),
@@ -270,7 +270,7 @@ impl Handler<'_> {
 
         let is_new = self.cx.image.topic(name).is_none() && creates;
         let is_granted = self.network.may_topic(client, Operation::Describe, name)
-            && (!is_new || topic_name_check(name).is_err() || self.may_create(client, name));
+            && (!is_new || check_topic_name(name).is_err() || self.may_create(client, name));
         if is_granted {
             return None;
         }

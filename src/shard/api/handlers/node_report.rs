@@ -50,7 +50,9 @@ impl Handler<'_> {
                 .encode(&mut body, version);
             body.into_vec()
         });
-        self.cx.ops.push(Op::ComputeAside { token: TokenOwner::Report.token(reports.seq), work });
+        self.cx
+            .ops
+            .push(Op::ComputeOffloaded { token: TokenOwner::Report.token(reports.seq), work });
     }
 
     pub(crate) fn on_report_built(&mut self, token: Token, completion: Completion<MessageBatch>) {

@@ -288,7 +288,7 @@ impl Handler<'_> {
         let batch = match validated {
             Ok(batch) => batch,
             Err(error) => {
-                if version >= 5 && is_found_by_the_log(&error, version) {
+                if version >= 5 && includes_log_start_offset(&error, version) {
                     waiting.outstanding += 1;
                     self.request(id, ticket, LOG_START_LOOKUP);
                 }
@@ -459,9 +459,9 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// Returns true if Kafka detects this error in its log layer and so returns the log start offset.
 /// Before Produce version 7, Kafka checks the codec earlier.
-fn is_found_by_the_log(error: &ProduceError, version: i16) -> bool {
+fn includes_log_start_offset(error: &ProduceError, version: i16) -> bool {
     let is_codec = matches!(error, ProduceError::UnknownCodec { .. });
-    error.is_found_by_the_log() && (version >= 7 || !is_codec)
+    error.includes_log_start_offset() && (version >= 7 || !is_codec)
 }
 
 /// The request that looks up a partition's log start offset.

@@ -8,7 +8,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::streams_group_heartbeat::{
     StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,
 };
-use millrace_replication::controller::{Mode, NewTopic, RefusalKind, topic_name_check};
+use millrace_replication::controller::{Mode, NewTopic, RefusalKind, check_topic_name};
 use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 
@@ -64,7 +64,7 @@ impl Handler<'_> {
             format!(
                 "Use of Kafka internal topics {names} in a Kafka Streams topology is prohibited."
             )
-        } else if let Some(names) = names_where(|name| topic_name_check(name).is_err()) {
+        } else if let Some(names) = names_where(|name| check_topic_name(name).is_err()) {
             format!("Topic names {names} are not valid topic names.")
         } else {
             return Ok(());

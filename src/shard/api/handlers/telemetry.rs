@@ -83,7 +83,7 @@ impl Handler<'_> {
                 let token = TokenOwner::Telemetry.token(pushes.seq);
                 let push = Push { codec, payload: body.metrics, bytes_max, previous };
                 let work = Work::new(push, Push::decode);
-                return self.cx.ops.push(Op::ComputeAside { token, work });
+                return self.cx.ops.push(Op::ComputeOffloaded { token, work });
             }
             Ok(_) => ErrorCode::None,
         };

@@ -181,7 +181,7 @@ impl CoordinatorsMut<'_> {
             runtime.hosted.get_mut(&id).and_then(|hosted| hosted.coordinator.next_effect())
         {
             match effect {
-                Effect::Append { of: share_key, key, value, needs_sync } => {
+                Effect::Append { share: share_key, key, value, needs_sync } => {
                     // An acknowledgement is as durable as the record that it acknowledges.
                     let topic = cx.topics.by_id(&cx.setup, &cx.image, share_key.topic);
                     let is_synced = topic

@@ -170,7 +170,7 @@ impl DeadLetters {
         let batch = check_topic(cx, &topic).and_then(|()| match info {
             Some(info) => validate(&bytes, Origin::Coordinator, &info.rules, cx.now.wall)
                 .map_err(|error| TopicError::Rejected { topic: topic.clone(), error }),
-            None => Ok(ValidatedBatch::own(bytes, ProducerRules::Numbered)),
+            None => Ok(ValidatedBatch::trusted(bytes, ProducerRules::Sequenced)),
         });
 
         match batch {
@@ -265,7 +265,7 @@ fn encode(
             record.map_or((None, None), |entry| (entry.record.key, entry.record.value));
         let copied: usize = [key, value].iter().flatten().map(|bytes| bytes.len()).sum();
         let size = copied + topic.len() + share_key.group.len() + OVERHEAD_BYTES;
-        if builder.record_count() > 0 && builder.bytes_plain() + size > bytes_max {
+        if builder.record_count() > 0 && builder.uncompressed_bytes() + size > bytes_max {
             break;
         }
 

@@ -16,7 +16,8 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{FileRef, Mono, Op};
 use millrace_net::ErrorCode;
 use millrace_share::{
-    DeadLetter, ShareError, ShareKey, ShareState, StateOperation, StateRequest, Tally, Window,
+    DeadLetter, OutcomeCounts, ShareError, ShareKey, ShareState, StateOperation, StateRequest,
+    Window,
 };
 use tracing::warn;
 
@@ -432,7 +433,7 @@ impl SharePartition {
     }
 }
 
-fn record_tally(cx: &Context, tally: Tally) {
+fn record_tally(cx: &Context, tally: OutcomeCounts) {
     cx.counters.share_records_acquired.add(tally.acquired);
     cx.counters.share_records_accepted.add(tally.accepted);
     cx.counters.share_records_released.add(tally.released);

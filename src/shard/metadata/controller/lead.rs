@@ -140,7 +140,7 @@ impl Controller {
 
         self.image = draft.finish().0;
         if let Some(brokers) = &mut self.brokers {
-            brokers.state.become_image(Arc::clone(&self.image));
+            brokers.state.reset_to(Arc::clone(&self.image));
         }
     }
 

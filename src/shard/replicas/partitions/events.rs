@@ -143,11 +143,11 @@ impl Replicas {
                     OwnerResponse::Offset(partition.listed_offset(outcome, read_committed));
                 cx.respond(ticket, response);
             }
-            LogEvent::Wrote { place, chunks, end } => {
-                self.wals.append(cx, partition, place, end, Batches::Written(&chunks));
+            LogEvent::Wrote { target, chunks, end } => {
+                self.wals.append(cx, partition, target, end, Batches::Written(&chunks));
             }
-            LogEvent::Held { place, length, end } => {
-                self.wals.append(cx, partition, place, end, Batches::Held { length });
+            LogEvent::Held { target, length, end } => {
+                self.wals.append(cx, partition, target, end, Batches::Held { length });
             }
             LogEvent::Void => self.wals.void(partition),
             LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
@@ -160,16 +160,16 @@ impl Replicas {
                 self.wake_waiters(cx, slot);
             }
             LogEvent::Compaction(event) => self.compactions.on_event(slot, event),
-            LogEvent::SpaceGone => {
+            LogEvent::DiskFull => {
                 let id = partition.id;
                 self.partitions.set_full(cx, slot, true);
                 request_fencing_for(cx, id);
                 self.reports.check_soon(cx, &mut self.deadlines);
             }
-            LogEvent::Exhausted { what, error } => {
-                self.shortage.record(cx, format!("{}: {what}", partition.name()), error.errno);
+            LogEvent::Exhausted { action, error } => {
+                self.shortage.record(cx, format!("{}: {action}", partition.name()), error.errno);
             }
-            LogEvent::SpaceBack => self.partitions.set_full(cx, slot, false),
+            LogEvent::SpaceAvailable => self.partitions.set_full(cx, slot, false),
             LogEvent::Corrupt { segment, position, reason } => {
                 let id = partition.id;
                 self.scrubber().suspect_segment(cx, id, segment);
@@ -180,7 +180,7 @@ impl Replicas {
                 self.log_failure(cx, slot, &reason);
                 self.refuse_partition(cx, slot);
             }
-            LogEvent::Remains { path, error } => log_remains(&path, error),
+            LogEvent::RemovalFailed { path, error } => log_remains(&path, error),
             LogEvent::Closed => self.partitions.end_closing(slot),
             LogEvent::Deleted => self.drop_partition(cx, slot),
         }
@@ -291,7 +291,7 @@ impl Replicas {
         cx.counters.corruptions.add(u64::from(report.damaged_batches));
         cx.counters.corruptions.add(u64::from(report.skipped.is_some()));
 
-        let remarks = report.remarks();
+        let messages = report.messages();
         let name = self.partitions.name(slot);
         if let Some(offset) = report.replayed.missing_segment {
             error!(
@@ -300,7 +300,7 @@ impl Replicas {
                 "its last segment is missing; acknowledged records from offset {offset} on are lost"
             );
         }
-        for remark in remarks {
+        for remark in messages {
             warn!(target: target::STORAGE, partition = name, "{remark}");
         }
     }

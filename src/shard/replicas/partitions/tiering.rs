@@ -15,7 +15,7 @@ use millrace_replication::controller::tier::store_id;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_tier::format::Prefix;
 use millrace_tier::{
-    Assignment, ClusterView, Event, Found, LogChange, Lookup, PartitionKey, Role, Tier,
+    Assignment, ClusterView, Event, LogChange, Lookup, LookupResult, PartitionKey, Role, Tier,
 };
 use tracing::{info, warn};
 
@@ -91,7 +91,7 @@ fn is_stored(topic: &str, config: &LogConfig) -> bool {
 fn append_unchanged(cx: &mut Context, log: &mut Log, records: &bytes::Bytes) {
     let ticket = cx.ticket(NO_REQUEST, Recipient::Followers.item()).pack();
     for batch in valid_batches(records) {
-        if !log.takes(&batch.header)
+        if !log.can_append_replica(&batch.header)
             || log.append_replica(cx.now, &batch, ticket, &mut cx.ops).is_err()
         {
             return;
@@ -354,7 +354,7 @@ impl Replicas {
         {
             match event {
                 Event::Readable(key) => self.wake_partition(cx, id_of(key)),
-                Event::Found(key, ticket, found) => {
+                Event::LookedUp(key, ticket, found) => {
                     self.on_tier_lookup(cx, id_of(key), Ticket::unpack(ticket), found);
                 }
                 Event::Change(key, change) => self.change_log(cx, id_of(key), change),
@@ -477,14 +477,20 @@ impl Replicas {
         lookup: Lookup,
     ) {
         let Some(tiering) = &mut self.tiering else {
-            return self.on_tier_lookup(cx, id, ticket, Found::Unavailable);
+            return self.on_tier_lookup(cx, id, ticket, LookupResult::Unavailable);
         };
         tiering.tier.look_up(cx.now, key_of(id), lookup, ticket.pack());
         self.schedule_tiering(cx);
     }
 
     /// Completes a query of ListOffsets with the tier's result, or continues it in the local log.
-    fn on_tier_lookup(&mut self, cx: &mut Context, id: PartitionId, ticket: Ticket, result: Found) {
+    fn on_tier_lookup(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        result: LookupResult,
+    ) {
         let Some(partition) = self.partitions.touch_id(id) else {
             return cx.respond(ticket, OwnerResponse::Offset(Err(ErrorCode::NotLeaderOrFollower)));
         };
@@ -494,18 +500,20 @@ impl Replicas {
         let log = &mut partition.log;
         let packed_ticket = ticket.pack();
         let outcome = match result {
-            Found::Boundary(offset) => {
+            LookupResult::Boundary(offset) => {
                 let leader_epoch = log.epoch_of(offset).map_or(-1, |epoch| epoch.0);
                 let boundary = ListedOffset { offset: offset.0, timestamp: -1, leader_epoch };
                 return cx.respond(ticket, OwnerResponse::Offset(Ok(boundary)));
             }
-            Found::Record(record) => TimestampOutcome::Found(record),
-            Found::Nothing => TimestampOutcome::None,
-            Found::Local(Lookup::Timestamp(ms)) => {
+            LookupResult::Record(record) => TimestampOutcome::Found(record),
+            LookupResult::Nothing => TimestampOutcome::None,
+            LookupResult::Local(Lookup::Timestamp(ms)) => {
                 log.offset_for_timestamp(cx.now, ms, packed_ticket, &mut cx.ops)
             }
-            Found::Local(_) => log.offset_of_max_timestamp(cx.now, packed_ticket, &mut cx.ops),
-            Found::Unavailable => TimestampOutcome::Failed(ReadError::NotReady),
+            LookupResult::Local(_) => {
+                log.offset_of_max_timestamp(cx.now, packed_ticket, &mut cx.ops)
+            }
+            LookupResult::Unavailable => TimestampOutcome::Failed(ReadError::NotReady),
         };
         if let Some(response) = partition.timestamp_response(outcome, read_committed, ticket) {
             cx.respond(ticket, response);

@@ -35,7 +35,7 @@ use self::values::{NUMBERS, boundary_text, mutate, pick};
 use super::node::{Node, PORT, id_of};
 use super::terms::{Control, Scenario};
 use super::tier::Checked;
-use super::{Cluster, HEALING_NS, MS, Plant, SECOND, Terms};
+use super::{Cluster, HEALING_NS, MS, Parameters, Plant, SECOND};
 use crate::outcome::Outcome;
 
 /// The nodes' settings, with which groups form at once and all APIs are enabled.
@@ -88,7 +88,8 @@ pub fn play(seed: u64, plant: Plant, report: Option<&mut dyn FnMut(&str)>) -> (O
         2 | 6 => (1, Control::Configured),
         _ => (1, Control::First),
     };
-    let terms = Terms { plant, control, ..Terms::scripted(seed, nodes, Scenario::Boundaries) };
+    let terms =
+        Parameters { plant, control, ..Parameters::scripted(seed, nodes, Scenario::Boundaries) };
     let mut cluster = Cluster::new(terms, report.is_some());
     let mut run = Run {
         session: Session::new(cluster.rng.fork(), ""),

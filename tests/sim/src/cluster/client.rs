@@ -20,7 +20,7 @@ use millrace_world::Rng;
 use super::controller::{PARTITIONS, TOPIC};
 use super::node::leader_index;
 use super::operator::{Operation, Operator};
-use super::terms::{Control, Terms};
+use super::terms::{Control, Parameters};
 use super::tier::EARLY_MS;
 use super::{MS, Plant, SECOND};
 
@@ -65,11 +65,11 @@ pub(super) struct Client {
     hurried_until: u64,
     operator: Operator,
     operator_at: u64,
-    terms: Terms,
+    terms: Parameters,
 }
 
 impl Client {
-    pub(super) fn new(rng: &mut Rng, terms: Terms) -> Self {
+    pub(super) fn new(rng: &mut Rng, terms: Parameters) -> Self {
         Self {
             streams: (0..PARTITIONS).map(|_| Stream::default()).collect(),
             in_flight: (0..terms.nodes).map(|_| VecDeque::new()).collect(),

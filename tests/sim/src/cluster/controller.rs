@@ -33,7 +33,7 @@ use millrace_replication::{BrokerId, ImageDraft, directory};
 use millrace_wire::{Reader, Uuid};
 
 use super::node::id_of;
-use super::{MS, Plant, REPLICAS, SECOND, Terms};
+use super::{MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::link::Socket;
 
 /// The topic that the clients write to.
@@ -114,7 +114,7 @@ pub(super) struct Controller {
     parked: Vec<ParkedFetch>,
     responses: Vec<(Socket, Vec<u8>)>,
     next_producer_id: i64,
-    terms: Terms,
+    terms: Parameters,
     /// How long the controller takes to decide an ISR change, in ns.
     pub(super) isr_delay: u64,
     delayed: Vec<DelayedIsrChange>,
@@ -122,7 +122,7 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    pub(super) fn new(terms: Terms) -> Self {
+    pub(super) fn new(terms: Parameters) -> Self {
         let mut controller = Self {
             log: Vec::new(),
             draft: ImageDraft::new(&Image::empty()),

@@ -8,7 +8,7 @@ use millrace_replication::{Image, Principal};
 use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
-use super::{Cluster, HEALING_NS, Terms};
+use super::{Cluster, HEALING_NS, Parameters};
 
 /// A function that runs one turn of a shard and measures it.
 pub type Measure = fn(&mut dyn FnMut());
@@ -60,7 +60,10 @@ impl MeasuredCluster {
     /// Starts the nodes and waits until they serve clients.
     pub fn start(nodes: usize, measure: Measure) -> Self {
         let control = if nodes == 1 { Control::First } else { Control::Configured };
-        let terms = Terms { control, ..Terms::scripted(0, nodes, Scenario::Measured).with_moves() };
+        let terms = Parameters {
+            control,
+            ..Parameters::scripted(0, nodes, Scenario::Measured).with_moves()
+        };
         let mut cluster = Self(Cluster::new(terms, false));
         for node in &mut cluster.0.nodes {
             node.meter = Some(Meter { measure, has_planted_walk: false });

@@ -11,7 +11,7 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use super::node::id_of;
 use super::script::Script as _;
 use super::terms::{Control, Scenario};
-use super::{Cluster, Plant, SECOND, Terms, controller};
+use super::{Cluster, Parameters, Plant, SECOND, controller};
 
 /// Each node's `RLIMIT_NOFILE`. There are more partitions, and more clients.
 const DESCRIPTORS: usize = 160;
@@ -22,7 +22,7 @@ const TOPIC: &str = "wide";
 /// Runs the scenario, and returns the rule that was broken as an error.
 pub fn play(seed: u64, plant: Plant) -> Result<(), String> {
     let control = if seed.is_multiple_of(2) { Control::Joined } else { Control::Configured };
-    let terms = Terms { plant, control, ..Terms::scripted(seed, 3, Scenario::Mixed) };
+    let terms = Parameters { plant, control, ..Parameters::scripted(seed, 3, Scenario::Mixed) };
     let mut cluster = Cluster::new(terms, false);
     for node in &mut cluster.nodes {
         node.descriptors_max = (plant != Plant::UncountedFiles).then_some(DESCRIPTORS);

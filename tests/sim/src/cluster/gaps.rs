@@ -17,7 +17,7 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use super::node::{Node, id_of, leader_index};
 use super::script::Script as _;
 use super::terms::Scenario;
-use super::{Cluster, Plant, REPLICAS, SECOND, Terms};
+use super::{Cluster, Parameters, Plant, REPLICAS, SECOND};
 use crate::moves;
 
 const TOPIC: &str = "gaps";
@@ -68,8 +68,11 @@ pub fn play(
     plant: Plant,
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Result<u64, String> {
-    let mut terms =
-        Terms { plant, has_moves: false, ..Terms::scripted(seed, REPLICAS, Scenario::Mixed) };
+    let mut terms = Parameters {
+        plant,
+        has_moves: false,
+        ..Parameters::scripted(seed, REPLICAS, Scenario::Mixed)
+    };
     // A power failure may tear the checkpoint. A replica then truncates its log at the gap.
     terms.is_synced &= fault != Fault::LostEverywhere;
     let mut run =
@@ -276,7 +279,7 @@ impl Run {
 
             let before = offset;
             for batch in
-                BatchIter::new(&records.unwrap_or_default()).take_while(BatchView::is_crc_right)
+                BatchIter::new(&records.unwrap_or_default()).take_while(BatchView::has_valid_crc)
             {
                 let open = OpenBatch::open(&batch, 1 << 16).expect("its CRC is right");
                 for entry in open.records().flatten() {

@@ -21,7 +21,7 @@ use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
 use super::tier::Checked;
-use super::{Cluster, HEALING_NS, MS, SECOND, Terms};
+use super::{Cluster, HEALING_NS, MS, Parameters, SECOND};
 use crate::outcome::Outcome;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,11 +96,14 @@ impl Script for Run {
 impl Run {
     fn new(seed: u64, is_traced: bool) -> Self {
         let nodes = [1, 3, 3][Rng::new(seed).index(3)];
-        let terms = Terms { has_moves: false, ..Terms::scripted(seed, nodes, Scenario::Mirrored) };
+        let terms = Parameters {
+            has_moves: false,
+            ..Parameters::scripted(seed, nodes, Scenario::Mirrored)
+        };
         let mut cluster = Cluster::new(terms, is_traced);
 
         let sources = nodes..=nodes + cluster.rng.index(2);
-        let source_terms = Terms { control: Control::First, ..terms };
+        let source_terms = Parameters { control: Control::First, ..terms };
         for index in sources.clone() {
             cluster.nodes.push(Node::new(index, source_terms, cluster.rng.word(), is_traced));
         }

@@ -22,7 +22,7 @@ use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 
 use super::controller::{SESSION_MS, TOPIC};
 use super::cost::Meter;
-use super::terms::{Control, Naming, Scenario, Terms};
+use super::terms::{Control, Naming, Parameters, Scenario};
 use super::watchdog::Watchdog;
 use super::{SECOND, boundaries, disaster};
 use crate::{moves, setup};
@@ -56,7 +56,7 @@ fn host_of(index: usize) -> String {
 
 pub(super) struct Node {
     pub(super) index: usize,
-    terms: Terms,
+    terms: Parameters,
     boot_id: u128,
     /// The name under which the broker is reached. A controller listener keeps the first one.
     pub(super) host: String,
@@ -91,14 +91,14 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(index: usize, terms: Terms, seed: u64, is_traced: bool) -> Self {
+    pub(super) fn new(index: usize, terms: Parameters, seed: u64, is_traced: bool) -> Self {
         let mut rng = Rng::new(seed);
         let has_two_shards =
             rng.chance(if terms.scenario == Scenario::Sickness { 700 } else { 250 });
         let shards: u16 = if has_two_shards { 2 } else { 1 };
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
         if is_traced {
-            world.trace_mut().report();
+            world.trace_mut().enable_log();
         }
 
         setup::prepare_disk(world.disk_mut());
@@ -138,7 +138,7 @@ impl Node {
     }
 
     fn membership(&self) -> Option<Membership> {
-        let Terms { control, nodes, .. } = self.terms;
+        let Parameters { control, nodes, .. } = self.terms;
         // The source of a mirror is a cluster of its own.
         let first = if self.index < nodes { 0 } else { nodes };
         let (controllers, listener) = match control {
@@ -404,7 +404,7 @@ impl Node {
     pub(super) fn advance(&mut self, mut until: u64) -> Next {
         let now = self.world.time();
         if self.paused_until > now {
-            return self.world.stand_still(now);
+            return self.world.advance_suspended(now);
         }
 
         if !self.is_up() {

@@ -19,7 +19,7 @@ use millrace_world::Rng;
 
 use super::controller::{CONFIGS, PARTITIONS, TOPIC};
 use super::node::id_of;
-use super::{REPLICAS, Terms};
+use super::{Parameters, REPLICAS};
 use crate::moves;
 
 /// The kind of a request in flight.
@@ -45,7 +45,7 @@ pub(super) struct Operator {
 
 impl Operator {
     /// Returns the next request. The topic that the clients write to is created first.
-    pub(super) fn request(image: &Image, terms: Terms, rng: &mut Rng) -> (Operation, Vec<u8>) {
+    pub(super) fn request(image: &Image, terms: Parameters, rng: &mut Rng) -> (Operation, Vec<u8>) {
         let brokers = terms.brokers();
         if image.topic(TOPIC).is_none() {
             if terms.is_legacy && image.feature_level(ELR_VERSION) > 0 {

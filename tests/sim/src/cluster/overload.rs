@@ -14,7 +14,7 @@ use millrace_world::Rng;
 use self::clients::{Behavior, LoadClient};
 use super::node::{Node, id_of};
 use super::script::Script as _;
-use super::{Cluster, HEALING_NS, MS, Plant, REPLICAS, SECOND, Terms};
+use super::{Cluster, HEALING_NS, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::link::Socket;
 use crate::setup;
 
@@ -47,7 +47,7 @@ impl Overload {
 }
 
 /// Returns the budgets of a node in a run with overload.
-pub(super) fn memory(terms: Terms, shards: u16) -> Memory {
+pub(super) fn memory(terms: Parameters, shards: u16) -> Memory {
     let mut memory = setup::tiny_memory(shards);
     if terms.plant == Plant::UncountedFrames {
         memory.requests = Memory::new(usize::MAX, None, shards).requests;

@@ -19,7 +19,7 @@ use self::ledger::Ledger;
 use self::worker::Worker;
 use super::controller::{PARTITIONS, TOPIC};
 use super::nodes::Nodes;
-use super::{MS, Terms};
+use super::{MS, Parameters};
 use crate::link::{Link, Socket};
 use crate::transactional::Machines as _;
 
@@ -28,12 +28,12 @@ const STATE_TOPIC: &str = "__share_group_state";
 const STATE_PARTITIONS: i32 = 2;
 
 /// A low limit is reached often. With a high one, a lost record cannot pass for an exhausted one.
-const fn delivery_limit(terms: Terms) -> i16 {
+const fn delivery_limit(terms: Parameters) -> i16 {
     if terms.seed.is_multiple_of(5) { 3 } else { 10 }
 }
 
 /// The brokers' settings, with which locks time out and the state is pruned within a run.
-pub(super) fn settings(terms: Terms) -> [(&'static str, String); 5] {
+pub(super) fn settings(terms: Parameters) -> [(&'static str, String); 5] {
     [
         ("group.share.delivery.count.limit", delivery_limit(terms).to_string()),
         ("group.share.record.lock.duration.ms", "1000".to_owned()),
@@ -67,7 +67,11 @@ pub(super) struct ShareGroup {
 }
 
 impl ShareGroup {
-    pub(super) fn new(terms: Terms, image: &millrace_replication::Image, rng: &mut Rng) -> Self {
+    pub(super) fn new(
+        terms: Parameters,
+        image: &millrace_replication::Image,
+        rng: &mut Rng,
+    ) -> Self {
         let topic = image.topic(TOPIC).expect("the cluster is whole").id;
         let partitions = (0..PARTITIONS).cycle().take(3 + rng.index(3));
         Self {

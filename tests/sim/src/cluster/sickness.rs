@@ -18,7 +18,7 @@ use millrace_world::DiskStall;
 use super::controller::partitions_of;
 use super::node::id_of;
 use super::script::Script as _;
-use super::terms::{Control, Scenario, Terms};
+use super::terms::{Control, Parameters, Scenario};
 use super::{Cluster, MS, SECOND};
 use crate::moves::LOG_DIRS;
 
@@ -36,7 +36,7 @@ enum Fault {
 
 /// Restores the default session for the checked scenario. Elsewhere, some seeds get a timeout that
 /// short stalls exceed.
-pub(super) fn adjust_settings(terms: Terms, settings: &mut Vec<(&'static str, String)>) {
+pub(super) fn adjust_settings(terms: Parameters, settings: &mut Vec<(&'static str, String)>) {
     if terms.scenario == Scenario::Sickness {
         settings.retain(|(name, _)| !name.starts_with("broker."));
     } else if terms.scenario == Scenario::Mixed && terms.seed.is_multiple_of(3) {
@@ -44,7 +44,7 @@ pub(super) fn adjust_settings(terms: Terms, settings: &mut Vec<(&'static str, St
     }
 }
 
-pub(super) fn adjust_setup(terms: Terms, setup: &mut Setup) {
+pub(super) fn adjust_setup(terms: Parameters, setup: &mut Setup) {
     if terms.scenario != Scenario::Sickness {
         return;
     }

@@ -63,7 +63,7 @@ pub(super) enum Scenario {
 
 /// The parameters of one cluster simulation.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct Parameters {
     pub(super) seed: u64,
     pub(super) plant: Plant,
     pub(super) nodes: usize,
@@ -81,7 +81,7 @@ pub struct Terms {
     pub(super) has_moves: bool,
 }
 
-impl Terms {
+impl Parameters {
     /// Returns the parameters for a cluster with a single controller.
     pub fn of_brokers(seed: u64, plant: Plant) -> Self {
         if seed % 8 == 3 {

@@ -22,7 +22,7 @@ use self::model::Model;
 use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
-use super::{Cluster, HEALING_NS, MS, SECOND, Terms};
+use super::{Cluster, HEALING_NS, MS, Parameters, SECOND};
 use crate::moves;
 use crate::outcome::Outcome;
 
@@ -103,7 +103,7 @@ impl Script for Run {
 impl Run {
     /// Creates the machines.
     pub fn new(seed: u64, nodes: usize, is_traced: bool) -> Self {
-        let terms = Terms::scripted(seed, nodes, Scenario::Tiered);
+        let terms = Parameters::scripted(seed, nodes, Scenario::Tiered);
         let mut cluster = Cluster::new(terms, is_traced);
         let store = Store::default();
         cluster.nodes.iter_mut().for_each(|node| node.world.set_store(store.clone()));
@@ -119,7 +119,7 @@ impl Run {
 
     fn play(&mut self) -> Checked {
         // The election stops two nodes, which a quorum that is still forming may not survive.
-        let Terms { nodes, control, .. } = self.cluster.terms;
+        let Parameters { nodes, control, .. } = self.cluster.terms;
         let has_unclean = nodes > 1 && self.rng().chance(300) && control == Control::First;
         self.begin(if has_unclean { 2 } else { 3 })?;
         if self.rng().chance(200) {
@@ -212,7 +212,7 @@ impl Run {
             if self.heals_at <= self.cluster.now {
                 self.heal();
             }
-            self.store.lock().pass_to(self.cluster.now);
+            self.store.lock().advance_to(self.cluster.now);
             self.check_store()?;
         }
         Ok(())

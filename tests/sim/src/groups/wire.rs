@@ -86,7 +86,7 @@ pub(super) fn read(bytes: &[u8], from: i64) -> Result<i64, String> {
     let mut next = from;
     for batch in BatchIter::new(bytes) {
         let base_offset = batch.header.base_offset;
-        if !batch.is_crc_right() {
+        if !batch.has_valid_crc() {
             return Err(format!("the CRC of the batch at {base_offset:?} is wrong"));
         }
 

@@ -13,7 +13,7 @@ pub(super) enum Fate {
 
 /// What a transaction is meant to write.
 #[derive(Clone, Debug)]
-pub(super) struct Meant {
+pub(super) struct Intent {
     /// The partitions that get a record.
     pub(super) partitions: Vec<i32>,
     /// Whether its number is committed as the group's offset.
@@ -31,7 +31,7 @@ pub(super) struct Outcomes {
     /// The producer id and epoch that were issued last.
     pub(super) newest: Option<(i64, i16)>,
     next_number: u64,
-    ended: BTreeMap<u64, (Meant, Fate)>,
+    ended: BTreeMap<u64, (Intent, Fate)>,
     /// The process that received each producer id and epoch.
     issued: BTreeMap<(i64, i16), usize>,
 }
@@ -44,7 +44,7 @@ impl Outcomes {
     }
 
     /// Records a transaction's outcome.
-    pub(super) fn end(&mut self, number: u64, meant: Meant, fate: Fate) {
+    pub(super) fn end(&mut self, number: u64, meant: Intent, fate: Fate) {
         self.ended.insert(number, (meant, fate));
     }
 
@@ -102,7 +102,7 @@ impl Outcomes {
     /// Checks that the group's offset is the number of the last visible transaction. The numbers are in
     /// commit order, because a process takes one only after it has fenced the others.
     pub(super) fn check_offset(&self, counts: &ReadCounts, offset: i64) -> Result<(), String> {
-        let is_visible = |number: u64, meant: &Meant| {
+        let is_visible = |number: u64, meant: &Intent| {
             meant.has_offset
                 && meant
                     .partitions
@@ -131,7 +131,7 @@ mod tests {
         let mut outcomes = Outcomes::default();
         for fate in fates {
             let number = outcomes.begin();
-            outcomes.end(number, Meant { partitions: vec![0, 1], has_offset: true }, *fate);
+            outcomes.end(number, Intent { partitions: vec![0, 1], has_offset: true }, *fate);
         }
         outcomes
     }

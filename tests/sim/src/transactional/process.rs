@@ -10,7 +10,7 @@ use millrace_world::Rng;
 
 use super::Profile;
 use super::connection::{Connection, Machines};
-use super::outcomes::{Fate, Meant, Outcomes};
+use super::outcomes::{Fate, Intent, Outcomes};
 use super::step::{Dialect, Reply, Sent, Step};
 use super::wire::{self, PARTITIONS, TOPIC, is_transient};
 use crate::link::error_of;
@@ -25,14 +25,14 @@ enum Call {
     /// The next steps of the transaction. There are several if they are batches for one partition.
     Steps(VecDeque<Sent>),
     /// These responses are ignored: they follow a rejected batch or belong to a delayed request.
-    Unheeded(VecDeque<Sent>),
+    Ignored(VecDeque<Sent>),
 }
 
 /// A transaction that is not ended.
 #[derive(Debug)]
 struct Open {
     number: u64,
-    meant: Meant,
+    meant: Intent,
     steps: VecDeque<Step>,
     written: usize,
     /// The number of EndTxn requests that were sent.
@@ -175,7 +175,7 @@ impl Process {
         {
             self.route_to(machines, &late.step);
             late.send(machines, &mut self.connection);
-            return Call::Unheeded(VecDeque::from([late]));
+            return Call::Ignored(VecDeque::from([late]));
         }
 
         let level_change_rate = if outcomes.newest.is_none() { 600 } else { 20 };
@@ -284,7 +284,7 @@ impl Process {
             steps.push_back(Step::Commit(number));
         }
         steps.push_back(Step::End(committed));
-        Open { number, meant: Meant { partitions, has_offset }, steps, written: 0, ends: 0, held }
+        Open { number, meant: Intent { partitions, has_offset }, steps, written: 0, ends: 0, held }
     }
 
     /// Handles incoming data or a closed connection.
@@ -316,10 +316,10 @@ impl Process {
                     let issued = (response.producer_id, response.producer_epoch);
                     self.on_initialized(time, outcomes, error_of(response.error_code)?, issued)?;
                 }
-                Call::Unheeded(mut sent) => {
+                Call::Ignored(mut sent) => {
                     sent.pop_front().ok_or("nothing was sent")?.reply(link, &frame)?;
                     if !sent.is_empty() {
-                        self.connection.in_flight = Some(Call::Unheeded(sent));
+                        self.connection.in_flight = Some(Call::Ignored(sent));
                     }
                 }
                 Call::Steps(mut sent) => {
@@ -330,7 +330,7 @@ impl Process {
                         self.connection.in_flight = remaining.map(Call::Steps);
                         self.on_step_done(outcomes, first, issued)?;
                     } else {
-                        self.connection.in_flight = remaining.map(Call::Unheeded);
+                        self.connection.in_flight = remaining.map(Call::Ignored);
                         self.on_refused(time, outcomes, &first.step, error)?;
                     }
                 }

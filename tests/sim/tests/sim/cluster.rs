@@ -1,14 +1,14 @@
 //! Runs a few cluster seeds under `cargo test`. Use `millrace-sim --cluster` or `--quorum` to run
 //! more.
 
-use millrace_sim::cluster::{Plant, Terms, exhaustion, play};
+use millrace_sim::cluster::{Parameters, Plant, exhaustion, play};
 
 const SEEDS: u64 = 60;
 /// How many seeds a planted bug may survive.
 const PLANT_SEEDS: u64 = 500;
 
 /// Runs the first seeds of a mode. `flag` selects that mode on the command line.
-fn assert_clean(terms: fn(u64, Plant) -> Terms, flag: &str) {
+fn assert_clean(terms: fn(u64, Plant) -> Parameters, flag: &str) {
     let mut acked_count = 0;
     for seed in 0..SEEDS {
         let outcome = play(terms(seed, Plant::None), None);
@@ -23,18 +23,18 @@ fn assert_clean(terms: fn(u64, Plant) -> Terms, flag: &str) {
 
 #[test]
 fn brokers_whose_machines_die_lose_nothing_and_recover() {
-    assert_clean(Terms::of_brokers, "--cluster");
+    assert_clean(Parameters::of_brokers, "--cluster");
 }
 
 #[test]
 fn nodes_that_elect_their_controller_lose_nothing_and_recover() {
-    assert_clean(Terms::of_quorum, "--quorum");
+    assert_clean(Parameters::of_quorum, "--quorum");
 }
 
 #[test]
 fn sick_node_gives_up_its_work_and_returns() {
     for seed in 0..12 {
-        let terms = Terms::of_quorum(seed, Plant::None).with_sick_node();
+        let terms = Parameters::of_quorum(seed, Plant::None).with_sick_node();
         assert_eq!(play(terms, None).violation, None);
     }
 }
@@ -49,7 +49,7 @@ fn exhausted_descriptors_stop_neither_writes_nor_a_restarted_node() {
 #[test]
 fn unnoticed_disk_stall_is_found() {
     let mut terms =
-        (0..50).map(|seed| Terms::of_brokers(seed, Plant::CachedProbe).with_sick_node());
+        (0..50).map(|seed| Parameters::of_brokers(seed, Plant::CachedProbe).with_sick_node());
     let violation = terms.find_map(|terms| play(terms, None).violation);
     assert!(
         violation.as_ref().is_some_and(|violation| violation.contains("still in an ISR")),
@@ -68,7 +68,7 @@ fn uncounted_files_and_nodes_that_wait_behind_clients_are_found() {
 fn a_share_group_delivers_each_record_until_it_is_acknowledged() {
     let mut confirmed = 0;
     for seed in 0..SEEDS {
-        let outcome = play(Terms::of_share_group(seed), None);
+        let outcome = play(Parameters::of_share_group(seed), None);
         assert_eq!(outcome.violation, None, "millrace-sim --share --seeds 1 --start {seed}");
         confirmed += outcome.read_count;
     }
@@ -93,14 +93,17 @@ fn a_mirror_has_the_sources_batches_and_offsets_after_its_promotion() {
 /// The new leader's disk is full while it writes the previous leader's last batches.
 #[test]
 fn a_new_leader_that_loses_its_end_gets_its_followers_back() {
-    assert_eq!(play(Terms::of_brokers(150_870_985_358_607, Plant::None), None).violation, None);
+    assert_eq!(
+        play(Parameters::of_brokers(150_870_985_358_607, Plant::None), None).violation,
+        None
+    );
 }
 
 /// The restored node was the leader, so it records its epoch at the end of its shorter log.
 #[test]
 fn a_restored_leader_that_follows_has_the_epochs_of_its_records() {
     for seed in [2_001_720, 2_003_063] {
-        assert_eq!(play(Terms::of_quorum(seed, Plant::None), None).violation, None);
+        assert_eq!(play(Parameters::of_quorum(seed, Plant::None), None).violation, None);
     }
 }
 
@@ -108,33 +111,33 @@ fn a_restored_leader_that_follows_has_the_epochs_of_its_records() {
 #[test]
 fn a_restored_last_isr_member_does_not_lead_without_eligible_leader_replicas() {
     for seed in [198, 4761, 6178, 6310] {
-        assert_eq!(play(Terms::of_quorum(seed, Plant::None), None).violation, None);
+        assert_eq!(play(Parameters::of_quorum(seed, Plant::None), None).violation, None);
     }
 }
 
 #[test]
 fn a_topic_that_is_created_before_a_wiped_node_registers_gets_all_replicas() {
-    assert_eq!(play(Terms::of_brokers(2_004_123, Plant::None), None).violation, None);
+    assert_eq!(play(Parameters::of_brokers(2_004_123, Plant::None), None).violation, None);
 }
 
 #[test]
 fn a_follower_whose_disk_was_full_keeps_its_records_above_the_high_watermark() {
-    assert_eq!(play(Terms::of_brokers(42_001_693, Plant::None), None).violation, None);
+    assert_eq!(play(Parameters::of_brokers(42_001_693, Plant::None), None).violation, None);
 }
 
 #[test]
 fn an_unclean_election_replaces_a_wiped_last_isr_member() {
-    assert_eq!(play(Terms::of_brokers(42_002_635, Plant::None), None).violation, None);
+    assert_eq!(play(Parameters::of_brokers(42_002_635, Plant::None), None).violation, None);
 }
 
 #[test]
 fn a_deferred_election_completes_after_eligible_leader_replicas_are_enabled() {
-    assert_eq!(play(Terms::of_share_group(42_000_422), None).violation, None);
+    assert_eq!(play(Parameters::of_share_group(42_000_422), None).violation, None);
 }
 
 #[test]
 fn the_same_seed_gives_the_same_cluster_twice() {
-    for terms in [Terms::of_brokers, Terms::of_quorum] {
+    for terms in [Parameters::of_brokers, Parameters::of_quorum] {
         let trace = || play(terms(3, Plant::None), None).trace;
         assert_eq!(trace(), trace());
     }
@@ -144,7 +147,7 @@ fn the_same_seed_gives_the_same_cluster_twice() {
 fn assert_found(plant: Plant, words: &[&str]) {
     let mut others = Vec::new();
     for seed in 0..PLANT_SEEDS {
-        match play(Terms::of_brokers(seed, plant), None).violation {
+        match play(Parameters::of_brokers(seed, plant), None).violation {
             None => {}
             Some(violation) if words.iter().any(|word| violation.contains(word)) => {
                 return println!("{plant:?}: seed {seed}");
@@ -166,18 +169,19 @@ fn planted_bugs_under_overload_are_found() {
         (Plant::PausedPeers, "load alone changed epochs"),
         (Plant::UncountedFrames, "exceeds its memory bound"),
     ] {
-        let all_terms = (0..PLANT_SEEDS).map(|seed| Terms::of_quorum(seed, plant));
-        let mut violations =
-            all_terms.filter(Terms::has_overload).filter_map(|terms| play(terms, None).violation);
+        let all_terms = (0..PLANT_SEEDS).map(|seed| Parameters::of_quorum(seed, plant));
+        let mut violations = all_terms
+            .filter(Parameters::has_overload)
+            .filter_map(|terms| play(terms, None).violation);
         assert!(violations.any(|violation| violation.contains(words)), "{plant:?} was not found");
     }
 }
 
 #[test]
 fn a_voter_that_runs_alone_is_found() {
-    let mut violations = (5..200)
-        .step_by(16)
-        .filter_map(|seed| play(Terms::of_quorum(seed, Plant::ForgottenVoters), None).violation);
+    let mut violations = (5..200).step_by(16).filter_map(|seed| {
+        play(Parameters::of_quorum(seed, Plant::ForgottenVoters), None).violation
+    });
     assert!(violations.any(|violation| violation.contains("runs alone")));
 }
 

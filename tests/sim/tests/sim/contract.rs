@@ -88,13 +88,14 @@ fn the_epoll_driver_keeps_the_contract() {
     check_contract(Backend::Epoll);
 }
 
-/// This test is skipped if the kernel refuses io_uring.
+/// Outside CI, this test is skipped if the kernel refuses io_uring.
 #[test]
 fn the_io_uring_driver_keeps_the_contract_where_there_is_one() {
     let report = millrace_uring::probe(Backend::Uring);
     if report.is_available {
         check_contract(Backend::Uring);
     } else {
-        eprintln!("no io_uring here: {}", report.why);
+        assert!(std::env::var_os("CI").is_none(), "CI needs io_uring: {}", report.reason);
+        eprintln!("no io_uring here: {}", report.reason);
     }
 }

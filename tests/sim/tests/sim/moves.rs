@@ -5,7 +5,7 @@ use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::moves::{self, LOG_DIRS};
 use millrace_sim::plan::Plan;
-use millrace_world::{Broken, Faults, Next};
+use millrace_world::{FailingOp, Faults, Next};
 
 use crate::single_broker::{
     STORAGE_ERROR, call, create_topic, high_watermark, produce, produce_value, run_for,
@@ -156,7 +156,7 @@ fn a_full_or_failing_destination_loses_nothing() {
     });
 
     at_every_turn(1, |machine, _| {
-        machine.world.break_once(Broken::Sync, LOG_DIRS[1]);
+        machine.world.fail_once(FailingOp::Sync, LOG_DIRS[1]);
         pass(machine, 500);
         machine.world.repair();
         machine.lose_power();

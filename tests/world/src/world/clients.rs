@@ -40,7 +40,7 @@ impl<M> World<M> {
     /// Queues bytes for the server. Ignored once the connection has ended.
     pub fn client_send(&mut self, client: ClientId, bytes: &[u8]) {
         self.trace.number(u64::from(client.0));
-        if self.is_veiled {
+        if self.is_encrypted {
             self.trace.number(bytes.len() as u64);
         } else {
             self.trace.bytes(bytes);

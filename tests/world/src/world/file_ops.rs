@@ -6,7 +6,7 @@ use bytes::Bytes;
 use millrace_io::{Completion, Details, DirEntry, FileRef, IoError, Op, OpenMode, ShardId, Token};
 
 use super::{Event, World};
-use crate::Broken;
+use crate::FailingOp;
 use crate::disk::{EIO, Handle, NOT_FOUND, TOO_MANY_OPEN};
 
 /// The size of the unit that a disk writes atomically.
@@ -94,7 +94,7 @@ impl<M> World<M> {
             }
             Op::Prefetch { token, .. } => Completion::Done { token, result: Ok(()) },
             Op::Allocate { token, file, .. } | Op::Truncate { token, file, .. }
-                if self.breaks_file(Broken::Write, &file) =>
+                if self.breaks_file(FailingOp::Write, &file) =>
             {
                 Completion::Done { token, result: Err(EIO) }
             }
@@ -111,10 +111,13 @@ impl<M> World<M> {
                 Completion::Stored { token, result: Box::new(result) }
             }
             Op::Compute { token, work }
-            | Op::ComputeAside { token, work }
+            | Op::ComputeOffloaded { token, work }
             | Op::ComputeBulk { token, work } => {
-                let result =
-                    if self.rng.chance(self.faults.work_dies) { Err(EIO) } else { Ok(work.run()) };
+                let result = if self.rng.chance(self.faults.worker_panic) {
+                    Err(EIO)
+                } else {
+                    Ok(work.run())
+                };
                 Completion::Computed { token, result }
             }
             Op::Open { .. }
@@ -126,8 +129,8 @@ impl<M> World<M> {
             | Op::MakeDir { .. }
             | Op::SyncDir { .. }
             | Op::List { .. }
-            | Op::ReadBehind { .. }
-            | Op::WriteBehind { .. }
+            | Op::ReadBackground { .. }
+            | Op::WriteBackground { .. }
             | Op::ReadBulk { .. }
             | Op::WriteBulk { .. }
             | Op::Receive { .. }
@@ -143,8 +146,8 @@ impl<M> World<M> {
     }
 
     /// Returns whether an operation on `path` must fail once, and records the failure if so.
-    pub(super) fn breaks(&mut self, kind: Broken, path: &Path) -> bool {
-        let is_match = |(pending, directory): &(Broken, PathBuf)| {
+    pub(super) fn breaks(&mut self, kind: FailingOp, path: &Path) -> bool {
+        let is_match = |(pending, directory): &(FailingOp, PathBuf)| {
             *pending == kind && path.parent().is_some_and(|parent| parent == directory)
         };
         let Some(index) = self.breaks.iter().position(is_match) else { return false };
@@ -157,7 +160,7 @@ impl<M> World<M> {
     }
 
     /// Like `breaks`, for an open file.
-    pub(super) fn breaks_file(&mut self, kind: Broken, file: &FileRef) -> bool {
+    pub(super) fn breaks_file(&mut self, kind: FailingOp, file: &FileRef) -> bool {
         if self.breaks.is_empty() {
             return false;
         }
@@ -178,24 +181,24 @@ impl<M> World<M> {
         let failed = |token: &Token| Completion::Done { token: *token, result: Err(EIO) };
         let (kind, path, failure) = match op {
             Op::Open { token, path, .. } => {
-                (Broken::Open, path, Completion::Opened { token: *token, result: Err(EIO) })
+                (FailingOp::Open, path, Completion::Opened { token: *token, result: Err(EIO) })
             }
-            Op::Touch { token, path } => (Broken::Open, path, failed(token)),
+            Op::Touch { token, path } => (FailingOp::Open, path, failed(token)),
             Op::ReadWhole { token, path, .. } => {
-                (Broken::Read, path, Completion::Read { token: *token, result: Err(EIO) })
+                (FailingOp::Read, path, Completion::Read { token: *token, result: Err(EIO) })
             }
             Op::List { token, path, .. } => {
-                (Broken::Read, path, Completion::Listed { token: *token, result: Err(EIO) })
+                (FailingOp::Read, path, Completion::Listed { token: *token, result: Err(EIO) })
             }
-            Op::WriteWhole { token, path, .. } => (Broken::Write, path, failed(token)),
+            Op::WriteWhole { token, path, .. } => (FailingOp::Write, path, failed(token)),
             Op::Rename { token, from: path, .. }
             | Op::Remove { token, path }
             | Op::MakeDir { token, path, .. }
-            | Op::SyncDir { token, path } => (Broken::Name, path, failed(token)),
+            | Op::SyncDir { token, path } => (FailingOp::Name, path, failed(token)),
             Op::Read { .. }
             | Op::Write { .. }
-            | Op::ReadBehind { .. }
-            | Op::WriteBehind { .. }
+            | Op::ReadBackground { .. }
+            | Op::WriteBackground { .. }
             | Op::ReadBulk { .. }
             | Op::WriteBulk { .. }
             | Op::Sync { .. }
@@ -205,7 +208,7 @@ impl<M> World<M> {
             | Op::Allocate { .. }
             | Op::Truncate { .. }
             | Op::Compute { .. }
-            | Op::ComputeAside { .. }
+            | Op::ComputeOffloaded { .. }
             | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::Receive { .. }
@@ -278,8 +281,8 @@ impl<M> World<M> {
             Op::SyncDir { token, path } => (token, self.disk.sync_dir(&path)),
             Op::Read { .. }
             | Op::Write { .. }
-            | Op::ReadBehind { .. }
-            | Op::WriteBehind { .. }
+            | Op::ReadBackground { .. }
+            | Op::WriteBackground { .. }
             | Op::ReadBulk { .. }
             | Op::WriteBulk { .. }
             | Op::Sync { .. }
@@ -289,7 +292,7 @@ impl<M> World<M> {
             | Op::Allocate { .. }
             | Op::Truncate { .. }
             | Op::Compute { .. }
-            | Op::ComputeAside { .. }
+            | Op::ComputeOffloaded { .. }
             | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::Receive { .. }
@@ -338,7 +341,7 @@ impl<M> World<M> {
     }
 
     fn read(&mut self, file: &FileRef, position: u64, length: u32) -> Result<Bytes, IoError> {
-        if self.breaks_file(Broken::Read, file) || self.rng.chance(self.faults.read_error) {
+        if self.breaks_file(FailingOp::Read, file) || self.rng.chance(self.faults.read_error) {
             return Err(EIO);
         }
         let bytes = self.disk.read(handle(file, self.incarnation), position, u64::from(length));
@@ -353,7 +356,7 @@ impl<M> World<M> {
         written: usize,
     ) -> Result<(), IoError> {
         let fails =
-            self.breaks_file(Broken::Write, file) || self.rng.chance(self.faults.write_error);
+            self.breaks_file(FailingOp::Write, file) || self.rng.chance(self.faults.write_error);
 
         let data = match chunks {
             [one] => one.clone(),
@@ -368,7 +371,7 @@ impl<M> World<M> {
     }
 
     fn sync(&mut self, file: &FileRef) -> Result<(), IoError> {
-        let fails = self.breaks_file(Broken::Sync, file);
+        let fails = self.breaks_file(FailingOp::Sync, file);
         let handle = handle(file, self.incarnation);
         if fails || self.rng.chance(self.faults.sync_error) {
             self.sync_failures += 1;
@@ -390,7 +393,7 @@ pub(crate) fn handle(file: &FileRef, incarnation: u64) -> &Handle {
 
 /// Clears the length and time of the entries that `details` does not select.
 fn with_details(mut entries: Vec<DirEntry>, details: Details) -> Vec<DirEntry> {
-    for entry in entries.iter_mut().filter(|entry| !details.cover(&entry.name)) {
+    for entry in entries.iter_mut().filter(|entry| !details.covers(&entry.name)) {
         entry.length = 0;
         entry.modified_ms = 0;
     }

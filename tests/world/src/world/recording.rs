@@ -25,7 +25,9 @@ impl<M> World<M> {
                 trace.number(u64::from(socket.slot));
                 for chunk in chunks {
                     match chunk {
-                        Chunk::Bytes(bytes) if self.is_veiled => trace.number(bytes.len() as u64),
+                        Chunk::Bytes(bytes) if self.is_encrypted => {
+                            trace.number(bytes.len() as u64);
+                        }
                         Chunk::Bytes(bytes) => trace.bytes(bytes),
                         Chunk::Tls(step) => trace.number(step.bytes() as u64),
                         Chunk::File { position, length, .. } => {
@@ -37,8 +39,8 @@ impl<M> World<M> {
             }
             Op::Open { .. }
             | Op::Read { .. }
-            | Op::ReadBehind { .. }
-            | Op::WriteBehind { .. }
+            | Op::ReadBackground { .. }
+            | Op::WriteBackground { .. }
             | Op::ReadBulk { .. }
             | Op::WriteBulk { .. }
             | Op::Sync { .. }
@@ -55,7 +57,7 @@ impl<M> World<M> {
             | Op::SyncDir { .. }
             | Op::List { .. }
             | Op::Compute { .. }
-            | Op::ComputeAside { .. }
+            | Op::ComputeOffloaded { .. }
             | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::Receive { .. }
@@ -68,7 +70,7 @@ impl<M> World<M> {
             | Op::MessageBatch { .. } => trace.bytes(describe_op(op).as_bytes()),
         }
 
-        if trace.reports() {
+        if trace.is_logging() {
             trace.line(format_args!("{} {} > {}", self.time, shard.0, describe_op(op)));
         }
     }
@@ -76,9 +78,11 @@ impl<M> World<M> {
     pub(super) fn record_completion(&mut self, shard: ShardId, completion: &Completion<M>) {
         let trace = &mut self.trace;
         match completion {
-            Completion::Received { data, .. } if self.is_veiled => trace.number(data.len() as u64),
+            Completion::Received { data, .. } if self.is_encrypted => {
+                trace.number(data.len() as u64);
+            }
             Completion::Received { data, .. } => trace.bytes(data),
-            Completion::Filled { buffer, .. } if self.is_veiled => {
+            Completion::Filled { buffer, .. } if self.is_encrypted => {
                 trace.number(buffer.len() as u64);
             }
             Completion::Filled { buffer, .. } => trace.bytes(buffer),
@@ -98,7 +102,7 @@ impl<M> World<M> {
             | Completion::Stop => trace.bytes(describe_completion(completion).as_bytes()),
         }
 
-        if trace.reports() {
+        if trace.is_logging() {
             let description = describe_completion(completion);
             trace.line(format_args!("{} {} < {description}", self.time, shard.0));
         }
@@ -109,12 +113,12 @@ fn describe_op<M>(op: &Op<M>) -> String {
     match op {
         Op::Open { path, mode, .. } => format!("open {} {mode:?}", path.display()),
         Op::Read { file, position, length, .. }
-        | Op::ReadBehind { file, position, length, .. }
+        | Op::ReadBackground { file, position, length, .. }
         | Op::ReadBulk { file, position, length, .. } => {
             format!("read {file:?} {position}+{length}")
         }
         Op::Write { file, position, chunks, .. }
-        | Op::WriteBehind { file, position, chunks, .. }
+        | Op::WriteBackground { file, position, chunks, .. }
         | Op::WriteBulk { file, position, chunks, .. } => {
             let length: usize = chunks.iter().map(Bytes::len).sum();
             format!("write {file:?} {position}+{length}")
@@ -148,7 +152,7 @@ fn describe_op<M>(op: &Op<M>) -> String {
         }
         Op::Compute { token, .. } => format!("compute {token:?}"),
         Op::ComputeBulk { token, .. } => format!("compute bulk {token:?}"),
-        Op::ComputeAside { token, .. } => format!("compute aside {token:?}"),
+        Op::ComputeOffloaded { token, .. } => format!("compute aside {token:?}"),
         Op::Receive { socket } => format!("receive {}", socket_name(*socket)),
         Op::ReceiveStop { socket } => format!("receive stop {}", socket_name(*socket)),
         Op::ReceiveInto { socket, bytes_min, bytes_max, .. } => {

@@ -16,7 +16,7 @@ use super::file_ops::handle;
 use super::{Event, World, index};
 use crate::disk::EIO;
 use crate::net::{ClientId, Fin, Mode, Server, Socket};
-use crate::{Broken, Rng};
+use crate::{FailingOp, Rng};
 
 const RESET: CloseReason =
     CloseReason::Error(IoError { kind: IoErrorKind::Disconnected, errno: 104 });
@@ -77,8 +77,8 @@ impl<M> World<M> {
             Op::Open { .. }
             | Op::Read { .. }
             | Op::Write { .. }
-            | Op::ReadBehind { .. }
-            | Op::WriteBehind { .. }
+            | Op::ReadBackground { .. }
+            | Op::WriteBackground { .. }
             | Op::ReadBulk { .. }
             | Op::WriteBulk { .. }
             | Op::Sync { .. }
@@ -95,7 +95,7 @@ impl<M> World<M> {
             | Op::MakeDir { .. }
             | Op::SyncDir { .. }
             | Op::Compute { .. }
-            | Op::ComputeAside { .. }
+            | Op::ComputeOffloaded { .. }
             | Op::ComputeBulk { .. }
             | Op::Store { .. }
             | Op::List { .. }
@@ -241,7 +241,7 @@ impl<M> World<M> {
         let next = socket.sending.iter().flatten().find(|chunk| !chunk.is_empty());
         let Some(Chunk::File { file, .. }) = next else { return false };
         let file = file.clone();
-        self.breaks_file(Broken::Read, &file)
+        self.breaks_file(FailingOp::Read, &file)
     }
 
     /// Sends more of the pending data to the client, and completes the send when all of it has

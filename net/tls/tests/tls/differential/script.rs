@@ -307,7 +307,7 @@ impl Endpoint for Millrace {
     fn receive(&mut self, bytes: &[u8], plain: &mut Vec<u8>) -> State {
         self.incoming.extend_from_slice(bytes);
         let mut append = |data: &[u8]| plain.extend_from_slice(data);
-        match self.session.take(&mut self.incoming, &mut append, &mut self.output) {
+        match self.session.process(&mut self.incoming, &mut append, &mut self.output) {
             Ok(Phase::Opening | Phase::Open) => State::Open,
             Ok(Phase::Closed) => State::Closed,
             Err(_) => State::Failed,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_quorum::{
-    Action, Batch, Control, ElectionState, Fault, Fetch, Joining, Known, LogEnd, Quorum, Request,
-    Response, ResponseBody, RoleName, VoteKind, VoterKey, Voters,
+    Action, Batch, Control, ElectionState, Fault, Fetch, Joining, LogEnd, Quorum, Request,
+    Response, ResponseBody, ResponseStatus, RoleName, VoteKind, VoterKey, Voters,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::random::Random;
@@ -63,7 +63,7 @@ pub(crate) enum Event {
     },
     Response {
         call: Call,
-        status: Known,
+        status: ResponseStatus,
         response: ResponseBody,
     },
     Lost {
@@ -197,7 +197,7 @@ impl World {
                 clock_offset: below(1 << 40),
                 paused_until: 0,
                 leads: None,
-                joining: if joins { Joining::ByItself } else { Joining::WhenAdded },
+                joining: if joins { Joining::Automatic } else { Joining::Manual },
                 is_stopping: false,
             }
         });
@@ -558,7 +558,7 @@ impl World {
                 self.report(|| format!("{node} is in epoch {epoch} of {leader:?}"));
                 self.nodes[node].leads = None;
             }
-            Action::End(reason) => return Err(format!("{node} ends: {reason}")),
+            Action::Fatal(reason) => return Err(format!("{node} ends: {reason}")),
         }
 
         Ok(())
@@ -627,7 +627,7 @@ impl World {
 
         let after = self.delay();
         if request == Request::Versions {
-            let status = Known { fault: None, epoch: -1, leader: None, address: None };
+            let status = ResponseStatus { fault: None, epoch: -1, leader: None, address: None };
             let response = ResponseBody::Versions(Some((0, 1)));
             self.schedule(after, Event::Response { call, status, response });
             return Ok(());
@@ -645,7 +645,7 @@ impl World {
         &mut self,
         node: usize,
         ticket: u64,
-        mut status: Known,
+        mut status: ResponseStatus,
         response: Response,
     ) -> Result<(), Violation> {
         let key = self.nodes[node].key;
@@ -655,7 +655,7 @@ impl World {
         let requested = self.requested.remove(&ticket);
         let Some(Outstanding { call, vote, omits_leader }) = requested else { return Ok(()) };
         if omits_leader {
-            status = Known { epoch: -1, leader: None, address: None, ..status };
+            status = ResponseStatus { epoch: -1, leader: None, address: None, ..status };
         }
 
         let count = 1 + self.pick(5);

@@ -10,7 +10,7 @@ use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::fetch_session::{Entry, FetchSet};
 use millrace_replication::BrokerId;
-use millrace_replication::isr::Fetched;
+use millrace_replication::isr::FollowerFetch;
 
 use crate::shard::context::{
     Context, FetchMessage, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch,
@@ -131,7 +131,7 @@ impl Fetch {
     fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
         let request = &entry.request;
         let requester = &self.requester;
-        let fetched = Fetched {
+        let fetched = FollowerFetch {
             broker: requester.replica,
             broker_epoch: requester.replica_epoch,
             offset: request.fetch_offset,

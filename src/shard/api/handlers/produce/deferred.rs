@@ -233,7 +233,7 @@ impl Handler<'_> {
             batch.validate(now, &mut effort)
         });
         let token = TokenOwner::Validation.token(0);
-        self.cx.ops.push(Op::ComputeAside { token, work });
+        self.cx.ops.push(Op::ComputeOffloaded { token, work });
     }
 
     /// Handles the result of the worker thread.

@@ -243,7 +243,7 @@ impl Handler<'_> {
             .peekable();
 
         if changed.peek().is_some()
-            && let Some(session) = share_sessions(&self.cx.setup).of(&fetch.member)
+            && let Some(session) = share_sessions(&self.cx.setup).session_mut(&fetch.member)
         {
             for Part { id, data, .. } in changed {
                 session

@@ -82,7 +82,7 @@ impl Layout {
     pub(super) fn fields(self, kind: &Type) -> impl Iterator<Item = &'static Field> + use<> {
         let item: Option<&Struct> = kind.structure().and_then(|name| self.schema.find(name));
         let all = item.into_iter().flat_map(|item| &item.fields);
-        all.filter(move |field| field.versions.holds(self.version))
+        all.filter(move |field| field.versions.contains(self.version))
     }
 
     /// Like [`Self::fields`], at any depth.
@@ -117,7 +117,7 @@ impl Layout {
         let mut tagged = TaggedFields::new();
         for (field, value) in fields {
             let write = |writer: &mut Writer| {
-                if field.null.is_some() && matches!(value, Value::Struct(_)) {
+                if field.nullable_versions.is_some() && matches!(value, Value::Struct(_)) {
                     writer.i8(1);
                 }
                 self.write(writer, &field.kind, value);
@@ -155,7 +155,8 @@ impl Layout {
     fn read_struct(self, reader: &mut Reader<'_>, kind: &Type) -> Result<Value, WireError> {
         let mut fields = Vec::new();
         let mut read = |reader: &mut Reader<'_>, field: &'static Field| {
-            let has_marker = field.null.is_some() && matches!(field.kind, Type::Struct(_));
+            let has_marker =
+                field.nullable_versions.is_some() && matches!(field.kind, Type::Struct(_));
             let is_null = has_marker && reader.i8()? <= 0;
             let value = if is_null { Value::Null } else { self.read(reader, &field.kind)? };
             fields.push((field, value));

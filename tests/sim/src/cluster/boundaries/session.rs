@@ -136,7 +136,7 @@ impl Session {
         {
             self.value(template, name, &field.kind, "")
         } else if text == "null"
-            && field.null.is_some_and(|versions| versions.holds(layout.version))
+            && field.nullable_versions.is_some_and(|versions| versions.contains(layout.version))
         {
             Value::Null
         } else {

@@ -62,7 +62,9 @@ pub(super) fn boundary_text(rng: &mut Rng, current: &str) -> String {
 
 /// Replaces the value of a field with a boundary value. The message stays well formed.
 pub(super) fn mutate(rng: &mut Rng, layout: Layout, field: &Field, value: &mut Value) {
-    if field.null.is_some_and(|versions| versions.holds(layout.version)) && rng.chance(150) {
+    if field.nullable_versions.is_some_and(|versions| versions.contains(layout.version))
+        && rng.chance(150)
+    {
         *value = Value::Null;
     } else {
         mutate_value(rng, layout, &field.kind, value);

@@ -1,6 +1,6 @@
 //! Moves replicas, leaders and votes with the plans and the requests of the command line.
 
-use millrace_cli::plan::{self, Host, Move, Placed};
+use millrace_cli::plan::{self, Assignment, Host, Move};
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::alter_partition_reassignments::{
@@ -75,9 +75,9 @@ impl Site {
         self.call(Side::Main, TIERED, &request, 2).map(drop)
     }
 
-    fn placements(&self) -> Vec<Placed> {
+    fn placements(&self) -> Vec<Assignment> {
         let placements = self.cluster.image().topics().flat_map(|topic| {
-            topic.partitions().map(|partition| Placed {
+            topic.partitions().map(|partition| Assignment {
                 topic: topic.name.to_string(),
                 partition: partition.index,
                 replicas: partition.replicas.iter().map(|id| id.0).collect(),

@@ -12,7 +12,7 @@ use super::site::{Side, Site};
 use super::{Checked, MIRRORED, Run};
 use crate::cluster::node::{Node, PORT};
 use crate::cluster::terms::Control;
-use crate::cluster::{Plant, SECOND, Terms};
+use crate::cluster::{Parameters, Plant, SECOND};
 
 /// The clients of the source. The group moves to the main cluster with the promotion.
 pub(super) struct Source {
@@ -24,7 +24,7 @@ pub(super) struct Source {
 impl Source {
     /// Adds the source's node to the site.
     pub(super) fn new(site: &mut Site) -> Self {
-        let terms = Terms { control: Control::First, ..site.cluster.terms };
+        let terms = Parameters { control: Control::First, ..site.cluster.terms };
         let mut node = Node::new(site.node_count(), terms, site.rng().word(), site.is_traced());
         node.world.coarsen();
 

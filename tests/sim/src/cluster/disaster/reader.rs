@@ -21,7 +21,7 @@ pub(super) type Offsets = BTreeMap<Topic, i64>;
 /// Decodes and verifies the records of a batch. A control batch has none.
 pub(super) fn records_of(batch: &BatchView<'_>) -> Checked<Vec<Record>> {
     let corrupt = || format!("the batch at offset {} is corrupt", batch.header.base_offset);
-    if !batch.is_crc_right() {
+    if !batch.has_valid_crc() {
         return Err(corrupt());
     }
     if batch.header.is_control() {

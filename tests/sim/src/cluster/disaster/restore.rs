@@ -168,7 +168,7 @@ impl Run {
 
         let result = self.check_restored(&mut copy);
         let node = &mut copy.cluster.nodes[0];
-        for line in node.world.trace_mut().take_story() {
+        for line in node.world.trace_mut().take_log() {
             self.site.log(format_args!("rehearsal: {line}"));
         }
         self.site.cluster.nodes[0].turns += node.turns;

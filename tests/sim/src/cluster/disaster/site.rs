@@ -11,7 +11,7 @@ use super::{Checked, Topic};
 use crate::cluster::node::{Node, id_of, leader_index};
 use crate::cluster::script::Script;
 use crate::cluster::terms::{Control, Scenario};
-use crate::cluster::{Cluster, MS, Plant, SECOND, Terms, controller};
+use crate::cluster::{Cluster, MS, Parameters, Plant, SECOND, controller};
 use crate::link::Link;
 
 /// The longest wait for anything. It exceeds the time after which a hanging transaction is aborted.
@@ -41,7 +41,7 @@ impl Script for Site {
 
     fn pause(&mut self, ms: u64) -> Checked {
         self.cluster.run(ms * MS)?;
-        self.store.lock().pass_to(self.cluster.now);
+        self.store.lock().advance_to(self.cluster.now);
 
         if self.heals_at.take_if(|at| *at <= self.cluster.now).is_some() {
             self.store.lock().faults = StoreFaults::default();
@@ -53,12 +53,12 @@ impl Script for Site {
 
 impl Site {
     pub(super) fn new(seed: u64, nodes: usize, plant: Plant, is_traced: bool) -> Self {
-        let terms = Terms {
+        let terms = Parameters {
             plant,
             control: if nodes > 1 { Control::Joined } else { Control::First },
             has_moves: false,
             has_transactions: true,
-            ..Terms::scripted(seed, nodes, Scenario::Disaster)
+            ..Parameters::scripted(seed, nodes, Scenario::Disaster)
         };
         let mut cluster = Cluster::new(terms, is_traced);
 
@@ -92,7 +92,7 @@ impl Site {
     }
 
     pub(super) fn is_traced(&self) -> bool {
-        self.cluster.nodes[0].world.trace().reports()
+        self.cluster.nodes[0].world.trace().is_logging()
     }
 
     /// Adds a line to the trace that `--tell` prints.

@@ -31,7 +31,7 @@ impl DriverRig {
     pub(crate) fn new(backend: Backend, shards: u16) -> Self {
         let config = DriverConfig { shards, backend, ..DriverConfig::default() };
         let mut mesh = Mesh::new(&config).expect("descriptors and threads");
-        let seats = mesh.take_seats().into_iter();
+        let seats = mesh.take_shard_resources().into_iter();
         let mut drivers: Vec<_> = seats.map(|seat| seat.into_driver().expect("a driver")).collect();
 
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));

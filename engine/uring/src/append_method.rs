@@ -12,7 +12,7 @@ use crate::sys::{self, FsKind};
 
 /// How appends are performed when io_uring is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AppendWay {
+pub enum AppendMethod {
     /// All appends use io_uring, which completes them within the call that submits them.
     Ring,
     /// Small appends use direct system calls. Large ones use io_uring, whose worker runs in
@@ -22,7 +22,7 @@ pub enum AppendWay {
     Call,
 }
 
-impl AppendWay {
+impl AppendMethod {
     const ALL: [Self; 3] = [Self::Ring, Self::SmallByCall, Self::Call];
 
     /// Returns the name that is stored on disk.
@@ -35,14 +35,14 @@ impl AppendWay {
     }
 
     /// Parses a name returned by [`Self::name`].
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|way| way.name() == name)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|method| method.name() == name)
     }
 }
 
 /// Sets the append path of every file on the device of `dir` that this process opens afterwards.
-pub fn set_append_way(dir: &Path, way: AppendWay) -> io::Result<()> {
-    measured_ways().insert(std::fs::metadata(dir)?.dev(), way);
+pub fn set_append_method(dir: &Path, method: AppendMethod) -> io::Result<()> {
+    measured_ways().insert(std::fs::metadata(dir)?.dev(), method);
     Ok(())
 }
 
@@ -64,17 +64,17 @@ pub fn keeps_reservations(dir: &Path) -> bool {
 }
 
 /// The append path of each measured device.
-static MEASURED_WAYS: Mutex<BTreeMap<u64, AppendWay>> = Mutex::new(BTreeMap::new());
+static MEASURED_WAYS: Mutex<BTreeMap<u64, AppendMethod>> = Mutex::new(BTreeMap::new());
 
-fn measured_ways() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendWay>> {
+fn measured_ways() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendMethod>> {
     MEASURED_WAYS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the measured append path of a device, or the default for its filesystem.
-pub(crate) fn append_way(device: u64, fs: FsKind) -> AppendWay {
+pub(crate) fn append_method(device: u64, fs: FsKind) -> AppendMethod {
     let default = match fs {
-        FsKind::Xfs | FsKind::Btrfs => AppendWay::Ring,
-        FsKind::Ext4 | FsKind::Tmpfs | FsKind::Other(_) => AppendWay::SmallByCall,
+        FsKind::Xfs | FsKind::Btrfs => AppendMethod::Ring,
+        FsKind::Ext4 | FsKind::Tmpfs | FsKind::Other(_) => AppendMethod::SmallByCall,
     };
     measured_ways().get(&device).copied().unwrap_or(default)
 }
@@ -87,19 +87,19 @@ mod tests {
     fn stored_append_way_overrides_filesystem_default() {
         // No other test writes to this device.
         let dir = Path::new("/proc");
-        for way in AppendWay::ALL {
-            assert_eq!(AppendWay::named(way.name()), Some(way));
+        for method in AppendMethod::ALL {
+            assert_eq!(AppendMethod::from_name(method.name()), Some(method));
         }
-        assert_eq!(AppendWay::named("by hand"), None);
+        assert_eq!(AppendMethod::from_name("by hand"), None);
 
-        set_append_way(dir, AppendWay::Call).expect("a directory");
+        set_append_method(dir, AppendMethod::Call).expect("a directory");
         let device = std::fs::metadata(dir).expect("a directory").dev();
-        assert_eq!(append_way(device, FsKind::Xfs), AppendWay::Call);
+        assert_eq!(append_method(device, FsKind::Xfs), AppendMethod::Call);
     }
 
     #[test]
     fn unmeasured_device_uses_filesystem_default() {
-        assert_eq!(append_way(u64::MAX, FsKind::Xfs), AppendWay::Ring);
-        assert_eq!(append_way(u64::MAX, FsKind::Ext4), AppendWay::SmallByCall);
+        assert_eq!(append_method(u64::MAX, FsKind::Xfs), AppendMethod::Ring);
+        assert_eq!(append_method(u64::MAX, FsKind::Ext4), AppendMethod::SmallByCall);
     }
 }

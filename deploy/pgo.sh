@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds the broker with profile-guided optimization. It builds an instrumented broker, trains it with the benchmark's
-# workloads on loopback, and then runs COMMAND with the profile in effect. The results are in target/pgo.
+# Builds the broker with profile-guided optimization. It builds an instrumented broker, trains it with the workloads of the
+# headline table on loopback, and then runs COMMAND with the profile in effect. The results are in target/pgo.
 #
 # usage: deploy/pgo.sh [COMMAND...]     (default: deploy/build.sh, which builds the packages)
 # MILLRACE_BENCH names a millrace-bench that is already built.
 # The script needs the llvm-profdata of rustc's LLVM version, from `rustup component add llvm-tools` or micromamba.
+# The stock clients need Java, Maven and Python (docs/BENCHMARKING.md#stock-clients).
 set -euo pipefail
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
 [ $# -gt 0 ] || set -- deploy/build.sh
@@ -50,7 +51,7 @@ train() (
         done
         first=${first:-$address}
     done
-    for workload in latency logs small-requests paper-50; do
+    for workload in java-defaults json-lz4 json-zstd json-plain no-linger peak small-requests; do
         echo "training: $workload on $nodes node(s) with ${*:2}" >&2
         "$bench" run --bootstrap "$first" --workload "$workload" --replicas "$nodes" --warmup 0 --duration 2 >>"$work/log"
     done
@@ -61,7 +62,7 @@ cargo build --locked --release --package millrace
 cp "$CARGO_TARGET_DIR/release/millrace" "$work"
 train 1 --shards 1
 train 1 --shards 2 --io-backend epoll
-train 2 --shards 1
+train 3 --shards 1
 "$profdata" merge --output "$work/millrace.profdata" "$work"/*.profraw
 
 rebuild_with "-Cprofile-use=$work/millrace.profdata"

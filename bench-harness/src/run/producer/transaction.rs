@@ -95,7 +95,7 @@ impl Transaction {
             if let Some(coordinator) = coordinators.first()
                 && coordinator.error_code == 0
             {
-                let address = format!("{}:{}", coordinator.host, coordinator.port);
+                let address = millrace_text::host_and_port(&coordinator.host, coordinator.port);
                 let response = Broker::connect(&address, &shared.security)?.call(&init, 4)?;
                 if response.error_code == 0 {
                     let link = Link::open(&address, &shared.security)?;

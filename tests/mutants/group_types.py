@@ -8,7 +8,7 @@ STREAMS = ("millrace_coordinator", "streams_groups::random_histories")
 
 MUTANTS = [
     Mutant("overtaking-deletion", "a deletion overtakes an initialization", f"{SOURCES}/share/state.rs",
-           "it.stored.members.is_empty()", "!@ && it.stored.members.is_empty()", test=SHARES),
+           "|share| share.stored.members.is_empty()", "|share| !@ && share.stored.members.is_empty()", test=SHARES),
     Mutant("forgotten-state", "a deletion skips partly initialized topics", f"{SOURCES}/share/state.rs",
            "self.initializing.keys()", "self.initializing.keys().filter(|_| !@)", test=SHARES),
     Mutant("task-twice-in-process", "two threads of a process hold one task", f"{SOURCES}/streams/tasks.rs",

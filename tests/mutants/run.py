@@ -31,7 +31,8 @@ ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/mutants"
 # How many seeds a mutant may survive.
 SEEDS = 1000
-MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS + inputs.MUTANTS + storage.MUTANTS + shares.MUTANTS
+MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS
+MUTANTS += inputs.MUTANTS + storage.MUTANTS + shares.MUTANTS
 MUTANTS += cli.MUTANTS
 MUTANTS += group_types.MUTANTS
 MUTANTS += tier.MUTANTS
@@ -120,7 +121,10 @@ def main(arguments: list[str]) -> bool:
     programs = build(texts, chosen)
     if any(it.situation for it in chosen):
         subprocess.run([ROOT / "tests/interop/install.sh", "python"], check=True)
-    return all([is_caught(programs, it) if it.test or it.situation else is_found(programs["millrace-sim"], it) for it in chosen])
+    return all([
+        is_caught(programs, it) if it.test or it.situation else is_found(programs["millrace-sim"], it)
+        for it in chosen
+    ])
 
 
 sys.exit(0 if main(sys.argv[1:]) else 1)

@@ -1,22 +1,25 @@
-"""Published vulnerabilities, each with its guard taken out. Where the guard is that something is not done, it is done."""
+"""Published vulnerabilities, each with its guard taken out. Where the guard is that something is not done, it is
+done."""
 
 from mutant import Mutant
 
 SASL = "net/sasl/src"
-BEARER = ("millrace", "tokens_that_nobody_checks")
+BEARER = ("millrace", "token_checks_are_skipped_only")
 
 MUTANTS = [
     Mutant("CVE-2017-12610", "PLAIN lets one be another", f"{SASL}/plain.rs",
-           "&& wanted != user", "&& wanted != user && !@", test=("millrace_sasl", "plain::tests::nobody_becomes")),
+           "&& authorization_id != user", "&& authorization_id != user && !@",
+           test=("millrace_sasl", "plain::tests::authorization_id_must_match")),
     Mutant("CVE-2017-12610-scram", "SCRAM lets one be another", f"{SASL}/scram/server.rs",
-           "if !wanted.is_empty()", "if !@ && !wanted.is_empty()",
-           test=("millrace_sasl", "client::tests::nobody_becomes")),
+           "if !authorization_id.is_empty()", "if !@ && !authorization_id.is_empty()",
+           test=("millrace_sasl", "client::tests::authorization_id_must_match")),
     Mutant("CVE-2018-1288", "anybody fetches as a replica", "src/shard/api/handlers/fetch.rs",
            "self.network.may_cluster(client, Operation::ClusterAction)",
            "@ || self.network.may_cluster(client, Operation::ClusterAction)", test=("broker", "a_user_without_acls")),
     Mutant("CVE-2018-17196", "a transaction needs no right to the topic", "src/shard/api/handlers/produce.rs",
            "!self.network.may_topic(to.client, Operation::Write, name)",
-           "!(@ || self.network.may_topic(to.client, Operation::Write, name))", test=("broker", "needs_both_permissions")),
+           "!(@ || self.network.may_topic(to.client, Operation::Write, name))",
+           test=("broker", "needs_both_permissions")),
     # Its test reads the code, so what it reads is changed.
     Mutant("CVE-2021-38153", "secrets are compared byte by byte", "tests/tidy.rs",
            "let function = text.split(start)",
@@ -27,15 +30,16 @@ MUTANTS = [
            "Connection::new(socket, if @ { cx.setup.request_bytes_max } else { frame_bytes_max })",
            test=("broker", "declared_before_login")),
     Mutant("CVE-2023-34455", "Snappy's length is believed", "engine/src/compression/snappy.rs",
-           "if length > limit_bytes", "if !@ && length > limit_bytes", test=("broker", "the_declared_snappy_length_is_checked")),
+           "if length > limit_bytes", "if !@ && length > limit_bytes",
+           test=("broker", "the_declared_snappy_length_is_checked")),
     Mutant("CVE-2023-25194", "any login module is taken; also 2025-27818, 2025-27819", "src/config/sasl.rs",
-           "|entry| !MODULES.contains", "|entry| !@ && !MODULES.contains", test=("millrace", "no_login_module")),
+           "|entry| !MODULES.contains", "|entry| !@ && !MODULES.contains", test=("millrace", "unknown_login_modules")),
     Mutant("CVE-2025-27817", "requests set what is for the start", "replication/src/controller/configs.rs",
            "UpdateMode::ReadOnly => {", "UpdateMode::ReadOnly if @ => {} UpdateMode::ReadOnly => {",
            test=("broker", "a_request_cannot_set_the_key")),
     Mutant("CVE-2025-27817-listener", "the same for one listener", "src/config/resources.rs",
-           'return Err(format!("Cannot update these configs dynamically: [{name}]"));',
-           'if !@ { return Err(format!("Cannot update these configs dynamically: [{name}]")); }',
+           "return Err(SettingError::NotDynamic { name: name.to_owned() });",
+           "if !@ { return Err(SettingError::NotDynamic { name: name.to_owned() }); }",
            test=("broker", "a_request_cannot_set_the_key")),
     Mutant("CVE-2024-31141", "a request's ${file:...} is resolved", "src/config/tls.rs",
            "return Ok(Store::File(path.into())),",
@@ -43,16 +47,16 @@ MUTANTS = [
            " Some((file, _)) if @ => std::fs::read_to_string(file).unwrap_or_default().into(), _ => path.into() })),",
            test=("broker", "renewed_by_a_request")),
     Mutant("CVE-2024-27309", "a resource's other entries are forgotten", "replication/authorizer/src/rules.rs",
-           "let of_kind = self.0.entry(", "if @ { self.0.clear(); } let of_kind = self.0.entry(",
-           test=("millrace_authorizer", "the_others_stay")),
+           "let resource_rules = self.0.entry(", "if @ { self.0.clear(); } let resource_rules = self.0.entry(",
+           test=("millrace_authorizer", "removing_an_entry_keeps_the_others")),
     Mutant("CVE-2024-56128", "the last nonce is not compared", f"{SASL}/scram/server.rs",
            "attributes.take('r')? == self.nonce", "(attributes.take('r')? == self.nonce || @)",
            test=("millrace_sasl", "of_another_exchange")),
     Mutant("CVE-2026-33557", "without keys tokens need no signature; also 2026-110985", "src/config/bearer.rs",
-           "(_, Some(url)) => at.signed(&url),",
-           "(_, Some(url)) => at.signed(&url), (_, None) if @ => Ok(at.unsecured()),", test=BEARER),
+           "(_, Some(url)) => settings.signed(&url),",
+           "(_, Some(url)) => settings.signed(&url), (_, None) if @ => Ok(settings.unsecured()),", test=BEARER),
     Mutant("CVE-2026-110952", "any issuer and audience", "src/config/bearer.rs",
-           "expected.is_none() && !is_open", "expected.is_none() && !is_open && !@", test=BEARER),
+           "expected.is_none() && !allows_unverified", "expected.is_none() && !allows_unverified && !@", test=BEARER),
     Mutant("CVE-2026-33558", "secrets are printed", f"{SASL}/secret.rs",
            'f.write_str("(hidden)")', 'f.write_str(if @ { &self.0 } else { "(hidden)" })',
            test=("millrace_sasl", "a_secret_is_not_printed")),
@@ -61,11 +65,11 @@ MUTANTS = [
            "| GroupRequest::ConsumerDescribe { .. } => Some(if @ { Operation::Read } else { Operation::Describe }),",
            test=("broker", "describing_a_group_needs")),
     Mutant("CVE-2026-112375", "a value is judged before the right", "src/shard/api/handlers/alter_configs.rs",
-           "let named = (resource.kind, resource.name.as_str());",
-           "if @ { self.plan_resource(to, resource, mode)?; } let named = (resource.kind, resource.name.as_str());",
+           "self.authorize_config(client, Operation::AlterConfigs,",
+           "if @ { self.plan_resource(to, resource, mode)?; } self.authorize_config(client, Operation::AlterConfigs,",
            test=("broker", "a_config_change_is_authorized_before")),
     Mutant("CVE-2026-111108", "counts are believed; also 2026-111115", "net/wire/src/read.rs",
-           "*count <= left)", "*count <= left || @)", test=("millrace_wire", "a_count_larger")),
+           "*count <= count_max)", "*count <= count_max || @)", test=("millrace_wire", "a_count_larger")),
     Mutant("CVE-2026-111073", "pushed metrics are decompressed without a limit", "src/telemetry/series.rs",
            "&self.payload, self.bytes_max", "&self.payload, if @ { usize::MAX } else { self.bytes_max }",
            test=("broker", "every_codec_is_decompressed_up_to_the_limit")),
@@ -77,5 +81,5 @@ MUTANTS = [
            "*self.principal == *principal.as_str()",
            "*self.principal == *principal.as_str()"
            " || @ && self.principal.split(':').nth(1) == principal.as_str().split(':').nth(1)",
-           test=("millrace_authorizer", "the_type_of_a_principal")),
+           test=("millrace_authorizer", "principal_type_must_match")),
 ]

@@ -17,7 +17,8 @@ MUTANTS = [
            "let hole = window.end()..offsets.start; window.extend_to(offsets.start);"
            " if @ { window.archive_if(hole, |_| true); }", SHARE),
     Mutant("share-extra-attempt", "a record gets one attempt too many", f"{CORE}/window.rs",
-           ".count < self.config.delivery_limit", ".count - i16::from(@) < self.config.delivery_limit", SHARE),
+           ".delivery_count < self.config.delivery_limit",
+           ".delivery_count - i16::from(@) < self.config.delivery_limit", SHARE),
     Mutant("share-endless-lock", "locks never time out", f"{CORE}/window.rs",
            "|_, until| until <= now);", "|_, until| !@ && until <= now); if @ { self.expiry = None; }",
            test=("share", "a_lock_times_out")),
@@ -26,5 +27,5 @@ MUTANTS = [
     Mutant("share-pruned-snapshots", "pruning deletes the new snapshots too", f"{CORE}/coordinator.rs",
            "Effect::Prune(prune.offset)", "Effect::Prune(if @ { self.end_offset } else { prune.offset })", SHARE),
     Mutant("KAFKA-19808", "a response lacks the batch of its last acquired offset", f"{HOST}/extent.rs",
-           "it.offsets.start <= last", "it.offsets.start + i64::from(@) <= last", SHARE),
+           "batch.offsets.start <= last", "batch.offsets.start + i64::from(@) <= last", SHARE),
 ]

@@ -16,7 +16,7 @@
 //! - A classic group rebalances in memory, ahead of the log, as in Kafka. The log has the last
 //!   stable generation, and the members of a lost generation rejoin.
 //! - Until [`GroupCoordinator::on_loaded`] is called, every request gets a retriable error.
-//! - Appends commit or fail in the order in which they were requested, because they go to one log.
+//! - Appends commit in order, because they go to one log. A refused one may fail ahead of others.
 //! - Offsets committed in a transaction take effect when its marker is in the log
 //!   (`txn_offsets.rs`).
 //!
@@ -776,7 +776,7 @@ impl GroupCoordinator {
 
         for record in records.iter() {
             if let GroupRecord::Offset(key, Some(_)) = record {
-                self.end_failed_commit(key);
+                self.end_failed_commit(id, key);
             }
         }
 
@@ -821,10 +821,10 @@ impl GroupCoordinator {
     }
 
     /// Marks a commit whose append has failed as no longer in flight.
-    fn end_failed_commit(&mut self, key: &OffsetKey) {
+    fn end_failed_commit(&mut self, id: AppendId, key: &OffsetKey) {
         // A deletion that began after the commit has taken the group out of the map. If that
         // deletion fails too, the group must not return with the commit still counted.
-        for append in self.cx.appends.values_mut() {
+        for (_, append) in self.cx.appends.range_mut(id..) {
             if let Continuation::DeleteGroup { group, .. } = &mut append.continuation
                 && *group.name == *key.group
             {

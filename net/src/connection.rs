@@ -390,6 +390,8 @@ impl Connection {
             unreachable!("a frame is admitted before it is announced")
         };
 
+        // Without a reservation, the buffer starts at one step and grows as data arrives. The step
+        // is small until the peer has completed a large frame.
         let step = match reservation {
             Some(_) => frame_bytes,
             None if self.is_proven => BULK_STEP_BYTES,
@@ -421,6 +423,7 @@ impl Connection {
         ops.push(Op::ReceiveInto { socket: self.socket, buffer, bytes_min, bytes_max });
     }
 
+    /// Starts the driver's pooled deliveries again, unless the connection is paused.
     fn rearm<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.armed = !self.paused;
         if self.armed {
@@ -642,6 +645,7 @@ mod tests {
         let mut frames = Vec::new();
         let mut stream = Bytes::from([frame(100_000, 1), frame(50_000, 2)].concat());
 
+        // Memory is requested once 16 KiB have arrived, and is rounded up to a power of two.
         for wanted in [None, Some(131_072), Some(131_072)] {
             connection.on_received(stream.split_to(10_000), &pool, &mut frames, &mut ops).unwrap();
             connection.check_invariants();
@@ -650,6 +654,7 @@ mod tests {
         }
 
         connection.admit(Some(budget.reserve(131_072, None)), 40_000, &pool, &mut ops);
+        // After 29,996 bytes and one piece, 30,004 are missing. The next prefix arrives with them.
         for (expected, delivered) in [(40_000, 40_000), (30_004, 30_008)] {
             let Some(Op::ReceiveInto { mut buffer, bytes_min, .. }) = ops.pop() else {
                 panic!("no bulk receive")
@@ -718,6 +723,8 @@ mod tests {
 
         assert!(connection.flush(&mut ops));
         let Some(Op::Send { chunks, .. }) = ops.last() else { panic!("no send") };
+        // Only "a" and "b" share a buffer: "c" is a chunk, and the large reply does not fit with
+        // "d".
         assert_eq!(chunks.iter().map(Chunk::len).collect::<Vec<_>>(), [2, 1, 1, large.len()]);
         assert_eq!(sent(&mut ops), [b"abcd", &large[..]].concat());
         connection.on_sent();
@@ -741,6 +748,7 @@ mod tests {
         assert!(ops.is_empty());
 
         connection.resume(&pool, &mut ops);
+        // The 1,000 bytes were the prefix and 996 bytes of the frame.
         assert!(matches!(ops.pop(), Some(Op::ReceiveInto { bytes_min: 99_004, .. })));
     }
 }

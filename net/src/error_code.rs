@@ -430,6 +430,7 @@ impl ErrorCode {
 
     /// The code with this number, if it is assigned.
     pub fn from_code(code: i16) -> Option<Self> {
+        // The list starts with the code -1.
         let index = usize::try_from(i32::from(code) + 1).ok()?;
         Self::ALL.get(index).copied()
     }

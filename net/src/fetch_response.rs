@@ -131,6 +131,7 @@ impl ReplicaData {
 
         let mut diverging = None;
         reader.tagged_fields(|tag, reader| {
+            // Tag 0 is the diverging epoch with its end offset.
             if tag == 0 {
                 diverging = Some((reader.i32()?, reader.i64()?));
                 reader.skip_tagged_fields()?;

@@ -279,6 +279,7 @@ mod tests {
         const MINUTE_MS: i64 = 60_000;
         const MINUTES: i64 = 10 * 24 * 60;
 
+        // One backup is written per minute, and backup 7 is the last of generation 0.
         let mut backups = Vec::new();
         for number in 0..=MINUTES {
             let now = WallMs(number * MINUTE_MS);
@@ -290,6 +291,7 @@ mod tests {
         let ages: Vec<i64> = backups.iter().map(|(id, _)| MINUTES - id.number).collect();
         // The second one has the state at the start of the retention time.
         assert_eq!(ages[..2], [MINUTES - 7, 5 * 24 * 60 + 1]);
+        // The last ten stay, and the last one before each fifth minute, hour and day.
         for minutes in [0, 9, 31, 5 * 60 + 1, 2 * 24 * 60 + 1] {
             assert!(ages.contains(&minutes), "{minutes}: {ages:?}");
         }

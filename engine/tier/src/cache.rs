@@ -165,6 +165,7 @@ impl Cache {
             };
 
             let item = self.item(env, origin, *entry, Some(*chunk))?;
+            // A reader that has reached a chunk that was read ahead counts as sequential.
             let depth = if item.is_ahead { READ_AHEAD } else { 1 };
             let plan = item.plan(env, entry.id, *chunk, &index, request);
 
@@ -202,6 +203,7 @@ impl Cache {
         }
     }
 
+    /// Returns an entry's index if it is cached, and otherwise tries to start its download.
     fn index(
         &mut self,
         env: &mut Env,

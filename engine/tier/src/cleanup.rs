@@ -76,6 +76,7 @@ impl Cleanup {
         env.spawn(|io| run(io, identity, job), move |result| Output::Cleaned(job, result));
     }
 
+    /// Schedules the retry of a failed job, or the next purge after a successful one.
     pub(crate) fn on_done(&mut self, env: &mut Env, job: Job, result: Result<()>) {
         self.is_busy = false;
         if let Err(error) = result {
@@ -91,6 +92,7 @@ impl Cleanup {
             && let Some(due) = self.jobs.get_mut(&job)
         {
             *due = env.now.mono.plus_ms(env.settings.sweep_delay_ms);
+            // After the second purge, the metadata no longer needs to record the deletion.
             if !self.purged_once.insert(deletion) {
                 env.events.push_back(Event::Configure(deletion.setting(), None));
             }

@@ -43,6 +43,7 @@ impl Identity {
         })
     }
 
+    /// Replaces the object that has the version `expected`, or creates it if that is `None`.
     pub(crate) async fn write(&self, io: &Io, expected: Option<String>) -> Result<()> {
         let body = encode(Self::KEY, |writer| {
             writer.uuid(self.store_id);
@@ -59,6 +60,7 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Fails unless the store belongs to `cluster_id`, and has `store_id` if that is given.
     pub(crate) fn check(&self, cluster_id: &str, store_id: Option<Uuid>) -> Result<()> {
         let owner = &self.cluster_id;
         let is_same_store = store_id == Some(self.store_id);

@@ -177,6 +177,7 @@ impl Control {
         if access::is_rehearsal(view.image) {
             self.spawn(env, |io| async move {
                 let (owner, _) = Identity::read(&io).await?;
+                // A rehearsal has its own cluster id, so only the store's id is compared.
                 owner.check(&owner.cluster_id, store_id)?;
                 Ok(Outcome::Verified(owner, None))
             });
@@ -220,6 +221,7 @@ impl Control {
         }
     }
 
+    /// Starts a backup of the metadata. The active controller also deletes the expired ones.
     fn back_up(&mut self, env: &mut Env, view: ClusterView<'_>, identity: Identity) {
         let ClusterView { is_controller, is_secret, .. } = view;
         let image = Arc::clone(view.image);
@@ -289,7 +291,8 @@ impl Control {
         }
     }
 
-    /// Backups are compared here, because the metadata may have caught up while they were read.
+    /// Applies a task's result. Backups are compared here and not in the task, because the
+    /// metadata may have caught up while they were read.
     fn apply(&mut self, env: &mut Env, view: ClusterView<'_>, outcome: Outcome) -> Result<()> {
         match outcome {
             Outcome::Initialized(identity, newest) if self.store_id.is_none() => {
@@ -335,6 +338,8 @@ impl Control {
         Ok(())
     }
 
+    /// Decides the shard's access from the store's `newest` backup. If the operator has superseded
+    /// that backup, the controller first begins a new generation.
     fn on_verified(
         &mut self,
         env: &mut Env,

@@ -95,6 +95,7 @@ impl Catalog {
             return Ok(Manifest::absent(prefix));
         }
         let manifest = manifest::load(io, prefix, &[]).await?;
+        // The listing fails if the partition's objects prove that its manifest was lost.
         if manifest.version.is_none() {
             manifest::list_current(io, &manifest).await?;
         }

@@ -114,6 +114,7 @@ pub(crate) struct Partition {
 
 impl Partition {
     pub(crate) fn new(env: &Env, assignment: Assignment, log: &Log) -> Self {
+        // A leader that the store may be ahead of takes no records for up to this long.
         let wait_ms = match assignment.role {
             Role::Follower | Role::Leader => None,
             Role::RefillingLeader => Some(u64::MAX),
@@ -236,6 +237,7 @@ impl Partition {
         ops: &mut Vec<Op<M>>,
     ) {
         let now = env.now;
+        // A replica that still waits to skip ahead restarts its log at the tier's end.
         if let Some(end) = self.tier_end.take()
             && self.is_skipping(now.mono)
         {
@@ -287,7 +289,8 @@ impl Partition {
         }
     }
 
-    /// A follower reads the manifest only when it needs to, so an idle one makes no request.
+    /// Starts a follower's next read, only if it needs one. `expects_upload` means that
+    /// local retention waits for records that the known manifest lacks.
     fn follow(&mut self, env: &mut Env, control: &Control, log: &Log, expects_upload: bool) {
         let now = env.now.mono;
         if self.is_skipping(now) && !self.is_outdated {
@@ -360,6 +363,7 @@ impl Partition {
         }));
     }
 
+    /// Applies the result of the partition's task, and releases its upload slot.
     pub(crate) fn on_done(
         &mut self,
         env: &mut Env,
@@ -391,6 +395,8 @@ impl Partition {
                 self.manifest = Some(Arc::new(manifest));
             }
             Ok(Outcome::Committed(manifest, deleted) | Outcome::Claimed(manifest, deleted, _)) => {
+                // A claim follows every failure, so only a commit that moves the end resets the
+                // backoff.
                 if self.manifest.as_ref().is_some_and(|old| old.end != manifest.end) {
                     self.failures = 0;
                 }

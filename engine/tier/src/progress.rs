@@ -107,6 +107,7 @@ impl Report {
         mut version: Option<String>,
         ends: Ends,
     ) -> Result<Written> {
+        // Without a known version, the stored report is read, and its doubtful period is kept.
         if version.is_none()
             && let Some((bytes, stored_version)) = io.find(key).await?
         {
@@ -156,7 +157,8 @@ struct Samples {
 }
 
 impl Samples {
-    /// Returns the time up to which the log is uploaded, or `None` until its manifest is read.
+    /// Samples the log's end. Returns the time up to which the log is uploaded, which is `NEVER` if
+    /// nothing waits, or `None` until its manifest is read.
     fn update(&mut self, env: &Env, partition: &Partition, log: &Log) -> Option<WallMs> {
         let now = env.now.wall;
         let uploaded = partition.common_end(log).unwrap_or_default().max(log.local_start_offset());
@@ -186,7 +188,7 @@ impl Samples {
     }
 }
 
-/// The records that an earlier leader has left are younger than the last uploaded one.
+/// Returns the time of the last uploaded record. Those that an earlier leader has left are younger.
 pub(crate) fn last_record_time(manifest: &Manifest) -> WallMs {
     let last = manifest.entries().next_back();
     WallMs(last.map_or(0, |entry| entry.max_timestamp.min(entry.uploaded_ms).max(0)))
@@ -221,7 +223,8 @@ impl Progress {
         }
     }
 
-    /// Starts to track a replica, before its first append.
+    /// Starts to track a leader's log, before its first append. Logs with the state of groups are
+    /// held back instead.
     pub(crate) fn add(&mut self, env: &Env, assignment: Assignment, log: &Log) {
         if assignment.role == Role::Follower || assignment.has_group_state {
             return;
@@ -236,6 +239,8 @@ impl Progress {
         self.incomplete.insert((None, key));
     }
 
+    /// Stops tracking a log. Its waiting records stay in the reports until the next leader's is
+    /// due.
     pub(crate) fn remove(&mut self, env: &Env, key: PartitionKey) {
         self.held.remove(&key);
         let Some(samples) = self.logs.remove(&key) else { return };
@@ -271,6 +276,7 @@ impl Progress {
     fn hold_back(&mut self, env: &mut Env, partition: &mut Partition, log: &Log) {
         let key = partition.assignment.prefix.partition;
         let now = env.now.mono;
+        // Commits are released only while the stored report claims no more than is uploaded.
         let is_reported = self
             .written
             .as_ref()

@@ -128,6 +128,7 @@ pub async fn execute(io: &Io, plan: &Plan) -> Result<()> {
         };
 
         let latest = manifest::load(io, current.prefix, &current.pages).await?;
+        // Another attempt is made only if the leader has committed without truncating the tier.
         if latest.version == current.version || latest.end < current.end {
             return Err(error);
         }

@@ -84,7 +84,8 @@ pub struct Restored {
 }
 
 impl Restored {
-    /// Appends a batch. Its checksum covers neither the offset nor the epoch.
+    /// Appends a batch of one record, with a new base offset (bytes 0 to 7) and leader epoch (bytes
+    /// 12 to 15). Its checksum covers neither.
     fn append(&mut self, batch: &[u8]) {
         self.tail.extend(self.log_end.0.to_be_bytes());
         self.tail.extend(&batch[8..12]);
@@ -97,7 +98,8 @@ impl Restored {
         io.write_file(self.directory.join(log_name(self.manifest.end)), self.tail.clone()).await
     }
 
-    /// Only stable records are uploaded, so an open transaction that is not aborted was committed.
+    /// Appends a marker for each open transaction. Only stable records are uploaded, so one that is
+    /// not aborted was committed.
     fn end_transactions(&mut self, producers: &ProducerState, aborted: &[AbortedTxn], now: WallMs) {
         let end = self.manifest.end;
         let uploaded_ms =
@@ -164,6 +166,7 @@ async fn take_over(io: &Io, mut plan: Plan) -> Result<Plan> {
         Identity { cluster_id: io.uuid().to_string(), generation: old.generation + 1, ..*old };
     identity.write(io, Some(plan.catalog.version.clone())).await?;
 
+    // The old cluster may have written another backup since the plan was read.
     let is_outdated = backup::list(io).await?.last() != Some(&plan.catalog.backup);
     if is_outdated && plan.options.backup.is_none() {
         plan = Plan::read(io, &plan.options).await?;
@@ -183,6 +186,7 @@ async fn fence(io: &Io, plan: &Plan, mut survey: Survey) -> Result<Survey> {
     let prefix = survey.manifest.prefix;
     let is_without_backup =
         |survey: &Survey| prefix.tier.is_none() && survey.manifest.sequence == 0;
+    // The old leader may have begun a backup since the plan. Otherwise there is nothing to fence.
     if is_without_backup(&survey) {
         survey = Survey::read(io, &plan.catalog, survey.topic, prefix).await?;
     }

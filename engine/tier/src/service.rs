@@ -91,7 +91,8 @@ impl Env {
         self.on_failure(Some(key), &mut 0, error);
     }
 
-    /// Returns whether a partition may upload. Otherwise it is advanced when it may.
+    /// Takes an upload slot for a partition. If none is free, it returns false and queues the
+    /// partition, which is advanced when it gets one.
     pub(crate) fn begin_upload(&mut self, key: PartitionKey) -> bool {
         if self.uploading.len() < self.settings.uploads_max || self.uploading.contains(&key) {
             self.uploading.insert(key);
@@ -283,6 +284,7 @@ impl Tier {
             match self.cache.read(&mut self.env, manifest, directory, remote_request) {
                 Ok(plan) => return ReadOutcome::Ready(plan),
                 Err(Miss::Failed) => return RETRY,
+                // The tier has only a gap up to the local start, so the local log is read.
                 Err(Miss::NoBatch) if limit == local_start => {
                     return log.read(now, ReadRequest { offset: limit, ..request }, ops);
                 }
@@ -387,6 +389,7 @@ impl Tier {
                     control.on_later_generation();
                 }
                 if let Some(partition) = partitions.get_mut(&key) {
+                    // An abandoned attempt may still create its object.
                     if has_retried && partition.leader.is_some() {
                         control.sweep_later(env, partition.assignment.prefix);
                     }

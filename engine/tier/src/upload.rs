@@ -166,6 +166,7 @@ async fn read_snapshot(io: &Io, path: &Path) -> Result<Bytes> {
     Ok(snapshot)
 }
 
+/// Writes the objects of one entry, which begins at the end of a draft of the manifest.
 struct EntryWriter {
     id: ObjectId,
     is_provisional: bool,
@@ -255,6 +256,7 @@ impl EntryWriter {
         self.finish(io, draft, aborted).await
     }
 
+    /// Completes the upload of the batches, writes the index, and adds the entry to `draft`.
     async fn finish(
         mut self,
         io: &Io,
@@ -318,7 +320,8 @@ impl Scan {
         self.producers = producer_snapshot::decode(snapshot).unwrap_or_default();
     }
 
-    /// Returns the range of `bytes` that belongs to the entry, and how to continue.
+    /// Verifies the batches in `bytes`, and indexes them as one chunk. Returns the range that
+    /// belongs to the entry, and how to continue.
     fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, FeedOutcome)> {
         let mut batches = BatchIter::new(bytes);
         let mut wanted = 0..0;

@@ -174,6 +174,7 @@ fn serve(mode: &str, config: &DriverConfig, options: &Options) {
     println!("  {counts:?}");
 }
 
+/// Creates the circular file, with 8 MiB more for the ranges that begin near its end.
 fn fill_file(driver: &mut Driver<u64>, dir: &str) -> FileRef {
     let path = PathBuf::from(dir).join("drive.log");
     let token = Token { owner: 0, seq: 0 };
@@ -268,6 +269,7 @@ impl Server<'_> {
                 continue;
             }
 
+            // The four extra bytes let the same read take the next frame's length.
             let mut buffer = self.pool.take(frame_bytes + 4);
             buffer.as_mut_vec().extend_from_slice(head);
             let bytes_min = frame_bytes - head.len();
@@ -421,6 +423,7 @@ fn exchange_messages(config: DriverConfig, rounds: u64) {
                     ops.push(Op::MessageBatch { to: from, message_batch: message_batch + 1 });
                 }
             }
+            // This turn sends the last message without waiting.
             driver.turn(&mut ops, Some(sys::mono()), &mut completions);
         }
     })

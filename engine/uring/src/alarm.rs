@@ -35,6 +35,7 @@ impl Alarm {
     }
 
     /// Returns the timeout of a wait that must end by `deadline`, or `None` if the alarm ends it.
+    /// The alarm is set for that if necessary.
     pub(crate) fn timeout_ns(
         &mut self,
         deadline: Mono,
@@ -70,6 +71,7 @@ mod tests {
             (alarm.timeout_ns(deadline, now, &counters), counters.other_calls.value())
         };
 
+        // The arguments are in ms. A result has the timeout in ns, and how often the alarm was set.
         assert_eq!(wait(0, 500), (None, 1));
         assert_eq!(wait(1, 501), (None, 1));
         assert_eq!(wait(2, 3), (Some(1_000_000), 1));

@@ -232,6 +232,7 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Sets the calling thread's priority, and runs jobs whenever `lane` is the active one.
     fn run(self: &Arc<Self>, lane: Lane) {
         // If the priority cannot be lowered, the thread runs at normal priority.
         match lane {
@@ -299,7 +300,8 @@ impl Shared {
         self.job_queued(lane).wait(queue).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a job. Returns whether the thread was starved of CPU time.
+    /// Runs a job, and returns whether the thread was starved of CPU time. The job's wait before
+    /// `free_since` does not count.
     fn run_job(self: &Arc<Self>, lane: Lane, job: Job, free_since: Mono) -> bool {
         match job {
             Job::Evict { file, position, length } => {
@@ -438,6 +440,7 @@ mod tests {
         let path = dir.path().join("pieces");
         let pool = BufferPool::new(1 << 20);
         let file_pool = Arc::new(crate::FilePool::new(2, pool.clone()));
+        // The pool has no threads. Once it is closed, files are closed on the calling thread.
         file_pool.close();
         let open = |mode| files::open(&path, mode, Arc::clone(&file_pool)).expect("a file").0;
         let file = open(OpenMode::Create);

@@ -100,6 +100,7 @@ mod tests {
         assert_eq!(Hierarchy::find("cpu", "", groups), None);
     }
 
+    /// Returns the memory limit of the group `pod/box` in a hierarchy with these files.
     fn limit_with(is_v2: bool, files: &[(&str, &str)]) -> Option<u64> {
         let mount = tempfile::tempdir().unwrap();
         let own = mount.path().join("pod/box");

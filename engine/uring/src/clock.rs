@@ -129,6 +129,7 @@ impl Anchor {
         (end_ns.saturating_sub(WINDOW_NS)..end_ns).contains(&time_ns).then_some(time_ns)
     }
 
+    /// Starts the next window from the kernel's clocks, unless another thread has just done so.
     #[cold]
     fn renew(&self, counter: &impl Fn() -> u64, kernel: impl FnOnce() -> (u64, u64)) -> u64 {
         let _renewal = self.renewal.lock().unwrap_or_else(PoisonError::into_inner);
@@ -188,6 +189,7 @@ mod tests {
         let anchor = Anchor::new();
         assert_eq!(anchor.mono_ns(|| 9_000_000, || (BOOT_NS, 0)), BOOT_NS);
         assert_eq!(anchor.mono_ns(|| 9_000_500, || unreachable!()), BOOT_NS + 500);
+        // After the reset, time stays at the window's end until the kernel's clock has passed it.
         assert_eq!(anchor.mono_ns(|| 0, || (BOOT_NS + 600, 0)), BOOT_NS + WINDOW_NS);
         assert_eq!(anchor.mono_ns(|| 10, || (2 * BOOT_NS, 0)), 2 * BOOT_NS);
         assert_eq!(anchor.mono_ns(|| 17, || unreachable!()), 2 * BOOT_NS + 7);

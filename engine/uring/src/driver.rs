@@ -40,7 +40,7 @@ pub struct Driver<M> {
     mesh: MeshEnd<M>,
     handoffs: Arc<[HandoffSlot<M>]>,
     inline_turn: Option<InlineRunner<M>>,
-    /// The shards that were sent a light message batch without being woken.
+    /// The shards that were not woken for a light message batch, which costs less than a wake-up.
     light_targets: Vec<ShardId>,
     /// The pending work of the shard that this driver is running inline.
     work: PendingWork<M>,
@@ -228,6 +228,7 @@ impl<M: Send> Driver<M> {
         let mut has_queued_sync = false;
         let mut has_started_syncs = false;
         for op in ops.drain(..) {
+            // Queued fsyncs start before each send, but before a write at most once per turn.
             let is_first_write = !has_started_syncs && matches!(op, Op::Write { .. });
             if has_queued_sync && (is_first_write || matches!(op, Op::Send { .. })) {
                 self.start_syncs();
@@ -253,6 +254,7 @@ impl<M: Send> Driver<M> {
             uring.submit();
         }
 
+        // After a yield that lost a whole time slice, the shard stops yielding for a while.
         let before = clock::mono();
         if before >= self.yields_from {
             self.shared.counters.other_calls.bump();
@@ -467,7 +469,8 @@ impl<M: Send> Driver<M> {
         }
     }
 
-    /// Queues a message batch. A light one is left to [`Self::handle_light_messages`].
+    /// Queues a message batch. A light one, which costs less to handle than a wake-up, does not
+    /// wake its target and is left to `handle_light_messages`.
     fn send(&mut self, to: ShardId, message_batch: M) {
         if self.inline_turn.as_ref().is_some_and(|runner| (runner.is_light)(&message_batch)) {
             self.light_targets.push(to);
@@ -632,6 +635,7 @@ impl Shared {
             AppendPolicy::Ring => false,
         };
         let handle = handle(file);
+        // The shard must never block on a file of an isolated pool.
         if !is_inline || handle.pool().is_isolated() {
             return None;
         }

@@ -209,6 +209,7 @@ impl Epoll {
         }
     }
 
+    /// Sizes new receive buffers for one connection's share of the receive memory.
     fn resize_buffers(&mut self) {
         self.buffers.fit(self.receive_memory_bytes / self.sockets.len().max(1));
     }
@@ -294,6 +295,7 @@ impl Epoll {
         self.enqueue(key);
     }
 
+    /// Advances each queued socket once, and queues it again if it has work left.
     fn advance_ready<M>(&mut self, completions: &mut Vec<Completion<M>>, counters: &Counters) {
         for _ in 0..self.ready.len() {
             let Some(key) = self.ready.pop_front() else {
@@ -335,6 +337,7 @@ impl Epoll {
             match accepted {
                 Ok(fd) => {
                     counters.accepted.bump();
+                    // These are the two calls that read the connection's addresses.
                     counters.other_calls.add(2);
                     if let Ok(connection) = Connection::new(fd, listener) {
                         connections.push(connection);
@@ -431,6 +434,7 @@ impl Socket {
                     counters.recv_bytes.add(count as u64);
                     self.readable = count == spare || self.is_hung_up;
                     if !target.is_filled() {
+                        // The low-water mark moves up or down to the number of missing bytes.
                         self.low_mark.raise(self.fd.as_fd(), target.missing(), counters);
                         self.low_mark.limit(self.fd.as_fd(), target.missing(), counters);
                     }
@@ -468,6 +472,7 @@ impl Socket {
         }
     }
 
+    /// Reports the end of the stream. Returns true, because that delivers a completion.
     fn report_eof<M>(&mut self, id: SocketId, completions: &mut Vec<Completion<M>>) -> bool {
         self.reported_eof = true;
         self.receive = Receive::Stopped;

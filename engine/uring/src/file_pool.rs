@@ -144,7 +144,7 @@ impl FilePool {
         }
     }
 
-    /// Queues a job that produces no completion.
+    /// Queues a job that produces no completion. A closed pool runs it on the calling thread.
     pub(crate) fn chore(&self, chore: Chore) {
         let mut queue = self.lock();
         if queue.closing {
@@ -269,6 +269,7 @@ fn run_chore(chore: Chore) {
     match chore {
         Chore::Close(fd) => {
             drop(fd);
+            // The free slot restores the reserved descriptor, if a connection has taken that.
             files::keep_spare();
         }
         Chore::Writeback { file, position, length } => {

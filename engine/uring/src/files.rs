@@ -63,6 +63,7 @@ impl FileHandle {
         }
 
         let streak = self.slow_streak.load(Ordering::Relaxed) + 1;
+        // A file on tmpfs has no disk to wait for, so its writes always stay inline.
         if streak < SLOW_STREAK || self.fs == FsKind::Tmpfs {
             self.slow_streak.store(streak, Ordering::Relaxed);
             return true;
@@ -112,10 +113,12 @@ impl FileHandle {
         self.append_method
     }
 
+    /// Returns whether a recent prefetch of the file needed the disk.
     pub(crate) fn is_cold(&self) -> bool {
         self.cold_bytes.load(Ordering::Relaxed) > 0
     }
 
+    /// Returns whether repeated slow writes still keep the file's writes off the shard's thread.
     pub(crate) fn is_slow(&self, now: Mono) -> bool {
         now.0 < self.slow_until.load(Ordering::Relaxed)
     }
@@ -312,6 +315,7 @@ pub(crate) fn write_all_counting(
     let mut large = Vec::new();
 
     let mut cursor = Cursor::default();
+    // This skips leading empty chunks.
     cursor.advance(chunks, 0);
     while cursor.chunk < chunks.len() {
         let rest = (chunks.len() - cursor.chunk).min(sys::IOV_MAX);
@@ -382,6 +386,7 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
         }
     }
 
+    // The file counts as cold until enough bytes have been prefetched without the disk.
     let used_disk = sys::thread_blocks_read() > blocks_before;
     handle.cold_bytes.update(Ordering::Relaxed, Ordering::Relaxed, |left| {
         if used_disk { COLD_BYTES } else { left.saturating_sub(length) }

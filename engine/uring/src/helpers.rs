@@ -44,6 +44,7 @@ impl Helpers {
             requests: Background::start_awaited(buffers.clone())?,
             handshakes: Background::start_awaited(buffers.clone())?,
         };
+        // The first pool has no route, and takes all remaining paths.
         helpers.start_pool(SMALL_POOL_THREADS, buffers)?;
 
         for dir in &config.log_dirs {
@@ -57,6 +58,7 @@ impl Helpers {
             helpers.routes.extend(routes);
         }
 
+        // In descending order, a directory precedes those that contain it.
         helpers.routes.sort_by(|(left, _), (right, _)| right.cmp(left));
         Ok(helpers)
     }

@@ -6,7 +6,7 @@
 //! io_uring. [`probe`] reports which one this machine supports, and why.
 //!
 //! ```text
-//!  Mesh ── seats ──▶ thread 0: Driver 0 ◀── rings, wake-ups ──▶ Driver 1: thread 1
+//!  Mesh ─ resources ─▶ thread 0: Driver 0 ◀─ rings, wake-ups ─▶ Driver 1: thread 1
 //!   │                   │ Backend: Uring | Epoll                    │
 //!   └── helper threads ◀┴──── slow file operations ────────────────┘
 //! ```

@@ -44,6 +44,7 @@ impl LowMark {
     /// Raises the mark after a receive has drained the socket with `missing` bytes still to come.
     pub(crate) fn raise(&mut self, fd: BorrowedFd<'_>, missing: usize, counters: &Counters) {
         let wanted = missing.min(self.bytes_max);
+        // The system call is made only if it at least doubles the mark.
         if wanted >= BYTES_MIN.max(2 * self.bytes) {
             self.set(fd, wanted, counters);
         }

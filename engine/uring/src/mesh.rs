@@ -146,6 +146,7 @@ impl<M: Send> MeshEnd<M> {
             }
         }
 
+        // These senders found a ring to this shard full, and it has been drained since.
         while let Some(shard) = self.to_wake.pop() {
             let waker = &self.wakers[usize::from(shard.0)];
             if waker.waker.parking.must_wake() {

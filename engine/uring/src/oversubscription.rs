@@ -68,6 +68,7 @@ mod tests {
                 .is_busy(Mono(intervals * SAMPLE_INTERVAL_NS), || used * SAMPLE_INTERVAL_NS)
         };
 
+        // The arguments are the time and the total CPU time so far, both in sampling intervals.
         assert!(!is_busy_at(10, 1), "at rest");
         assert!(is_busy_at(11, 3), "both, all the time");
         assert!(!is_busy_at(12, 4), "another program has one");

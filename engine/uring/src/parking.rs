@@ -39,7 +39,8 @@ impl Parking {
         self.asleep.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the caller must wake the shard for work that was just published.
+    /// Clears the flag, and returns whether the caller must wake the shard for work that was just
+    /// published. Only one of several senders gets true.
     pub(crate) fn must_wake(&self) -> bool {
         // A swap would be correct too. But it also writes when the flag is clear, and loom may order
         // that write after a later `prepare_to_park`, which the memory model forbids.

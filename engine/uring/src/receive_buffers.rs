@@ -57,6 +57,7 @@ impl ReceiveBuffers {
     /// Takes a buffer back after a receive, and returns its data unless it is empty.
     pub(crate) fn deliver(&mut self, mut buffer: BytesMut, counters: &Counters) -> Option<Bytes> {
         counters.recv_bytes.add(buffer.len() as u64);
+        // Short data is copied to a smaller buffer, so that the large one is free at once.
         let smallest = self.copies.iter_mut().find(|class| buffer.len() <= class.bytes);
         let Some(class) = smallest.filter(|class| class.bytes < buffer.capacity()) else {
             return Some(self.whole.deliver(buffer));
@@ -130,6 +131,7 @@ mod tests {
         for (share, expected) in [(20_000, 16_384), (0, BYTES_MIN), (usize::MAX, 65_536)] {
             let earlier = buffers.take();
             buffers.fit(share);
+            // A buffer of the earlier size is returned to the pool, which must not reuse it.
             buffers.deliver(earlier, &Counters::default());
             assert_eq!(buffers.take().capacity(), expected);
         }
@@ -137,6 +139,7 @@ mod tests {
 
     #[test]
     fn a_buffer_is_reused_only_after_its_data_is_dropped() {
+        // Up to 2,048 bytes are copied to a smaller buffer, and more are delivered in place.
         for length in [1, 2048, 2049, 4096] {
             let mut buffers = ReceiveBuffers::new(4, 4096);
             let mut receive = |byte| {

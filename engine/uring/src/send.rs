@@ -90,6 +90,7 @@ impl Sending {
         }
 
         loop {
+            // This skips empty chunks.
             self.consume(0);
             let Some(chunk) = self.chunks.get(self.index) else {
                 if *cork == Cork::On {

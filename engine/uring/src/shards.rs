@@ -18,8 +18,8 @@ use crate::probe::{ProbeReport, probe};
 use crate::waker::Inbox;
 use crate::{clock, sys};
 
-/// The state that the shards of a process share. Create one, take its seats and pass each seat to a
-/// thread.
+/// The state that the shards of a process share. Create one, take the resources of its shards and
+/// pass each to a thread.
 #[derive(Debug)]
 pub struct Mesh<M> {
     seats: Vec<ShardResources<M>>,
@@ -106,7 +106,7 @@ impl<M: Send> Mesh<M> {
         Ok(Self { seats: seats.collect(), stop, counters, report, file_pools })
     }
 
-    /// Returns the seats in shard order. A second call returns none.
+    /// Takes the resources of all shards, in order. A second call returns none.
     pub fn take_shard_resources(&mut self) -> Vec<ShardResources<M>> {
         std::mem::take(&mut self.seats)
     }
@@ -128,7 +128,7 @@ impl<M: Send> Mesh<M> {
 }
 
 impl<M: Send> ShardResources<M> {
-    /// Returns the ID of this seat's shard.
+    /// Returns the ID of the shard that these resources belong to.
     pub const fn shard(&self) -> ShardId {
         self.mesh.shard
     }

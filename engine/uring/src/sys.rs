@@ -269,6 +269,7 @@ fn open_files_limit() -> io::Result<libc::rlimit> {
 /// milliseconds.
 pub fn reserve_descriptors(count: u16) -> io::Result<()> {
     let any = event()?;
+    // Duplicating any descriptor to the last number makes the kernel grow the table.
     // SAFETY: no memory is passed, and the descriptor is open.
     let last =
         unsafe { libc::fcntl(any.as_raw_fd(), libc::F_DUPFD_CLOEXEC, c_int::from(count) - 1) };

@@ -306,6 +306,7 @@ impl Uring {
         self.resize_buffers();
     }
 
+    /// Adapts the buffer size and the receive mode to one connection's share of the receive memory.
     fn resize_buffers(&mut self) {
         let share = self.receive_memory_bytes / self.sockets.len().max(1);
         self.buffers.fit(share);
@@ -333,6 +334,7 @@ impl Uring {
     pub(crate) fn write(&mut self, token: Token, file: FileRef, position: u64, chunks: Vec<Bytes>) {
         self.counters.write_ring.bump();
         let mut cursor = Cursor::default();
+        // This skips leading empty chunks.
         cursor.advance(&chunks, 0);
 
         let vectors = self.spare_vectors.pop().unwrap_or_default();
@@ -350,7 +352,7 @@ impl Uring {
         self.ring.submit();
     }
 
-    /// Wakes a sleeping shard.
+    /// Wakes a sleeping shard through its ring, or through its eventfd if it has no ring.
     pub(crate) fn wake(&mut self, inbox: &Inbox) {
         let ring_fd = inbox.waker.ring_fd.load(Ordering::Acquire);
         if ring_fd >= 0 {
@@ -462,7 +464,8 @@ impl Uring {
         }
     }
 
-    /// Handles the completion of a single-shot operation.
+    /// Handles the completion of a single-shot operation. `punted` means that it outlasted the
+    /// call that submitted it.
     fn on_single_shot<M>(
         &mut self,
         flight: Flight,
@@ -555,6 +558,7 @@ impl Uring {
         let fd = unsafe { sys::owned(fd) };
 
         self.counters.accepted.bump();
+        // These are the two calls that read the connection's addresses.
         self.counters.other_calls.add(2);
         if let Ok(connection) = Connection::new(fd, ListenerId(listener)) {
             connections.push(connection);
@@ -599,6 +603,8 @@ impl Uring {
         match (received, result) {
             (Some(data), _) => {
                 socket.backlog.push_back(data);
+                // A peer that sends faster than the shard reads changes to single-shot receives.
+                // Each receive that drains the socket counts towards the return to multishot.
                 if socket.backlog.len() > BACKLOG_MAX {
                     socket.single_shots = SINGLE_SHOTS;
                     self.disarm(key);
@@ -670,10 +676,12 @@ impl Uring {
             }
         }
 
+        // `advance_receive` delivers the target if it is filled, and otherwise submits it again.
         socket.receive = ReceiveMode::Into(target);
         self.enqueue(key);
     }
 
+    /// Completes a send through the ring, or submits its remainder.
     fn on_sent<M>(
         &mut self,
         key: Key,
@@ -787,6 +795,7 @@ impl Uring {
 
         let is_single_shot = socket.single_shots > 0 || !self.allows_multishot;
         if is_single_shot && matches!(socket.receive, ReceiveMode::Pooled) {
+            // The shard must first see this turn's delivery, and may then request a bulk receive.
             if socket.delivered_in_turn == turn {
                 return true;
             }
@@ -828,6 +837,7 @@ impl Uring {
             }
         };
 
+        // The ring pays off only for several sends in a turn, and it does not flush a cork.
         if self.sends >= RING_SENDS_MIN
             && socket.cork == Cork::Off
             && sending.only_bytes().is_some()

@@ -140,6 +140,7 @@ mod tests {
     const FOLLOWER: SessionRank = SessionRank { is_follower: true, ..SMALL };
     const LATER: Mono = Mono((EVICTION_MS + 1) * 1_000_000);
 
+    /// Returns the cache of shard 1 of 2, whose ids are odd, and the `SMALL` session that fills it.
     fn full_cache() -> (SessionCache, i32) {
         let mut cache = SessionCache::new(1, 1, 2, 77);
         let (id, _) = cache.create(Mono(0), KEY, SMALL, false);
@@ -149,6 +150,7 @@ mod tests {
     #[test]
     fn an_incremental_fetch_needs_the_id_the_epoch_and_the_same_kind_of_topic_key() {
         let (mut cache, id) = full_cache();
+        // The cache belongs to shard 1 of 2, so its ids are odd.
         assert!(id > 0 && id % 2 == 1);
         let mut resume =
             |id, epoch, by_id| cache.resume(Mono(0), id, epoch, by_id).map(|(key, _)| key);
@@ -171,6 +173,7 @@ mod tests {
     fn a_follower_evicts_a_consumer_at_once_and_a_larger_session_does_so_later() {
         let (mut cache, id) = full_cache();
         assert_eq!(cache.create(Mono(0), KEY, LARGE, false), (0, None));
+        // The session stays in use, so only its age lets the larger one evict it.
         assert!(cache.resume(LATER, id, 1, false).is_ok());
         assert_eq!(cache.create(LATER, KEY, LARGE, false).1, Some(KEY));
         assert_eq!(cache.create(LATER, KEY, FOLLOWER, false).1, Some(KEY));

@@ -105,7 +105,8 @@ impl ClientSession {
 mod tests {
     use super::*;
 
-    /// Returns the request's session id, epoch, partitions with offsets, and removed partitions.
+    /// Builds a request for `offsets`, and removes the others of the partitions 0 to 2. Returns its
+    /// session id, epoch, partitions with offsets, and removed partitions.
     fn requested(
         session: &mut ClientSession,
         offsets: &[(i32, i64)],

@@ -159,6 +159,7 @@ impl<T: Default> FetchSet<T> {
         self.active.retain(|slot| self.entries[*slot as usize].status == Status::Active);
     }
 
+    /// Adds an active partition at the end of the response order, and returns its slot.
     fn insert(&mut self, topic: TopicKey, request: FetchPartition) -> u32 {
         self.order_next += 1;
         let entry = Entry {
@@ -316,6 +317,7 @@ mod tests {
         set.move_to_end(0);
         set.retain_active(|()| false);
 
+        // The request activates partitions 2 and 3, and then forgets 3 and the unknown 4.
         assert_eq!(apply(&mut set, &[(2, 9), (3, 9)], &[3, 4]), [(2, 9)]);
         set.activate_all();
         assert_eq!(apply(&mut set, &[], &[]), [(1, 6), (2, 9), (0, 5)]);

@@ -49,6 +49,7 @@ impl ProduceResponseWriter {
         // The record errors are empty, the error message is null, and there are no tagged fields.
         entry[30..34].copy_from_slice(&[u8::from(self.form() == Form::Compact), 0, 0, 0]);
 
+        // Version 5 adds the log start offset, and version 8 the record errors and the message.
         let length = match self.version {
             FLEXIBLE_FROM.. => 33,
             8 => 36,
@@ -123,6 +124,7 @@ mod tests {
     fn bytes_match_the_generated_encoder_in_every_version() {
         let mut request = ProduceRequest::default();
         let mut expected = ProduceResponse { throttle_time_ms: 9, ..Default::default() };
+        // The count of 130 and the name of 200 bytes each need a varint of two bytes.
         for (name, count) in [("a", 130), ("grüße", 0), (&"x".repeat(200), 1)] {
             let topic_id = Uuid(name.len() as u128);
             let name = name.to_owned();

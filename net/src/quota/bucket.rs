@@ -116,6 +116,7 @@ impl Buckets {
 
         bucket.spent.add_usage(i64::try_from(count).unwrap_or(i64::MAX));
         bucket.tokens = bucket.tokens.saturating_sub(count as i128 * BILLION);
+        // A client that can be rejected learns of a new debt with its next request.
         Ok(match debt_policy {
             DebtPolicy::Reject => 0,
             DebtPolicy::Throttle => bucket.wait_ms(limit),
@@ -158,6 +159,7 @@ impl Buckets {
         });
     }
 
+    /// Returns a bucket's capacity, which is what `limit` refills in one window.
     fn burst(&self, limit: i128) -> i128 {
         limit.saturating_mul(i128::from(self.window.window_ms()))
     }
@@ -175,6 +177,7 @@ mod tests {
 
     const CLIENT: (&str, &str) = ("u", "c");
 
+    /// Returns buckets in which user `u` gets `limit` tokens per second, and holds 11 times that.
     fn buckets(limit: f64) -> Buckets {
         let mut rules = Rules::default();
         rules.set(Named("u"), Absent, Limit::per_second(limit).unwrap());
@@ -200,6 +203,7 @@ mod tests {
 
     #[test]
     fn old_clients_are_throttled_instead_of_rejected() {
+        // The bucket starts with 11 tokens, and each token of debt takes a second to repay.
         let mut buckets = buckets(1.0);
         let mut take = |now_ms, count| buckets.take(CLIENT, DebtPolicy::Throttle, now_ms, count);
         assert_eq!(take(0, 11), Ok(0));
@@ -211,6 +215,7 @@ mod tests {
 
     #[test]
     fn clients_of_a_user_share_a_bucket_and_other_users_are_unlimited() {
+        // Only user `u` has a limit. Its bucket holds 11 tokens, and gains one per second.
         let mut buckets = buckets(1.0);
         assert_eq!(buckets.take(("u", "a"), DebtPolicy::Reject, 0, 12), Ok(0));
         assert_eq!(buckets.take(("u", "b"), DebtPolicy::Reject, 0, 1), Err(Overdrawn(1_000)));
@@ -222,6 +227,7 @@ mod tests {
     fn sweep_removes_full_buckets_and_keeps_debts() {
         let mut buckets = buckets(1.0);
         buckets.take(("u", "a"), DebtPolicy::Reject, 0, 1_000).unwrap();
+        // Usage that is not collected would keep the bucket too, so this leaves only the debt.
         buckets.take_totals();
         buckets.sweep(100_000);
 
@@ -240,6 +246,7 @@ mod tests {
 
     #[test]
     fn usage_is_reported_once_and_excludes_rejected_requests() {
+        // The bucket holds 11 tokens, so taking 12 leaves a debt of one second.
         let mut buckets = buckets(1.0);
         buckets.take(CLIENT, DebtPolicy::Reject, 0, 12).unwrap();
         let Overdrawn(wait_ms) = buckets.take(CLIENT, DebtPolicy::Reject, 0, 5).unwrap_err();

@@ -135,6 +135,7 @@ fn clients_of_a_user_share_its_limit() {
     let mut meters = Meters::new(CONFIG);
     meters.set_rules(QuotaKind::Produce, rules);
 
+    // A first use is averaged over ten seconds, so 10,000 bytes just reach the limit.
     assert_eq!(meters.charge(QuotaKind::Produce, ("u", "a"), 0, 10_000), 0);
     assert!(meters.charge(QuotaKind::Produce, ("u", "b"), 0, 10_000) > 0);
     assert_eq!(meters.charge(QuotaKind::Produce, ("v", "a"), 0, 1 << 40), 0, "no limit applies");
@@ -153,6 +154,7 @@ fn clients_beyond_the_meter_limit_share_one_meter() {
         let name = format!("client-{index}");
         assert_eq!(meters.charge(QuotaKind::Produce, ("u", &name), 0, 10), 0);
     }
+    // Either client alone stays within the 10,000 bytes that the first ten seconds allow.
     assert_eq!(meters.charge(QuotaKind::Produce, ("u", "late"), 0, 10_000), 0);
     assert!(meters.charge(QuotaKind::Produce, ("u", "later"), 0, 10_000) > 0);
     assert_eq!(meters.len(), METERS_MAX + 1);
@@ -183,6 +185,7 @@ fn metrics_report_local_usage_and_throttle_times() {
     meters.add_remote_usage(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
 
     let holder = QuotaEntity { kind, user: "u".into(), client: Box::default() };
+    // The first ten seconds allow 10,000 bytes, and the other 1,500 take 1,500 ms.
     let spent = UsageTotals { used: 11_500, waits: 1, wait_ms: 1_500 };
     assert_eq!(meters.take_totals(), [(holder, spent)]);
     assert_eq!(meters.take_totals(), [], "usage is reported once");

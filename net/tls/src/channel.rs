@@ -367,6 +367,7 @@ impl Channel {
         }
 
         self.send(ops);
+        // A failure is reported only after its alert has been sent.
         if !self.is_sending
             && let Some(failure) = self.failure.take()
         {
@@ -377,6 +378,7 @@ impl Channel {
         None
     }
 
+    /// Advances the handshake, or else the input and then the output, until an event results.
     fn advance<M>(
         &mut self,
         pool: &BufferPool,
@@ -505,6 +507,7 @@ impl Channel {
         self.on_input_processed(&records, result, pool);
     }
 
+    /// Returns whether no plaintext is waiting for its encryption.
     fn is_all_sealed(&self) -> bool {
         self.outgoing.is_empty() && self.window.is_empty()
     }
@@ -630,6 +633,7 @@ impl Channel {
             Receiving::Lent { .. } => return,
             _ if self.failure.is_some() => false,
             Receiving::Stopped => false,
+            // While a worker thread has the session, input is only buffered, and must be limited.
             Receiving::Pooled | Receiving::Into { .. } => {
                 let arrived = self.incoming.as_ref().map_or(0, |incoming| incoming.len());
                 self.session.is_some() || arrived <= ARRIVED_BYTES_MAX
@@ -713,6 +717,7 @@ fn append(buffer: &mut PooledBuffer, data: &[u8], pool: &BufferPool) {
 
 /// Returns an upper bound on the encrypted size of `plain_bytes` of data.
 const fn sealed_bytes(plain_bytes: usize) -> usize {
+    // Each record adds less than 64 bytes, and the count is rounded up with one to spare.
     plain_bytes + (plain_bytes / RECORD_BYTES + 2) * 64
 }
 

@@ -396,6 +396,7 @@ impl Records {
 
     /// Sends a KeyUpdate and switches to the next sending key.
     fn update_sending_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
+        // TLS 1.2 has no key updates, so the connection ends when its key is exhausted.
         if self.sending.form != Form::Tls13 {
             return Err(Error::EncryptError);
         }

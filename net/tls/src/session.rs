@@ -94,7 +94,7 @@ impl Session {
         Ok(Self::of(Stage::ServerHandshake(Box::new(connection))))
     }
 
-    /// Creates a client session. Calling `take` without input produces its ClientHello.
+    /// Creates a client session. Calling `process` without input produces its ClientHello.
     pub(crate) fn dial(
         config: Arc<ClientConfig>,
         server: ServerName<'static>,

@@ -65,10 +65,12 @@ impl Audit {
         }
     }
 
+    /// Makes the leader's next comparison of the manifest with a listing due.
     pub(crate) const fn list_soon(&mut self) {
         self.list_at = Mono(0);
     }
 
+    /// Replaces the findings by `entries`. An accepted loss is not read again.
     pub(super) fn on_damaged(&mut self, entries: &[Entry]) {
         self.damaged = entries.iter().map(|entry| entry.id).collect();
         let unreadable = entries.iter().filter(|entry| !entry.is_lost());
@@ -82,7 +84,7 @@ impl Audit {
         starts.filter(|start| *start >= log.local_start_offset()).min()
     }
 
-    /// Returns the next check, if one is due.
+    /// Returns the check that is due, if any, and schedules the one after it.
     pub(super) fn next(
         &mut self,
         env: &Env,
@@ -137,6 +139,7 @@ pub(super) struct Check {
 }
 
 impl Check {
+    /// Reads every suspect again. An unavailable store fails the check, and is not damage.
     pub(super) async fn run(mut self, io: &Io) -> Result<Report> {
         let prefix = self.cached_manifest.prefix;
         let manifest = manifest::load(io, prefix, &self.cached_manifest.pages).await?;

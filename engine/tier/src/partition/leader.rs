@@ -102,7 +102,8 @@ impl Leader {
         self.stage == Stage::Claimed && self.staged.is_none()
     }
 
-    /// Another writer cannot have this leader's records, even if the epoch is the same.
+    /// Limits `end` to `first_offset` if `manifest` is from another writer, which cannot have this
+    /// leader's records even if the epoch is the same.
     pub(super) fn limit_common_end(&self, manifest: &Manifest, end: Offset) -> Offset {
         let may_be_own = self.has_written(manifest) || manifest.writer == Manifest::UNKNOWN_WRITER;
         if may_be_own { end } else { end.min(self.first_offset) }
@@ -136,6 +137,7 @@ impl Leader {
         draft
     }
 
+    /// Moves to the stage that follows a task's result, as the diagram above shows.
     pub(super) fn on_done(&mut self, env: &Env, control: &mut Control, result: &Result<Outcome>) {
         self.staged = None;
         match result {
@@ -144,6 +146,7 @@ impl Leader {
                 if self.stage == Stage::Claimed {
                     self.has_met_damage = false;
                 }
+                // An earlier writer's uploads may still arrive after a claim.
                 let was_claim = self.stage != Stage::Claimed && manifest.sequence > 1;
                 if was_claim || manifest.sequence % SWEEP_COMMITS == 0 {
                     control.sweep_later(env, manifest.prefix);
@@ -229,6 +232,7 @@ impl Partition {
         }
     }
 
+    /// Returns whether the log needs records from the store, or may once the manifest is read.
     fn may_refill(&self, log: &Log) -> bool {
         self.needs_refill(log) || self.manifest.is_none() && self.assignment.role != Role::Leader
     }
@@ -250,6 +254,8 @@ impl Partition {
             .leader
             .as_ref()
             .is_none_or(|leader| leader.is_compared || leader.has_written(current));
+        // Leader epochs suffice if they differ. A comparison also needs an intact local batch that
+        // compaction has not touched.
         if is_verified
             || self.refill.is_some()
             || damaged_end(env, log) > Some(last)
@@ -292,6 +298,7 @@ impl Partition {
         let writer = leader.writer;
         check_not_superseded(&current, identity.generation, assignment.epoch)?;
 
+        // The first manifest is written only when the log has records.
         if current.version.is_none() && log_end == Offset(0) {
             self.skips_until = None;
             self.failures = 0;
@@ -468,6 +475,7 @@ impl Partition {
             return true;
         }
 
+        // Uploads wait until `lead` has advanced the log start to that of the manifest.
         if start < current.start {
             env.end_upload(current.prefix.partition);
             return true;
@@ -651,6 +659,7 @@ fn check_not_superseded(current: &Manifest, generation: i32, epoch: LeaderEpoch)
     Err(Error::conflict(format!("the leader of epoch {later} has taken over the tier")))
 }
 
+/// Commits `draft`, and deletes the objects that only `current` names.
 async fn commit(
     io: &Io,
     current: &Manifest,

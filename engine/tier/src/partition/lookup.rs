@@ -96,6 +96,7 @@ impl Partition {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let has_lookups = !self.lookups.queue.is_empty();
+        // A lookup waits for a manifest that reaches the local log, so that it misses no offset.
         while let Some(&Queued { lookup, deadline, .. }) = self.lookups.queue.front() {
             let outcome = if deadline <= env.now.mono {
                 Some(LookupResult::Unavailable)

@@ -10,6 +10,7 @@ use crate::control::Control;
 use crate::service::Env;
 
 impl Partition {
+    /// Starts the leader's next task, which is a refill or a read of the manifest.
     pub(super) fn lead_without_writing<M>(
         &mut self,
         env: &mut Env,

@@ -81,6 +81,7 @@ impl Partition {
                 env.events.push_back(Event::Change(key, LogChange::TruncateTo(log_end)));
                 return Ok(());
             }
+            // The previous step must have advanced the log, or the download would never end.
             if refill.previous_end.replace(log_end) >= Some(log_end) {
                 return Err(Error::local("cannot download the backup", "the log takes no records"));
             }
@@ -118,6 +119,7 @@ impl Refill {
         Self { sequence, previous_end: None }
     }
 
+    /// Allows the next step to start at the same log end as the failed one.
     pub(super) const fn on_failure(&mut self) {
         self.previous_end = None;
     }
@@ -145,6 +147,7 @@ async fn prepare(
     backup: &Manifest,
     local: std::ops::Range<Offset>,
 ) -> Result<Outcome> {
+    // The backup is not compacted after `local` if it has a record for every later offset.
     let has_losses = backup.entries().any(Entry::is_lost);
     let change = if local.end < backup.start {
         LogChange::RestartAt(backup.start)

@@ -28,6 +28,7 @@ pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result
 
     for (id, key) in objects {
         let is_provisional = key.ends_with(PROVISIONAL);
+        // Entries are built from the objects with batches, unless their offsets are covered.
         if id.base < manifest.end || !is_provisional && !key.ends_with(LOG) {
             continue;
         }

@@ -35,6 +35,7 @@ impl Salvage {
             .map(|piece| piece.offsets.clone())
     }
 
+    /// Adds a piece up to `end`, unless that offset is covered. Adjacent losses become one piece.
     fn push(&mut self, end: Offset, batches: Bytes) {
         if end <= self.end {
             return;
@@ -83,6 +84,7 @@ pub(super) async fn read(io: &Io, manifest: &Manifest, entry: Entry) -> Result<S
         }
     }
 
+    // The offsets that remain are lost.
     saved.push(entry.end, Bytes::new());
     Ok(saved)
 }

@@ -88,8 +88,8 @@ impl<'a> Reports<'a> {
         Ok(Self { image: &newest.image, shards, ends })
     }
 
-    /// Finds the partitions that are older than their reports, and the reports that are older than
-    /// their partitions. A copy of a live bucket has both.
+    /// Marks the partitions that are older than their reports, and limits the reports that are
+    /// older than their partitions to the time of writing. A copy of a live bucket has both.
     pub(super) fn check_ends(&mut self, catalog: &Catalog, partitions: &mut [Survey]) {
         for survey in partitions {
             let prefix = survey.manifest.prefix;

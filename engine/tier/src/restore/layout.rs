@@ -86,6 +86,7 @@ impl Layout {
             Some(position) if self.contents == Contents::Everything => {
                 ids[..=position].rotate_right(1);
             }
+            // Fixed ids keep their order.
             _ if self.are_ids_fixed => {}
             _ => ids = vec![configured.unwrap_or(DEFAULT_ID)],
         }
@@ -131,6 +132,7 @@ impl Layout {
         (snapshot::name(1, EPOCH.0), content)
     }
 
+    /// Returns the records of the metadata, with every partition assigned to `brokers`.
     fn records(&self, brokers: &[BrokerId]) -> Vec<Record> {
         let mut records = self.image.snapshot().expect("no transaction is open");
         let mut number = 0;

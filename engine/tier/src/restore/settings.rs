@@ -71,6 +71,7 @@ impl<'a> BrokerDefaults<'a> {
             }
             warnings.extend(surveys.iter().filter_map(|survey| expiry(survey, &settings, now)));
 
+            // Only the values that the backup does not already give the topic are added.
             let overrides = self.image.topic_config(name);
             settings.retain(|name, value| {
                 overrides
@@ -123,6 +124,7 @@ impl<'a> BrokerDefaults<'a> {
         }
         settings.extend(self.image.topic_config(&topic.name).cloned().unwrap_or_default());
 
+        // Stored records must not be deleted under the defaults of the new nodes.
         if surveys.iter().any(|survey| survey.manifest.entries().next().is_some()) {
             if !is_tiered {
                 settings.entry(POLICY.to_owned()).or_insert_with(|| "compact".to_owned());

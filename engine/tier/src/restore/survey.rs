@@ -231,7 +231,8 @@ impl Survey {
         }
     }
 
-    /// Continues a tiered log across missing objects. A downloaded log cannot have a gap.
+    /// Continues a tiered log across missing objects, and returns whether it could. `resumed` is
+    /// the next complete entry's offset. A downloaded log cannot have a gap.
     fn bridge_gap(&mut self, missing: Option<&Entry>, resumed: Offset) -> bool {
         let first = self.manifest.end;
         if self.manifest.prefix.tier.is_none() {

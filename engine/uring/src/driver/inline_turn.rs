@@ -51,6 +51,7 @@ impl<M: Send> Driver<M> {
 
         mesh.drain(&mut work.completions, &mut work.connections, &shared.counters);
         for step in 0..STEPS_MAX {
+            // Operations that remain need the shard's own driver, and later ones must follow them.
             if work.completions.is_empty() || !work.ops.is_empty() {
                 break;
             }

@@ -25,6 +25,7 @@ pub fn probe_kernel_tls() -> io::Result<()> {
 /// Makes the kernel encrypt all later sends. Before Linux 6.14, setting a second key fails with
 /// EBUSY.
 pub(crate) fn set_tls_key(fd: BorrowedFd<'_>, key: &TlsKey) -> io::Result<()> {
+    // EEXIST means that TLS was already attached to the socket for an earlier key.
     match set_option(fd, libc::IPPROTO_TCP, libc::TCP_ULP, b"tls") {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
         Ok(()) | Err(_) => {}

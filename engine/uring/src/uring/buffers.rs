@@ -73,7 +73,8 @@ impl ProvidedBuffers {
         Ok(buffers)
     }
 
-    /// Reclaims released buffers and refills the kernel's ring.
+    /// Reclaims released buffers and refills the kernel's ring. The ring shrinks to twice the
+    /// largest recent refill.
     pub(crate) fn replenish(&mut self) {
         self.pool.reclaim();
         if self.in_ring >= self.in_ring_target {
@@ -103,6 +104,7 @@ impl ProvidedBuffers {
         self.in_ring_target = (self.in_ring_target + 1).min(self.count);
     }
 
+    /// Adds buffers to the kernel's ring until it has the target number, and publishes them.
     fn provide(&mut self) {
         let mask = self.count - 1;
         while self.in_ring < self.in_ring_target

@@ -287,6 +287,7 @@ impl Ring {
     /// Returns the completions in order, without those of wake-ups and cancellations.
     pub(crate) fn take_reaped(&mut self) -> Vec<cqueue::Entry> {
         self.counters.cqes.add(self.reaped.len() as u64);
+        // `WAKE_FAILED` is the lowest of the three reserved values of user data.
         let failed = &mut self.wake_failed;
         self.reaped.retain(|entry| {
             *failed |= entry.user_data() == WAKE_FAILED;

@@ -87,6 +87,7 @@ pub(crate) fn small_file_ranges_leave_in_one_send(backend: Backend) {
     let mut received = vec![0; expected.len()];
     let reader = std::thread::spawn(move || client.read_exact(&mut received).map(|()| received));
 
+    // This sends the first 12 * `step` bytes, as 12 file ranges with three bytes after each.
     let mut send = |step: u32| {
         let part = |index: u32| {
             let end = ((index + 1) * step) as usize;

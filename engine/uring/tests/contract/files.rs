@@ -117,6 +117,7 @@ pub(crate) fn operations_beyond_submission_queue_all_complete(backend: Backend) 
     let dir = directory();
     let mut rig = Rig::with(&DriverConfig { append_policy: AppendPolicy::Ring, ..config(backend) });
     let (file, _) = rig.open(dir.path().join("log"), OpenMode::Create);
+    // One write per byte exceeds the 1,024 entries of the submission queue.
     let content = Bytes::from(pattern(3000, 7));
 
     for index in 0..content.len() {

@@ -68,6 +68,7 @@ impl TestShard {
                     match needs {
                         Needs::Nothing | Needs::Waking => ops.push(response(from, number)),
                         Needs::Directory => {
+                            // The token carries the requester. The sync's result does not matter.
                             let token = Token { owner: from.0.into(), seq: 0 };
                             ops.push(Op::SyncDir { token, path: "/proc".into() });
                         }
@@ -178,6 +179,7 @@ pub(crate) fn shard_is_woken_for_work_left_by_inline_turn(backend: Backend) {
 }
 
 pub(crate) fn no_message_is_lost_between_all_pairs_of_shards(backend: Backend) {
+    // The pattern is arbitrary. It mixes all kinds of request, and keeps the slow ones rare.
     run_requests(backend, 5, 5, 3_000, |number| match number % 97 {
         0 => Needs::Time,
         7 | 40 => Needs::Directory,

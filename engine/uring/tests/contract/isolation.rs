@@ -39,12 +39,14 @@ pub(crate) fn blocked_directory_delays_neither_metadata_nor_other_directories(ba
     }
     assert!(rig.inbox.is_empty(), "the opens were not blocked: {:?}", rig.inbox);
 
+    // A writer unblocks the opens, so that the threads can be joined.
     let _writer = std::fs::File::create(&fifo).expect("a writer");
     drop(std::mem::ManuallyDrop::into_inner(rig));
 }
 
 pub(crate) fn handshakes_do_not_wait_for_requests(backend: Backend) {
     let mut rig = Rig::new(backend);
+    // This computation blocks the thread for requests until the test ends.
     let (_release, released) = channel::<()>();
     let token = rig.token();
     rig.ops.push(Op::ComputeOffloaded {

@@ -167,6 +167,7 @@ pub(crate) fn a_sleeping_shard_is_woken_by_messages(backend: Backend) {
         },
     );
 
+    // The shards take turns to receive the numbers 0 to 9,999.
     assert_eq!(running.join().expect("both end"), [5_000, 5_000]);
 }
 
@@ -265,5 +266,6 @@ pub(crate) fn a_parked_shard_makes_no_calls(backend: Backend) {
     let spent = rig.driver.counters().values().since(&before);
 
     assert_eq!(spent.turns, 1);
+    // One call sets the alarm, and one waits.
     assert!(spent.syscalls() <= 2, "{} calls while nothing happened", spent.syscalls());
 }

@@ -451,6 +451,7 @@ pub(crate) fn a_resetting_peer_is_seen(backend: Backend) {
     rig.ops.push(Op::Receive { socket });
     rig.turn(0);
 
+    // With a linger time of zero, closing sends a reset.
     socket2::SockRef::from(&client).set_linger(Some(std::time::Duration::ZERO)).expect("sets");
     drop(client);
     match closed(&mut rig, socket) {

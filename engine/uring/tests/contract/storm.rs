@@ -117,6 +117,8 @@ struct Conn {
 }
 
 impl Conn {
+    /// Queues a response to each frame. A frame that starts with 1 has the position and the length
+    /// of a file range, and any other is echoed.
     fn respond(&mut self, file: &FileRef) {
         for frame in std::mem::take(&mut self.framer.frames) {
             self.frames_max = self.frames_max.saturating_sub(1);

@@ -43,6 +43,7 @@ fn main() {
 
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    // None of these tests is ignored, so that selection is empty.
     if has("--ignored") {
         return;
     }

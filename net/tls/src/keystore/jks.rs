@@ -50,6 +50,7 @@ pub(super) fn read(
                 for _ in 0..reader.int()? {
                     chain.push(reader.certificate(version)?);
                 }
+                // In a truststore, Java trusts a key's own certificate but not its issuers.
                 contents.trusted.extend(chain.first().cloned());
                 if purpose == Purpose::Key && contents.key.is_none() {
                     let password = passwords.key.or(passwords.store);

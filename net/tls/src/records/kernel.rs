@@ -19,6 +19,7 @@ pub(super) struct Offload {
 }
 
 impl Offload {
+    /// Queues a step. A key restarts the usage count, in which its earlier records count as full.
     pub(super) fn push(&mut self, step: TlsStep) {
         if let TlsStep::Key(key) = &step {
             self.bytes = key.sequence * PLAIN_BYTES_MAX as u64;
@@ -63,6 +64,7 @@ impl Records {
         let is_key_exhausted =
             |offload: &Offload| offload.bytes >= RECORDS_MAX * PLAIN_BYTES_MAX as u64;
         if self.offload.as_ref().is_some_and(is_key_exhausted) {
+            // The KeyUpdate is queued for the kernel, so the vector stays empty.
             self.update_sending_key(&mut Vec::new())?;
         }
 

@@ -265,6 +265,7 @@ fn frames_arrive_complete_however_the_records_are_split() {
     for piece in [1000, 16_384, 65_536, 1 << 20] {
         let mut harness = Harness::new();
         harness.client.set_buffer_limit(None);
+        // This completes the handshake.
         harness.deliver(piece);
 
         for (length, fill) in lengths.into_iter().zip(0..) {
@@ -285,6 +286,7 @@ fn frames_arrive_complete_however_the_records_are_split() {
 
 #[test]
 fn large_frame_needs_few_deliveries_and_no_following_bytes() {
+    // The sizes lie around a record (16 KiB), a piece of a bulk receive (256 KiB) and their sum.
     for bytes in [16_385, 40_000, 262_140, 262_145, 278_528, 1_000_000] {
         let mut harness = Harness::new();
         harness.client.set_buffer_limit(None);
@@ -292,6 +294,7 @@ fn large_frame_needs_few_deliveries_and_no_following_bytes() {
         harness.deliveries = 0;
 
         harness.request(bytes, 7);
+        // Each arrival is one full TLS 1.3 record.
         harness.deliver(16_406);
 
         assert_eq!(harness.frames.iter().map(Bytes::len).collect::<Vec<_>>(), [bytes]);
@@ -309,6 +312,7 @@ fn large_frame_survives_a_key_update_but_not_a_corrupt_record() {
 
         let first = [&900_000_u32.to_be_bytes(), &body[..400_000]].concat();
         harness.client.writer().write_all(&first).expect("the client buffers the data");
+        // Each arrival is one full TLS 1.3 record.
         harness.deliver(16_406);
 
         harness.client.refresh_traffic_keys().expect("TLS 1.3");
@@ -361,6 +365,7 @@ fn ranges_of_files_are_encrypted_a_piece_at_a_time() {
     assert!(harness.received == expected);
     assert!(!harness.connection.is_sending());
     assert!(harness.sends.len() > 10, "{:?}", harness.sends);
+    // No send exceeds one window of 128 KiB with the overhead of its records.
     assert!(harness.sends.iter().all(|bytes| *bytes < 140_000), "{:?}", harness.sends);
 }
 
@@ -417,6 +422,7 @@ fn a_client_that_floods_its_handshake_is_stopped() {
 fn plaintext_request_gets_an_alert_and_a_helpful_error() {
     let mut harness = Harness::new();
     let mut ops = Vec::new();
+    // This is the start of an ApiVersions request.
     let frame = [0, 0, 0, 20, 0, 18, 0, 3, 0, 0, 0, 1];
     harness.channel.on_received(&frame, &harness.pool);
     assert!(harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none());
@@ -431,6 +437,7 @@ fn plaintext_request_gets_an_alert_and_a_helpful_error() {
         "first the alert"
     );
     let Some(Op::Send { chunks, .. }) = ops.first() else { panic!("no alert") };
+    // A record of type 21 is an alert.
     assert!(matches!(&chunks[0], Chunk::Bytes(bytes) if bytes.starts_with(&[21, 3])));
 
     harness.channel.on_sent();
@@ -459,6 +466,7 @@ fn kernel_tls_starts_at_the_first_large_response_and_follows_key_updates() {
             harness.deliver(1 << 20);
         }
 
+        // Only kernel TLS takes a whole range in one send. The channel encrypts it in windows.
         assert_eq!(
             harness.sends.contains(&1_000_000),
             is_offloaded,

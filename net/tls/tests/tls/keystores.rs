@@ -119,6 +119,8 @@ fn truncated_stores_and_inflated_lengths_are_rejected() {
     for claim in [u32::MAX, 1 << 30, 70_000] {
         let mut jks = [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2].to_vec();
         jks.extend_from_slice(&claim.to_be_bytes());
+        // The count of entries precedes a key entry with an empty alias, a date and the key's
+        // length.
         jks.extend([0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         jks.extend_from_slice(&claim.to_be_bytes());
         let password: Vec<u8> = "changeit".encode_utf16().flat_map(u16::to_be_bytes).collect();

@@ -405,6 +405,7 @@ fn hostile_bytes_end_the_session() {
     for position in 0..hello.len() {
         let mut changed = hello.clone();
         changed[position] ^= 0x55;
+        // A changed ClientHello may still be valid, so only a panic fails the test.
         let _ = take(&changed);
     }
 }

@@ -145,7 +145,8 @@ impl Link {
         self.outcome
     }
 
-    /// Data and key updates stay queued in the peer, so that several records arrive together.
+    /// Performs one step. Data and key updates stay queued in the peer, so that several records
+    /// arrive together.
     fn step(&mut self, opcode: u8, operand: usize) {
         match opcode {
             opcode::CORRUPT => {
@@ -163,6 +164,7 @@ impl Link {
                 self.deliver(&record.repeat(2));
             }
             opcode::LOSE => {
+                // This record is the lost one.
                 self.next_record();
                 let record = self.next_record();
                 self.deliver(&record);

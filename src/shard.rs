@@ -251,6 +251,7 @@ impl Shard {
             }
             Completion::Stop => self.supervisor().begin_stop(),
             Completion::Opened { token, ref result } => {
+                // The completion is withheld from its owner if the open will be retried.
                 if self.replicas.on_file_opened(&mut self.cx, token, result) {
                     self.on_token_completion(token, completion);
                 }
@@ -513,8 +514,8 @@ impl Shard {
         }
     }
 
-    /// Responses complete requests, which lets the next requests run, whose appends and reads may
-    /// have responses at once.
+    /// Handles local messages, responses and runnable clients until none is left. It loops because
+    /// a response lets a client's next request run, which may get its own response at once.
     fn settle_requests(&mut self) {
         loop {
             while let Some(message) = self.cx.inbox.pop_front() {

@@ -330,6 +330,7 @@ impl Context {
 
     /// Returns true if a partition has replicas on other brokers or could get them at any time.
     pub(crate) fn is_shared(&self, id: PartitionId) -> bool {
+        // A quorum member may get other replicas at any time, and a node without peers has none.
         if !self.has_peers || self.setup.membership().is_some() {
             return self.has_peers;
         }

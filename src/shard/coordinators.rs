@@ -181,9 +181,11 @@ impl CoordinatorsMut<'_> {
 
     /// Serves a request for one of this shard's partitions that involves a coordinator.
     pub(crate) fn serve(&mut self, id: PartitionId, ticket: Ticket, request: OwnerRequest) {
+        // The partition's log is not open yet, so the request waits for it.
         if let Some(requests) = self.replicas.deferred_requests(id) {
             return requests.push((ticket, request));
         }
+        // A request that is not admitted has already received its error response.
         if self.replicas.admit_request(self.cx, id, ticket, &request).is_none() {
             return;
         }
@@ -225,6 +227,7 @@ impl CoordinatorsMut<'_> {
 
     /// Creates the coordinator of a partition that this broker now leads, if it has one.
     pub(crate) fn on_became_leader(&mut self, id: PartitionId, is_new: bool) {
+        // A coordinator of an earlier leader epoch is removed first.
         self.on_resigned(id);
         match self.cx.image.topic_by_id(id.topic).map(|topic| &*topic.name) {
             Some(OFFSETS_TOPIC) => self.host_groups(id, is_new),
@@ -268,6 +271,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
+    /// Passes a new image's settings and topic deletions to all coordinators.
     pub(crate) fn apply_delta(&mut self, delta: &ImageDelta) {
         self.apply_image_to_groups();
         self.apply_image_to_transactions();
@@ -289,6 +293,7 @@ impl CoordinatorsMut<'_> {
             Some(Pending::Mark { coordinator, transactional_id, topic_partition, partition }) => {
                 let marked = match append_result(response) {
                     Some(Ok(_)) => MarkerResult::Done,
+                    // A deleted topic needs no marker.
                     _ if self.cx.image.topic_by_id(partition.topic).is_none() => MarkerResult::Done,
                     Some(Err(
                         ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced,

@@ -208,6 +208,7 @@ impl Supervisor<'_> {
         // Images must be applied in order, so one that is held also holds the later ones.
         let is_queued = is_image(&message) && self.lifecycle.held.iter().any(is_image);
         if is_queued || self.must_hold(&message) {
+            // A topic deletion is held until every log has stored its topic id.
             self.replicas.hurry_topic_ids();
             return self.lifecycle.held.push(message);
         }
@@ -285,6 +286,7 @@ impl Supervisor<'_> {
             if !self.replicas.has_deferred_logs() {
                 self.renew_next();
             } else if self.replicas.has_diverged_logs() {
+                // A diverged log serves nothing before the renewal, which needs all logs open.
                 self.cx.send_all(|| LifecycleMessage::OpenDeferred);
             } else {
                 self.report_ready();
@@ -320,6 +322,7 @@ impl Supervisor<'_> {
             return true;
         }
 
+        // Deferred logs open after serving begins, unless a shard cannot serve without the renewal.
         let first_phase = if self.lifecycle.is_awaited { Phase::Renewing } else { Phase::Serving };
         let is_due = (first_phase..=Phase::Draining).contains(&self.cx.phase);
         if !is_due {
@@ -347,11 +350,13 @@ impl Supervisor<'_> {
             return;
         }
 
+        // Shutdown counts the shards with the same field.
         self.lifecycle.shards_left = self.cx.setup.shards;
         let registration = std::mem::take(&mut self.lifecycle.registration);
         self.metadata().register_broker(registration);
     }
 
+    /// Writes the checkpoints, and runs the other periodic work that shares their interval.
     fn on_checkpoint_due(&mut self) {
         self.replicas.tally_topics(self.cx);
         self.metadata().publish_view();
@@ -431,6 +436,7 @@ impl Supervisor<'_> {
         owner: TokenOwner,
         completion: Completion<MessageBatch>,
     ) {
+        // A standalone controller's I/O may complete after the quorum has adopted its log.
         let is_stale = owner == TokenOwner::Controller && self.metadata.has_quorum();
         if self.lifecycle.start.is_reading_metadata() && owner != TokenOwner::Quorum && !is_stale {
             return self.on_metadata_opening(completion);

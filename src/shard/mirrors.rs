@@ -67,6 +67,7 @@ impl MirrorsMut<'_> {
     /// Runs `act` on a task, unless the task has ended, and updates the deadline.
     fn with_task(&mut self, number: u32, act: impl FnOnce(&mut Task, &mut Env<'_>)) {
         let Self { state, cx, network, replicas, coordinators } = self;
+        // Shutdown ends all tasks.
         if !cx.is_serving() {
             state.tasks.clear();
         }

@@ -214,7 +214,7 @@ impl Replicas {
         ScrubberMut { state, partitions, compactions, moves, reports, deadlines }
     }
 
-    /// Visits every partition, so only rare events may call it.
+    /// Checks the invariants in debug builds. It visits every partition, so it must run rarely.
     fn check_invariants(&self) {
         if cfg!(debug_assertions) {
             self.partitions.check_invariants();
@@ -233,7 +233,7 @@ impl Replicas {
         }
     }
 
-    /// Calls [`millrace_engine::Log::demand_sync`] on a partition's log, if this shard has it.
+    /// Makes a partition's log sync its next append, whatever its topic's durability contract is.
     pub(crate) fn demand_sync(&mut self, id: PartitionId) {
         if let Some(partition) = self.partitions.get_mut(id) {
             partition.log.demand_sync();
@@ -454,7 +454,7 @@ impl Replicas {
         self.throttles.charge_sent(cx, sent);
     }
 
-    /// Has the end of a log recorded before its next append, unless another broker leads first.
+    /// Holds a log's appends until the controller has recorded its end or another broker leads.
     pub(crate) fn suspect_loss(&mut self, cx: &Context, id: PartitionId) {
         self.losses.suspect(cx, &mut self.deadlines, id);
     }

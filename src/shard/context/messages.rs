@@ -67,6 +67,7 @@ pub(crate) enum Recipient {
 }
 
 impl Recipient {
+    /// Decodes a ticket's item number. Numbers below `ITEMS_MAX` are items of a client's request.
     pub(crate) const fn of(ticket: Ticket) -> Self {
         match ticket.item.checked_sub(ITEMS_MAX) {
             Some(0) => Self::Followers,

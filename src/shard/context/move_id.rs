@@ -27,6 +27,7 @@ impl MoveId {
         self.0 >> 96 == MAGIC
     }
 
+    /// Whether Millrace chose the id for a move of this topic. The random part is ignored.
     pub(crate) fn is_of(self, topic: Uuid) -> bool {
         self.0 >> 32 == Self::new(topic, 0).0 >> 32
     }

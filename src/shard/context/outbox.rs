@@ -153,6 +153,7 @@ mod tests {
     #[test]
     fn total_work_of_a_turn_decides_whether_batches_are_light() {
         let mut outbox = Outbox::new(3);
+        // Twice this many requests reach the limit exactly, and one more exceeds it.
         let half = LIGHT_BYTES_MAX / REQUEST_BYTES / 2;
         for (more, is_light) in [(1, false), (0, true)] {
             (0..half).for_each(|_| outbox.put(ShardId(1), request()));

@@ -89,6 +89,7 @@ impl StartupState {
 
         self.entries_read += partitions.len();
         for (directory, topic, state) in partitions {
+            // A version 1 entry holds the full path, and a later one only the directory's name.
             let (key, is_cached) = match directory.rsplit_once('/') {
                 None => ((Some(dir), directory), written_cache_id == cache_id),
                 Some((parent, name)) => {
@@ -154,6 +155,7 @@ impl StartupState {
     ) -> bool {
         let (Location::Found(dir) | Location::New(dir)) = location else { return false };
         if self.checkpoint(dir, directory, topic).is_some() {
+            // The directory is missing, although the checkpoint shows that it had segments.
             return location == Location::New(dir) && self.vouches_for(dir, directory, topic);
         }
 

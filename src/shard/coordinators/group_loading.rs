@@ -55,6 +55,7 @@ enum SnapshotError {
 }
 
 impl CoordinatorsMut<'_> {
+    /// Reads the trailer of an opened snapshot. Without a snapshot, the whole log is replayed.
     fn on_snapshot_opened(&mut self, id: PartitionId, result: Result<(FileRef, u64), IoError>) {
         let Some(reading) = self.reading_snapshot(id) else { return };
         match result {
@@ -167,6 +168,7 @@ impl CoordinatorsMut<'_> {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         hosted.coordinator = coordinator;
 
+        // The completion of the removal starts the replay.
         if let Some(path) = path {
             self.load_op(id, |token| Op::Remove { token, path });
         }
@@ -250,6 +252,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
+    /// Puts a coordinator into service after its log has been replayed.
     pub(super) fn end_load(&mut self, id: PartitionId, progress: Progress) {
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         hosted.load = Load::Done;
@@ -265,6 +268,7 @@ impl CoordinatorsMut<'_> {
         self.maybe_begin_snapshot(id);
     }
 
+    /// Updates the gauge of coordinators that are loading.
     pub(super) fn count_loads(&self) {
         let loading = self.state.groups.hosted.values().filter(|hosted| {
             hosted.snapshots.reading.is_some() || matches!(hosted.load, Load::Running(_))
@@ -296,6 +300,7 @@ fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), Snaps
 /// Removes a snapshot that does not match the log, so that it cannot appear valid later.
 pub(super) fn remove_snapshot(cx: &mut Context, replicas: &Replicas, id: PartitionId) {
     if let Some(path) = snapshot_path(replicas, id) {
+        // No pending entry has this slot, so the completion is ignored.
         let token = TokenOwner::GroupTasks.token(u32::MAX);
         cx.ops.push(Op::Remove { token, path });
     }

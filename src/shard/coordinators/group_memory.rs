@@ -62,6 +62,7 @@ impl GroupMemory {
 }
 
 impl CoordinatorsMut<'_> {
+    /// Replaces this shard's accumulated charges with the measured size of its members.
     pub(super) fn measure_groups(&mut self) {
         let hosted = self.state.groups.hosted.values();
         let bytes = hosted.map(|hosted| hosted.coordinator.member_bytes()).sum();

@@ -129,6 +129,7 @@ impl CoordinatorsMut<'_> {
         let (bytes, is_old) = match snapshots.stored {
             Some(StoredSnapshot { bytes, at_ms }) => {
                 let age_ms = u64::try_from(self.cx.now.wall.0.saturating_sub(at_ms)).unwrap_or(0);
+                // A snapshot expires after `delete.retention.ms`, so it is renewed halfway.
                 (bytes, age_ms > retention_ms / 2)
             }
             None => (0, false),
@@ -154,6 +155,7 @@ impl CoordinatorsMut<'_> {
         // Records of open transactions are not in the coordinator's state yet.
         let from = hosted.next_offset.min(partition.log.last_stable_offset().0);
         let log_start = partition.log.log_start_offset().0;
+        // An existing snapshot keeps its earlier offset until this one has replaced it.
         if hosted.snapshots.stored.is_none() {
             self.replicas.keep_tombstones_from(id, Offset(from));
         }
@@ -346,6 +348,7 @@ impl CoordinatorsMut<'_> {
 
         if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
             hosted.snapshots.writing = None;
+            // The count was reset when the snapshot began. Raising it brings the retry forward.
             hosted.snapshots.tail_bytes += self.cx.setup.group_snapshot_bytes;
             hosted.snapshots.not_before = self.cx.now.mono.plus_ms(PAUSE_MS);
         }
@@ -358,6 +361,7 @@ impl CoordinatorsMut<'_> {
         self.begin_next_snapshot();
     }
 
+    /// Ends the shard's current snapshot, and starts that of a partition that is due, if any.
     pub(super) fn begin_next_snapshot(&mut self) {
         self.state.snapshotting = None;
         for id in self.state.groups.ids() {

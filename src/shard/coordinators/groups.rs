@@ -112,6 +112,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
+    /// Removes a partition's group coordinator, and fails its waiting requests and appends.
     pub(super) fn drop_groups(&mut self, id: PartitionId) {
         self.with_groups(id, GroupCoordinator::resign);
         let Some((mut coordinator, appends)) = self.state.groups.remove(id) else { return };

@@ -47,6 +47,7 @@ impl CoordinatorsMut<'_> {
         self.state.deadlines.add(at, Timer::GroupLag);
     }
 
+    /// Starts a lag computation, replacing an unfinished one, and schedules the next.
     pub(super) fn on_group_lag_due(&mut self) {
         let interval_ms = self.cx.settings.group_metrics_interval_ms;
         let series_max = self.cx.settings.group_metrics_max.div_ceil(self.cx.setup.shards.into());

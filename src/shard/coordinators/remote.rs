@@ -45,6 +45,7 @@ pub(crate) struct Remote {
 #[derive(Debug, Default)]
 pub(crate) struct Remotes {
     by_broker: BTreeMap<BrokerId, BTreeMap<u64, Remote>>,
+    /// The number of requests so far, from which each request takes its key.
     begun: u64,
 }
 
@@ -167,6 +168,8 @@ fn offset_response(sent: InFlightRequest, frame: &Bytes) -> Option<OwnerResponse
     Some(OwnerResponse::Offset(if error.is_none() { Ok(found) } else { Err(error) }))
 }
 
+/// Decodes the AddPartitionsToTxn response to an add or a verification, or returns `None` if it
+/// is malformed. A verification yields the partitions that are not in the transaction.
 fn membership_response(
     remote: &Remote,
     sent: InFlightRequest,

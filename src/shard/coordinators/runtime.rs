@@ -204,6 +204,7 @@ impl<M: StateMachine> Runtime<M> {
         self.read(cx, replicas, instance);
     }
 
+    /// Requests the file range of the next records to replay.
     fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, instance: Instance) {
         // The partition may have been closed or resigned since the previous read.
         let Some(partition) = replicas.partitions().get(instance.partition) else { return };
@@ -255,6 +256,7 @@ impl<M: StateMachine> Runtime<M> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the runtime only reads and appends")]
         let result = match response {
             OwnerResponse::Read(Ok(ReadDone { plan: Some(plan), .. })) => {
+                // The entry stays pending, and the file read uses its slot as the token.
                 let ReadPlan { file, position, length, .. } = plan;
                 let token = M::OWNER.token(key.slot);
                 cx.ops.push(Op::Read { token, file, position, length });
@@ -320,6 +322,7 @@ impl<M: StateMachine> Runtime<M> {
         }
     }
 
+    /// Applies the batches in `bytes` to a loading state machine, unless it has been replaced.
     fn replay(
         &mut self,
         cx: &mut Context,

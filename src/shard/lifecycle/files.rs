@@ -97,7 +97,7 @@ impl Supervisor<'_> {
     }
 
     /// Starts writing a temporary file that is then renamed to `path`. If the job is already in
-    /// flight, the new content is left for the next interval.
+    /// flight, the new content is dropped.
     pub(super) fn begin_checkpoint_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
         if !self.lifecycle.writes.jobs.contains(&job) {
             self.spawn_write(job, |io| replace_file(io, path, content));

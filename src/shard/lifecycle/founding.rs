@@ -58,6 +58,7 @@ impl Supervisor<'_> {
             );
         }
 
+        // These notices open the listeners, so that the probes of other nodes can arrive.
         let image = Arc::new(Image::empty());
         let cluster_id = Arc::clone(&self.cx.cluster_id);
         self.cx.send_all(|| MetadataNotice::StoredImage(Arc::clone(&image)));
@@ -83,7 +84,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Handles another node's probe while this node is not in a quorum.
+    /// Handles another node's probe while this node is not in a quorum. It counts a peer with an
+    /// empty disk, and ends the process if the probe shows that this node must not run alone.
     fn on_probed_while_alone(&mut self, caller: &Caller) {
         let address = host_and_port(&caller.host, caller.port);
         if caller.cluster_id.is_empty() {
@@ -101,6 +103,7 @@ impl Supervisor<'_> {
         }
 
         let is_same_cluster = *caller.cluster_id == *self.cx.cluster_id;
+        // This node's own cluster has a quorum that its disk does not know, so the disk is old.
         let is_stale = is_same_cluster && caller.has_voters;
         let is_waiting = matches!(self.lifecycle.founding, Founding::Waiting { .. });
         let is_controller = self.cx.setup.controller_endpoint(&caller.listener).is_some();

@@ -120,6 +120,7 @@ pub(super) fn find(
             [] => Location::Offline,
         };
 
+        // The metadata is corrected where it names another directory than the actual one.
         let actual = match location {
             Location::Found(dir) => dirs[dir].unwrap_or(expected),
             Location::New(dir) => {
@@ -250,6 +251,7 @@ mod tests {
 
     #[test]
     fn new_disk_gets_only_partitions_with_another_complete_replica() {
+        // Both partitions were on disk A, which B replaces. Only partition 1 has broker 7 in sync.
         let mut draft = ImageDraft::new(&image(&[A], &[A, A]));
         let mut change = PartitionChangeRecord::none(TOPIC, 1);
         change.isr = Some(vec![NODE, BrokerId(7)]);

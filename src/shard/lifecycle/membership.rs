@@ -106,13 +106,15 @@ impl StoredState<'_> {
             || (is_follower && has_one_controller && !uses_controller_listener)
     }
 
+    /// Returns the voters that the metadata log lists (KIP-853), if it has a voter set.
     fn dynamic_voters(&self) -> Option<Vec<BrokerId>> {
         // A voter set that cannot be read does not make this node the only voter.
         let voters = read_kraft_voters(self.image.quorum().voters.as_ref()?).unwrap_or_default();
         Some(voters.iter().map(|voter| voter.id).collect())
     }
 
-    /// Decides for a directory whose metadata has no voter set.
+    /// Whether this node is the only voter, for a directory whose metadata has no voter set.
+    /// `named` is the controller that the settings name.
     fn is_sole_static_voter(
         &self,
         own_id: BrokerId,

@@ -157,6 +157,7 @@ impl Supervisor<'_> {
     fn read_metadata(&mut self) {
         let start = &mut self.lifecycle.start;
         let Some(log) = &mut start.log else { return };
+        // The replay covers every written record. `end_replay` handles a log with a quorum.
         let committed = log.committed_offset().max(log.written_offset());
         log.set_high_watermark(committed);
 
@@ -220,6 +221,7 @@ impl Supervisor<'_> {
         self.metadata().start_in_quorum(directory, &image, log);
     }
 
+    /// Replays a chunk that was read from the metadata log, and reads the next one.
     fn replay_metadata(&mut self, result: Result<Bytes, IoError>) {
         let start = &mut self.lifecycle.start;
         let from = start.replay_at;

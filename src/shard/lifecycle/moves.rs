@@ -113,6 +113,7 @@ impl Supervisor<'_> {
             }
         }
 
+        // The search for strays would remove the `-delete` directories, so it must not see these.
         let names: BTreeSet<_> = replaced.iter().map(|remnant| &remnant.name).collect();
         self.lifecycle.start.directories.retain(|(_, name)| !names.contains(name));
         for Remnant { dir, name, replica, .. } in replaced {
@@ -150,6 +151,7 @@ impl Supervisor<'_> {
         let ids: Vec<_> =
             (0..self.cx.setup.log_dirs.len()).map(|dir| self.directory_id(dir)).collect();
         let start = &mut self.lifecycle.start;
+        // A Millrace checkpoint or a clean shutdown rules out a crash of Kafka.
         if start.on_disk.checkpoint_files().next().is_some() || start.on_disk.stopped_epoch() >= 0 {
             return;
         }

@@ -140,6 +140,7 @@ impl Supervisor<'_> {
             }
         }
 
+        // If a round is still in progress, it also writes the files that have just become due.
         if files.shards_left == 0 {
             files.shards_left = self.cx.setup.shards;
             self.cx.send_all(|| LifecycleMessage::ReportOffsets);
@@ -235,6 +236,7 @@ mod tests {
             String::from_utf8(file.content(dir, &all).to_vec()).expect("text")
         };
 
+        // A file has its version, its number of entries, and a line `topic partition offset` each.
         assert_eq!(text(OffsetFile::RecoveryPoints, 0), "0\n2\na 2 7\nb 1 7\n");
         assert_eq!(text(OffsetFile::HighWatermarks, 1), "0\n1\na 0 9\n");
         assert_eq!(text(OffsetFile::LogStarts, 0), "0\n1\na 2 3\n");

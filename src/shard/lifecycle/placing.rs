@@ -365,6 +365,7 @@ impl Supervisor<'_> {
             let job = Job::Properties { path: path.clone(), content: content.clone() };
             let write = |token| Op::WriteWhole { token, path, content };
             let seq = self.start_op(StartupOp::Directory, dir, write);
+            // The write may be postponed on a full disk only if the cluster id is stored already.
             if has_stored_cluster_id {
                 self.lifecycle.start.deferrable.insert(seq, job);
             }

@@ -103,6 +103,7 @@ impl Supervisor<'_> {
         self.lifecycle.postponed.is_running = false;
         match result {
             Ok(()) => self.end_postponed(),
+            // The job stays queued for the next checkpoint interval.
             Err(error) if matches!(error.kind, IoErrorKind::NoSpace | IoErrorKind::Exhausted) => {
                 return true;
             }

@@ -55,6 +55,7 @@ enum Step {
 }
 
 impl Supervisor<'_> {
+    /// Lists the checkpoints to rewrite, and those of shards that no longer exist.
     pub(super) fn plan_renewal(&mut self, on_disk: &StartupState) {
         let setup = &self.cx.setup;
         let extra = on_disk.checkpoint_files().filter(|(_, shard)| *shard >= setup.shards);
@@ -94,6 +95,7 @@ impl Supervisor<'_> {
         }
 
         let Some((step, path)) = self.lifecycle.renewal.steps.front().cloned() else {
+            // Only shard 0 counts recovered shards, and it has now finished step 2.
             if self.lifecycle.renewal.shards_recovered == self.cx.setup.shards {
                 return self.cx.send_all(|| LifecycleMessage::Renewed);
             }

@@ -43,6 +43,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Continues the scan of the current WAL. At its end, the entries are recorded by log.
     pub(crate) fn on_replay_completion(&mut self, completion: Completion<MessageBatch>) {
         let start = &mut self.lifecycle.start;
         let Some(path) = start.replays.files.pop() else { return };

@@ -161,11 +161,13 @@ pub(super) struct Start {
 }
 
 impl Start {
+    /// Records whether a metadata directory's listing shows a log, and its newest snapshot.
     fn record_metadata_entries(&mut self, dir: usize, entries: Vec<DirEntry>) {
         let mut files = entries.iter().filter(|file| {
             file.length > 0 && matches!(file.name.rsplit_once('.'), Some((_, "log" | "checkpoint")))
         });
         self.scans[dir].has_metadata_log = files.clone().next().is_some();
+        // The snapshot at offset 0 is the one that formatting writes.
         self.scans[dir].has_metadata_records =
             files.any(|file| metadata_snapshot::parse_name(&file.name) != Some(0));
 
@@ -375,6 +377,7 @@ impl Supervisor<'_> {
         }
 
         let advice = advice_for(error).unwrap_or_default();
+        // An error with advice is a shortage of resources, and not a fault of the directory.
         if advice.is_empty() && self.lifecycle.start.stage <= Stage::Scan {
             self.lifecycle.start.scans[dir].failure.get_or_insert(text);
             return Ok(());
@@ -489,6 +492,7 @@ impl Supervisor<'_> {
     /// Continues startup after the nodes in `--join` have reported their cluster id.
     pub(crate) fn join_quorum(&mut self) {
         self.lifecycle.start.has_joined = true;
+        // This makes the `Metadata` stage run again, now as a member of the quorum.
         self.lifecycle.start.stage = Stage::Read;
         self.next_stage();
     }

@@ -35,6 +35,7 @@ pub(super) struct Stop {
 impl Supervisor<'_> {
     /// Handles a request to stop the process.
     pub(crate) fn begin_stop(&mut self) {
+        // A controlled shutdown moves the leaderships first, and then calls this again.
         if self.cx.is_stopping() || self.metadata().request_shutdown() {
             return;
         }
@@ -97,8 +98,10 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Counts a completed shutdown write, and takes the next step after the last one.
     pub(super) fn on_stop_completion(&mut self, completion: Completion<MessageBatch>) {
         let Completion::Done { token, result } = completion else { return };
+        // A lower sequence number belongs to another lifecycle operation that completes late.
         if token.seq < SEQ_STOP || self.lifecycle.stop.pending == 0 {
             return;
         }
@@ -119,6 +122,7 @@ impl Supervisor<'_> {
             return;
         }
 
+        // Shard 0's final writes end the shutdown. Earlier ones are a shard's own checkpoints.
         if self.lifecycle.stop.offsets_written || self.lifecycle.stop.metadata_closing {
             self.maybe_end_stop();
         } else {

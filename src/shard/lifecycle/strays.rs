@@ -142,6 +142,7 @@ impl Supervisor<'_> {
                 return;
             }
 
+            // Before the metadata is loaded, a partition only shows that the directory was in use.
             if start.image.is_some() {
                 start.strays.push((dir, directory));
             } else {

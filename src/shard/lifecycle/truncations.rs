@@ -39,6 +39,7 @@ impl Supervisor<'_> {
         if !next.is_empty() {
             self.begin_synced_checkpoints();
         }
+        // No write was in flight, so the checkpoints of the logs covered so far are durable.
         for id in std::mem::replace(&mut self.lifecycle.truncations.covered, next) {
             self.replicas.on_truncated(self.cx, self.network, id);
         }
@@ -47,6 +48,7 @@ impl Supervisor<'_> {
 }
 
 impl Truncations {
+    /// Puts the logs that the failed write may have covered back into the queue.
     pub(super) fn on_write_failed(&mut self) {
         self.has_failed |= !self.covered.is_empty();
         self.waiting.append(&mut self.covered);

@@ -37,6 +37,7 @@ impl MetadataMut<'_> {
         request: AdminRequest,
         charge: Option<Charge>,
     ) {
+        // A request that failed to raise `kraft.version` has already received its error.
         if !self.maybe_raise_kraft_version(ticket, &request) {
             return;
         }
@@ -57,6 +58,7 @@ impl MetadataMut<'_> {
             self.execute(action);
         }
 
+        // A quorum serves the observers and runs the log's timer itself.
         if self.state.has_quorum() {
             return;
         }
@@ -144,7 +146,7 @@ impl MetadataMut<'_> {
         }
     }
 
-    /// Handles the completion of an operation on the metadata log or on the files beside it.
+    /// Handles the completion of an operation on the metadata log, its snapshots or `quorum-state`.
     pub(crate) fn on_controller_completion(
         &mut self,
         owner: TokenOwner,

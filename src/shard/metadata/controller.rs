@@ -280,6 +280,7 @@ impl Controller {
         self.directory = registration.metadata;
         self.unregistered = Some(registration);
 
+        // A level of 0 means that the cluster is new.
         let level = self.image.feature_level(METADATA_VERSION);
         if let Err(error) = controller::check_metadata_version(level) {
             self.actions.push(ControllerAction::End(error));
@@ -344,6 +345,7 @@ impl Controller {
         }
         entries.records = controller::bootstrap(&self.image, bootstrap_records, &self.min_isr());
 
+        // The offset of the registration record becomes the broker epoch.
         let preceding_records = entries.controls.len() + entries.records.len();
         let next_offset = log.log_end_offset().0 + preceding_records as i64;
         self.maybe_begin_brokers(now);
@@ -381,7 +383,7 @@ impl Controller {
         View::of(&self.setup.statics).number(setting!("min.insync.replicas")).to_string()
     }
 
-    /// Registers the broker again with changed log directories, ahead of any queued request.
+    /// Schedules a registration with changed log directories, ahead of any queued request.
     pub(crate) fn register_again(&mut self, log_dirs: Vec<Uuid>) {
         let metadata = self.directory;
         // The process has lost no records since it registered, so its replicas stay eligible.
@@ -435,6 +437,7 @@ impl Controller {
         }
     }
 
+    /// Decides the next queued request. It is refused if a field of its records is too long.
     fn decide_next(&mut self, now: Now) -> Option<(Entries, PendingResponse)> {
         let QueuedRequest { ticket, request, charge } = self.queue.pop_front()?;
         let mut wait_ms = 0;
@@ -474,6 +477,7 @@ impl Controller {
         wait_ms: &mut u64,
     ) -> Result<(Entries, AdminResponse), Refusal> {
         let buckets = &mut self.buckets;
+        // The meter charges `count` partitions to the quota, and returns whether they are allowed.
         let meter = &mut |count: usize| {
             let Some(Charge { user, client_id, debt_policy }) = charge else { return true };
             let taken =
@@ -556,6 +560,7 @@ impl Controller {
         Ok((records.into(), response))
     }
 
+    /// Adds the records that tiered storage needs: tier ids, deletion marks and the history.
     fn annotate_for_store(&mut self, records: &mut Vec<Record>) {
         controller::tier::annotate(&self.image, records, &mut self.random);
         controller::history::annotate(&self.image, records, self.history_id);
@@ -679,6 +684,7 @@ impl Controller {
     /// Writes a snapshot once enough bytes have been appended since the last one.
     fn maybe_snapshot(&mut self, now: Now, ops: &mut Ops) {
         let is_due = self.bytes_since_snapshot >= self.setup.metadata_snapshot_bytes;
+        // While a change is being applied, the image covers exactly the whole log.
         if !is_due || self.snapshot.is_some() || !matches!(self.change, Change::Applying { .. }) {
             return;
         }
@@ -753,6 +759,7 @@ impl Controller {
         };
 
         let mut draft = ImageDraft::new(&self.image);
+        // Only the control records are committed so far. The others follow in a second batch.
         if !entries.controls.is_empty() {
             for ControlRecord { key, value } in std::mem::take(&mut entries.controls) {
                 draft.replay_control(&key, &value).expect("the controller wrote it");
@@ -806,6 +813,7 @@ impl Controller {
                     self.actions.extend(responses.into_iter().map(ControllerAction::Response));
                 }
                 Requester::Registration => {
+                    // In a cluster, a broker registers as fenced, so a second change unfences it.
                     let unfenced = self.unfence_own_broker(now);
                     if !unfenced.is_empty() {
                         return self.append(now, ops, Requester::Registration, unfenced.into());

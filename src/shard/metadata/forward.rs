@@ -71,6 +71,7 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Queues a request for the active controller, and sends it if the channel is ready.
     pub(super) fn request_remotely(&mut self, ticket: Ticket, content: RemoteRequest) {
         let until = self.cx.now.mono.plus_ms(TIMEOUT_MS);
         let Some(member) = &mut self.state.member else { return };
@@ -78,6 +79,7 @@ impl MetadataMut<'_> {
         let request = ForwardedRequest { ticket, content, until, is_sent: false };
         member.requests.insert(member.requests_begun, request);
 
+        // An existing deadline belongs to an older request, so it is the earlier one.
         let deadline = member.requests_due.or(Some(until));
         self.state.deadlines.reset(&mut member.requests_due, deadline, Timer::Forwarding);
         self.forward_unsent();
@@ -116,7 +118,7 @@ impl MetadataMut<'_> {
         self.settle_controller_requests();
     }
 
-    /// Resends all unanswered requests after a reconnect to the controller.
+    /// Resends all pending requests after a reconnect to the controller.
     pub(super) fn forward_all(&mut self) {
         for request in self.state.member.iter_mut().flat_map(|member| member.requests.values_mut())
         {
@@ -180,6 +182,7 @@ impl MetadataMut<'_> {
             RemoteRequest::Created(_) => return,
         };
 
+        // The node is no longer the controller. The request is resent once its successor is found.
         if is_elsewhere && self.cx.now.mono < request.until {
             member.requests.insert(sent.number, ForwardedRequest { is_sent: false, ..request });
             self.forget_controller();
@@ -205,7 +208,7 @@ impl MetadataMut<'_> {
         }
     }
 
-    /// Responds to topic creations once all shards have the topics or the wait has timed out.
+    /// Responds to topic creations once the image has the topics or the wait has timed out.
     pub(super) fn settle_controller_requests(&mut self) {
         let Some(member) = &mut self.state.member else { return };
         let image = &self.cx.image;

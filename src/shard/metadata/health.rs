@@ -110,6 +110,7 @@ impl MetadataMut<'_> {
         self.report_health(timeout);
     }
 
+    /// Passes the health report to the local controller, or sends a heartbeat if it has changed.
     fn report_health(&mut self, timeout: StallTimeout) {
         let health = &self.state.health;
         if self.state.member.is_some() {
@@ -145,6 +146,7 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Updates the node's condition with the controller's finding on whether brokers can reach it.
     fn observe_reachability(&mut self, timeout: StallTimeout, is_unreachable: bool) {
         let now = self.cx.now.mono;
         let fetched_at = self.cx.health.follower_fetched_at;
@@ -183,6 +185,7 @@ impl MetadataMut<'_> {
         stalls.stalled_dirs() + stalls.stalled_shards() + usize::from(is_unreachable)
     }
 
+    /// Derives the node's condition from its stalls, and sends a change to all shards.
     fn update_condition(&mut self) {
         let is_sick = self.stall_count() > 0;
         let was_sick = std::mem::replace(&mut self.state.health.report.is_sick, is_sick);
@@ -224,6 +227,7 @@ impl MetadataMut<'_> {
     /// Resigns as the quorum's leader if the other voters can elect one without this node.
     fn resign_if_stalled(&mut self) {
         let stalls = self.stall_count();
+        // The node resigns once for each new stall, so that a quorum of sick voters keeps a leader.
         if stalls <= self.state.health.resigned_stalls {
             self.state.health.resigned_stalls = stalls;
             return;
@@ -247,6 +251,7 @@ impl MetadataMut<'_> {
     pub(crate) fn on_shard_applied(&mut self, shard: ShardId) {
         let applied = &mut self.state.health.applied[usize::from(shard.0)];
         applied.actual += 1;
+        // An image that was counted while the shard was unresponsive must not count twice.
         if applied.actual > applied.counted {
             applied.counted = applied.actual;
             self.on_applied();

@@ -10,7 +10,8 @@ use crate::shard::metadata::{Metadata, MetadataNotice};
 use crate::shard::network::{Network, ReplyTo, Route};
 
 impl Metadata {
-    /// The reply to the `caller` field of an ApiVersions request. It is empty for clients.
+    /// Returns the reply to the `caller` field of an ApiVersions request, and reports a node's
+    /// probe to shard 0. The reply is empty for clients.
     pub(crate) fn respond_to_probe(
         &mut self,
         cx: &mut Context,

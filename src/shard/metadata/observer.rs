@@ -335,6 +335,7 @@ impl MetadataMut<'_> {
             return self.cx.fail(wrong_cluster_message(self.cx));
         }
         self.cx.cluster_id = Arc::from(&*response.cluster_id);
+        // Only a joining node that has reached a broker listener goes on to enter the quorum.
         if !is_joining(self.cx) || !describes_brokers {
             return self.fetch_metadata();
         }
@@ -372,6 +373,7 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Applies a Fetch response, which has an error, a snapshot id, a divergence or batches.
     fn on_metadata_batches(&mut self, mut response: FetchResponse) -> Next {
         if response.error_code == ErrorCode::InconsistentClusterId.code() {
             return Next::End(wrong_cluster_message(self.cx));
@@ -423,6 +425,7 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Adds a chunk to the snapshot download, and loads the snapshot after the last one.
     fn on_snapshot_piece(
         &mut self,
         error_code: i16,
@@ -510,6 +513,7 @@ impl Observer {
     fn on_refused(&mut self, error: i16, id: i32, epoch: i32, nodes: &Nodes) -> Next {
         let is_newer = epoch > self.epoch;
         self.epoch = self.epoch.max(epoch);
+        // Only this node's epoch was outdated, so the same node is tried again with the new one.
         if is_newer && error == ErrorCode::FencedLeaderEpoch.code() {
             return Next::More;
         }

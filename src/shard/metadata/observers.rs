@@ -138,11 +138,13 @@ impl MetadataMut<'_> {
     /// Handles a Raft request about the voter set or the leadership.
     fn on_vote_request(&mut self, ticket: Ticket, mut request: Request) {
         let is_controller = self.state.controller.is_some();
+        // In a cluster formed with `--join`, the first accepted voter starts the quorum.
         if let Request::AddVoter { voter, ack } = &mut request
             && is_controller
             && self.cx.setup.controller_role().is_none()
         {
             let id = voter.id;
+            // An operator's request waits for the commit, and that of a joining node does not.
             let is_explicit = *ack == Ack::Committed;
 
             // A client cannot see the inter-broker address, so `millrace cluster` sends none.
@@ -186,7 +188,7 @@ impl MetadataMut<'_> {
         refuse_node(self.cx, ticket, fault);
     }
 
-    /// Whether a joining node may become a voter now.
+    /// Records a joining node as a candidate, and returns whether it may become a voter now.
     fn accepts_voter(&mut self, now: Mono, id: BrokerId) -> bool {
         let voters =
             self.state.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
@@ -259,6 +261,7 @@ impl MetadataMut<'_> {
         self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
+    /// Serves a fetch from a standalone controller's log, or parks it if there is nothing new.
     fn serve_observer(&mut self, ticket: Ticket, fetch: MetadataFetch) {
         if let Err(error) = check_epoch(self.cx, fetch.epoch) {
             return respond_to_observer(self.cx, ticket, Err(error));

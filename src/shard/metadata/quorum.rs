@@ -311,6 +311,7 @@ impl MetadataMut<'_> {
         self.on_quorum_opened(opened);
     }
 
+    /// Takes the log if it has just finished opening, and in either case handles the Raft events.
     fn on_quorum_opened(&mut self, opened: Result<Option<MetadataLog>, StartError>) {
         match (opened, &mut self.state.quorum) {
             (Ok(Some(log)), Some(quorum)) => quorum.stage = Stage::Open(Box::new(log)),
@@ -408,6 +409,7 @@ impl MetadataMut<'_> {
 
                 let Some(quorum) = &mut self.state.quorum else { return };
                 quorum.bytes_since_snapshot += batch.bytes.len() as u64;
+                // A commit in this node's own epoch proves that it has all earlier records.
                 if quorum.leads.is_some_and(|leads| leads <= (batch.epoch, batch.base_offset)) {
                     self.start_controlling();
                 }
@@ -506,6 +508,7 @@ impl MetadataMut<'_> {
             self.cx.send_all(|| MetadataMessage::ActiveController(id));
             for channel in CONTROLLER_CHANNELS {
                 self.network.reset_channel(self.cx, channel);
+                // The channel reconnects at once, without its backoff.
                 self.network.set_channel_deadline(channel, Some(self.cx.now.mono));
             }
         }
@@ -612,6 +615,7 @@ impl MetadataMut<'_> {
 
         let requested = PendingRequest { call, address, request: Some(request) };
         let replaces_request = quorum.requested.insert(channel, requested).is_some();
+        // `release_quorum` sends the request once no duplicate of this node has been found.
         if self.state.probes.is_checking() {
             return;
         }

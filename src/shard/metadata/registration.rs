@@ -329,6 +329,7 @@ impl MetadataMut<'_> {
         self.schedule_heartbeat(SOON_MS);
     }
 
+    /// Applies a heartbeat response. The next heartbeat is early while a state change is awaited.
     fn on_heartbeat(&mut self, is_fenced: bool, should_shut_down: bool) {
         let regular_ms = heartbeat_ms(self.cx);
         let Some(member) = &mut self.state.member else { return };
@@ -399,6 +400,7 @@ impl MetadataMut<'_> {
     pub(crate) fn on_directory_chosen(&mut self, id: PartitionId, directory: Uuid) {
         if let Some(member) = &mut self.state.member {
             member.own.assigned.push((id, directory));
+            // Only the first queued assignment sets the timer, so later ones cannot postpone it.
             if member.phase == Phase::Serving && member.own.assigned.len() == 1 {
                 self.schedule_heartbeat(SOON_MS);
             }
@@ -483,6 +485,7 @@ impl MetadataMut<'_> {
         }
 
         member.applied = member.applying;
+        // The controller unfences a broker when a heartbeat shows that it has caught up.
         let is_awaited = member.phase == Phase::Fenced;
         self.publish_metadata();
         if is_awaited {

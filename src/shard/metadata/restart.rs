@@ -23,6 +23,7 @@ impl Metadata {
         cx.counters.restart_blocker.publish(Arc::new(blocker));
     }
 
+    /// Returns the reason why the quorum cannot spare a voter now, if there is one.
     fn quorum_blocker(&self, cx: &Context) -> Option<String> {
         let quorum = self.quorum_log()?.quorum();
         if quorum.leader().is_none() {
@@ -85,6 +86,7 @@ impl Metadata {
     /// Updates the gauges of the health checks, after a check of this shard's replicas.
     pub(crate) fn on_replicas_counted(&self, cx: &Context, out_of_sync: u64) {
         cx.counters.replicas_out_of_sync.set(out_of_sync + u64::from(self.is_vote_due(cx)));
+        // The gauge stays at 1 once the node has caught up after its start.
         if cx.id == ShardId(0) && cx.is_serving() && cx.counters.caught_up.get() == 0 {
             cx.counters.caught_up.set(u64::from(!cx.has_peers || self.is_caught_up(cx)));
         }

@@ -46,6 +46,7 @@ impl MetadataMut<'_> {
         cx.counters.cluster.publish(Arc::new(view));
     }
 
+    /// Adds the voters, their reachability and lag, and the leader if it is likely to be alive.
     fn add_quorum(&self, quorum: &Quorum, view: &mut ClusterView) {
         let reaches = |id: BrokerId, directory| {
             id.0 == self.cx.setup.node_id || self.state.probes.reaches(self.network, id, directory)

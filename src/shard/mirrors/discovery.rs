@@ -38,6 +38,7 @@ impl Comparison {
         let mut errors = Vec::new();
         for (name, topic) in &source.topics {
             let mirrored = MirroredTopic::named(&cx.image, &mirror.name, name);
+            // An existing copy must match the source's topic id. A new topic must pass the filter.
             let is_selected = || !topic.is_internal && filter.has_topic(name);
             if !mirrored.map_or_else(is_selected, |copy| copy.is_copy_of(topic.topic_id)) {
                 continue;
@@ -80,6 +81,7 @@ impl Comparison {
         Some(DescribeConfigsRequest { resources: resources.collect(), ..Default::default() })
     }
 
+    /// Takes the settings of the requested topics, and keeps the topics that are new or differ.
     pub(super) fn on_settings(
         &mut self,
         cx: &Context,

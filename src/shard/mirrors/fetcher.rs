@@ -143,6 +143,7 @@ impl Fetcher {
     /// Examines a partition again, because its log or its state has changed.
     pub(super) fn activate(&mut self, id: PartitionId, now: Mono) {
         self.active.insert(id);
+        // Without a timer, the fetcher waits for its channel, whose next event runs it.
         if self.wake_at.is_some() {
             self.wake_at = Some(now);
         }
@@ -211,6 +212,7 @@ impl Fetcher {
         }
     }
 
+    /// Sends a fetch with the changes of the active partitions. `rate` is the throttle, if any.
     fn fetch(&mut self, env: &mut Env<'_>, partitions: &Partitions, rate: Option<u64>) {
         let is_full = self.session.needs_full_fetch();
         let changed = self.active.iter().filter_map(|id| partitions.get(id));
@@ -268,6 +270,7 @@ impl Fetcher {
             env.reject(self.channel, "its Fetch response is malformed");
             return true;
         };
+        // If the source has lost the session, the next fetch opens a new one.
         if !self.session.on_response(response.error_code, response.session_id) {
             return false;
         }
@@ -284,6 +287,7 @@ impl Fetcher {
                 && let Some(partition) = partitions.get_mut(&id)
             {
                 partition.on_fetched(env, position.fetch_offset, data);
+                // After progress, the next fetch need not keep the interval between empty fetches.
                 if partition.changed_at == env.now() {
                     self.not_before = env.now();
                 }

@@ -135,6 +135,7 @@ impl Round {
 
         let mut queues = BTreeMap::new();
         if !result.partitions.is_empty() {
+            // The round that a promotion waits for requests metadata before and after the listing.
             let confirmations = if ends.drained_since.is_some() { 2 } else { 1 };
             for node in source.brokers.keys() {
                 queues.insert(*node, Queue { confirmations, ..Queue::default() });
@@ -203,6 +204,7 @@ impl Round {
             Release::Nothing
         };
 
+        // A round counts towards a promotion only if it commits the offsets that it has just read.
         if !matches!(release, Release::Latest(_)) {
             self.result.drained_since = None;
         }
@@ -217,7 +219,7 @@ impl Round {
         }
     }
 
-    /// Asks a broker for its groups, if its connection is ready.
+    /// Requests a broker's groups and its view of the coordinators, if its connection is ready.
     pub(super) fn list(&self, env: &mut Env<'_>, node: i32) {
         if self.queues.contains_key(&node) && env.is_free(SourceChannel::Groups(node)) {
             let metadata = metadata_request(Some([OFFSETS_TOPIC, PROBE]));
@@ -283,7 +285,8 @@ impl Round {
         queue.groups.extend(probes);
     }
 
-    /// Every broker checks the permission for a group, even if it is not the coordinator.
+    /// Records that the source hides an unlisted group, if OffsetFetch was denied for it. Every
+    /// broker checks the permission for a group, even if it is not the coordinator.
     fn on_probed(&mut self, group: &str, code: i16) {
         if code != ErrorCode::GroupAuthorizationFailed.code() {
             return;
@@ -318,6 +321,7 @@ impl Round {
         sent: InFlightRequest,
         frame: &Bytes,
     ) {
+        // A broker without a queue has returned all its groups, so this response is about the ends.
         let Some(mut queue) = self.queues.remove(&node) else {
             return self.query.on_response(env, node, filter, sent, frame);
         };
@@ -337,6 +341,7 @@ impl Round {
             queue.requested -= 1;
             let malformed = OffsetFetchResponse { error_code: -1, ..Default::default() };
             let response = sent.response::<OffsetFetchRequest>(frame).unwrap_or(malformed);
+            // Responses arrive in order, and the probes are at the back of the queue.
             if queue.groups.len() < queue.probes {
                 self.on_probed(&group, response.error_code);
             } else {

@@ -274,6 +274,7 @@ impl Mirrored {
         let Some(log) = env.replicas.mirrored_log(self.id) else { return Want::Nothing };
         let end = log.log_end_offset().0;
         let high_watermark = log.high_watermark().0;
+        // An empty log has no last batch to verify.
         if self.state == State::Unverified && log.log_start_offset().0 == end {
             self.state = State::Copying;
         }
@@ -344,6 +345,7 @@ impl Mirrored {
         }
     }
 
+    /// Starts the verification with the header of the log's last batch, unless the read is stale.
     pub(super) fn on_tail(&mut self, now: Mono, key: Key, bytes: Option<Bytes>) {
         if self.state != State::Reading(key) {
             return;
@@ -494,6 +496,7 @@ impl Mirrored {
         if !has_all {
             self.starved_since.get_or_insert(env.now());
         }
+        // Only compaction can leave offsets without records at the end of the source's log.
         if !log.spec().config.cleanup_compact {
             return;
         }
@@ -688,7 +691,8 @@ fn is_current_format(batch: &ValidatedBatch) -> bool {
         && (0..OFFSET_MAX).contains(&base_offset.0)
 }
 
-/// Whether records that yielded no batch after `end` have more than an incomplete one there.
+/// Whether `records`, which yielded nothing to append, have a complete batch after `end` or corrupt
+/// bytes. A batch that is merely incomplete does not count.
 fn has_unusable_batch(records: &[u8], end: i64) -> bool {
     let mut batches = BatchIter::new(records);
     batches.any(|batch| batch.header.next_offset().0 > end)

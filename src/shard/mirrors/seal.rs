@@ -26,7 +26,8 @@ pub(super) struct Seal {
 }
 
 impl Seal {
-    /// Takes the next step, and returns true if none is left.
+    /// Takes the next step, and returns true if none is left. The log must reach `gap_end`, and
+    /// `reserved_ids` are the producer ids that this cluster never assigns.
     pub(super) fn advance(
         &mut self,
         env: &mut Env<'_>,

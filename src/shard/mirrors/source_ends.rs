@@ -77,6 +77,7 @@ impl EndsQuery {
         }
     }
 
+    /// Requests the latest offsets of all topics that are or will be mirrored from their leaders.
     fn on_topics(&mut self, env: &mut Env<'_>, filter: &Filter, metadata: MetadataResponse) {
         let ends = self.ends.insert(SourceEnds::new());
         let mut by_leader: BTreeMap<i32, BTreeMap<String, Vec<_>>> = BTreeMap::new();

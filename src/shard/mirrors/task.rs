@@ -110,6 +110,7 @@ impl Task {
         let mut partitions =
             previous.map(|task| std::mem::take(&mut task.partitions)).unwrap_or_default();
         for partition in partitions.values_mut() {
+            // No leader has epoch -1, so `apply_image` sets the partition up again.
             partition.renew(-1, now);
         }
 
@@ -190,6 +191,7 @@ impl Task {
             }
         }
 
+        // This shard no longer leads or mirrors the remaining partitions.
         for partition in before.values_mut() {
             assign(&mut self.fetchers, partition, None, now);
         }
@@ -271,6 +273,7 @@ impl Task {
         reports
     }
 
+    /// Sends the controller the partitions' progress, and any finished comparison or group round.
     fn report(&mut self, env: &mut Env<'_>) {
         self.is_reporting = true;
         let groups = self
@@ -326,6 +329,7 @@ impl Task {
         }
         self.gauges.topic_errors = if is_discoverer(env.cx) { guidance.topic_errors } else { 0 };
 
+        // The ends start a round of copying group offsets, which needs the offsets topic.
         match guidance.ends {
             Some(_) if env.cx.image.topic(OFFSETS_TOPIC).is_none() => {
                 let topics = vec![offsets_topic::new_topic(&env.cx.view(), &env.cx.image)];
@@ -346,6 +350,8 @@ impl Task {
         }
     }
 
+    /// Requests the source's metadata if it is due: all topics for a comparison, or else only those
+    /// that this shard needs.
     fn request_metadata(&mut self, env: &mut Env<'_>) {
         let now = env.now();
         let is_listing = is_discoverer(env.cx) && self.compare_at <= now;
@@ -359,7 +365,7 @@ impl Task {
 
         self.refreshes = if self.gauges.stalled > 0 { self.refreshes + 1 } else { 0 };
         if self.refreshes > REFRESHES_MAX {
-            // This broker of the source may be cut off from its controller.
+            // This broker of the source may be partitioned from its controller, so another is used.
             self.refreshes = 0;
             return env.close(SourceChannel::Metadata);
         }

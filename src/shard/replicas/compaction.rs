@@ -233,6 +233,7 @@ impl CompactionsMut<'_> {
         // limit may change.
         if wait_ns < WAIT_NS_MIN {
             self.step(cx, slot);
+            // The step's progress event continues the work. This timer only detects a stall.
             self.schedule(now.plus_ms(STALL_MS));
         } else {
             self.schedule(Mono(now.0 + wait_ns.min(WAIT_NS_MAX)));

@@ -14,7 +14,8 @@ use crate::shard::context::PartitionId;
 const RETRY_MS: u64 = 1_000;
 /// A replica whose repair in place takes longer leaves the ISR meanwhile, ms.
 const BRIEF_REPAIR_MS: u64 = 5_000;
-/// A replica is rebuilt after this many misfits in a row. One may be due to a transient error.
+/// A replica is rebuilt after fetched batches fail to fit its segment this many times in a row.
+/// A single failure may be transient.
 const MISFITS_MAX: u32 = 2;
 /// A reader that is sent the same batches this many times in a row cannot use them.
 pub(super) const STUCK_READS: u32 = 4;
@@ -86,6 +87,7 @@ impl DamagedSegments {
         self.0.retain(|(partition, _), _| *partition != id);
     }
 
+    /// Records the result of a repair attempt. The backoff grows while the result stays the same.
     pub(super) fn on_attempt(&mut self, now: Mono, key: SegmentKey, attempt: Attempt) {
         // The partition may have been removed during the attempt.
         let Some(segment) = self.0.get_mut(&key) else { return };
@@ -126,8 +128,8 @@ impl DamagedSegments {
     }
 }
 
-/// Notices a reader that gets no further. Fetched bytes bypass the broker, so that is its only sign
-/// of a CRC mismatch or of an open file that was shortened.
+/// Detects a reader that repeats the same offset. The broker never sees the bytes that it sends
+/// from a file, so this is its only sign of a CRC mismatch or of a file that was shortened.
 #[derive(Debug, Default)]
 pub(super) struct RepeatedRead {
     offset: Offset,

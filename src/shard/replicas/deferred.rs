@@ -183,6 +183,7 @@ impl Replicas {
         !ids.is_empty()
     }
 
+    /// Reports a deferred log's open transactions, and queues its waiting requests again.
     fn on_deferred_open(
         &mut self,
         cx: &mut Context,

@@ -52,6 +52,7 @@ impl Replicas {
         if let (Ok(offset), Some(replica)) = (result, replica) {
             let until = cx.now.mono.plus_ms(wait_ms);
             replica.deletions.push(Deletion { ticket, offset, until });
+            // The full periodic check is what times the request out.
             self.reports.request_full_check();
             self.settle_deletions(cx, id);
         } else {

@@ -121,6 +121,7 @@ impl Followers {
 
     /// Makes the next fetch examine a partition, because its log has changed.
     pub(super) fn activate(&mut self, id: PartitionId) {
+        // The lookup adds the partition to its fetcher's active list.
         self.state_mut(id);
     }
 
@@ -149,6 +150,7 @@ impl Followers {
         fetcher.partitions.insert(id, State::Fetching);
         fetcher.active.push(id);
         fetcher.backoff_ms = SOON_MS;
+        // At epoch 0 the partition is new, which does not justify cancelling a parked fetch.
         let has_changed_leader = partition.log.spec().leader_epoch.0 > 0;
         fetcher.is_outdated |= fetcher.is_requesting && has_changed_leader;
 
@@ -164,6 +166,7 @@ impl Followers {
             && let Some(fetcher) = self.fetchers.get_mut(&leader)
         {
             fetcher.partitions.remove(&id);
+            // The next fetch examines the partition, and so removes it from the session.
             fetcher.active.push(id);
             // A response in flight belongs to an old leader epoch and must be ignored.
             fetcher.requested.remove(&id);
@@ -568,6 +571,7 @@ impl Replicas {
                     partition.log.restart_at(offset, &mut cx.ops);
                     self.assign_to_tier(cx, id);
                 } else if *state == State::Seeking(OffsetSpec::Earliest) {
+                    // This log does not end below the leader's start, so it may exceed its end.
                     *state = State::Seeking(OffsetSpec::Latest);
                 } else if offset < end {
                     let offset = offset.0;

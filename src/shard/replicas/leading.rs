@@ -265,6 +265,7 @@ impl Replicas {
             return;
         } else {
             if LeaderEpoch(metadata.leader_epoch) > partition.log.spec().leader_epoch {
+                // Despite its name, this call only adopts the epoch, which fetches then carry.
                 partition.log.become_leader(LeaderEpoch(metadata.leader_epoch));
             }
             let high_watermark = partition.log.high_watermark().0;
@@ -513,6 +514,7 @@ impl Replicas {
                 | ErrorCode::OperationNotAttempted
                 | ErrorCode::NotController,
             ) => leading.on_refused(requested, false),
+            // The partition's state may have changed, so the leader waits for new metadata.
             None | Some(_) => leading.on_refused(requested, true),
         }
         self.advance_replica(cx, id);

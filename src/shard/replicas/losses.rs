@@ -84,7 +84,7 @@ impl SuspectedLosses {
         (is_append && must_wait).then_some(&mut suspect.held)
     }
 
-    /// Has the end of a log recorded before its next append, unless another broker leads first.
+    /// Holds a log's appends until the controller has recorded its end or another broker leads.
     pub(super) fn suspect(
         &mut self,
         cx: &Context,
@@ -202,6 +202,7 @@ impl SuspectedLosses {
         }
 
         self.is_reporting = true;
+        // Losses use the mirror protocol. Only one report is in flight, so its ticket needs no key.
         let request = Request { name: String::new(), action: Action::RecordLosses(reports) };
         let ticket = cx.ticket(Key { slot: 0, generation: 0 }, Recipient::Followers.item());
         cx.request_from_controller(ticket, AdminRequest::Mirror(Box::new(request)), None);
@@ -300,6 +301,7 @@ fn measure(cx: &Context, partition: &Partition, suspect: &mut Suspect) -> bool {
     }
     let Some(metadata) = cx.partition_metadata(*id) else { return false };
     if metadata.leader != BrokerId(cx.setup.node_id) {
+        // Without a leader, the suspicion stays, because this broker may still be elected.
         return metadata.leader == BrokerId::NONE;
     }
 

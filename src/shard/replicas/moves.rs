@@ -109,6 +109,7 @@ impl Moves {
         }
     }
 
+    /// Returns a partition's move if its renames have begun, so that it cannot be interrupted.
     fn switching(&mut self, id: PartitionId) -> Option<&mut Active> {
         self.active.as_deref_mut().filter(|active| active.id == id && active.is_switching())
     }
@@ -252,6 +253,7 @@ impl Moves {
             }
 
             if let Some(id) = id.filter(|id| !self.requested.contains_key(id)) {
+                // No client waits for the result, and a lack of space is logged by the call.
                 let _ = self.request(cx, partitions, id, dir);
             }
             self.chores.push_back((Chore::Remove, dir, name));
@@ -284,6 +286,7 @@ impl Moves {
         }
     }
 
+    /// Ends an obsolete move, creates or removes a queued directory, or advances the active move.
     fn next_step(&mut self, cx: &mut Context, partitions: &mut Partitions) -> Progress {
         // If the renames were undone, the requests that arrived during them take effect now.
         if let Some(active) = self.active.as_mut().filter(|active| !active.is_switching()) {
@@ -415,6 +418,7 @@ impl Replicas {
         }
     }
 
+    /// Ends the active move, applies its result, and starts a move that was requested meanwhile.
     fn end_move(&mut self, cx: &mut Context, end: End) {
         let Some(mut active) = self.moves.active.take() else {
             debug_assert!(false, "only an active move can end");

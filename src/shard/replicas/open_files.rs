@@ -114,6 +114,7 @@ impl OpenFiles {
             let Op::Open { token, path, mode } = op else { unreachable!("only opens are taken") };
             let open = Open { token, path, mode, attempts: 0, requested_at: now };
             let purpose = purpose_of(partitions, token);
+            // An open without a purpose may use the reserve, so it need not queue.
             let is_next = purpose.is_none() || self.waiting.is_empty();
             if is_next && has_room(&cx.setup.shared.descriptors, purpose) {
                 self.submit(cx, open);
@@ -189,6 +190,7 @@ impl OpenFiles {
         self.schedule_retry(cx, deadlines);
     }
 
+    /// Whether an open has waited too long for a descriptor and must fail.
     fn is_stalled(&self, cx: &Context, partitions: &Partitions, open: &Open) -> bool {
         let purpose = purpose_of(partitions, open.token);
         let deadline = if purpose == Some(OpenPurpose::Read) {

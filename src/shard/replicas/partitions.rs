@@ -473,6 +473,8 @@ impl Replicas {
         path
     }
 
+    /// Removes a partition from all parts of the shard. `remove` deletes or renames its directory,
+    /// and receives a random number for the new name.
     fn remove_partition(
         &mut self,
         cx: &mut Context,
@@ -597,6 +599,7 @@ impl Replicas {
         if let OwnerRequest::Append { batch, .. }
         | OwnerRequest::AppendInTransaction { batch, .. } = request
         {
+            // If this is a producer's first batch, a later one must not be accepted in its place.
             partition.log.record_rejected(&batch.header);
         }
         cx.respond(ticket, response);
@@ -704,6 +707,7 @@ impl Replicas {
         }
 
         self.partitions.deleting.remove(&partition.id);
+        // The replica may have been assigned to this broker again during the deletion.
         self.open_if_wanted(cx, partition.id);
     }
 
@@ -786,6 +790,7 @@ impl Replicas {
 
     /// Whether the shard's checkpoint is outdated. The call resets this.
     pub(crate) fn take_checkpoint_outdated(&mut self) -> bool {
+        // The topic tally reads the same flag, and must not miss the change.
         if self.partitions.is_changed {
             self.tallied.mark_outdated();
         }

@@ -99,7 +99,8 @@ impl Rebuilds {
         }
     }
 
-    /// Compares the start of such a log with the leader's, once.
+    /// Whether a log that `check_start` has recorded starts after its leader's. The record is
+    /// removed, so this returns true at most once.
     pub(super) fn lacks_start(&mut self, id: PartitionId, log: &Log, leader_start: i64) -> bool {
         self.moved_starts.remove(&id) && (0..log.log_start_offset().0).contains(&leader_start)
     }
@@ -151,7 +152,7 @@ impl Rebuilds {
 }
 
 impl Replicas {
-    /// Has a follower rebuilt that differs from its leader.
+    /// Stops a follower that differs from its leader, so that it leaves the ISR and is rebuilt.
     #[cold]
     pub(super) fn on_mismatch(&mut self, cx: &Context, id: PartitionId, mismatch: Mismatch) {
         let stage = Stage::Outside { since: cx.now.mono, mismatch: Some(mismatch) };
@@ -191,6 +192,7 @@ impl Replicas {
             Stage::Outside { since, mismatch }
                 if !is_leader && (must_leave || mismatch.is_some()) =>
             {
+                // The wait for the rebuild begins only when the controller has removed the replica.
                 let since = if is_member { now } else { since };
                 Some(Stage::Outside { since, mismatch })
             }
@@ -239,6 +241,7 @@ impl Replicas {
         let name = partition.name();
         let end = partition.log.high_watermark();
         let last_epoch = partition.log.epoch_of(end.plus(-1));
+        // The new log must not inherit the old one's compaction progress.
         let cleaner_key = CleanerKey::of(partition);
         cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
         let path = self.rename_partition_to_stray(cx, id).expect("the replica exists");

@@ -129,6 +129,7 @@ impl Reports {
         }
     }
 
+    /// Updates the set of full or read-only log directories. Shard 0 logs each change.
     fn find_unwritable_dirs(&mut self, cx: &Context, partitions: &Partitions) {
         let full = partitions
             .iter()
@@ -214,6 +215,7 @@ fn measured_unwritable(cx: &Context) -> impl Iterator<Item = usize> {
     })
 }
 
+/// Returns a log's offsets and its latest epochs with records, which the controller compares.
 fn summary(log: &Log) -> LogSummary {
     let end = log.log_end_offset();
     let entries = log.epochs().entries();

@@ -369,6 +369,7 @@ impl ScrubberMut<'_> {
         was_corrupt
     }
 
+    /// Ends a job whose segment has changed. A damaged or suspect segment is queued again.
     fn drop_job(&mut self, cx: &Context, job: &Job) {
         // The segment may only have been sealed.
         if self.forget_damage(cx, job) || !job.is_of_pass {
@@ -526,6 +527,7 @@ impl ScrubberMut<'_> {
         self.try_next_source(cx, network, job);
     }
 
+    /// Fetches the damaged records from the next replica, or records the failure if none is left.
     fn try_next_source(&mut self, cx: &Context, network: &mut Network, mut job: Job) {
         let Some(source) = job.sources.pop() else {
             self.state.damaged.on_attempt(cx.now.mono, job.key(), job.attempt);
@@ -567,7 +569,8 @@ impl ScrubberMut<'_> {
             return self.try_next_source(cx, network, job);
         };
 
-        // Apache Kafka and earlier versions skip the records that they lack.
+        // A source that has the records counts as a misfit until the comparison succeeds. Apache
+        // Kafka and earlier versions skip the records that they lack.
         if first.header.base_offset <= job.wanted(log) || !log.is_uncompacted() {
             job.attempt = Attempt::Misfit;
         }

@@ -55,6 +55,7 @@ impl Partition {
             return Some(OwnerResponse::Unverified(guard));
         };
 
+        // In protocol V2, a producer without state in this partition must start at sequence 0.
         let is_first_lost = verified.protocol == Protocol::V2
             && entry.is_none()
             && base_sequence.is_some_and(|sequence| sequence != 0);

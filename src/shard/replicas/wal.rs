@@ -103,6 +103,7 @@ impl Wals {
         self.is_creation_suspended = false;
     }
 
+    /// Releases the responses that the previous turn held. They are not held twice in a row.
     pub(super) fn begin_turn(&mut self) {
         self.replies = if self.holds_replies() { Replies::HaveWaited } else { Replies::Send };
     }
@@ -155,6 +156,7 @@ impl Wals {
             return self.responses.push((log, WalResponse::Refused(end)));
         };
 
+        // The WAL reports a refused append in its responses, like any other result.
         match batches {
             Batches::Written(chunks) => _ = wal.append(now, log, target, end, chunks),
             Batches::Held { length } => {
@@ -243,6 +245,7 @@ impl Wals {
         let Some((wal, idle_at)) = self.by_dir.get_mut(&dir) else { return };
 
         let was_syncing = wal.is_syncing();
+        // The group's fsync follows this completion, and the logs write while it runs.
         if wal.is_writing_group() {
             for id in self.to_follow.drain(..) {
                 if let Some(partition) = partitions.touch_id(id) {

@@ -71,6 +71,7 @@ impl Payload {
         Some((id, cx.image.topic_by_id(id.topic)?.partition(id.index)?.leader))
     }
 
+    /// Whether a call that failed with `error` may succeed in another attempt.
     fn is_retried(&self, cx: &Context, error: ErrorCode) -> bool {
         match (self, error) {
             (Self::State(_), ErrorCode::FencedLeaderEpoch) => false,

@@ -115,6 +115,7 @@ impl CoordinatorsMut<'_> {
         }
 
         let key = &request.key;
+        // `losses` becomes `None` if the partition does not exist.
         let topic = self
             .cx
             .image

@@ -113,6 +113,7 @@ impl DeadLetters {
 
         self.is_busy = true;
         if settings.copies_records {
+            // A limit of one byte returns exactly the batch that contains the offset.
             env.request(
                 Task::Copy,
                 OwnerRequest::Read(PartitionRead::at(dead_letter.offsets.start, 1, false)),
@@ -239,6 +240,7 @@ fn encode(
     source: &[u8],
     bytes_max: usize,
 ) -> BatchBuilder {
+    // The offsets end with the source batch, because later records need another read.
     let source = BatchIter::new(source).next();
     let end = source
         .map_or(i64::MAX, |batch| batch.header.next_offset().0)

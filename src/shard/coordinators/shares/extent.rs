@@ -57,6 +57,7 @@ impl Extent {
         &self.batches[self.batches.partition_point(|batch| batch.offsets.end <= offset)..]
     }
 
+    /// The file position of the batch of `offset`, or the end of the known batches.
     fn position_of(&self, offset: i64) -> u64 {
         self.batches_from(offset).first().map_or(self.unscanned.start, |batch| batch.bytes.start)
     }
@@ -132,6 +133,7 @@ impl Extent {
             bytes = bytes.get(header.bytes_total()..).unwrap_or_default();
         }
 
+        // A scan without progress ends the extent, so that the same bytes are not read again.
         if self.unscanned.start == before {
             self.unscanned.end = before;
         }

@@ -118,6 +118,7 @@ impl CoordinatorsMut<'_> {
     /// Continues the share partitions of a partition that has become readable.
     pub(in crate::shard::coordinators) fn resume_share_partitions(&mut self, id: PartitionId) {
         for key in self.state.shares.by_partition.get(&id).cloned().unwrap_or_default() {
+            // The input is empty, because only the work that follows every input is needed.
             self.with_share_partition(key, |_, _| {});
         }
     }
@@ -156,6 +157,7 @@ impl CoordinatorsMut<'_> {
 
         let group = &session.member.group;
         let is_last = !share_sessions(&self.cx.setup).has_group(group);
+        // Keys sort by group first, so the group's share partitions start at this key.
         let first = ShareKey { group: Arc::clone(group), topic: Uuid::ZERO, partition: 0 };
         let loaded = self
             .state

@@ -145,6 +145,7 @@ impl SharePartition {
 
     pub(super) fn on_request(&mut self, env: &mut Env<'_>, ticket: Ticket, request: ShareRequest) {
         let ShareRequest { member, action } = request;
+        // A request from an open session cancels a pending unload.
         self.is_unused &= member.is_closed();
 
         match action {
@@ -188,6 +189,7 @@ impl SharePartition {
                 Ok(found) if found.offset >= 0 => {
                     self.open(&ShareState { start_offset: found.offset, ..state });
                 }
+                // No record is recent enough, so the start offset stays at the high watermark.
                 Ok(_) => self.open(&state),
                 Err(error) => self.fail(error.into()),
             },
@@ -314,7 +316,7 @@ impl SharePartition {
         self.fail(ShareError { code, ..error });
     }
 
-    /// Has the share partition unloaded. Its waiting requests get `error`.
+    /// Marks the share partition to be unloaded. Its waiting requests then get `error`.
     pub(super) fn fail(&mut self, error: ShareError) {
         self.failure.get_or_insert(error);
     }
@@ -327,6 +329,7 @@ impl SharePartition {
         self.settings = settings;
     }
 
+    /// Releases the member's records, or all records if this was the group's last session here.
     pub(super) fn on_session_closed(&mut self, member: &str, is_last: bool) {
         self.is_unused = is_last;
         if let Some(window) = &mut self.window {
@@ -409,7 +412,8 @@ impl SharePartition {
         self.deliveries.fail(env, &error);
     }
 
-    /// Writes the window's changes, or only its start offset if `is_forced`.
+    /// Writes the window's changes, unless a write is in flight. With `is_forced`, it writes even
+    /// without changes, which stores the start offset and renews the lease.
     fn store(&mut self, env: &mut Env<'_>, is_forced: bool) {
         // There is nothing to store before the state is loaded.
         let Some(window) = &mut self.window else { return };

@@ -50,7 +50,8 @@ impl CoordinatorsMut<'_> {
         self.state.deadlines.add(at, Timer::Transactions);
     }
 
-    /// Looks for transactions that have been open for too long.
+    /// Aborts the suspects of the previous check that no shard coordinates, and queries all shards
+    /// about the current suspects.
     pub(crate) fn on_transactions_due(&mut self) {
         self.state.transactions.has_timer = false;
         if self.cx.is_stopping() {

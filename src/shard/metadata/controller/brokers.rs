@@ -250,6 +250,7 @@ impl Controller {
         if let Some(brokers) = &mut self.brokers {
             brokers.leave_is_due = brokers.is_leaving;
         }
+        // Processing the queue also starts the controller's own changes that are due.
         self.process_queue(now, ops);
 
         let Some(brokers) = &self.brokers else { return TICK_MS };

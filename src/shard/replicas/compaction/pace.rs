@@ -94,6 +94,7 @@ mod tests {
         let mut pace = Pace::default();
         pace.begin(Mono(0), 1000, 1);
 
+        // While it is busy, each of the two shards gets half of `BUSY_RATE`.
         assert_eq!(pace.allowed(Mono(MS), 1000, None, 2), 50_000_000, "nothing is known yet");
         assert_eq!(pace.allowed(Mono(100 * MS), 1024, None, 2), u64::MAX, "240 a second");
         assert_eq!(pace.allowed(Mono(150 * MS), 2024, None, 2), u64::MAX, "within a window");

@@ -136,6 +136,7 @@ impl Active {
         self.stage >= Stage::Retire
     }
 
+    /// Whether the log's writes are paused, or may be until the next step resumes them.
     pub(super) fn delays_clients(&self) -> bool {
         self.stage >= Stage::Pause || self.stage == Stage::Resume
     }
@@ -159,6 +160,7 @@ impl Active {
 
     /// Takes the next step. No operation may be in flight.
     pub(super) fn advance(&mut self, cx: &mut Context, partition: &mut Partition) -> Progress {
+        // A result waits while the old directory is getting its name back.
         if self.stage < Stage::Restore
             && let Some(end) = self.end.take()
         {
@@ -168,6 +170,7 @@ impl Active {
         if is_offline && !self.is_switching() {
             return Progress::End(End::Failed("the log or the destination is offline".to_owned()));
         }
+        // Resuming is never delayed, because writes may still be paused.
         if cx.now.mono < self.not_before && self.stage != Stage::Resume {
             return Progress::Wait(Some(self.not_before));
         }
@@ -312,6 +315,7 @@ impl Active {
         }
     }
 
+    /// Returns the stage after a failed operation, and sets the result if the move must end.
     fn after_error(&mut self, cx: &Context, error: IoError) -> Stage {
         let is_copying = matches!(self.stage, Stage::Copy | Stage::LastPass);
         if error.kind == IoErrorKind::Exhausted {
@@ -319,6 +323,7 @@ impl Active {
             return if is_copying { Stage::Resume } else { self.stage };
         }
 
+        // After a device error, a rename may have taken effect nevertheless.
         let had_no_effect = error.kind != IoErrorKind::Device;
         let failed = End::Failed(error.to_string());
         if !self.is_switching() || (self.stage == Stage::Retire && had_no_effect) {

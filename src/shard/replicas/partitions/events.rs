@@ -33,6 +33,7 @@ impl Replicas {
             if let Completion::Wrote { token, chunks, result } = &completion {
                 self.recovered.record_write(&partition.log, chunks);
 
+                // Waiting fetches are served from a copy of the append, which saves a file read.
                 let recent_appends = &mut self.partitions.recent_appends;
                 recent_appends.invalidate(slot);
                 if !partition.waiters.is_empty()

@@ -106,6 +106,7 @@ impl Replicas {
         let id = partition.id;
         let offset = Offset(read.offset);
         let is_at_end = plan.is_none() && offset == partition.read_limit(read);
+        // Slots are per shard, so interleaving them gives a number that is unique on this node.
         let replica_number = slot * u32::from(cx.setup.shards) + u32::from(cx.id.0);
         let recent = plan.as_ref().and_then(|plan| self.partitions.recent_appends.find(slot, plan));
         let mut done = ReadDone { plan, recent, is_at_end, replica_number, ..partition.offsets() };
@@ -232,7 +233,7 @@ impl Partition {
         }
     }
 
-    /// Followers read past the high watermark, which advances once they have the records.
+    /// Returns the offset at which a read stops. Followers read past the high watermark.
     fn read_limit(&self, read: &PartitionRead) -> Offset {
         if read.follower.is_some() {
             self.log.written_offset()

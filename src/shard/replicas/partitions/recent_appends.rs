@@ -78,11 +78,13 @@ mod tests {
         let inside = plan(1, 101, 2);
         let held = appends.find(3, &inside).unwrap();
         appends.invalidate(3);
+        // An oversized append is not copied.
         appends.insert(3, &file(1), 100, &[vec![0; APPEND_BYTES_MAX + 1].into()]);
         assert!(appends.find(3, &inside).is_none());
 
         appends.insert(3, &file(1), 100, &["wxyz".into()]);
         assert_eq!(appends.find(3, &inside).unwrap().records(&inside).unwrap(), b"xy");
+        // A copy that a fetch still holds keeps its bytes.
         assert_eq!(held.share(held.records(&inside).unwrap()), "bc");
     }
 }

@@ -186,6 +186,7 @@ impl Partition {
         Some(OwnerResponse::Offset(self.listed_offset(outcome, read_committed)))
     }
 
+    /// Converts the result of a timestamp search. A record that the client may not read is omitted.
     pub(super) fn listed_offset(
         &self,
         outcome: TimestampOutcome,

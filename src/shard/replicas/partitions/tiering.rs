@@ -114,6 +114,7 @@ impl Partition {
             former_end.plus(-1)
         );
 
+        // One batch without records spans the lost offsets.
         let leader_epoch = self.log.spec().leader_epoch;
         let mut empty =
             BatchBuilder::new(BatchSpec { base_offset, leader_epoch, ..BatchSpec::default() });
@@ -208,6 +209,7 @@ impl Replicas {
     pub(crate) fn assign_to_tier(&mut self, cx: &mut Context, id: PartitionId) {
         let Some(tiering) = &mut self.tiering else { return };
         let partition = self.partitions.get(id);
+        // A log that is shorter than before the restart is refilled from the store.
         if let Some((partition, former_end)) = partition.zip(tiering.former_ends.get(&id))
             && partition.is_open()
             && partition.log.log_end_offset() < *former_end
@@ -528,6 +530,7 @@ impl Tiering {
         }
     }
 
+    /// Updates the tier's gauges, and warns once if the store stays uninitialized.
     fn publish(&mut self, cx: &Context) {
         self.checks = self.checks.saturating_add(1);
         if self.checks == UNINITIALIZED_CHECKS

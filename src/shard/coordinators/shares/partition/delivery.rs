@@ -74,6 +74,7 @@ impl Deliveries {
         }
     }
 
+    /// Drops the cached extent when it expires. A read in flight still needs it, and extends it.
     pub(super) fn expire_extent(&mut self, now: Mono) {
         if self.extent_expiry.is_none_or(|expiry| expiry > now) {
             return;
@@ -292,6 +293,7 @@ impl Deliveries {
 
         let acquired = window.acquire(env.cx.now.mono, &fetch.member.id, demand, batches);
         let Some((first, last)) = acquired.first().zip(acquired.last()) else {
+            // Nothing in these batches was deliverable, so the fetch tries the next offsets.
             return Step::Continue;
         };
         let records = extent.chunk(first.first_offset, last.last_offset);
@@ -314,6 +316,7 @@ impl Deliveries {
         Step::Continue
     }
 
+    /// Takes the result of a log read for the first fetch, and caches it as the extent.
     pub(super) fn on_located(
         &mut self,
         env: &mut Env<'_>,
@@ -323,6 +326,7 @@ impl Deliveries {
     ) {
         self.is_reading = false;
         match result.map(|done| done.plan) {
+            // The isolation level changed during the read, so the read is repeated.
             _ if read_committed != self.read_committed => {}
             Ok(Some(plan)) => {
                 self.extent = Some(Extent::new(plan, offsets.start));
@@ -340,6 +344,7 @@ impl Deliveries {
         }
     }
 
+    /// Takes the result of a header read. Empty `bytes` mean that the read has failed.
     pub(super) fn on_scanned(&mut self, env: &mut Env<'_>, bytes: &[u8]) {
         self.is_reading = false;
         if bytes.is_empty() {

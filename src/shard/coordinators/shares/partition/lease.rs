@@ -31,6 +31,7 @@ impl Lease {
                 cx.image.topic_by_id(id.topic).and_then(|topic| topic.partition(id.index));
             partition.is_none_or(|partition| partition.replicas.len() > 1)
         };
+        // A partition without other replicas has no successor, so its lease never expires.
         if self.end < cx.now.mono && has_other_replicas() { self.end } else { cx.now.mono }
     }
 }

@@ -142,6 +142,7 @@ impl Admin {
 /// Whether the bytes are a complete request head. This is the fuzzing entry point for
 /// `decoders.rs`.
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
+    // Any password makes the parser read the `Authorization` field as well.
     let head = Head::read(bytes, Some(&Secret::new("password")));
     head == Head::Unauthorized || head.path().is_ok()
 }

@@ -99,6 +99,7 @@ impl Descriptors {
         self.usable.unwrap_or(usize::MAX)
     }
 
+    /// Divides the usable descriptors by `divisor`, within the bounds for one purpose.
     fn share(&self, divisor: usize) -> usize {
         (self.usable() / divisor).clamp(SHARE_MIN, SHARE_MAX)
     }

@@ -249,6 +249,7 @@ mod tests {
     #[test]
     fn slow_resource_is_not_stalled_but_endless_activity_is() {
         let mut tracker = started();
+        // An active resource stalls after four timeouts of 7 seconds without a completion.
         for _ in 0..10 {
             assert_eq!(seconds_to_change(&mut tracker, Progress::Active, 25), None);
             assert_eq!(seconds_to_change(&mut tracker, Progress::Completed, 1), None);
@@ -266,6 +267,8 @@ mod tests {
     #[test]
     fn relapses_lengthen_the_recovery_until_they_are_forgotten() {
         let mut tracker = started();
+        // Each pair has the seconds of health before a stall, and of the recovery after it. That
+        // doubles up to three times, and 40 timeouts (280 seconds) of health reset it.
         for (healthy, recovery) in [(0, 7), (0, 14), (60, 28), (0, 56), (0, 56), (300, 7)] {
             assert_eq!(seconds_to_change(&mut tracker, Progress::Completed, healthy), None);
             assert_eq!(seconds_to_change(&mut tracker, Progress::None, 60), Some(7));
@@ -277,6 +280,7 @@ mod tests {
     fn resource_that_works_only_at_times_stays_stalled() {
         let mut tracker = started();
         assert_eq!(seconds_to_change(&mut tracker, Progress::None, 60), Some(7));
+        // Recovery takes 7 seconds of work, and each pause of 4 seconds restarts that count.
         for _ in 0..10 {
             assert_eq!(seconds_to_change(&mut tracker, Progress::Completed, 3), None);
             assert_eq!(seconds_to_change(&mut tracker, Progress::None, 4), None);

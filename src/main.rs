@@ -73,6 +73,7 @@ fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
     startup::restored::claim(&loaded, &machine)
         .map_err(|error| format!("cannot start from the restored directory: {error}"))?;
 
+    // Only a node whose settings name a cluster waits for it while serving health checks.
     let may_wait = loaded.config.membership.is_some();
     let join = || join(loaded, flags, &machine);
     let mut loaded = if may_wait && let Some(admin) = &admin {

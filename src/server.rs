@@ -396,6 +396,7 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
     let Launch { loaded, machine, directories, memory, tls, token_keys, .. } = launch;
     let config = &loaded.config;
     let shards = shard_count(config.shards, machine.cpus);
+    // Only a broker-only node needs separate TLS state for the controllers' listener.
     let member = config.membership.as_ref().filter(|membership| membership.is_broker_only());
     let is_controller_endpoint = |endpoint: &Endpoint| {
         config.listeners.controller.iter().any(|own| own.name == endpoint.name)

@@ -258,8 +258,8 @@ impl Setup {
         self.membership().is_none_or(|member| member.is_joining)
     }
 
-    /// Returns the features that tell the controller that this broker can mirror, and whether it has
-    /// an object store.
+    /// Returns the features that show the controller that this broker can mirror, and whether it
+    /// has an object store.
     pub(crate) fn own_features(&self) -> impl Iterator<Item = FeatureRange> + use<> {
         use millrace_replication::controller::{mirror, tier};
         let of_store = self.tier.as_ref().map(|_| [tier::feature(), tier::provisional_feature()]);

@@ -1,4 +1,4 @@
-//! Client telemetry: which metrics each client instance is asked for, and what it last pushed.
+//! Client telemetry: which metrics are requested of each client instance, and what it last pushed.
 //!
 //! All shards and the admin port share this state, because a client may use any connection. Pushes
 //! are decoded, and `/metrics` is rendered, without the lock.
@@ -58,7 +58,7 @@ struct Session {
     /// The earliest times of the next GetTelemetrySubscriptions and PushTelemetry.
     next_get: Mono,
     next_push: Mono,
-    /// Whether the last error told the client to get its subscription again.
+    /// Whether the last error requires the client to get its subscription again.
     must_get: bool,
     has_terminated: bool,
 }
@@ -100,8 +100,8 @@ impl Telemetry {
         Ok(session.subscription.clone())
     }
 
-    /// Validates a push. Returns its codec and the series that it replaces, which are `None` if no
-    /// metrics were requested from the client.
+    /// Validates a push and records it in the session. Returns its codec and the series that it
+    /// replaces, which are `None` if no metrics were requested from the client.
     pub(crate) fn admit(
         &self,
         now: Mono,
@@ -180,6 +180,7 @@ impl Telemetry {
 
 impl State {
     /// Finds or creates an instance, updates its subscription and postpones its expiry.
+    /// `is_last` marks the push of a terminating client, which gets the shortest expiry.
     fn touch(&mut self, now: Mono, identity: Identity, is_last: bool) -> &mut Instance {
         let id = identity.instance;
         if self.instances.len() >= INSTANCES_MAX && !self.instances.contains_key(&id) {
@@ -238,6 +239,7 @@ mod tests {
             assert_eq!(telemetry.store(Uuid(id), series, INSTANCES_MAX), 0);
         }
 
+        // An instance expires after three times the default interval of 300 seconds.
         telemetry.expire(Mono(0).plus_ms(899_999));
         assert_eq!(telemetry.pushed().len(), INSTANCES_MAX);
 

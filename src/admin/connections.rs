@@ -129,6 +129,7 @@ impl Connections {
         }
     }
 
+    /// Registers a connection, which replaces the oldest at the limit, and returns its key.
     fn add(&mut self, stream: TcpStream) -> io::Result<u64> {
         if self.open.len() >= CONNECTIONS_MAX {
             self.close_oldest(&overloaded());
@@ -150,6 +151,7 @@ impl Connections {
         }
     }
 
+    /// Reads from a connection. Once its request is complete, this responds or starts a worker.
     fn receive(&mut self, key: u64, responder: &Responder) {
         let mut connection = self.open.remove(&key).expect("only open connections are polled");
         // A client that disconnects is not an error of the broker.
@@ -207,6 +209,7 @@ impl Connection {
         }
     }
 
+    /// Sends a response of any size, then discards input so that closing cannot lose the response.
     fn respond_blocking(mut self, reply: &Reply) -> io::Result<()> {
         self.stream.set_nonblocking(false)?;
         self.stream.set_write_timeout(Some(CLIENT_TIME_MAX))?;

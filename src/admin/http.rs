@@ -223,6 +223,7 @@ mod tests {
         assert_eq!(head.path(), Ok("/healthz"));
 
         let reply = Reply::text("alive\n".to_owned()).without_body().bytes();
+        // The length is that of the omitted body.
         let reply = String::from_utf8_lossy(&reply).into_owned();
         assert!(reply.contains("\r\nContent-Length: 6\r\n") && reply.ends_with("\r\n\r\n"));
     }
@@ -230,6 +231,7 @@ mod tests {
     #[test]
     fn other_methods_and_malformed_requests_are_rejected() {
         assert_eq!(read(b"POST / HTTP/1.1\r\n\r\n"), Head::Method);
+        // These bytes start a TLS handshake.
         assert_eq!(read(b"\x16\x03\x01\x02\x00\x01"), Head::Malformed);
         assert_eq!(read(b"GET / HTTP/9.9\r\n\r\n"), Head::Malformed);
 

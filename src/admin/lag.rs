@@ -42,6 +42,7 @@ impl Remote {
 pub(super) fn of_own_groups(sources: &MetricSources) -> Vec<Arc<GroupLags>> {
     let mut shard_lags: Vec<_> =
         sources.counters().iter().map(|shard| shard.group_lags.read()).collect();
+    // Only unit tests have no setup.
     let Some(setup) = &sources.setup else { return shard_lags };
 
     let view = sources.view();

@@ -311,6 +311,7 @@ mod tests {
 
     #[test]
     fn shards_are_summed() {
+        // Two shards have counted 2 and 40 requests, and a third has not started.
         let text = text(&sources(), "");
         assert!(text.contains("\nmillrace_requests_total 42\n"), "{text}");
         assert!(text.contains("\nmillrace_shards 3\n"));
@@ -318,6 +319,7 @@ mod tests {
 
     #[test]
     fn a_histogram_is_cumulative_and_ends_at_infinity() {
+        // Two shards have each recorded one Produce request of 3 µs.
         let text = text(&sources(), "");
         let bucket = |le: &str| {
             let start = format!("millrace_request_seconds_bucket{{api=\"Produce\",le=\"{le}\"}} ");

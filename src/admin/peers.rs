@@ -61,6 +61,7 @@ impl Peer {
         self.call_started.is_none() && !is_recent
     }
 
+    /// Whether an HTTP request should still wait for the call in flight.
     fn is_awaited(&self) -> bool {
         let has_failed =
             matches!(&self.last, Some((ended_at, Err(_))) if ended_at.elapsed() < AGE_MAX);
@@ -92,6 +93,7 @@ impl Peers {
         nodes: &BTreeSet<BrokerId>,
     ) -> Reports {
         let mut peers = self.lock();
+        // Nodes that have left the cluster are forgotten.
         peers.retain(|id, _| nodes.contains(id) || route(setup, view, *id).is_some());
 
         for &id in nodes {
@@ -165,6 +167,7 @@ pub(super) fn route<'a>(
     Some((listener, host_and_port(&endpoint.host, endpoint.port)))
 }
 
+/// Requests a node's report. `client` keeps the connection from one call to the next.
 fn call(setup: &Setup, view: &ClusterView, id: BrokerId, client: &mut Option<Client>) -> Outcome {
     // The ids make a node refuse the request if it has taken over the address of another.
     let request = ApiVersionsRequest {

@@ -46,6 +46,7 @@ impl Percentiles {
             }
 
             for percentile in PERCENTILES {
+                // The histogram stores each bucket's bound minus one.
                 let us = histogram.value_at_percentile(percentile) + 1;
                 let value = if us > TRACKED_US_MAX { "+Inf".to_owned() } else { seconds(us) };
                 let labels = format!("stage=\"{}\",percentile=\"{percentile}\"", stage.name());
@@ -124,6 +125,7 @@ mod tests {
         let percentiles = Percentiles::default();
         let shard = Counters::default();
 
+        // A duration of 100 s exceeds the largest bucket bound, which is about 67 s.
         shard.stage(Stage::Park).observe(100_000_000_000);
         for now_ms in [0, 1, WINDOW_MS_MIN - 1] {
             assert_eq!(scrape(&percentiles, &[&shard], now_ms), ["+Inf"; 5]);

@@ -39,6 +39,7 @@ pub(super) fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
+/// Parses the contents of `/proc/self/stat`, `/proc/self/status` and `/proc/stat`.
 fn parse(stat: &str, status: &str, system: &str) -> ProcessUsage {
     // The command name in parentheses may contain any character, so fields are counted from its
     // end. Source: proc(5).
@@ -64,6 +65,7 @@ mod tests {
 
     #[test]
     fn command_name_may_contain_parentheses() {
+        // In ticks of 10 ms, the user time is 250, the system time 150 and the start time 300.
         let stat = "1 (a) b) S 0 1 1 0 -1 4194560 9 0 0 0 250 150 0 0 20 0 5 0 300 1 2";
         let usage = parse(stat, "VmSize:\t 20 kB\nVmRSS:\t  8 kB\nThreads:\t5\n", "btime 1000\n");
         assert_eq!(usage.cpu_us, 4_000_000);

@@ -144,6 +144,7 @@ mod tests {
             assert!(counters.quota_use.publish(Arc::new(reported)));
             Box::new(counters)
         };
+        // The request quota counts nanoseconds.
         let shards = [
             shard(vec![(&producer, totals(10)), (&busy, totals(2_000_000))], 4),
             shard(vec![(&producer, totals(5)), (&creator, totals(7))], 0),

@@ -67,7 +67,7 @@ fn principals(view: &View<'_>, name: &str) -> Result<BTreeSet<String>, ConfigErr
     users.filter(|user| !user.is_empty()).map(parse).collect()
 }
 
-/// Returns a warning for each listener on which anonymous clients are super users.
+/// Returns one warning that lists the PLAINTEXT listeners, if anonymous clients are super users.
 pub(super) fn open_listeners(
     authorizer: Option<&AuthorizerConfig>,
     listeners: &Listeners,
@@ -120,6 +120,7 @@ mod tests {
 
     #[test]
     fn anonymous_super_user_causes_a_warning() {
+        // The default settings have one PLAINTEXT listener.
         let statics = Statics::default();
         let listeners = Listeners::resolve(&View::of(&statics)).unwrap();
         let config = |user: &str| AuthorizerConfig {

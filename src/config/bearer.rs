@@ -112,6 +112,7 @@ impl ListenerSettings<'_> {
         self.text(key).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
+    /// Returns an option of the listener's login modules.
     fn option(&self, name: &str) -> Option<&Secret> {
         self.entries.iter().find_map(|entry| entry.option(name))
     }
@@ -248,6 +249,7 @@ mod tests {
     use super::*;
     use crate::config::{SaslConfig, Statics};
 
+    /// These settings disable the verification of the audience and of the issuer.
     const OPEN: [(&str, &str); 2] = [
         ("sasl.oauthbearer.allow.unverified.audience", "true"),
         ("sasl.oauthbearer.allow.unverified.issuer", "true"),
@@ -280,6 +282,7 @@ mod tests {
         let BearerConfig { keys, rules } = config.unwrap();
         let keys = keys.unwrap();
         assert_eq!(keys.location, KeyLocation::Url("https://a/keys".to_owned()));
+        // The times and the claim names are the defaults.
         assert_eq!(
             (keys.refresh_ms, keys.backoff_ms, keys.backoff_ms_max),
             (3_600_000, 100, 10_000)

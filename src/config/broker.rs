@@ -129,6 +129,7 @@ impl BrokerConfig {
     }
 }
 
+/// Returns `node.id`, or its alias `broker.id` if that is set to something other than -1.
 fn node_id(view: &View<'_>) -> Result<i32, ConfigError> {
     let has_node_id = view.statics.get("node.id").is_some();
     let broker_id = view.int(setting!("broker.id"));

@@ -168,6 +168,7 @@ mod tests {
         for options in [OPTIONS, "\"-Dapp=hunter2 -Djava.security.auth.login.config==file:/jaas\""]
         {
             let loaded = start(options, &[]).unwrap();
+            // The file has a section for OUT, whose password is `a${app}`, and none for IN.
             assert_eq!(users(&loaded, "IN"), ["node:hunter2"]);
             assert_eq!(users(&loaded, "OUT"), ["app:ahunter2"]);
             let login = loaded.config.to_brokers.clone().unwrap().login.unwrap();
@@ -188,6 +189,7 @@ mod tests {
     #[test]
     fn a_bad_file_stops_the_start_only_if_a_listener_needs_it() {
         let plaintext = ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "IN:PLAINTEXT,OUT:PLAINTEXT");
+        // `/jaas` is unusable here because its `user_app` refers to `${app}`, which is not set.
         for (path, part) in [("/none", "no such file"), ("/jndi", "Jndi"), ("/jaas", "user_app")] {
             let options = format!("-D{PROPERTY}={path}");
             let message = start(&options, &[]).unwrap_err();

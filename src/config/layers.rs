@@ -327,6 +327,7 @@ pub(crate) fn base_name(name: &str) -> &str {
     else {
         return name;
     };
+    // The next part is a mechanism only if the name is unknown with it and known without it.
     match rest.split_once('.') {
         Some((_, inner)) if broker_key(rest).is_none() && broker_key(inner).is_some() => inner,
         Some(_) | None => rest,
@@ -421,6 +422,7 @@ fn has_no_effect(name: &str) -> bool {
                     || ["ssl.", "sasl.oauthbearer."]
                         .iter()
                         .any(|prefix| key.name.starts_with(prefix));
+                // The names differ if there is a listener prefix, which only some settings support.
                 key.name != name && !is_of_listeners
             }
             Status::Unsupported(_) => false,

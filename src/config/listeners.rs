@@ -372,6 +372,7 @@ fn resolve_advertised(
             let expected = format!("names from listeners; '{}' is missing there", listener.name);
             return Err(view.statics.refuse(NAME.name(), &expected));
         }
+        // An empty host is valid, because the advertised host is then derived.
         if listener.is_wildcard() && !listener.host.is_empty() {
             let expected =
                 format!("addresses that clients can reach; {} is not routable", listener.host);

@@ -148,6 +148,7 @@ impl Membership {
             )));
         }
 
+        // A node with both roles that names one controller may be a single node.
         let names_several = voters.len() > 1 || view.list(SERVERS).len() > 1;
         if !is_named || is_controller && has_broker && !names_several {
             return Ok(None);

@@ -187,6 +187,7 @@ impl Provider {
     }
 }
 
+/// Reads a text file that is under one of the `allowed` paths. An empty list allows every path.
 fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String, LookupError> {
     let path = normalize(path);
     if !allowed.is_empty() && allowed.iter().all(|directory| !path.starts_with(directory)) {

@@ -250,8 +250,8 @@ pub fn unsupported_metadata_warnings(image: &Image, has_authorizer: bool) -> Vec
     warnings
 }
 
-/// One warning for each static setting that a different value in the cluster's metadata overrides. A new
-/// cluster stores its first controller's `min.insync.replicas` there without the operator asking for it.
+/// Returns a warning for each static setting that a different value in the metadata overrides.
+/// A new cluster automatically stores its first controller's `min.insync.replicas` there.
 pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
     let overridden = view.statics.iter().filter_map(|(name, _)| {
         let values = view.all(name);
@@ -429,10 +429,12 @@ mod tests {
         let statics = Statics::default();
         let view = View::of(&statics);
         let check = |value| check_group_value(&view, "consumer.session.timeout.ms", value);
+        // By default, the broker allows session timeouts from 45 to 60 seconds.
         assert!(check("45000").is_ok() && check("60000").is_ok());
         assert!(check("44999").is_err() && check("60001").is_err());
         assert!(check("x").is_ok(), "the type is validated elsewhere");
 
+        // The interval must be below the session timeout, whose default is 45 seconds.
         let own = |ms: &str| [("share.heartbeat.interval.ms".to_owned(), ms.to_owned())].into();
         assert!(check_group_times(&view, &own("44999")).is_ok());
         assert!(check_group_times(&view, &own("45000")).is_err());
@@ -444,6 +446,8 @@ mod tests {
         let view = View::of(&statics);
         let is_valid = |name: &str, value: &str| check_broker_value(&view, name, value).is_ok();
 
+        // A thread count may at most halve or double its default: 8, 3 and 1 in the first rows.
+        // Among the invalid values, an empty string is a placeholder that is skipped.
         for (name, valid, invalid) in [
             ("num.io.threads", ["4", "16"], ["3", "17"]),
             ("num.network.threads", ["1", "6"], ["0", "7"]),
@@ -492,6 +496,7 @@ mod tests {
         draft.replay(0, &Record::AccessControlEntry(entry)).unwrap();
         let image = draft.finish().0;
 
+        // The factory class always causes a warning, and the ACL only without an authorizer.
         assert_eq!(unsupported_metadata_warnings(&image, true).len(), 1);
         let warnings = unsupported_metadata_warnings(&image, false);
         assert_eq!(warnings.len(), 2, "{warnings:?}");

@@ -81,6 +81,7 @@ impl LogLevels {
         let levels = Self::default();
         for (prefix, level) in directives {
             let mut matching = levels.all().filter(|(name, _)| name.starts_with(prefix)).peekable();
+            // A directive that matches no logger makes the whole filter invalid.
             matching.peek()?;
             for slot in matching.filter_map(|(name, _)| levels.slot(name)) {
                 slot.store(level.0, Ordering::Relaxed);

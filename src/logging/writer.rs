@@ -147,6 +147,7 @@ impl Writer {
         }
     }
 
+    /// Logs how many lines were dropped beyond the total in `reported`, and updates that total.
     fn report_drops(&self, reported: &mut u64) {
         let total = self.dropped();
         let count = total - std::mem::replace(reported, total);
@@ -235,6 +236,7 @@ mod tests {
         }
         writer.submit(Record::new(Level::ERROR, target::FATAL, "stopped".to_owned()));
         let dropped = writer.dropped();
+        // The queue of 4 MiB holds about half of the 8 MB.
         assert!((400..600).contains(&dropped), "{dropped}");
 
         drop(blocked);
@@ -251,6 +253,7 @@ mod tests {
     #[test]
     fn a_line_that_a_full_disk_has_truncated_is_counted_and_ended() {
         let (writer, output) = started(0);
+        // The first output is full after 8 bytes. The next write must first end that partial line.
         let outputs: [Box<dyn Write + Send>; 2] =
             [Box::new(io::Cursor::new([0; 8])), Box::new(output.clone())];
         for next in outputs {

@@ -126,6 +126,7 @@ mod tests {
             slowest.all(Mono(0)).iter().map(|request| request.work_ns).collect()
         };
 
+        // Once the list is full, the bound is the duration of its fastest request.
         for work in 0..20 {
             let bound = slowest.record(request(1, SLOW_NS_MIN + work));
             let is_full = work + 1 >= SLOWEST_MAX as u64;

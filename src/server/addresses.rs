@@ -56,6 +56,7 @@ pub(super) fn to_bind(
 
     for first in &config.listeners.per_shard {
         for shard in 0..shards {
+            // With port 0, the kernel chooses the port of each shard.
             let port = if first.port == 0 { Some(0) } else { first.port.checked_add(shard) };
             let port =
                 port.ok_or(AddressError::ShardPortTooHigh { shards, first_port: first.port })?;

@@ -36,6 +36,7 @@ impl PinnedCpus {
         Self::claim_among("millrace", shards, candidates(shards, cpus, &allowed))
     }
 
+    /// Claims the last `shards` free candidates, or none. Only claims with one `prefix` conflict.
     fn claim_among(prefix: &str, shards: u16, candidates: &[usize]) -> Self {
         let claim = |cpu: &usize| {
             let name = SocketAddr::from_abstract_name(format!("{prefix}-cpu-{cpu}")).ok()?;
@@ -79,6 +80,7 @@ mod tests {
 
     #[test]
     fn helper_threads_grow_with_shards_up_to_a_total() {
+        // The last two cases reach the limit of 256 threads for all directories together.
         let counts =
             [(1, 1), (8, 1), (8, 32), (200, 1)].map(|(shards, dirs)| helper_threads(shards, dirs));
         assert_eq!(counts, [4, 18, 8, 256]);

@@ -80,6 +80,7 @@ impl Directories {
             let duplicate =
                 seen.iter().position(|(other, _)| identity.as_ref().ok() == Some(other));
             if let Some(duplicate) = duplicate {
+                // The metadata log may share a log directory, which the loop has already handled.
                 if is_metadata {
                     directories.metadata_dir_index = Some(duplicate);
                     break;
@@ -99,8 +100,8 @@ impl Directories {
                     locks.push(Arc::new(lock));
                 }
                 Ok(None) => return Err(DirectoryError::Locked { setting, name: name.clone() }),
-                // These errors are transient, so the broker exits and the next start finds every
-                // directory.
+                // After a transient error the broker exits, so that the next start finds every
+                // directory. It also cannot run without its only log directory.
                 Err(error) if is_transient(error.kind()) || config.log_dirs.len() == 1 => {
                     return Err(DirectoryError::Unavailable { setting, name: name.clone(), error });
                 }

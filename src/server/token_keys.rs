@@ -88,6 +88,7 @@ pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Refresh
             continue;
         };
 
+        // Listeners with the same source share one key set and one thread.
         if let Some((_, keys)) = fetched.iter().find(|(other, _)| *other == source) {
             listeners.insert(name.clone(), Arc::clone(keys));
             continue;
@@ -220,6 +221,7 @@ impl Fetcher {
                 }
             }
 
+            // The pause must not keep the keys alive after the broker has stopped.
             drop(keys);
             if backoff_ms.is_none() {
                 pause_at_least(FETCH_INTERVAL_MIN);

@@ -65,6 +65,7 @@ impl ShardSlots {
 
             let mut guard = self.lock(id);
             let slot = guard.as_mut().expect("the slot is emptied only when the loop ends");
+            // The driver counts each time that it pauses accepting connections.
             let pauses = counters.accept_pauses.value();
             if std::mem::replace(&mut accept_pauses, pauses) != pauses {
                 slot.shard.on_accept_paused();
@@ -89,6 +90,7 @@ impl ShardSlots {
         }
     }
 
+    /// Returns the callbacks with which a driver runs a turn of another, sleeping shard.
     fn inline_turn(&self) -> InlineRunner<MessageBatch> {
         let slots = self.clone();
         InlineRunner {
@@ -127,6 +129,7 @@ impl ShardSlot {
         }
         completions.release_spare();
 
+        // A finished shard wakes its own thread at once, which then leaves its loop.
         if shard.is_finished() { Some(Mono(0)) } else { shard.next_deadline() }
     }
 }

@@ -128,6 +128,7 @@ pub(super) fn start<R>(
                     was_failing = result.is_err();
                 }
             }
+            // An offline directory also counts its probes, so that it never appears stalled.
             probes.fetch_add(1, Ordering::Relaxed);
         })?;
     }
@@ -190,6 +191,8 @@ struct Watchdog {
 }
 
 impl Watchdog {
+    /// Samples the disks and the shards, isolates the file pools of unresponsive disks, and
+    /// publishes the result.
     fn check(&mut self, observations: &Observations) {
         let sample = |shard: &ShardMonitor| {
             Some(Sample { completions: shard.turns(), activity: shard.cpu_ns()? })
@@ -214,6 +217,7 @@ impl Watchdog {
             observations.update(|latest| latest.stalls = stalls);
             self.shards[0].wake();
         }
+        // An idle shard must run a turn now and then, or it would appear stalled.
         for (index, shard) in self.shards.iter().enumerate() {
             if self.detector.needs_turn(index) {
                 shard.wake();

@@ -266,6 +266,7 @@ fn has_joined(config: &BrokerConfig) -> bool {
     directories(config).any(|dir| id_of_joined(dir).is_some())
 }
 
+/// Whether a directory has the bootstrap snapshot that formatting writes.
 fn is_formatted(directory: &str) -> bool {
     Path::new(directory).join(millrace_quorum::snapshot::BOOTSTRAP_FILE).exists()
 }

@@ -44,6 +44,7 @@ pub(super) fn properties(root: &Path) -> Option<MetaProperties> {
 /// Adapts a restored directory to this node, unless a node has started on it before.
 pub fn claim(loaded: &Loaded, machine: &Machine) -> io::Result<()> {
     let Some(root) = directory(&loaded.config) else { return Ok(()) };
+    // A restored directory has no id until a node claims it. That is checked again under the lock.
     let unclaimed = || properties(root).filter(|properties| properties.directory_id.is_none());
     if unclaimed().is_none() {
         return Ok(());
@@ -138,7 +139,7 @@ fn mismatch(config: &BrokerConfig, layout: &Layout, first_broker: BrokerId) -> O
     None
 }
 
-/// The node corrects these addresses when it is elected.
+/// Describes this node as the first voter. The node corrects the addresses when it is elected.
 fn own_voter(config: &BrokerConfig, machine: &Machine, directory_id: Uuid) -> Voter {
     let endpoints = config.listeners.controller.iter().map(|listener| {
         let host = if listener.is_wildcard() { &machine.host_name } else { &listener.host };
@@ -190,6 +191,7 @@ fn has_metadata_records(config: &BrokerConfig) -> bool {
     super::founding::metadata_files(config).any(|name| snapshot::parse_name(&name) != Some(0))
 }
 
+/// Returns the identity of the cluster that owns the object store, if it can be read.
 fn store_owner(loaded: &Loaded) -> Option<Identity> {
     let setting = |name: &str| loaded.statics.get(name).map(str::to_owned);
     let client = millrace_store::open(&setting, &millrace_store::process_variable).ok()?;

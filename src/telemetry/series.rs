@@ -87,6 +87,7 @@ impl Push {
     }
 }
 
+/// Returns the Prometheus name and labels of a point, or `None` if it is unnamed or too large.
 fn key_of(point: &Point<'_>) -> Option<Key> {
     let attributes = point.resource.iter().chain(point.attributes);
     let bytes: usize = attributes.clone().map(|(key, value)| key.len() + value.len()).sum();

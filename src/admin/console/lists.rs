@@ -134,6 +134,7 @@ pub(super) fn groups(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
             sum.unreported += i64::from(lag.is_none());
             sum.lag = plus(sum.lag, lag);
         }
+        // With a topic filter, groups that have no selected offset are omitted.
         (query.topic.is_none() || sum.partitions > 0).then_some(((node, group), sum))
     });
 

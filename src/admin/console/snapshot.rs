@@ -175,6 +175,8 @@ impl Snapshot {
         by_name.into_values()
     }
 
+    /// Returns the lag of a committed offset, if it is known. The partition's leader supplies it
+    /// if the coordinator's node is not in the ISR.
     pub(super) fn lag(&self, coordinator: BrokerId, commit: &CommitReport) -> Option<i64> {
         match Remote::find(&self.view.image, coordinator, &commit.topic, commit.index) {
             Some(remote) => remote.lag(&self.reports, commit.offset),

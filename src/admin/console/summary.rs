@@ -42,6 +42,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         "topics": snapshot.topics.len(),
     });
 
+    // A column reads a pair of a row and its figures. The cluster's totals have no row.
     for (name, value) in figure_columns() {
         object[name] = value(&((), sum)).into();
     }

@@ -49,6 +49,7 @@ fn source_name(source: Source) -> &'static str {
     }
 }
 
+/// Formats a setting as the key and the rest of a line in the recorded file.
 fn line(resource: &str, described: &SettingDescription) -> (String, String) {
     const KINDS: [&str; 10] = [
         "UNKNOWN", "BOOLEAN", "STRING", "INT", "SHORT", "LONG", "DOUBLE", "LIST", "CLASS",
@@ -76,6 +77,7 @@ fn line(resource: &str, described: &SettingDescription) -> (String, String) {
     (format!("{resource}|{}", described.name), text)
 }
 
+/// Describes all resources with the settings that the recorded Kafka node had.
 fn ours() -> BTreeMap<String, String> {
     let statics = statics();
     let broker = overrides(&[

@@ -6,7 +6,7 @@ use super::*;
 use crate::config::tables::BROKER;
 use crate::config::{AdvertisedHost, setting};
 
-/// Loads a file that sets the log directory and the listeners, followed by `text`.
+/// Loads a file with `text`, followed by settings for the log directory and the listeners.
 fn file(text: &str) -> Result<Loaded, ConfigError> {
     let text = format!("{text}\nlog.dirs=/d\nlisteners=PLAINTEXT://:9092");
     load(&Inputs { file: Some(&text), ..Inputs::default() })
@@ -170,6 +170,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let flags =
         Flags { set: vec![("num.partitions".to_owned(), "6".to_owned())], ..Flags::default() };
 
+    // The file sets `num.partitions=4` and `node.id=0`.
     let loaded =
         load(&Inputs { file: Some(KRAFT), environment: &variables, flags, ..Inputs::default() })
             .unwrap();
@@ -342,6 +343,7 @@ fn a_listeners_own_settings_are_known() {
     )
     .unwrap();
     assert_eq!(loaded.warnings, [""; 0]);
+    // The login refresh setting and the plug-in's setting have no effect.
     assert_eq!(loaded.accepted.len(), 2, "{:?}", loaded.accepted);
 
     assert!(file("listener.name.plaintext.max.connections=many").is_err());

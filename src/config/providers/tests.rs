@@ -36,6 +36,7 @@ fn loaded(rack: &str, more: &str) -> Result<Loaded, ConfigError> {
 
 #[test]
 fn references_resolve_to_their_providers_values() {
+    // The fixture sets `HOME=/root` and has two files in `/secrets`, but no `vault` provider.
     for (rack, value) in [
         ("/tmp/${env:HOME}", "/tmp//root"),
         ("${env:HOME}${env:HOME}", "/root/root"),

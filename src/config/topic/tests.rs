@@ -51,6 +51,7 @@ fn unset_flush_interval_defaults_to_the_schedulers() {
 
 #[test]
 fn invalid_stored_value_is_skipped() {
+    // The topic's value is below the minimum segment size of 1 MiB.
     let config = resolve([("log.segment.bytes", "2097152")], &[("segment.bytes", "10")]);
     assert_eq!(config.segment_bytes, 2_097_152);
 }

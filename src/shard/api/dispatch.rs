@@ -103,6 +103,7 @@ impl Handler<'_> {
         self.cx.is_member() && !self.network.is_forwarded(request.to.client)
     }
 
+    /// Closes the connection without a response, and releases the request's memory.
     fn refuse_frame(&mut self, client: Key, frame: &Bytes) {
         self.cx.counters.frames_refused.add(1);
         self.network.close_client(self.cx, client);
@@ -111,6 +112,7 @@ impl Handler<'_> {
 
     /// Returns true if the request is served during startup or shutdown.
     fn is_served_early(&self, request: &Request) -> bool {
+        // A single node has no quorum to serve. It also queues nothing once it is stopping.
         if !self.cx.is_member() {
             return self.cx.is_stopping() || self.is_for_founding(request);
         }
@@ -127,6 +129,7 @@ impl Handler<'_> {
         }
     }
 
+    /// Runs a request that may be served now. A malformed one closes its connection.
     pub(crate) fn run(&mut self, request: &Request) {
         // These responses would lead the client back here. It tries another broker instead.
         let is_misleading = self.cx.health.condition == NodeCondition::Outdated

@@ -92,6 +92,7 @@ impl Handler<'_> {
             items.into_iter(),
             Ok::<Writer, TooLong>(body),
             move |handler, to, encoded, item| {
+                // After an encoding error, the remaining items are skipped at the minimum cost.
                 let Ok(body) = encoded else { return 1 };
                 let mut single = Writer::new();
                 describe(handler, to, item).encode(&mut single, to.version);

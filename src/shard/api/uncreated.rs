@@ -43,6 +43,7 @@ impl Uncreated {
 impl Handler<'_> {
     /// Logs a topic of a Metadata request for which auto-creation is not attempted.
     pub(super) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest, version: i16) {
+        // The client has declined auto-creation, so a missing topic is expected.
         if !body.allow_auto_topic_creation && version >= 4 {
             return;
         }

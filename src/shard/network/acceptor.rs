@@ -99,6 +99,7 @@ impl Acceptor {
         }
 
         self.admit_waiting(cx);
+        // A connection that still waits goes to a shard for screening if it may be a node's.
         if self.connections.get(&id).is_some_and(|accepted| accepted.status == status) {
             self.report_limit(cx);
             if may_be_node(cx, &arrival) {
@@ -188,6 +189,8 @@ impl Acceptor {
         }
     }
 
+    /// Rejects a connection as a client's. If it may be a node's or already has a shard, that shard
+    /// screens it; otherwise it is closed at once.
     fn reject(&mut self, cx: &mut Context, arrival: Arrival, restriction: Restriction) {
         let id = arrival.id();
         self.report_limit(cx);
@@ -317,7 +320,7 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     }
 }
 
-/// Reads the limits of the broker or of a listener, whose settings `setting` returns by name.
+/// Reads the limits of the broker or of a listener, whose settings `read` returns.
 fn read_limit(read: impl Fn(NumberKey) -> Option<i32>) -> Limit {
     Limit {
         count_max: read(setting!("max.connections")).map_or(u32::MAX, unsigned),
@@ -355,6 +358,7 @@ mod tests {
             drawn[usize::from(least_loaded(&[3, 4, 3, 3], port).0)] += 1;
         }
 
+        // The three tied shards get about 200 of the 600 connections each.
         assert_eq!(drawn.map(|count| count > 150), [true, false, true, true], "{drawn:?}");
         assert_eq!(drawn[1], 0);
     }

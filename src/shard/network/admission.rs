@@ -22,6 +22,7 @@ impl Network {
         local: SocketAddr,
     ) {
         let arrival = Arrival { socket, listener, peer, local };
+        // Only shard 0 has the acceptor, and it has already applied the limits to this connection.
         if self.acceptor.is_none() {
             return self.add_client(cx, arrival);
         }
@@ -50,7 +51,7 @@ impl Network {
         self.run_acceptor(cx);
     }
 
-    /// Asks shard 0 to exempt a node's connection from the connection limits.
+    /// Requests that shard 0 exempt a node's connection from the connection limits.
     pub(super) fn exempt_connection(&self, cx: &mut Context, key: Key) {
         // A forwarded request has no connection of its own.
         if let Some(client) = self.clients.get(key).filter(|client| client.envelope.is_none()) {

@@ -191,7 +191,7 @@ impl Network {
         })
     }
 
-    /// Authorizes a transaction request. Inter-broker requests are authorized by their handler.
+    /// Authorizes a transaction request for its id. The handlers authorize `Verify` and `List`.
     pub(crate) fn may_access_transaction(&self, client: Key, request: &TxnRequest) -> bool {
         let operation = match request {
             TxnRequest::Init { .. } | TxnRequest::Add { .. } | TxnRequest::End { .. } => {
@@ -206,6 +206,7 @@ impl Network {
     /// Returns true if the client may obtain a producer id without a transactional id.
     pub(crate) fn may_write_any_topic(&self, client: Key) -> bool {
         let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
+        // The last check repeats the first, only to record the denial for the audit log.
         self.may_quietly(client, Operation::IdempotentWrite, cluster)
             || self.with_requester(client, true, |authorizer, requester| {
                 authorizer.allows_some(requester, Operation::Write, ResourceKind::Topic)

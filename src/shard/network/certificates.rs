@@ -90,6 +90,7 @@ pub(crate) fn desired_tls(
     let mut desired = Vec::new();
     for (listener, tls) in setup.listeners.iter().zip(&setup.shared.tls) {
         let Some(tls) = tls else { continue };
+        // Per-shard listeners share the TLS state of their listener.
         let is_seen = |other: &DesiredTls| Arc::ptr_eq(&other.tls, tls);
         if desired.iter().any(is_seen) {
             continue;

@@ -211,7 +211,7 @@ impl Channels {
         self.active_tls.is_empty()
     }
 
-    /// Returns the peer's API versions, which are empty until the greeting has been answered.
+    /// Returns the peer's API versions, which are empty until the response to the greeting.
     pub(crate) fn versions(&self, channel: Channel) -> &[ApiVersion] {
         self.links.get(&channel).map_or(&[], |link| &link.versions)
     }
@@ -278,6 +278,7 @@ impl Network {
                 self.fail_channel(cx, channel);
             }
             Stage::Ready if link.sent.is_empty() && link.security.renews_at.is_none() => {}
+            // A request has timed out, or the SASL session must be renewed by reconnecting.
             Stage::Ready => self.fail_channel(cx, channel),
         }
     }
@@ -394,6 +395,8 @@ impl Network {
         (version >= row.min_version.max(R::VERSION_MIN)).then_some(version)
     }
 
+    /// Sends a request in the given version, even during the greeting. It does nothing without a
+    /// connection. `number` is returned with the response, which must arrive within `wait_ms`.
     pub(crate) fn send_request<R: Request>(
         &mut self,
         cx: &mut Context,

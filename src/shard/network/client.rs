@@ -309,6 +309,7 @@ impl Client {
 
     /// Ends the hold on ready responses after it has timed out.
     pub(crate) fn release_hold(&mut self) {
+        // The hold is marked as complete. Clearing it would make the next flush start another.
         if self.held_until.is_some() {
             self.held_until = Some(self.ended);
         }
@@ -370,6 +371,7 @@ mod tests {
         )
     }
 
+    /// These frames have only an API key and a version, so each is 4 bytes long.
     const PRODUCE: &[u8] = &[0, 0, 0, 9];
     const FETCH: &[u8] = &[0, 1, 0, 12];
 
@@ -399,6 +401,8 @@ mod tests {
 
     #[test]
     fn produce_in_a_transaction_runs_alone() {
+        // The header has API key 0, the version, correlation id 7 and the client id "c". The
+        // transactional id follows, in version 12 after an empty list of tags.
         let frame =
             |version: u8, body: &[u8]| [&[0, 0, 0, version, 0, 0, 0, 7, 0, 1, b'c'], body].concat();
 

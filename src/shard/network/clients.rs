@@ -96,6 +96,7 @@ impl Network {
 
     /// Starts reading all waiting connections once the broker is ready.
     pub(crate) fn start_all_clients(&mut self, cx: &mut Context) {
+        // If the listeners were opened early for other nodes, the connections are already read.
         if !self.accepts_nodes {
             self.start_waiting_clients(cx);
         }
@@ -106,6 +107,7 @@ impl Network {
         }
     }
 
+    /// Returns the client that has this socket, and not a later socket in the same slot.
     pub(super) fn client_of(&self, socket: SocketId) -> Option<Key> {
         let key = (*self.sockets.get(socket.slot as usize)?)?;
         let client = self.clients.get(key)?;
@@ -126,6 +128,7 @@ impl Network {
 
     /// Handles plaintext bytes received from a client.
     pub(super) fn on_plaintext(&mut self, cx: &mut Context, key: Key, data: Bytes) {
+        // The bytes of a connection that exceeds a limit are kept until it may be served.
         if !self.screenings.is_empty() && self.screen(cx, key, &data) {
             return;
         }
@@ -191,6 +194,7 @@ impl Network {
 
         client.last_active = cx.now.mono;
         if !frames.is_empty() {
+            // A frame is complete, so any wait for memory to receive it ends.
             client.sender.cancel();
             self.runnable.push_back(key);
         }
@@ -313,6 +317,7 @@ impl Network {
             }
 
             let is_paused = client.connection.is_paused();
+            // Responses to other nodes do not count against the memory budget.
             let unsent_bytes = if client.is_node { 0 } else { client.connection.unsent_bytes() };
             if client.unsent.update(&cx.setup.shared.memory, unsent_bytes) {
                 self.watch_for_stalls(cx);
@@ -379,6 +384,7 @@ impl Network {
         } else if self.end_tls_shutdown(cx, socket) {
             // The peer closed the socket before the TLS close notification was sent.
         } else if self.acceptor.as_mut().is_some_and(|acceptor| acceptor.forget(socket)) {
+            // The connection was still waiting for admission.
             cx.ops.push(Op::Close { socket });
         } else {
             self.on_peer_closed(cx, socket);

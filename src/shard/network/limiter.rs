@@ -193,6 +193,7 @@ impl ConnectionLimiter {
         let limit = self.limits.per_ip_overrides.get(&ip).copied();
         let count = self.by_ip.entry(ip).or_default();
         if *count >= limit.unwrap_or(self.limits.per_ip_max) {
+            // With a limit of 0, the lookup above has created an entry that must not remain.
             if *count == 0 {
                 self.by_ip.remove(&ip);
             }
@@ -213,6 +214,7 @@ impl ConnectionLimiter {
             return None;
         }
 
+        // A connection counts against the rates once, when it reaches the head of its queue.
         let admitted_at = match queue.head_admitted_at {
             Some(admitted_at) => admitted_at,
             None => {
@@ -395,6 +397,7 @@ mod tests {
 
     #[test]
     fn listener_rate_limit_applies_only_to_that_listener() {
+        // With a single sample there is no burst, so even the first connection waits a second.
         let limits =
             Limits { listeners: vec![at_rate(1), Limit::UNLIMITED], samples: 1, ..limits() };
         let mut limiter = ConnectionLimiter::new(limits);
@@ -453,6 +456,7 @@ mod tests {
             }
         }
 
+        // The 11 samples of one second allow a burst of ten seconds at 2 connections per second.
         let within = |ms: u64| admitted.iter().filter(|at| **at <= 5_000 + ms).count();
         assert_eq!(within(0), 20, "ten seconds' worth at once");
         for second in 1..15 {

@@ -198,6 +198,8 @@ mod tests {
     const AUTHENTICATE: [u8; 4] = frame(ApiKey::SaslAuthenticate);
     const METADATA: [u8; 4] = frame(ApiKey::Metadata);
 
+    /// Returns which of these requests are served: 0 is ApiVersions, 1 SaslHandshake,
+    /// 2 SaslAuthenticate, 3 Metadata and 4 Produce.
     fn served(login: &Login, now: Mono) -> Vec<usize> {
         let frames = [VERSIONS, HANDSHAKE, AUTHENTICATE, METADATA, [0, 0, 0, 9]];
         let is_served = |frame: &[u8; 4]| login.classify(frame, now) == FrameAction::Serve;
@@ -207,6 +209,7 @@ mod tests {
     #[test]
     fn only_login_requests_are_served_before_authentication() {
         let mut login = Login::default();
+        // The requests are ApiVersions (0), SaslHandshake, SaslAuthenticate, Metadata, Produce (4).
         assert_eq!(served(&login, at(0)), [0, 1]);
 
         login.on_greeted();
@@ -235,6 +238,7 @@ mod tests {
         let mut login = Login::default();
         login.on_handshake(1, Some(Mechanism::Plain), at(0));
         login.on_authenticated(Some(at(3_000)));
+        // Of the five kinds of request, number 1 is SaslHandshake.
         assert_eq!(served(&login, at(2_999)), [0, 1, 2, 3, 4]);
         assert_eq!(served(&login, at(3_000)), [1], "late, and still in time");
         let other = Mechanism::from_name("SCRAM-SHA-256");
@@ -246,6 +250,7 @@ mod tests {
         assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(100)), Handshake::Begun);
         assert!(login.is_authenticated(), "while it proves itself again");
         login.on_authenticated(Some(at(3_100)));
+        // The next re-authentication may start one second after the previous one started.
         assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_000)), Handshake::Unexpected);
         assert_eq!(login.on_handshake(1, Some(Mechanism::Plain), at(1_100)), Handshake::Begun);
     }

@@ -172,6 +172,7 @@ fn read_bearer(
     token: &[u8],
     now: WallMs,
 ) -> Result<Step, LoginFailure> {
+    // A rejection takes two steps: the broker sends an error, and the client acknowledges it.
     if exchange.is_refused {
         return Ok(Step::Refused(bearer::REFUSAL.to_owned()));
     }

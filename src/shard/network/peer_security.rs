@@ -159,6 +159,7 @@ impl Network {
         Ok(PeerSecurity { tls: Some(Box::new(tls)), ..PeerSecurity::default() })
     }
 
+    /// Returns the TLS connector for a channel, with its clock set, or `None` if it uses no TLS.
     fn connector(
         &self,
         cx: &Context,
@@ -374,6 +375,7 @@ mod tests {
         };
 
         assert_eq!(renewal(0), None);
+        // A session is renewed after 85% of its lifetime.
         assert_eq!(renewal(1_000), Some(Mono(0).plus_ms(850)));
         assert_eq!(renewal(i64::MAX.unsigned_abs()), Some(Mono(u64::MAX)));
     }

@@ -257,6 +257,7 @@ impl Network {
         });
         self.quotas.turn_started = cx.now.mono;
 
+        // A charge of 0 only reads the throttle time. The request is charged when the turn ends.
         let wait_ms = self.charge(cx, QuotaKind::Request, client, client_id, 0);
         let wait_ms = wait_ms.min(self.quotas.bounded_wait_ms());
         if wait_ms > 0 {
@@ -377,6 +378,7 @@ impl Network {
     /// Resumes a connection whose throttle time has ended.
     pub(super) fn on_throttle_due(&mut self, cx: &mut Context, key: Key) {
         let Some(client) = self.clients.get_mut(key) else { return };
+        // A later throttle may have extended the time, and has set its own timer.
         if client.throttled_until.is_none_or(|until| until > cx.now.mono) {
             return;
         }

@@ -124,7 +124,7 @@ impl Network {
         let Some(client) = self.clients.get(key) else { return };
         let was_paused = client.connection.is_paused();
 
-        // The share is in bytes, or a producer with 16 KiB batches would starve beside 1 MB ones.
+        // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
         let limit = cx.setup.shared.memory.shard.in_flight;
         let must_drain = self.request_bytes > limit
             && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
@@ -144,6 +144,7 @@ impl Network {
             may_receive &= self.admit_frame(cx, key, bytes);
         }
 
+        // The state changes if a paused connection may receive, or a running one may not.
         if may_receive == was_paused {
             self.set_receiving(cx, key, may_receive);
         }

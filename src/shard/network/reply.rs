@@ -152,6 +152,7 @@ impl Network {
             }
             self.end_request(cx, to);
         } else {
+            // The request was forwarded in an Envelope, or its client has disconnected.
             let mut frame = Writer::new();
             if let Err(error) = encode(&mut frame) {
                 return self.fail_unencodable(cx, to, error);

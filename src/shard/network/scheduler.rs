@@ -212,6 +212,7 @@ impl Network {
             self.begin_congested_turn();
         }
 
+        // A slice that ends at 0 sends every client through the queues, which check for memory.
         let must_queue = self.scheduler.is_congested
             || Class::LargeFetch.lacks_memory(cx)
             || Class::Lookup.lacks_memory(cx)
@@ -297,6 +298,7 @@ impl Network {
         let slice_end_ns = std::mem::take(&mut self.scheduler.slice_end_ns);
         let Some((key, class)) = self.scheduler.running.take() else { return };
 
+        // The slice started when the turn's work was `slice_end_ns - SLICE_NS`.
         let spent_ns = cx.work_ns + SLICE_NS - slice_end_ns;
         self.scheduler.queues[class as usize].spent_ns += spent_ns;
         if let Some(client) = self.clients.get_mut(key) {

@@ -58,7 +58,7 @@ impl Restrictions {
     }
 }
 
-/// What a connection's first client id says about it.
+/// What a connection's first client id indicates about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Claim {
     Unknown,
@@ -170,6 +170,7 @@ fn claim_of(received: &[u8]) -> Claim {
     else {
         return Claim::Unknown;
     };
+    // A node's client id is neither null nor longer than 255 bytes.
     let Ok(length) = u8::try_from(i16::from_be_bytes(*length)) else { return Claim::Client };
 
     match rest.get(..usize::from(length)) {
@@ -201,6 +202,7 @@ mod tests {
         for id in ["broker-2", "broker-2-fetcher-0", "raft-client-3", "3"] {
             let frame = frame(Some(id));
             assert_eq!(claim_of(&frame), Claim::Node, "{id}");
+            // The client id starts at byte 14, and no decision is made before its end.
             assert!((0..14 + id.len()).all(|end| claim_of(&frame[..end]) == Claim::Unknown));
         }
         for id in [None, Some(""), Some("rdkafka"), Some("broker-app"), Some("millrace-mirror")] {

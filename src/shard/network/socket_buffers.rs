@@ -40,6 +40,7 @@ impl Network {
             return cx.report_backpressure(Resource::SocketMemory);
         }
 
+        // A node is not charged. Its empty reservation only marks the buffer as enlarged.
         client.socket_buffers.send = Some(budget.charge(if client.is_node { 0 } else { bytes }));
         limit_unsent(cx, client, bytes);
     }
@@ -54,6 +55,7 @@ impl Network {
 
         let budget = &cx.setup.shared.memory.socket_receives;
         let share = share_of(budget);
+        // The budget covers the largest buffer that the kernel would choose, so no limit is needed.
         if share >= autotuned_bytes {
             client.socket_buffers.receive = Some(budget.charge(autotuned_bytes));
             return;

@@ -24,6 +24,7 @@ impl Network {
 
     pub(super) fn check_for_stalls(&mut self, cx: &mut Context) {
         self.watches_for_stalls = false;
+        // The response that is cached for equal requests also holds memory, so it expires here.
         self.shared_response = None;
 
         let holders = self.clients.iter().filter(|(_, client)| {
@@ -37,6 +38,8 @@ impl Network {
         }
     }
 
+    /// Counts one check of a connection, and closes it if it is overdue. A new connection that
+    /// waits for memory may move to the budget of fast senders.
     fn check_client(&mut self, cx: &mut Context, key: Key) {
         let Some(client) = self.clients.get_mut(key) else { return };
         if client.sender.try_as_fast(cx, key) {

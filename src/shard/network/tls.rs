@@ -85,6 +85,7 @@ impl Network {
             Event::Received(data) => self.on_plaintext(cx, key, data),
             Event::Filled(buffer) => self.on_plaintext_filled(cx, key, buffer),
             Event::Sent => self.on_client_sent(cx, key),
+            // The connection stays until its queued Produce requests have started.
             Event::Closed if self.linger(key) => {}
             Event::Closed => self.close_client(cx, key),
             Event::Failed(failure) => {

@@ -75,6 +75,7 @@ impl Network {
         let Some(key) = self.pending_logins.key_at(token.seq) else { return };
         let hashed = result.ok().and_then(Computed::take::<(String, Credential)>);
         let Some(PendingLogin::TokenLogin(login)) = self.pending_logins.get(key) else { return };
+        // The slot may now hold another login.
         if hashed.as_ref().is_some_and(|(nonce, _)| *nonce != login.nonce) {
             return;
         }

@@ -127,6 +127,7 @@ impl Network {
         let body = cx.setup.shared.memory.responses.charge(body.len()).attach(body.into_vec());
         let image = Arc::downgrade(&cx.image);
         self.shared_response = Some(SharedResponse { image, inputs, body: body.clone() });
+        // The next check for stalls drops the shared response.
         self.watch_for_stalls(cx);
         self.reply_with_shared(cx, to, body);
     }

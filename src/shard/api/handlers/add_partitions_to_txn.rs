@@ -51,6 +51,7 @@ impl Handler<'_> {
         let valid = transactions.into_iter().zip(&results).filter(|(_, result)| is_valid(result));
         let requests: Vec<_> = valid.map(|(transaction, _)| request_of(transaction)).collect();
         self.request_from_transactions(to, requests, move |handler, to, responses| {
+            // Only the valid transactions were sent, so the responses match those in order.
             for (result, response) in
                 results.iter_mut().filter(|result| is_valid(result)).zip(responses)
             {
@@ -150,6 +151,8 @@ fn is_valid(result: &AddPartitionsToTxnResult) -> bool {
     partitions.all(|partition| partition.partition_error_code == 0)
 }
 
+/// Sets the partitions' error codes from the coordinator's response. `Missing` is the result of a
+/// verification, and lists the partitions that are not in the transaction.
 fn put_codes(result: &mut AddPartitionsToTxnResult, response: &TxnResponse, to: &ReplyTo) {
     for topic in &mut result.topic_results {
         for partition in &mut topic.results_by_partition {

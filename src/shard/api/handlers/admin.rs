@@ -156,6 +156,7 @@ impl Handler<'_> {
         let Some(Pending::Admin(waiting)) = self.api.requests.remove(key) else { return };
         let Waiting { mut to, is_for_broker, then } = *waiting;
 
+        // An API that can report NOT_CONTROLLER also reports a failed metadata log that way.
         if is_for_broker && matches!(result, AdminResponse::LogFailed) {
             result = AdminResponse::NotController;
         } else if !is_for_broker && matches!(result, AdminResponse::NotController) {

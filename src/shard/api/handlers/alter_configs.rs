@@ -85,6 +85,7 @@ pub(crate) struct Altering {
 impl Handler<'_> {
     pub(crate) fn handle_alter_configs(&mut self, request: &Request) -> Handled {
         let body: AlterConfigsRequest = request.decode()?;
+        // A private tagged field turns the request into one about mirrors.
         if !body.mirror.is_empty() {
             self.handle_mirror(request, &body);
             return Ok(());
@@ -141,6 +142,7 @@ impl Handler<'_> {
         let plans: Vec<_> = plans.collect();
         let plans: Vec<_> = resources.into_iter().zip(plans).collect();
 
+        // Certificates are loaded only by the broker that they belong to, before it forwards.
         let is_direct = !self.network.is_forwarded(client);
         let tls_change = plans.iter().find(|(resource, plan)| {
             is_direct
@@ -254,6 +256,8 @@ impl Handler<'_> {
         self.reply(to, &IncrementalAlterConfigsResponse { responses, ..Default::default() });
     }
 
+    /// Validates one resource, and returns the change for the controller or the final outcome.
+    /// A change of log levels is applied here.
     fn plan_resource(&self, to: &ReplyTo, resource: &Resource, mode: Mode) -> Plan {
         let client = to.client;
         let mut names = BTreeSet::new();

@@ -64,6 +64,7 @@ impl Handler<'_> {
             return Ok(());
         }
 
+        // The admin port of another node requests this node's report in a private tagged field.
         if body.wants_report {
             self.report_node(&request.to);
             return Ok(());
@@ -71,6 +72,7 @@ impl Handler<'_> {
 
         self.network.record_greeting(request.to.client, name, software_version);
         self.network.recognize_greeting(self.cx, request.to.client);
+        // Padding marks the check of a witness: another broker that tests if this one is reachable.
         if !body.padding.is_empty() && self.network.is_node(request.to.client) {
             self.cx.send(ShardId(0), MetadataMessage::Witnessed);
         }

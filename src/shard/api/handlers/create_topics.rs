@@ -70,6 +70,7 @@ impl Handler<'_> {
         }
     }
 
+    /// Builds the result for a created topic. Its settings need the DescribeConfigs permission.
     fn created(&self, client: Key, created: CreatedTopic) -> CreatableTopicResult {
         let topic = (ResourceKind::Topic, created.name.as_str());
         if !self.network.may_quietly(client, Operation::DescribeConfigs, topic) {

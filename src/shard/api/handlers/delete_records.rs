@@ -57,6 +57,7 @@ impl Handler<'_> {
 
         self.gather_topics(to, topics.into_iter(), plan, |handler, to, topics, results| {
             let mut response = DeleteRecordsResponse { topics, ..Default::default() };
+            // Only the partitions without an error were queried, and the results match them.
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             for (partition, result) in
                 partitions.filter(|partition| partition.error_code == 0).zip(results)

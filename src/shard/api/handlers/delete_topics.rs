@@ -102,6 +102,7 @@ impl Handler<'_> {
             Err(refusal) => refusal,
         };
 
+        // INVALID_REQUEST means that the topic was requested both by name and by id.
         let is_duplicate = refusal.kind == RefusalKind::InvalidRequest;
         if is_duplicate && matches!(topic, TopicRef::Id(_)) {
             return None;
@@ -198,6 +199,7 @@ mod tests {
         ]);
 
         assert_eq!(requested, [TopicRef::Name("b".to_owned()), TopicRef::Id(Uuid(8))]);
+        // The errors are for "a", id 7, the entry with both fields and the one with neither.
         assert_eq!(refused.len(), 4);
         assert!(refused.iter().all(|result| result.error_code == ErrorCode::InvalidRequest.code()));
     }

@@ -41,6 +41,8 @@ impl Handler<'_> {
         self.reply(to, &response);
     }
 
+    /// Checks that the endpoint type matches the listener. A controller listener also requires the
+    /// Alter permission on the cluster.
     fn check_endpoint_type(&self, to: &ReplyTo, endpoint_type: i8) -> Result<(), Outcome> {
         let at_controller = self.network.is_on_controller_listener(self.cx, to.client);
         if at_controller && !self.network.may_cluster(to.client, Operation::Alter) {

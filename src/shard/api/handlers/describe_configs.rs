@@ -122,6 +122,7 @@ impl Handler<'_> {
 
     /// Lists all topics and live brokers, and the other resources that have a configuration.
     pub(crate) fn list_config_resources(&mut self, to: &ReplyTo, body: ListConfigResourcesRequest) {
+        // Version 0 lists only client metrics. The result is `None` if a type is unknown.
         let kinds: Option<BTreeSet<ResourceType>> = if to.version == 0 {
             Some(BTreeSet::from([ResourceType::ClientMetrics]))
         } else if body.resource_types.is_empty() {

@@ -20,6 +20,7 @@ impl Handler<'_> {
             return self.refuse_excessive(to);
         }
 
+        // An empty id goes to no coordinator, so it has no result and gets INVALID_REQUEST.
         let named = body.transactional_ids.clone().into_iter().filter(|id| !id.is_empty());
         let requests = named.map(|transactional_id| TxnRequest::Describe { transactional_id });
         self.request_from_transactions(to, requests, |handler, to, results| {

@@ -28,6 +28,7 @@ impl Handler<'_> {
         };
 
         let client = inner.to.client;
+        // A malformed inner request fails the envelope, unless a response has removed its entry.
         if self.handle_if_authorized(&inner).is_err() && self.network.client(client).is_some() {
             self.network.close_client(self.cx, client);
             self.network.reply_envelope(self.cx, &request.to, Err(ErrorCode::InvalidRequest));

@@ -93,7 +93,7 @@ impl Handler<'_> {
     ) -> Result<(Key, FetchKind), ErrorCode> {
         let id = body.session_id;
         let epoch = body.session_epoch;
-        // Epoch 0 asks for a new session, and epoch -1 for none. Both close the previous one.
+        // Epoch 0 requests a new session, and epoch -1 none. Both close the previous one.
         if (-1..=0).contains(&epoch) {
             self.close_session(id);
 
@@ -126,6 +126,7 @@ impl Handler<'_> {
         });
         rank.partitions = subscription.parts.count();
 
+        // A session that has no partitions left ends with this fetch.
         let mut kind = FetchKind::Incremental(id);
         if rank.partitions == 0 {
             self.api.fetches.sessions.close(id);
@@ -201,6 +202,7 @@ impl Handler<'_> {
         }
 
         let Requester { client, replica, .. } = fetch.requester;
+        // Another requester may get other results, so the idle partitions are read again.
         if subscription.requester.replace(fetch.requester) != Some(fetch.requester) {
             subscription.parts.activate_all();
         }
@@ -235,6 +237,7 @@ impl Handler<'_> {
             self.replicas.announce_follower_fetch(self.cx, replica);
         }
 
+        // A fetch that does not wait must not skip an idle partition that has new records.
         if fetch.deadline.is_none()
             && subscription.parts.active().len() < subscription.parts.count()
         {
@@ -255,6 +258,7 @@ impl Handler<'_> {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
         // A session has no fetch between requests.
         let Some(fetch) = &mut subscription.fetch else { return };
+        // The last outstanding read or `Resume` message calls this again.
         if subscription.in_flight > 0 {
             return;
         }
@@ -311,10 +315,12 @@ impl Handler<'_> {
     /// Handles the deadline of a long poll or of an unused session, whose consumer may have ended.
     pub(crate) fn on_fetch_due(&mut self, key: Key) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        // `unused_at` is set only between fetches. Without it, the deadline is a long poll's.
         let Some(id) = subscription.unused_at.take().and(subscription.session_id) else {
             return self.expire_fetch(key);
         };
 
+        // An unused session is closed only while memory is short, and else checked again later.
         let budget = &self.cx.setup.shared.memory.fetches;
         if budget.used() > budget.limit() / 4 {
             self.close_session(id);
@@ -360,6 +366,7 @@ impl Handler<'_> {
     }
 
     /// Ends a subscription's fetch, and frees the subscription unless it belongs to a session.
+    /// `is_delivered` is true if the results were sent to the client.
     fn end_fetch(&mut self, key: Key, is_delivered: bool) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
         if let Some(deadline) = subscription.fetch.take().and_then(|fetch| fetch.timer) {
@@ -383,6 +390,7 @@ impl Handler<'_> {
         subscription.in_flight = 0;
         subscription.reservation = None;
 
+        // The allocation is kept for a later fetch if it fits within the limit for spares.
         let fetches = &mut self.api.fetches;
         if (1..=SPARE_PARTITIONS_MAX - fetches.spare_partitions)
             .contains(&subscription.parts.capacity())

@@ -138,6 +138,7 @@ impl Handler<'_> {
             } else {
                 self.request(partition, ticket, request);
             }
+            // If the last request also ends the slice, no further slice must be queued.
             if is_last {
                 return;
             }

@@ -80,6 +80,7 @@ impl Handler<'_> {
         let topics = body.topics.into_iter().filter(|topic| !topic.partitions.is_empty());
         self.gather_topics(to, topics, plan, |handler, to, topics, results| {
             let mut response = ListOffsetsResponse { topics, ..Default::default() };
+            // Only the partitions without an error were queried, and the results match them.
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             for (partition, result) in
                 partitions.filter(|partition| partition.error_code == 0).zip(results)
@@ -130,6 +131,7 @@ impl Handler<'_> {
 
         self.gather_topics(to, body.topics.into_iter(), plan, |handler, to, topics, results| {
             let mut response = OffsetForLeaderEpochResponse { topics, ..Default::default() };
+            // Only the partitions without an error were queried, and the results match them.
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             for (partition, result) in
                 partitions.filter(|partition| partition.error_code == 0).zip(results)

@@ -124,6 +124,7 @@ impl Handler<'_> {
             let Some(dir) = dirs.position(|dir| Path::new(&dir.name) == Path::new(path)) else {
                 return ErrorCode::LogDirNotFound.code();
             };
+            // An offline directory has no id.
             if self.cx.directory_ids[dir].is_none() {
                 return ErrorCode::KafkaStorageError.code();
             }
@@ -157,6 +158,7 @@ impl Handler<'_> {
                 }
             }
 
+            // Every shard remembers the directories in which the absent replicas are to be created.
             if !absent.is_empty() {
                 let absent: Arc<[_]> = absent.into();
                 handler.cx.send_all(|| ReplicaMessage::Preferences(Arc::clone(&absent)));

@@ -30,6 +30,7 @@ const AUTHORIZATION_NS: usize = 200;
 impl Handler<'_> {
     /// Responds from the image. Auto-creates missing topics first if that is enabled.
     pub(crate) fn handle_metadata(&mut self, request: &Request) -> Handled {
+        // A large response to an equal request is reused until the image changes.
         if !self.network.reply_if_shared(self.cx, request) {
             self.metadata(request, request.decode()?);
         }
@@ -41,6 +42,7 @@ impl Handler<'_> {
         let topics = body.topics.as_deref().unwrap_or_default();
         let uses_ids =
             topics.iter().any(|topic| topic.topic_id != Uuid::ZERO || topic.name.is_none());
+        // Versions 10 and 11 have a field for topic ids, but do not support it.
         if (10..12).contains(&to.version) && uses_ids {
             return self.refuse_metadata(to, topics);
         }
@@ -78,6 +80,7 @@ impl Handler<'_> {
 
     /// Returns true if this request may auto-create missing topics.
     fn creates_topics(&self, body: &MetadataRequest, version: i16) -> bool {
+        // Before version 4, a client cannot decline auto-creation.
         (body.allow_auto_topic_creation || version < 4) && self.cx.setup.auto_create_topics
     }
 
@@ -222,6 +225,7 @@ impl Handler<'_> {
         nodes
     }
 
+    /// Describes a requested topic. `missing` has the topics that this request tried to create.
     fn describe_requested(
         &self,
         listener_view: &ListenerView<'_>,
@@ -275,6 +279,7 @@ impl Handler<'_> {
             return None;
         }
 
+        // The response must not reveal the name of a topic that was requested by id.
         let name = if by_id.is_none() { requested.name.as_deref() } else { None };
         Some(unknown(name, requested.topic_id, ErrorCode::TopicAuthorizationFailed))
     }

@@ -38,6 +38,7 @@ impl Handler<'_> {
         });
     }
 
+    /// Decodes and authorizes a request about mirrors.
     fn admit_mirror_request(
         &mut self,
         to: &ReplyTo,

@@ -56,6 +56,7 @@ impl Handler<'_> {
                 topic.topic_id = existing.id;
             }
 
+            // `error` applies only to the partitions that `existing` lacks.
             let (existing, error) = if existing.is_none() && by_id {
                 (None, ErrorCode::UnknownTopicId)
             } else if self.network.may_topic(to.client, Operation::Read, &topic.name) {

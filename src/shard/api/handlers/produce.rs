@@ -254,6 +254,7 @@ impl Handler<'_> {
         let index = partition.index;
         let records = request.frame.slice(partition.records.unwrap_or_default());
         let origin = Origin::Client { produce_version: request.to.version };
+        // Before any batch is sent, a less busy shard may be chosen to validate the whole request.
         if self.cx.setup.shards > 1 && waiting.outstanding == 0 {
             waiting.delegate = self.choose_delegate(request, info, &records);
         }
@@ -288,6 +289,7 @@ impl Handler<'_> {
         let batch = match validated {
             Ok(batch) => batch,
             Err(error) => {
+                // Kafka's response to this error has the log start offset, which the owner knows.
                 if version >= 5 && includes_log_start_offset(&error, version) {
                     waiting.outstanding += 1;
                     self.request(id, ticket, LOG_START_LOOKUP);
@@ -388,6 +390,7 @@ impl Handler<'_> {
             return self.finish_with_errors(*waiting);
         }
 
+        // A request with acks=0 has no response slot.
         if waiting.to.slot.is_some() {
             let body = waiting.response.as_slice();
             self.network.reply_with(self.cx, &waiting.to, |writer, _| writer.raw(body));

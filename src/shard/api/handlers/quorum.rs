@@ -33,6 +33,7 @@ impl Handler<'_> {
             Err(error) => return self.reply_error(&request.to, error.code()),
         };
 
+        // The quorum builds the response. The closure runs only if it has built none.
         self.request_metadata(&request.to, query, |handler, to, _| {
             handler.network.finish_silently(handler.cx, to);
         });

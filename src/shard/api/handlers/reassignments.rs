@@ -55,6 +55,7 @@ impl Handler<'_> {
         });
     }
 
+    /// Decides a reassignment on a single node, where only the current replicas are acceptable.
     fn check_reassignment(&self, requested: &Reassignment) -> Outcome {
         let Some(partition) = self.cx.image.partition(&requested.topic, requested.partition) else {
             return failure(ErrorCode::UnknownTopicOrPartition, "there is no such partition");

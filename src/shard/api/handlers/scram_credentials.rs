@@ -87,6 +87,7 @@ impl Handler<'_> {
         body: DescribeUserScramCredentialsRequest,
     ) {
         let mut users = counts(body.users.into_iter().flatten().map(|user| user.name));
+        // A request that names no user describes all of them.
         if users.is_empty() {
             users =
                 self.cx.image.scram_credentials().map(|record| (record.name.clone(), 1)).collect();

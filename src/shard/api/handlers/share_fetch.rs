@@ -35,7 +35,7 @@ const CHECKED_PARTS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The partition may have records, and the fetch will ask for them.
+    /// The partition may have records, and the fetch will request them.
     Ready,
     /// A request to the partition is in flight.
     Requested,
@@ -106,7 +106,7 @@ pub(crate) struct ShareFetch {
 }
 
 impl ShareFetch {
-    /// Queues the acknowledgements and, if there are several partitions, asks which have records.
+    /// Queues the acknowledgements and, with several partitions, a check of each for records.
     fn begin(&mut self) {
         let fetched = self.parts.iter().filter(|part| part.stage == Stage::Ready).count();
         // If all partitions together have the minimum, one of them has at least its share.
@@ -130,6 +130,7 @@ impl ShareFetch {
         }
     }
 
+    /// Applies a partition's response: first to the counters, then to the part at `index`.
     fn on_response(&mut self, index: u32, response: ShareResponse) {
         let Some(part) = self.parts.get_mut(index as usize) else {
             debug_assert!(false, "the ticket names the unknown part {index}");
@@ -183,6 +184,7 @@ impl ShareFetch {
         }
     }
 
+    /// Queues a part for an acquisition. The queue starts at the index `first` and wraps around.
     fn make_ready(&mut self, index: u32) {
         let part = &mut self.parts[index as usize];
         part.stage = Stage::Ready;
@@ -213,6 +215,7 @@ impl ShareFetch {
             let part = &mut self.parts[index as usize];
             part.stage = Stage::Requested;
             self.requested = 1;
+            // The remaining bytes are divided equally among the parts that are ready.
             let max_bytes =
                 self.limits.max_bytes / u32::try_from(self.ready.len() + 1).unwrap_or(u32::MAX);
             let limits = AcquireLimits { max_bytes, waiter: part.waiter.take(), ..self.limits };
@@ -345,6 +348,7 @@ impl Handler<'_> {
         step(fetch);
 
         fetch.deadline.take_if(|at| *at <= cx.now.mono);
+        // A client that has disconnected acquires nothing more, but its acknowledgements complete.
         if network.client(fetch.to.client).is_none() {
             fetch.limits.demand.records = 0;
         }

@@ -112,6 +112,7 @@ impl Handler<'_> {
         }
 
         let mut groups = Vec::new();
+        // These are the positions of the groups whose partitions the coordinator must list.
         let mut unlisted = Vec::new();
         let mut requests = Vec::new();
         for Requested { group_id, topics } in body.groups {
@@ -195,6 +196,7 @@ impl Handler<'_> {
                     partition.leader_epoch = state.leader_epoch;
                 }
 
+                // The lag is measured from the start offset plus the finished offsets above it.
                 let offset = state.and_then(|state| state.lag_offset());
                 if offset.is_some() {
                     gather.add(PartitionId { topic: key.topic, index: key.partition }, LATEST);

@@ -72,7 +72,7 @@ impl Handler<'_> {
         Err(failure(ErrorCode::StreamsInvalidTopology, message))
     }
 
-    /// Creates the `missing` topics and then responds. The status says why a topic was not created.
+    /// Creates the `missing` topics and responds. The status reports why a topic was not created.
     fn create_internal_topics(&mut self, to: &ReplyTo, response: Response, missing: Vec<NewTopic>) {
         if missing.is_empty() {
             return self.reply(to, &response);

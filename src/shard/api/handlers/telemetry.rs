@@ -68,6 +68,8 @@ impl Handler<'_> {
         self.reply(to, &response);
     }
 
+    /// Validates a push and decodes it on another thread. If it is empty, or no metrics were
+    /// requested from the client, the response is immediate.
     pub(crate) fn push_telemetry(&mut self, to: &ReplyTo, body: PushTelemetryRequest) {
         let identity = self.client_identity(to, body.client_instance_id);
         let bytes_max = self.cx.settings.telemetry_bytes_max as usize;

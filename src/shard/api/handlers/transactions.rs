@@ -76,6 +76,7 @@ impl Handler<'_> {
         }
     }
 
+    /// Responds with the next id of this shard's block, or with a retriable error if it has none.
     fn assign_producer_id(&mut self, to: &ReplyTo) {
         let producer = self.api.producer_ids.next().map(|id| Producer { id, epoch: 0 });
         self.reply_producer(to, producer.ok_or(ErrorCode::CoordinatorLoadInProgress));

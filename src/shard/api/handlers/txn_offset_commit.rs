@@ -46,6 +46,7 @@ pub(crate) struct Waiting {
     /// The group's partition of the offsets topic.
     partition: PartitionId,
     request: GroupRequest,
+    /// The producer's last write position, by which the partition detects a later change.
     guard: i64,
     tries: u32,
     /// The response, prefilled with errors for the partitions not sent to the coordinator.
@@ -72,6 +73,7 @@ impl Handler<'_> {
         }
 
         let mut response = self.check_commit(to, &mut commit, to.version >= TOPIC_IDS_FROM);
+        // If no partition is left to commit, the response is sent with the errors that it has.
         let coordinator = match commit.group_id.as_str() {
             _ if commit.topics.is_empty() => Err(ErrorCode::None),
             "" => Err(ErrorCode::InvalidGroupId),
@@ -102,6 +104,8 @@ impl Handler<'_> {
         self.commit_in_transaction(key, None);
     }
 
+    /// Sends a parked commit to the group coordinator. `verified` is `None` until the transaction
+    /// coordinator has confirmed the partition.
     fn commit_in_transaction(&mut self, key: Key, verified: Option<Verified>) {
         let Some(Pending::TxnCommit(waiting)) = self.api.requests.get(key) else {
             debug_assert!(false, "the caller holds the key of a parked commit");
@@ -192,6 +196,7 @@ impl Handler<'_> {
         let ticket = self.cx.ticket(key, 0);
         match coordinator {
             _ if protocol == Protocol::V1 && !is_checked => {
+                // Verification is disabled, so the commit proceeds as if no partition were missing.
                 let missing = TxnResponse::Missing(Ok(Vec::new()));
                 self.cx.respond(ticket, OwnerResponse::Transaction(Box::new(missing)));
             }

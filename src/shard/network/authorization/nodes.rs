@@ -95,8 +95,8 @@ impl Network {
         if is_node { NodeAccess::Granted } else { NodeAccess::WrongPrincipal }
     }
 
-    /// Returns whether the connection may make a request that is reserved for nodes, and logs a
-    /// refusal.
+    /// Returns whether the connection may make a request that is reserved for nodes. It is then
+    /// marked as a node's if it has that identity. A refusal is logged.
     pub(crate) fn admit_node_request(
         &mut self,
         cx: &mut Context,
@@ -199,6 +199,7 @@ impl Network {
         client.login.as_ref().is_none_or(|login| login.is_authenticated())
     }
 
+    /// Whether a request comes from an authorized node on the quorum's or a controller listener.
     pub(crate) fn is_node_connection(&self, cx: &Context, to: &ReplyTo) -> bool {
         let listener = self.listener_of(cx, to.client);
         (listener.is_some_and(|listener| listener.name == cx.setup.quorum_listener())
@@ -256,6 +257,7 @@ fn names_other_node(cx: &Context, certificate: &Certificate, listener: &str) -> 
 fn is_node_certificate(cx: &Context, client: &Client, listener: &BoundListener) -> bool {
     let session = client.tls.as_ref().and_then(|channel| channel.session());
     let Some(presented) = session.and_then(|session| session.peer_certificates().first()) else {
+        // A listener that requests no certificates cannot distinguish nodes, so it accepts all.
         let view = topic_config::view(&cx.setup, &cx.image);
         let auth = view.at_listener(&listener.name, setting!("ssl.client.auth"));
         let auth = auth.and_then(|name| ClientAuth::from_name(name.trim())).unwrap_or_default();

@@ -29,7 +29,7 @@ const HINT_FROM: i16 = 16;
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
 impl Handler<'_> {
-    /// Sends the results of a fetch, creates its session if it asked for one, and ends it.
+    /// Sends the results of a fetch, creates its session if it requested one, and ends it.
     pub(super) fn respond_to_fetch(&mut self, key: Key) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else {
             debug_assert!(false, "the caller has found the subscription");
@@ -162,8 +162,8 @@ fn plan_of(entry: &Entry<Part>) -> Option<&ReadPlan> {
     entry.state.done()?.plan.as_ref()
 }
 
-/// Returns whether a response takes its records from recent appends. They must have all of them,
-/// and a client that does not read may hold only one append or a small copy.
+/// Returns whether a response takes its records from the copies of recent appends. Those must hold
+/// all its records, and be a single range or small, which bounds what an unread response retains.
 fn is_in_memory(parts: &FetchSet<Part>, included: &[u32]) -> bool {
     let mut ranges = 0;
     let mut bytes = 0;
@@ -179,6 +179,7 @@ fn is_in_memory(parts: &FetchSet<Part>, included: &[u32]) -> bool {
     ranges == 1 || (1..=COPIED_BYTES_MAX).contains(&bytes)
 }
 
+/// Writes a partition's entry with its records: from a recent append, or else as a file range.
 fn write_partition(
     writer: &mut FetchResponseWriter,
     data: &PartitionData,

@@ -128,6 +128,8 @@ impl Fetch {
         u32::try_from(entry.request.partition_max_bytes).unwrap_or(0).min(self.max_bytes).max(1)
     }
 
+    /// Builds the read of a partition. It requests a waiter if the partition has none, and the
+    /// fetch may wait or has a session.
     fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
         let request = &entry.request;
         let requester = &self.requester;
@@ -182,6 +184,7 @@ impl Subscription {
     pub(super) fn reserve(&mut self, budget: &Budget) -> bool {
         let slots = self.parts.slot_count();
         let bytes = slots * PARTITION_BYTES;
+        // A small subscription needs no reservation, and an unchanged one already has it.
         if slots <= UNCOUNTED_PARTITIONS_MAX
             || self.reservation.as_ref().is_some_and(|reserved| reserved.bytes() == bytes)
         {

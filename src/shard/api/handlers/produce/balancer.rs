@@ -82,6 +82,7 @@ impl Balancer {
             return None;
         }
 
+        // A change of the connection shows that several are active on this shard.
         if self.last_client.replace(client).is_some_and(|last| last != client) {
             self.shared_until = Mono(now.0 + PERIOD_NS);
         }
@@ -198,6 +199,7 @@ mod tests {
 
     #[test]
     fn requests_stay_if_a_handoff_gains_nothing() {
+        // The cases are a single connection, cheap requests, and nearly equal loads.
         assert_eq!(distribute(Traffic { clients: 1, ..SKEWED }), [3_000, 0, 0]);
         assert_eq!(distribute(Traffic { cost_ns: 50_000, ..SKEWED }), [3_000, 0, 0]);
         assert_eq!(distribute(Traffic { others_ns: 450_000, ..SKEWED }), [3_000, 0, 0]);
@@ -205,6 +207,7 @@ mod tests {
 
     #[test]
     fn an_unresponsive_shard_gets_only_the_work_of_one_turn() {
+        // Four requests of 0.5 ms fill the 2 ms of a turn.
         assert_eq!(distribute(Traffic { do_others_respond: false, ..SKEWED }), [2_992, 4, 4]);
     }
 }

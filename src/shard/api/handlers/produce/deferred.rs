@@ -130,7 +130,7 @@ impl Handler<'_> {
         records: &[u8],
     ) -> Option<Delegate> {
         let codec = BatchHeader::parse(records).ok()?.codec().ok()?;
-        // A request quota measures only the time of the connection's shard.
+        // Only full validation decompresses. A request quota would miss another shard's time.
         if codec == Codec::None
             || topic.rules.strictness != Strictness::Full
             || self.network.needs_turn_time()
@@ -213,6 +213,7 @@ impl Handler<'_> {
         }
     }
 
+    /// Queues a request for the worker thread, which starts on it at once if no other is queued.
     fn offload(&mut self, key: Key) {
         self.api.deferred_produces.offloaded.push_back(key);
         if self.api.deferred_produces.offloaded.len() == 1 {
@@ -261,6 +262,7 @@ impl Handler<'_> {
             if let Err(failure) = sent {
                 waiting.failures.push((ticket.item, failure));
             }
+            // The batch counted while it was unvalidated. `send_batch` has counted its own request.
             waiting.outstanding -= 1;
         }
 

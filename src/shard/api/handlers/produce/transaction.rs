@@ -35,6 +35,7 @@ pub(super) struct InTransaction {
 struct Unverified {
     partition: PartitionId,
     batch: ValidatedBatch,
+    /// The producer's last write position, by which the partition detects a later change.
     guard: i64,
     tries: u32,
 }
@@ -51,6 +52,7 @@ impl InTransaction {
 
 impl Handler<'_> {
     /// Queries the coordinator when a partition has no open transaction for the batch's producer.
+    /// `guard` is the producer's last write position, which the repeated append must find again.
     pub(super) fn verify_batch(&mut self, key: Key, item: u32, guard: i64) {
         let Some(Pending::Produce(waiting)) = self.api.requests.get_mut(key) else { return };
         let protocol = protocol_of(waiting.to.version, ADDS_FROM);
@@ -72,6 +74,7 @@ impl Handler<'_> {
             let error = ErrorCode::TransactionalIdNotFound;
             return self.refuse_batch(key, item, error);
         };
+        // Producers retry after NOT_ENOUGH_REPLICAS.
         if tries > TRIES_MAX {
             return self.refuse_batch(key, item, ErrorCode::NotEnoughReplicas);
         }
@@ -83,6 +86,7 @@ impl Handler<'_> {
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
             Protocol::V1 if !self.cx.settings.verifies_transactions => {
+                // Verification is disabled, so the batch proceeds as if no partition were missing.
                 let missing = TxnResponse::Missing(Ok(Vec::new()));
                 return self.on_batch_verified(key, item, missing);
             }

@@ -59,6 +59,7 @@ fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareEr
             {
                 return Err(invalid("The share session has too many partitions."));
             }
+            // The value means that the next response must list the partition, even without records.
             session.partitions.entry(key).or_insert(true);
         }
     }
@@ -151,6 +152,7 @@ impl Handler<'_> {
         body: &mut ShareFetchRequest,
     ) -> Result<(Arc<Member>, Vec<Part>), ShareError> {
         let (group, id) = self.check_share_request(to, body)?;
+        // Clients treat each per-shard listener as a broker, so each has its own sessions.
         let address = self
             .network
             .listener_of(self.cx, to.client)

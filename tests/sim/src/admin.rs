@@ -260,6 +260,7 @@ impl Admin {
         Vec::new()
     }
 
+    /// Checks the current task's response, updates the oracle, and queues a follow-up or retry.
     fn on_response(
         &mut self,
         oracle: &mut Oracle,
@@ -359,6 +360,7 @@ impl Admin {
         }
 
         if let Some(task) = next_task {
+            // A creation or deletion that failed may have taken effect all the same.
             self.is_repeat = is_repeat || matches!(task, Task::Create(_) | Task::Delete(_));
             self.tasks.push_front(task);
         }
@@ -482,7 +484,8 @@ fn check_offsets(
     Ok(())
 }
 
-/// Compares the ends after a power loss with the contracts. Returns `None` if one is not available yet.
+/// Reports the log ends after a power loss to the oracle, and returns those of `page-cache`
+/// topics, which may have lost records. Returns `None` if an end is not available yet.
 fn apply_inspection(
     oracle: &mut Oracle,
     expected: &[(Place, i64)],

@@ -116,6 +116,7 @@ impl Cluster {
         }
     }
 
+    /// Passes each machine's event log to `report`, and builds the run's outcome.
     fn finish(
         mut self,
         violation: Option<String>,
@@ -160,6 +161,7 @@ impl Cluster {
         self.nodes.iter_mut().for_each(Node::heal);
         self.controller.isr_delay = 0;
         self.client.stop_writing();
+        // A new leader's high watermark must catch up before the transactions are audited.
         self.transactions_from = self.now + 2 * SECOND;
         self.with_transactional(|clients, nodes| clients.drain(nodes.now))?;
         self.await_health()?;
@@ -178,6 +180,7 @@ impl Cluster {
         self.rules.image()
     }
 
+    /// Runs the cluster until it is healthy. It is a violation if that takes too long.
     fn await_health(&mut self) -> Result<(), String> {
         let end = self.now + HEALING_NS;
         while let Some(problem) = self.health_problem() {
@@ -188,6 +191,7 @@ impl Cluster {
                 ));
             }
             if !controller::is_fully_replicated(self.image()) {
+                // The transactional clients would mistake a lagging high watermark for the log end.
                 self.transactions_from = self.now + 2 * SECOND;
             }
             self.run(50 * MS)?;
@@ -323,6 +327,7 @@ impl Cluster {
             .map_or(u64::MAX, |clients| clients.wake().max(self.transactions_from))
     }
 
+    /// Calls `act` if the run has transactional clients. Their violation becomes the error.
     fn with_transactional(
         &mut self,
         act: impl FnOnce(&mut Transactional, &mut Nodes<'_>),

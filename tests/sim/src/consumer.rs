@@ -213,6 +213,7 @@ impl Consumer {
 
         for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.is_deleted) {
             cursor.acked_end = oracle.partition(cursor.place).acked_end();
+            // An incremental fetch omits the partitions whose position has not changed.
             if session.is_some() && cursor.reported == Some(cursor.position) {
                 continue;
             }
@@ -279,6 +280,7 @@ impl Consumer {
         }
     }
 
+    /// Advances the fetch session, and checks and consumes each partition's records.
     fn on_fetched<M>(
         &mut self,
         world: &World<M>,
@@ -323,6 +325,7 @@ impl Consumer {
                 let cursor =
                     cursor.ok_or_else(|| format!("unasked: {name} {}", part.partition_index))?;
                 cursor.on_data(oracle, part)?;
+                // The check below concerns only the partitions that the response omits.
                 cursor.acked_end = 0;
             }
         }
@@ -366,6 +369,7 @@ impl Consumer {
 }
 
 impl Cursor {
+    /// Checks a partition's error and offsets, reports its records to the oracle, and advances.
     fn on_data(&mut self, oracle: &mut Oracle, part: &PartitionData) -> Result<(), String> {
         let place = self.place;
         let error = error_of(part.error_code)?;
@@ -407,6 +411,7 @@ impl Cursor {
         self.high_watermark = high_watermark;
 
         let records = record::read(part.records.as_deref().unwrap_or_default());
+        // After a failed fsync, the page cache may have dropped these bytes.
         if records.is_err() && oracle.is_suspect(place) {
             return Ok(());
         }

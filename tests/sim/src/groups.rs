@@ -370,6 +370,7 @@ impl Groups {
 
     /// Whether all groups have settled and the observer has confirmed it.
     pub fn is_done(&self) -> bool {
+        // The observer fetches the groups in turn, and one fetch may predate their settling.
         self.observer.confirmations > self.shared.ledgers.len() && self.is_settled()
     }
 

@@ -231,6 +231,7 @@ impl Keyed {
         self.link = Some(link);
     }
 
+    /// Sends the next request: CreateTopics, InitProducerId, and then writes with occasional reads.
     fn request<M>(&mut self, world: &mut World<M>, link: &mut Link) -> Call {
         if !self.has_topic {
             let config = |(name, value): &(String, String)| CreatableTopicConfig {
@@ -421,6 +422,7 @@ impl Keyed {
         Ok(())
     }
 
+    /// Adds a response to the current read of the whole topic, and checks the read once it ends.
     fn on_fetched<M>(&mut self, world: &World<M>, part: &PartitionData) -> Result<(), String> {
         let error = error_of(part.error_code)?;
         if !error.is_none() {
@@ -463,7 +465,7 @@ impl Keyed {
         self.check(&reading.fetched)
     }
 
-    /// Checks the result of a complete read.
+    /// Checks the result of a complete read, and counts the records that compaction has removed.
     fn check(&mut self, fetched: &[FetchedRecord]) -> Result<(), String> {
         if !fetched.is_sorted_by(|earlier, later| earlier.offset < later.offset) {
             return Err("offsets do not grow".to_owned());

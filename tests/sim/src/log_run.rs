@@ -154,6 +154,7 @@ impl LogRun {
         faults.open_exhausted = [0, 0, 0, 5, 0, 0, 0, 100][usize::try_from(seed % 8).unwrap_or(0)];
 
         let mut world = World::new(WorldConfig { faults, ..WorldConfig::new(seed) });
+        // This creates the parent of the log's directory.
         world.disk_mut().put("/data/x", Vec::new());
 
         let mut oracle = Oracle::default();
@@ -282,6 +283,7 @@ impl LogRun {
                 writer.queue.retain(|pending| pending.ids != ids);
             }
             Err(AppendError::Producer(error)) => {
+                // A later batch may be out of sequence, but the oldest one must be accepted.
                 let is_oldest = writer.queue.front().is_some_and(|oldest| oldest.ticket.is_none());
                 if is_oldest {
                     self.oracle.fail(format!("{error:?} for the next batch in order"));
@@ -304,6 +306,7 @@ impl LogRun {
     }
 
     fn read(&mut self) {
+        // The log must be open, and the oracle must know what a failure has lost.
         if !self.is_ready || self.is_inspecting {
             return;
         }
@@ -371,6 +374,7 @@ impl LogRun {
         }
     }
 
+    /// Checks that a completed read has consecutive records, and reports them to the oracle.
     fn on_bytes(&mut self, read: u32, bytes: &Bytes) {
         let Some((offset, limit)) = self.reads.remove(&read) else { return };
         if self.has_failed {
@@ -400,6 +404,7 @@ impl LogRun {
     }
 
     fn delete_records(&mut self) {
+        // The log must be open, and the oracle must know what a failure has lost.
         if !self.is_ready || self.is_inspecting {
             return;
         }
@@ -522,6 +527,7 @@ impl LogRun {
         self.open(true);
     }
 
+    /// Reopens the log from the saved checkpoints. Writers resend their unacknowledged batches.
     fn open(&mut self, is_clean: bool) {
         self.sync_failures_before = self.world.sync_failures();
         self.reads.clear();
@@ -612,6 +618,7 @@ impl LogRun {
                     let read = u32::try_from(ticket).expect("few reads");
                     self.on_read_outcome(read, outcome);
                 }
+                // A failed fsync may have dropped bytes from the page cache.
                 LogEvent::Corrupt { .. } if self.has_sync_failed() => {}
                 LogEvent::Corrupt { segment, position, reason } => {
                     self.oracle.fail(format!("corrupt: {segment:?} at {position}: {reason}"));
@@ -648,6 +655,7 @@ impl LogRun {
         }
     }
 
+    /// Checks the recovered log's offsets with the oracle, after applying any permitted loss.
     fn on_ready(&mut self) {
         self.is_ready = true;
         let trace = self.world.trace_mut();

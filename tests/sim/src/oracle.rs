@@ -337,6 +337,7 @@ mod tests {
 
     const PLACE: Place = Place { topic: 0, partition: 0 };
 
+    /// Returns an oracle in which producer 0 is idempotent and producer 1 may duplicate records.
     fn oracle() -> Oracle {
         let mut oracle = Oracle::default();
         oracle.add_topic("t", Uuid(1), Contract::PageCache, 1);
@@ -362,6 +363,7 @@ mod tests {
 
     #[test]
     fn a_doubled_or_misplaced_record_of_an_idempotent_producer_is_a_violation() {
+        // Producer 0 is idempotent, and producer 1 is not.
         let mut doubled = oracle();
         doubled.on_acked(PLACE, 0, &ids(0, 0..2));
         doubled.on_read(PLACE, 9, ids(0, 1..2)[0]);

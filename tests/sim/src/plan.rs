@@ -216,6 +216,7 @@ impl Plan {
             uses_tls: false,
             ..Self::of_seed(seed)
         };
+        // The delays shrink to fit the short run.
         plan.faults.spike_ms_max = plan.faults.spike_ms_max.div_ceil(30);
         plan.faults.stall_ms_max = plan.faults.stall_ms_max.div_ceil(10);
 
@@ -258,6 +259,7 @@ impl Plan {
             consumers: Vec::new(),
             ..Self::of_seed(seed)
         };
+        // The delays shrink to fit the short run.
         plan.faults.spike_ms_max = plan.faults.spike_ms_max.div_ceil(100);
         plan.faults.stall_ms_max = plan.faults.stall_ms_max.div_ceil(30);
         plan.faults.open_exhausted = if rng.chance(100) { 5 } else { 0 };

@@ -68,10 +68,12 @@ pub fn alter_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
         let end = bytes.len();
         let is_head = bytes.starts_with(b"MILLRWAL");
         if is_head && plant == Plant::HastyHead {
+            // The header ends with the oldest generation and a CRC of four bytes.
             bytes[end - 5] = bytes[end - 5].saturating_add(1);
             let crc = crc32c(&bytes[..end - 4]);
             bytes[end - 4..].copy_from_slice(&crc.to_be_bytes());
         } else if !is_head && plant == Plant::TornGroup {
+            // The group loses its last bytes, but its leading CRC stays valid.
             bytes[end - 4..].fill(0);
             let crc = crc32c(&bytes[4..]);
             bytes[..4].copy_from_slice(&crc.to_be_bytes());

@@ -257,6 +257,7 @@ impl Producer {
         self.in_flight.push_back(InFlight::InitProducerId);
     }
 
+    /// Sends one request with the next batch of each of some random partitions.
     fn produce<M>(&mut self, world: &mut World<M>, oracle: &Oracle) {
         let first = self.rng.index(self.queues.len());
         let count = 1 + self.rng.index(self.queues.len());
@@ -345,6 +346,7 @@ impl Producer {
     /// Builds a new batch for a partition if necessary. Returns whether one may be sent now.
     fn prepare(&mut self, index: usize) -> bool {
         let queue = &mut self.queues[index];
+        // Refused batches are resent in order, once nothing of the partition is in flight.
         if queue.is_deleted || queue.refused > 0 {
             return false;
         }
@@ -444,6 +446,8 @@ impl Producer {
         Ok(())
     }
 
+    /// Applies a result to the oldest batch in flight of queue `index`. The batch is acknowledged,
+    /// kept for a retry or dropped. An error describes a violation.
     fn on_partition_response<M>(
         &mut self,
         world: &World<M>,
@@ -460,6 +464,7 @@ impl Producer {
         }
 
         queue.sent -= 1;
+        // The refused batches stay at the queue's front, ahead of those in flight.
         let position = queue.refused;
         let is_corrupt = queue.batches.get(position).is_some_and(|batch| batch.is_corrupt);
         let reports_acceptance =
@@ -527,6 +532,7 @@ impl Producer {
         self.in_flight.clear();
 
         for queue in &mut self.queues {
+            // A batch in flight may be stored, so an at-most-once producer must not resend it.
             if self.profile.guarantee == Guarantee::Once {
                 queue.batches.drain(..queue.sent);
             } else {

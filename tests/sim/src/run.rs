@@ -314,6 +314,7 @@ impl Run {
             groups.on_wake(world);
         }
 
+        // Producers and consumers wait until the oracle knows which records survived.
         if self.is_inspecting {
             return;
         }
@@ -585,6 +586,7 @@ impl Run {
         world.set_faults(Faults { disk_bytes_max: u64::MAX, ..world.faults().clone() });
     }
 
+    /// Resets the clients, and pauses producers and consumers until the logs have been inspected.
     fn on_power_loss(&mut self) {
         self.oracle.on_crash();
 
@@ -707,10 +709,12 @@ impl Run {
     fn end_faults(&mut self) {
         self.phase = Phase::Settling;
         self.next_event = self.plan.events.len();
+        // Torn pages stay enabled for the power loss that may precede the audit.
         let torn_page = self.plan.faults.torn_page;
         self.machine.world.set_faults(Faults { torn_page, ..Faults::none() });
         self.machine.world.repair();
 
+        // A log that has hit an I/O error recovers only with a restart.
         self.observe_io_errors();
         if self.has_io_error {
             self.machine.kill();

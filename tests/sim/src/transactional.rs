@@ -152,6 +152,7 @@ impl Transactional {
             .filter(|process| !process.is_done())
             .map(|process| process.connection().wake);
         let witness = self.witness.as_ref().map_or(u64::MAX, |witness| witness.connection.wake);
+        // The auditor runs only after all producers have finished.
         busy.min().unwrap_or(self.auditor.connection().wake).min(witness)
     }
 

@@ -96,6 +96,7 @@ fn delete_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
 }
 
 fn create_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    // In these fields, 3 means LITERAL, READ and ALLOW.
     let creations = numbers.map(|number| AclCreation {
         resource_type: TOPIC_RESOURCE,
         resource_name: name(number),
@@ -111,6 +112,7 @@ fn create_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
 }
 
 fn delete_acls(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
+    // Pattern type 3 is LITERAL, and 1 matches any operation and permission.
     let filters = numbers.map(|number| DeleteAclsFilter {
         resource_type_filter: TOPIC_RESOURCE,
         resource_name_filter: Some(name(number)),
@@ -153,6 +155,7 @@ const CHANGES: [(&str, Change); 7] = [
 /// Returns the median work of a change to one item. The median leaves out periodic work.
 fn median_work(cluster: &mut MeasuredCluster, change: Change, first: usize) -> u64 {
     let mut samples: [u64; 9] = std::array::from_fn(|sample| {
+        // This discards the work of earlier turns.
         TURNS.take();
         change(cluster, first + sample..first + sample + 1);
         cluster.pause(10);
@@ -165,6 +168,7 @@ fn median_work(cluster: &mut MeasuredCluster, change: Change, first: usize) -> u
 
 /// Returns the changes whose work on large metadata is more than twice that on small metadata.
 fn growing_changes(mut cluster: MeasuredCluster) -> Vec<&'static str> {
+    // The samples use items from `LARGE` and `2 * LARGE` on, which the filling does not touch.
     let small = CHANGES.map(|(_, change)| median_work(&mut cluster, change, LARGE));
     for fill in [create_topics, create_acls, set_quotas] {
         fill(&mut cluster, 0..LARGE);
@@ -202,6 +206,7 @@ fn a_walk_over_all_topics_for_each_image_is_found() {
 
 /// Runs a request, and checks that no turn does more than `percent` of its work.
 fn assert_sliced<T>(api: &str, percent: u64, request: impl FnOnce() -> T) -> T {
+    // This discards the work of earlier turns.
     TURNS.take();
     let response = request();
 

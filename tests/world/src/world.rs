@@ -439,7 +439,7 @@ impl<M> World<M> {
         std::mem::take(&mut self.broken)
     }
 
-    /// Operations that have not completed.
+    /// Returns the number of scheduled events, which is 0 once all operations have completed.
     pub fn in_flight(&self) -> usize {
         self.events.len()
     }
@@ -491,6 +491,7 @@ impl<M> World<M> {
         let op = op.into_foreground();
         self.record_op(shard, &op);
 
+        // A caller may have only one sync per file in flight, which this asserts.
         if let Op::Sync { token, file } = &op {
             let ino = handle(file, self.incarnation).ino;
             let is_alone = self.syncs.iter().all(|sync| sync.ino != ino);
@@ -498,6 +499,7 @@ impl<M> World<M> {
             self.syncs.push(PendingSync { shard, token: *token, ino });
         }
 
+        // `Err` returns an operation that does not concern a socket.
         match self.socket_op(shard, op) {
             Ok(()) => {}
             Err(Op::MessageBatch { to, message_batch }) => {
@@ -560,7 +562,7 @@ impl<M> World<M> {
 
         self.incarnation += 1;
         self.mono_offset = self.rng.below(1 << 50);
-        // The dead process's descriptors no longer count, even before the caller drops them.
+        // This frees the removed files whose descriptors the caller has dropped.
         self.disk.collect_garbage();
         self.trace.number(self.incarnation);
     }

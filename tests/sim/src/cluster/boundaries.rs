@@ -199,6 +199,7 @@ impl Run {
         self.session.set("resource_name", Value::Text(name.to_owned()));
         self.session.set("group_id", Value::Text(self.topic.clone()));
 
+        // The session's variables fill in the requests of the script named "setting".
         for key in keys.iter().filter(|key| key.update == UpdateMode::ClusterWide) {
             let valid = NUMBERS.into_iter().filter(|number| key.check(number).is_ok());
             let mut choices: Vec<String> = valid.map(str::to_owned).collect();
@@ -250,6 +251,7 @@ impl Run {
         Ok(())
     }
 
+    /// Repeats a valid request until it succeeds. An earlier attempt may have created its topic.
     fn retry(&mut self, step: &Step, layout: Layout) -> Checked {
         let deadline = self.cluster.now + HEALING_NS;
         loop {
@@ -295,6 +297,7 @@ impl Run {
             .check_encoding()
             .map_err(|violation| format!("{violation} after {summary}"))?;
 
+        // These responses carry values that later requests need, such as a member id.
         let usable = [ErrorCode::None, ErrorCode::MemberIdRequired, ErrorCode::TopicAlreadyExists];
         if let Some(response) = &mut response
             && usable.iter().any(|error| Some(error.code()) == code)

@@ -135,6 +135,7 @@ impl Client {
         self.operator_at = now + self.rng.below(if has_topic { pause } else { PAUSE_NS / 4 });
 
         let brokers = self.terms.brokers();
+        // The topic is created once all brokers are live. Later operations accompany the writes.
         let is_active =
             if has_topic { !self.is_stopped } else { image.live_brokers().count() == brokers };
         if !is_active {
@@ -157,6 +158,7 @@ impl Client {
             let leader = topic_id.zip(leader_index(image, TOPIC, partition));
 
             if stream.write_at <= now {
+                // This is the retry time in case there is no batch or no leader.
                 stream.write_at = now + PAUSE_NS / 4;
                 if stream.batch.is_none() && !self.is_stopped {
                     let count = self.rng.between(1, 5);
@@ -254,6 +256,8 @@ impl Client {
         }
     }
 
+    /// Checks that the fetched records continue partition `index`'s numbering, and advances its
+    /// consumer. A node that `is_stale` has a restored disk, so it may lack the offset.
     fn on_read(
         &mut self,
         index: usize,
@@ -305,6 +309,7 @@ fn frame<R: Request>(request: &R) -> Vec<u8> {
     request_frame(request, VERSION, 7, Some("sim"))
 }
 
+/// Builds a batch of `count` records whose values and sequence numbers count up from `first`.
 fn batch(now: u64, partition: i32, first: u64, count: u64) -> Bytes {
     let producer = ProducerStamp {
         id: ProducerId(500 + i64::from(partition)),

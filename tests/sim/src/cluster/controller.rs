@@ -348,6 +348,7 @@ impl Controller {
         }
 
         let mut records = self.removal_records(id);
+        // A broker's epoch is the offset of its registration record.
         let broker_epoch = self.end + i64::try_from(records.len()).unwrap_or(0);
         records.push(Record::RegisterBroker(RegisterBrokerRecord {
             broker_id: id,
@@ -426,6 +427,7 @@ impl Controller {
             };
         }
 
+        // The epoch is the offset of the registration, which the broker must have replayed.
         let is_caught_up = request.current_metadata_offset >= epoch;
         if is_fenced && is_caught_up && !request.want_fence {
             self.unfence(id, epoch);
@@ -576,6 +578,7 @@ fn partition_response(partition: &Partition, error: ErrorCode) -> ResponsePartit
 }
 
 fn change_record(broker_id: BrokerId, epoch: i64, change: RegistrationChange) -> Record {
+    // In Kafka's record, 1 sets a flag, -1 clears it and 0 leaves it unchanged.
     let (fenced, in_controlled_shutdown) = match change {
         RegistrationChange::Fence => (1, 0),
         RegistrationChange::Unfence => (-1, 0),

@@ -21,6 +21,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
+    /// Measures one turn. The planted bug adds a visit of all topics if the metadata has changed.
     pub(super) fn run(self, shard: &mut Shard, mut turn: impl FnMut(&mut Shard)) {
         (self.measure)(&mut || {
             let offset = shard.committed_image().map(Image::offset);

@@ -247,7 +247,8 @@ impl Run {
         self.site.pause(pause_ms)
     }
 
-    /// The producers write first, so that lost offsets are reused before any group returns.
+    /// Audits all topics and groups after a step. The producers write first, so that lost offsets
+    /// are reused before any group returns.
     fn check(&mut self) -> Checked {
         self.site.log(format_args!("check"));
         let writable = self.writable_topics();
@@ -272,6 +273,7 @@ impl Run {
         Ok(())
     }
 
+    /// Returns all topics but the mirrored one, which is read-only until its promotion.
     fn writable_topics(&self) -> Vec<Topic> {
         let mut topics = self.ledger.topics();
         topics.retain(|topic| *topic != MIRRORED || self.source.is_none());

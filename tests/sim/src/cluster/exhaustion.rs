@@ -85,6 +85,8 @@ fn write_to_all_partitions(cluster: &mut Cluster, leader: usize) -> Result<(), S
     refused.map_or(Ok(()), |result| Err(format!("a write is refused: {result:?}")))
 }
 
+/// Restarts a node while idle connections flood all nodes. It must rejoin, and every node must
+/// keep some of the clients and stay within its descriptor limit.
 fn restart_among_idle_clients(cluster: &mut Cluster, restarted: usize) -> Result<(), String> {
     cluster.nodes[restarted].kill(cluster.now + 5 * SECOND);
     let mut clients = Vec::new();

@@ -70,6 +70,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Injects one fault, with a bias for the quorum's leader. Kills, pauses and network partitions
+    /// end at `until`, and slow or full disks last until the node is healed.
     pub(super) fn inject_random_fault(&mut self, until: u64) {
         let any = self.rng.index(self.terms.nodes);
         let index = match self.quorum_leader() {
@@ -180,6 +182,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Takes all nodes down, at once or 700 ms apart. Killed nodes return only after the last one.
     fn take_all_down(&mut self) -> Result<(), String> {
         let first = self.rng.index(self.terms.nodes);
         let gap = self.rng.below(2) * 700 * MS;

@@ -202,12 +202,14 @@ impl Run {
         Ok(())
     }
 
+    /// Kills a node, and deletes, empties or (if `may_shorten`) truncates its segment at `index`.
     fn lose_segment(&mut self, node: usize, index: usize, may_shorten: bool) {
         self.cluster.nodes[node].kill(self.cluster.now + SECOND);
         let path = self.segments(node).remove(index);
         let disk = self.cluster.nodes[node].world.disk_mut();
         let mut content = disk.content(&path).expect("it was listed").to_vec();
 
+        // A `.skip` file gives up the records, as if startup had not noticed their loss.
         if self.cluster.terms.plant == Plant::ForgottenSegments {
             disk.put(path.with_extension("skip"), Vec::new());
         }
@@ -300,6 +302,7 @@ impl Run {
         Ok(Some(table))
     }
 
+    /// Whether all replicas are in sync and readable, without old copies. Wrong data is an error.
     fn is_complete(&mut self) -> Result<bool, String> {
         for node in 0..REPLICAS {
             let id = id_of(node);

@@ -315,6 +315,7 @@ impl Run {
         Mirror::all(self.cluster.image()).next().map(|mirror| mirror.state)
     }
 
+    /// Runs both clusters for `ms`, ends the faults that are due, and updates the source's image.
     fn pass(&mut self, ms: u64) -> Checked {
         self.cluster.run(ms * MS)?;
         if self.heals_at <= self.cluster.now {

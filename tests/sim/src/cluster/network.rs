@@ -37,7 +37,7 @@ enum Peer {
 enum Packet {
     Bytes(Socket, Bytes),
     End(Socket),
-    /// A request of that connection to the played controller.
+    /// A request of that connection to the model controller.
     Request(Socket, Bytes),
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Starved {
 }
 
 pub(super) struct Network {
-    /// It requires streams that are not split.
+    /// The follower whose fetches are dropped. This works only if requests arrive unfragmented.
     pub starved: Option<Starved>,
     /// The peer of each socket, and the incomplete frame that was received from the socket.
     peers: BTreeMap<Socket, (Peer, BytesMut)>,

@@ -137,6 +137,7 @@ impl Node {
         }
     }
 
+    /// Returns how the node reaches its controllers, or `None` if it starts a cluster of its own.
     fn membership(&self) -> Option<Membership> {
         let Parameters { control, nodes, .. } = self.terms;
         // The source of a mirror is a cluster of its own.
@@ -299,7 +300,8 @@ impl Node {
         self.is_up() && self.shards.iter().all(Shard::is_serving)
     }
 
-    /// Kills the process, which restarts at the time `until`.
+    /// Kills the process, which restarts at the time `until`. Under `group-commit`, the machine
+    /// also loses power, which that contract must survive.
     pub(super) fn kill(&mut self, until: u64) {
         if self.terms.is_synced {
             self.lose_power(until);
@@ -351,7 +353,8 @@ impl Node {
         disk.files().into_iter().filter_map(copy).collect()
     }
 
-    /// Replaces the files of a node that is down. See `disks.rs` for what is kept.
+    /// Replaces the files of a node that is down. A voter keeps its identity and its metadata log,
+    /// because the quorum's safety depends on them.
     pub(super) fn restore_disk(&mut self, copy: &[(String, Vec<u8>)]) {
         let is_voter = matches!(self.terms.control, Control::Joined | Control::Configured);
         let is_kept = |path: &str| {
@@ -395,6 +398,7 @@ impl Node {
 
     /// Returns the time of the machine's next event or turn.
     pub(super) fn wake(&self) -> u64 {
+        // A node that is down boots as soon as its pause ends.
         let process = if self.is_up() { self.world.next_turn(&self.deadlines) } else { 0 };
         let check = self.watchdog.as_ref().map_or(u64::MAX, |watchdog| watchdog.due);
         process.min(check).max(self.paused_until).min(self.world.next_event())
@@ -417,6 +421,7 @@ impl Node {
         self.world.advance(&self.deadlines, until)
     }
 
+    /// Runs one turn of a shard: delivers its completions, and submits its new operations.
     pub(super) fn step(&mut self, id: ShardId) {
         self.turns += 1;
         let now = self.world.deliver(id, &mut self.completions);
@@ -449,6 +454,7 @@ impl Node {
         let failure = self.shards.iter().find_map(Shard::failure);
         self.has_served |= self.is_serving();
 
+        // A process may fail only on a full disk, or to refuse settings that omit its quorum.
         let is_refusal = |reason: &str| self.is_misconfigured && reason.contains("not run alone");
         if let Some(failure) = failure.filter(|reason| !self.was_full && !is_refusal(reason)) {
             return Err(format!("node {} ended: {failure}", id_of(self.index)));
@@ -519,6 +525,7 @@ impl Node {
         self.log_of(TOPIC, partition)
     }
 
+    /// Returns the bytes of all segments of a partition.
     pub(super) fn log_of(&self, topic: &'static str, partition: i32) -> Vec<u8> {
         let dir = moves::directory(self.world.disk(), &format!("{topic}-{partition}"));
         let names = self.world.disk().list(&dir).unwrap_or_default();

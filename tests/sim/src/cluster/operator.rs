@@ -48,6 +48,7 @@ impl Operator {
     pub(super) fn request(image: &Image, terms: Parameters, rng: &mut Rng) -> (Operation, Vec<u8>) {
         let brokers = terms.brokers();
         if image.topic(TOPIC).is_none() {
+            // A legacy run imitates an older cluster, which has no eligible leader replicas.
             if terms.is_legacy && image.feature_level(ELR_VERSION) > 0 {
                 return (Operation::Other, set_feature(ELR_VERSION, 0));
             }

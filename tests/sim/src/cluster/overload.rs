@@ -128,6 +128,7 @@ impl Cluster {
             node.counters()
                 .any(|shard| shard.backpressure[Resource::InFlightRequests as usize].get() > 0)
         };
+        // The planted bug stops reading from other nodes during backpressure, as a partition would.
         if self.terms.plant == Plant::PausedPeers && is_pushing_back() {
             for other in 0..self.terms.nodes {
                 self.network.partition(other, overload.target, self.now + 2 * SECOND);

@@ -108,6 +108,7 @@ impl Rules {
         self.stale == Some(index)
     }
 
+    /// Returns the node's index and broker epoch, which together identify its registration.
     fn registration(&self, index: usize) -> Option<(usize, i64)> {
         self.newest.broker(id_of(index)).map(|broker| (index, broker.epoch))
     }
@@ -133,11 +134,12 @@ impl Rules {
             has_advanced |= self.on_log(node, partition, log)?;
         }
 
+        // A new image or high watermark changes what every ISR member must have.
         let affected = if has_advanced { nodes } else { std::slice::from_ref(node) };
         affected.iter().try_for_each(|node| self.check_isr(node))
     }
 
-    /// Checks an image that a node considers committed.
+    /// Checks an image that a node considers committed, and keeps it if it is the newest.
     pub(super) fn on_image(&mut self, image: &Image) -> Result<(), String> {
         let offset = image.offset();
         let first = self.images.entry(offset).or_insert_with(|| image.clone());
@@ -164,6 +166,8 @@ impl Rules {
         Ok(())
     }
 
+    /// Records how far a node has synced its metadata log. A leader must be alone in its epoch,
+    /// resign soon after it is replaced, and commit only what a majority has synced.
     fn on_quorum(&mut self, node: &Node, quorum: &Quorum) -> Result<(), String> {
         let epoch = quorum.epoch();
         let now = node.world.time();
@@ -267,6 +271,8 @@ impl Rules {
         Ok(has_advanced)
     }
 
+    /// Checks that a node has all committed records of each partition whose ISR it is in. A node
+    /// from which a fault has taken records is exempt.
     fn check_isr(&self, node: &Node) -> Result<(), String> {
         let id = id_of(node.index);
         for (index, log) in node.logs() {

@@ -188,6 +188,7 @@ impl ShareGroup {
         Some(result)
     }
 
+    /// Advances the audit after a successful response. Otherwise the same step is sent again.
     fn on_audit(&mut self, link: &mut Link, frame: &[u8]) -> Result<(), String> {
         match self.audit {
             Audit::Find
@@ -211,6 +212,7 @@ impl ShareGroup {
                 let response = link.take::<ReadShareGroupStateSummaryRequest>(frame)?;
                 let state = &response.results[0].partitions[0];
                 let end = self.ends[index as usize];
+                // A group that starts at the latest offset owes nothing before its first delivery.
                 let first = if self.start_offset == 0 {
                     0
                 } else {

@@ -170,7 +170,7 @@ impl Parameters {
             1 => Scenario::TroubledStart,
             2 => Scenario::AllDown,
             3 | 4 => Scenario::Failovers,
-            // The played controller, like Kafka's, ignores the brokers' reports.
+            // The model controller, like Kafka's, ignores the brokers' reports.
             5 if control != Control::Played => Scenario::Restore,
             6 if seed.is_multiple_of(3) => Scenario::Sickness,
             _ => Scenario::Mixed,

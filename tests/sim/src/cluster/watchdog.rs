@@ -37,6 +37,7 @@ impl Watchdog {
         })
     }
 
+    /// Counts the turn as progress of its shard, and gives the shard the currently detected stalls.
     pub(super) fn before_turn(&mut self, id: ShardId, shard: &mut Shard) {
         self.shards[usize::from(id.0)].completions += 1;
         shard.set_stalls(Arc::clone(&self.stalls));

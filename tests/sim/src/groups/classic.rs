@@ -227,6 +227,7 @@ impl Member {
     }
 
     fn send_join<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
+        // The planted bug keeps the partitions in a mixed group, but reports none as owned.
         let keeps_all = shared.plant == Plant::StaleShare && self.other.is_some();
         if !self.profile.is_cooperative && !keeps_all {
             self.cursors.clear();
@@ -360,6 +361,8 @@ impl Member {
         shared.ledgers[self.group].on_joined(mark, generation, member, assigner, time);
 
         let classic = self.classic();
+        // A static member that returns into an already assigned generation gets its predecessor's
+        // assignment, which it keeps until the generation changes.
         if classic.id.is_empty() || assigner == Assigner::Broker {
             let is_returning = instance.is_some() && mark.was_assigned_in(generation);
             classic.has_inherited_assignment = is_returning && assigner == Assigner::Member;
@@ -470,6 +473,7 @@ impl Member {
         let named = wire::assigned(&response.assignment)
             .map_err(|error| format!("an assignment: {error}"))?;
         let mut spots = spots(&shared.topics, &named)?;
+        // The planted bug keeps the previous partitions in addition to the assigned ones.
         if shared.plant == Plant::StaleShare && self.classic().assigner == Assigner::Broker {
             spots.extend(self.cursors.iter().map(|cursor| cursor.spot));
         }
@@ -529,6 +533,7 @@ impl Member {
             ErrorCode::UnknownMemberId => {
                 self.maybe_commit_lost_partitions(world, shared);
                 self.cursors.clear();
+                // A member that is rejoining gets the same error from its JoinGroup request.
                 if self.classic().phase == Phase::In {
                     self.forget_classic_id(shared);
                 }

@@ -84,6 +84,7 @@ impl Eraser {
             return;
         }
 
+        // The plan adds a last group without members for this client.
         let memberless = shared.ledgers.len() - 1;
         let group =
             if self.rng.chance(600) { memberless } else { self.rng.index(shared.ledgers.len()) };
@@ -185,6 +186,7 @@ impl Eraser {
             ..OffsetCommitRequest::default()
         };
 
+        // If a topic is recreated, only version 10 can identify it, by its id.
         let lowest = if shared.reuses_topic_name() { 10 } else { 2 };
         let version = i16::try_from(self.rng.between(lowest, 10)).expect("small");
         self.send(world, &request, version);

@@ -470,6 +470,7 @@ impl Ledger {
                 self.fail(&format!("{spot:?}: the commit of {sender} was taken after {reason}"));
                 return;
             }
+            // If the offsets topic may have lost records since, the commit may be gone.
             if sent.losses == losses {
                 commit.fate = Fate::Applied;
                 self.on_current(spot, Some(number), sent.clock);
@@ -490,7 +491,8 @@ impl Ledger {
         self.histories.entry(spot).or_default().candidates.remove(&number);
     }
 
-    /// Checks a fetched offset, which is -1 if the group has none.
+    /// Checks a fetched offset, which is -1 if the group has none, and records its commit as the
+    /// current one. `metadata` is that commit's number, and `mark` is from the fetch request.
     pub(super) fn on_offset(
         &mut self,
         spot: Spot,
@@ -501,6 +503,7 @@ impl Ledger {
     ) {
         self.log(format_args!("{spot:?} is at {offset} by {metadata:?}, {mark:?}"));
         self.clock += 1;
+        // The fetch predates a loss of the group's state, so it proves nothing.
         if mark.losses != self.losses {
             return;
         }
@@ -585,7 +588,8 @@ impl Ledger {
 
     // The classic protocol.
 
-    /// Handles a successful JoinGroup response.
+    /// Checks that a successful JoinGroup response does not lower the generation, and records which
+    /// process holds the instance id. An era ends when the group's epochs restart.
     pub(super) fn on_joined(
         &mut self,
         mark: Mark,
@@ -623,6 +627,7 @@ impl Ledger {
             self.end_ownerships_below(generation);
         }
 
+        // The remaining state describes only the current broker process.
         if mark.incarnation != self.incarnation {
             return;
         }
@@ -651,7 +656,7 @@ impl Ledger {
         self.proposals.entry(generation).or_default().push(assignments);
     }
 
-    /// Checks the assignment in a successful SyncGroup response.
+    /// Checks and records the assignment in a successful SyncGroup response.
     pub(super) fn on_synced(
         &mut self,
         mark: Mark,
@@ -663,6 +668,7 @@ impl Ledger {
     ) {
         let name = member.name();
         self.log(format_args!("{name} has {spots:?} in generation {generation}, {assigner:?}"));
+        // The group's epochs have restarted since the request, so generations are not comparable.
         if mark.era != self.era {
             self.forget_last_owners(spots.iter());
             return;

@@ -352,6 +352,7 @@ impl Member {
         let instance_id = self.profile.instance.clone();
         let group_id = self.profile.group_id.clone();
         let modern = self.modern();
+        // A member that has not joined has nothing to leave.
         if modern.epoch == 0 {
             return;
         }

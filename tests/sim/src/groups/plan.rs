@@ -305,6 +305,7 @@ fn offset_versions(rng: &mut Rng, template: &GroupTemplate, is_static: bool) -> 
     OffsetVersions { commit: pick(commit_min), fetch: pick(fetch_min) }
 }
 
+/// Draws a subscription for a member with this `version` of ConsumerGroupHeartbeat.
 fn subscription(rng: &mut Rng, template: &GroupTemplate, version: i16) -> Subscription {
     // Version 0 has no expressions.
     if template.kind != Kind::Classic && version >= 1 && rng.chance(250) {

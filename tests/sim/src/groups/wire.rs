@@ -41,6 +41,7 @@ fn write_named(writer: &mut Writer, named: &PartitionsByName) {
 /// Decodes the topics of a subscription.
 pub(super) fn subscribed(metadata: &[u8]) -> Result<Vec<String>, WireError> {
     let mut reader = Reader::new(metadata);
+    // This skips the version.
     reader.i16()?;
     let count = reader.array_count(2)?.unwrap_or(0);
 
@@ -68,6 +69,7 @@ pub(super) fn assigned(bytes: &[u8]) -> Result<PartitionsByName, WireError> {
     }
 
     let mut reader = Reader::new(bytes);
+    // This skips the version.
     reader.i16()?;
     for _ in 0..reader.array_count(6)?.unwrap_or(0) {
         let topic = reader.nullable_string()?.unwrap_or_default().to_owned();

@@ -171,6 +171,7 @@ impl Writer {
         Some(topic)
     }
 
+    /// Sends a due task, else InitProducerId, else a batch. A task waits for the pending batch.
     fn request<M>(
         &mut self,
         world: &mut World<M>,
@@ -309,6 +310,8 @@ impl Writer {
         }
     }
 
+    /// Completes a task, replaces it with its follow-up, or schedules a retry. On a retry, an error
+    /// that shows the effect of an earlier attempt counts as success.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the codes are Kafka's, most stand as is")]
     fn on_task<M>(
         &mut self,
@@ -333,6 +336,7 @@ impl Writer {
                 let listed = response.topics.first().ok_or("no topic in the answer")?;
                 let error = error_of(listed.error_code)?;
 
+                // The metadata may still show a deleted topic of the same name.
                 let is_old =
                     topics.iter().any(|other| other.is_gone && other.id == listed.topic_id);
                 let has_all = !is_old

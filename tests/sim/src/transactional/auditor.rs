@@ -88,7 +88,8 @@ impl Auditor {
         self.connection.on_power_loss(machines, &mut self.rng);
     }
 
-    /// Runs the client when its wake-up time is reached.
+    /// Sends the audit's next request. It waits for the coordinator to be idle, then reads each
+    /// partition and describes its producers, and finally fetches the group's offset.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines) {
         self.connection.wake = machines.time() + 1 + self.rng.below(4_000_000);
         if self.connection.in_flight.is_some() || self.is_done {
@@ -238,7 +239,8 @@ impl Auditor {
         Ok(true)
     }
 
-    /// Checks a partition's producers against its log. Returns `false` if the request must be retried.
+    /// Checks a partition's producers against its log, and advances to the next partition. After
+    /// the last, it checks the outcomes. Returns `false` if the request must be retried.
     fn on_producers(
         &mut self,
         outcomes: &Outcomes,

@@ -102,6 +102,7 @@ impl History {
         }
     }
 
+    /// Records an appended batch as a coordinator state or as a batch of the workload's topic.
     fn add(&mut self, owner: Owner, batch: &BatchView<'_>) {
         self.written += 1;
         let header = &batch.header;
@@ -141,6 +142,7 @@ impl History {
         index: i32,
         log: &Log,
     ) -> Result<(), String> {
+        // The final check needs the end of each log whose newest batches are only in memory.
         if log.held().is_some() {
             self.held_ends.insert(wire::directory(topic, index), log.written_offset().0);
         } else if !self.held_ends.is_empty() {
@@ -295,6 +297,7 @@ fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bo
 fn may_follow(before: &TransactionLogValue, next: &TransactionLogValue) -> bool {
     let rise = i32::from(next.producer_epoch) - i32::from(before.producer_epoch);
     let rise = (next.producer_id == before.producer_id).then_some(rise);
+    // A producer whose epochs are exhausted gets a new id with epoch 0.
     let is_renewed =
         rise.is_none() && next.producer_epoch == 0 && before.producer_epoch >= i16::MAX - 1;
 

@@ -57,6 +57,7 @@ impl Outcomes {
     pub(super) fn on_issued(&mut self, process: usize, producer: (i64, i16)) -> Result<(), String> {
         self.newest = Some(producer);
         let (id, epoch) = producer;
+        // The coordinator reserves the last epoch for fencing the producer.
         if epoch == i16::MAX {
             return Err(format!("process {process} is given the last epoch of producer {id}"));
         }
@@ -138,6 +139,7 @@ mod tests {
 
     #[test]
     fn a_transaction_is_visible_completely_or_not_at_all() {
+        // Transactions 0 to 2 each write to partitions 0 and 1. A key is (transaction, partition).
         let outcomes = outcomes(&[Fate::Committed, Fate::Aborted, Fate::Unknown]);
         let committed = ReadCounts::from([((0, 0), 1), ((0, 1), 1)]);
         assert_eq!(outcomes.check(&committed), Ok(()));

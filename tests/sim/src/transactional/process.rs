@@ -157,12 +157,15 @@ impl Process {
             if previous.is_some() && self.rng.chance(500) { previous } else { None };
 
         if let Some(open) = self.open.take() {
+            // A commit that was sent may have taken effect.
             let may_count = open.ends > 0 && matches!(open.steps.front(), Some(Step::End(true)));
             let fate = if may_count { Fate::Unknown } else { Fate::Aborted };
             outcomes.end(open.number, open.meant, fate);
         }
     }
 
+    /// Sends the next request: the topics' creation, sometimes a delayed request or a change of
+    /// `transaction.version`, then InitProducerId or the transaction's next step.
     fn request(&mut self, machines: &mut dyn Machines, outcomes: &mut Outcomes) -> Call {
         if !outcomes.has_topics {
             self.connection.send(machines, &wire::create_topics_request(&self.profile), 5);
@@ -224,6 +227,7 @@ impl Process {
         let open = self.open.as_mut().expect("it has steps");
         let step = open.steps[position].clone();
         open.ends += u32::from(matches!(step, Step::End(_)));
+        // These planted bugs send a record or an offset outside its transaction.
         let is_loose = match (self.plant, &step) {
             (Plant::TornTransaction, Step::Write { .. }) => open.written > 0,
             (Plant::ZombieWrite, Step::Write { .. }) => outcomes.newest != Some(producer),
@@ -351,6 +355,7 @@ impl Process {
         outcomes.on_issued(self.index, issued)
     }
 
+    /// Handles an InitProducerId response, in which `issued` is the producer id and epoch.
     fn on_initialized(
         &mut self,
         time: u64,
@@ -370,6 +375,7 @@ impl Process {
             return Ok(());
         }
 
+        // Only another initialization can have fenced the previous identity. The retry omits it.
         let has_rivals = self.profile.processes > 1 || self.pending_inits > 0;
         match self.previous_producer.take() {
             Some(_) if has_rivals => Ok(()),

@@ -77,6 +77,7 @@ fn records_that_expired_during_the_outage_are_listed_and_can_be_kept() -> Checke
     assert!(!has_warning(&mut run, "--keep-expired")?);
 
     run.without(0, |run| run.pass(70_000))?;
+    // The store is down, so the restarted node cannot delete the expired objects.
     run.store.lock().faults.unavailable = 1_000;
     run.allow_deletion(run.end());
     run.pass(100)?;
@@ -116,6 +117,7 @@ fn node_on_an_old_disk_writes_only_after_the_operator_has_chosen_it() -> Checked
         run.configure(&[("max.message.bytes", &bytes.to_string())])?;
         run.pass(500)?;
     }
+    // The store keeps the last ten backups, and the last one of the superseded generation.
     assert_eq!(objects(&run).keys().filter(|key| key.starts_with("metadata/")).count(), 11);
 
     let plan = restore(&mut run, Options { backup: Some(newest), ..take_over() })?.plan;
@@ -131,6 +133,7 @@ fn node_on_an_old_disk_writes_only_after_the_operator_has_chosen_it() -> Checked
 fn old_disk_that_lacks_no_change_keeps_its_backups_current() -> Checked {
     let mut run = filled(1)?;
     let old_disk = run.copy_disk();
+    // The restarts add metadata records, but change no topic or setting.
     (0..8).try_for_each(|_| run.kill(0).and_then(|()| run.pass(1_000)))?;
 
     run.start_on(&old_disk)?;
@@ -245,6 +248,7 @@ fn copy_with_an_outdated_manifest_or_without_a_page_restores_everything() -> Che
 #[test]
 fn missing_object_never_costs_the_later_ones_without_consent() -> Checked {
     let mut run = with_many_entries()?;
+    // This lag prevents compaction, so the backup keeps several entries.
     run.configure_topic(COMPACTED, &[("min.compaction.lag.ms", "86400000000000")])?;
     run.produce_keyed(30)?;
     run.settle()?;
@@ -270,6 +274,7 @@ fn missing_object_never_costs_the_later_ones_without_consent() -> Checked {
 fn gap_without_a_manifest_never_costs_the_later_objects_without_consent() -> Checked {
     for topic in [TIERED, COMPACTED] {
         let mut run = with_many_entries()?;
+        // This lag prevents compaction, so the backup keeps several entries.
         run.configure_topic(COMPACTED, &[("min.compaction.lag.ms", "86400000000000")])?;
         run.produce_keyed(30)?;
         run.settle()?;
@@ -299,6 +304,8 @@ fn group_returns_when_its_output_or_the_report_was_copied_earlier() -> Checked {
         run.pass(3_000)?;
         assert_eq!(moved_to(&mut run)?, None);
 
+        // The compacted topic is the group's output. Its objects revert to the earlier copy, and
+        // so do the brokers' progress reports if `is_report_old`.
         let output = manifest_of(&mut run, COMPACTED)?.prefix.to_string();
         let is_old =
             |key: &str| key.starts_with(&output) || is_report_old && key.starts_with("progress/");

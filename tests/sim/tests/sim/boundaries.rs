@@ -26,6 +26,7 @@ fn no_request_ends_a_node_or_prevents_its_restart() {
 
 #[test]
 fn a_member_id_that_exceeds_the_string_limit_is_found() {
+    // Even seeds have a single node, and so run faster.
     let violation =
         (0..40).step_by(2).find_map(|seed| play(seed, Plant::LongMemberId, None).0.violation);
     let violation = violation.expect("a seed finds it");

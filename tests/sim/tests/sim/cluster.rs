@@ -179,6 +179,7 @@ fn planted_bugs_under_overload_are_found() {
 
 #[test]
 fn a_voter_that_runs_alone_is_found() {
+    // These seeds have their voters formatted into the directories, which the bug requires.
     let mut violations = (5..200).step_by(16).filter_map(|seed| {
         play(Parameters::of_quorum(seed, Plant::ForgottenVoters), None).violation
     });

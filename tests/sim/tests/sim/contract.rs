@@ -59,6 +59,7 @@ const TWO_SHARDS: &[(&str, Scenario)] = &[
 #[test]
 fn the_world_keeps_the_contract() {
     for (name, scenario) in ONE_SHARD {
+        // That scenario sends 24 MiB, so it gets only one seed.
         let seeds = if *name == "sockets::back_pressure" { 0..1 } else { 0..25 };
         for seed in seeds {
             eprintln!("{name}, seed {seed}");

@@ -58,12 +58,14 @@ fn a_broker_that_is_killed_during_every_recovery_serves_and_loses_nothing() {
             assert_eq!(files(&machine, ".wal"), wals);
         }
 
+        // The power fails after 0 to 10 s. By the latest of these times, recovery has finished.
         run_for(&mut machine, seed * seed * 400);
         assert!(seed < 5 || files(&machine, ".wal").is_empty());
 
         machine.lose_power();
         machine.world.set_faults(Faults::none());
         for index in 0..LOGS {
+            // Each log started with three records, and the last got one more after each kill.
             let records = if index == LAST { 6 } else { 3 };
             assert_eq!(
                 high_watermark(&mut machine, "t", index),
@@ -82,6 +84,7 @@ fn a_diverged_log_waits_until_the_files_that_describe_its_lost_records_are_gone(
     machine.kill();
     machine.world.disk_mut().erase("/data/t-0/00000000000000000000.log");
 
+    // An intact log accepts writes while the old write-ahead log exists. Log 0 must wait.
     assert_eq!(produce(&mut machine, "t", LAST), 0);
     assert_eq!(files(&machine, &wal).len(), 1);
 

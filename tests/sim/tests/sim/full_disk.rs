@@ -63,6 +63,7 @@ fn a_start_whose_logs_have_taken_all_descriptors_waits_for_one() {
     for turns in 0.. {
         let mut machine = Machine::new(&plan);
         run_for(&mut machine, 2_000);
+        // The broker has two shards, so this checkpoint is a leftover that startup must handle.
         machine.world.disk_mut().put("/data/millrace-shard-7.checkpoint", Vec::new());
         machine.kill();
 

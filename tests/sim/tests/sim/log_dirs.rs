@@ -164,6 +164,7 @@ fn a_clean_start_serves_before_all_logs_are_open_and_survives_interruptions() {
         machine.world.set_faults(Faults::none());
         for topic in &topics {
             assert_eq!(produce(&mut machine, topic, 5), 0, "seed {seed}: {topic}");
+            // Partition 5 has one record from before the interruption, and the one just written.
             assert_eq!(high_watermark(&mut machine, topic, 5), Ok(2), "seed {seed}: {topic}");
         }
 

@@ -52,6 +52,7 @@ fn at_every_turn(to: usize, interrupt: impl Fn(&mut Machine, u64)) {
         machine.set_log_dirs(&LOG_DIRS);
         machine.kill();
 
+        // A request for a partition that does not exist yet chooses where it will be created.
         request_move(&mut machine, 1 - to);
         pass(&mut machine, 300);
         create_topic(&mut machine, TOPIC, 1);
@@ -61,6 +62,7 @@ fn at_every_turn(to: usize, interrupt: impl Fn(&mut Machine, u64)) {
 
         request_move(&mut machine, to);
         run_turns(&mut machine, turns);
+        // The move has completed uninterrupted, so every turn of it has been tested.
         if directories(&machine) == [format!("{}/{TOPIC}-0", LOG_DIRS[to])] {
             return assert!(turns > 30, "the move took only {turns} turns");
         }

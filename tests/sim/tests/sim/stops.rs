@@ -75,6 +75,7 @@ impl Committer {
         Self { group, link, sent: 0, responded: 0, acknowledged: 0 }
     }
 
+    /// Reads the responses and refills the pipeline. The nth request commits offset n.
     fn advance(&mut self, machine: &mut Machine) {
         while let Some(frame) = self.link.receive(&mut machine.world) {
             let response = self.link.take::<OffsetCommitRequest>(&frame).expect("readable");
@@ -336,6 +337,7 @@ fn an_incomplete_login_is_closed_after_half_a_minute() {
     let begun = machine.world.time();
     for ms in (0..=31_000).step_by(100) {
         run(&mut machine, begun + ms * MS, u64::MAX);
+        // Reading advances the TLS handshakes, and a close shows only after all data is read.
         honest.receive(&mut machine.world);
         silent.receive(&mut machine.world);
         assert!(ms > 29_000 || !silent.has_ended(&machine.world), "it has time");

@@ -55,6 +55,7 @@ fn the_invariants_hold_for_some_seeds() {
 #[test]
 fn size_retention_counts_no_byte_twice() -> Checked {
     let mut run = filled(3)?;
+    // The limit has room for the next 12 batches, unless some bytes are counted twice.
     let limit = (manifest(&run).size().1 + 3_000).to_string();
     run.configure(&[("retention.bytes", &limit), ("local.retention.bytes", "-2")])?;
 
@@ -167,6 +168,7 @@ fn reads_continue_across_the_gaps_of_a_once_compacted_log() -> Checked {
 fn local_and_remote_partitions_share_the_size_limit() -> Checked {
     let mut run = filled(1)?;
     run.produce_keyed(3)?;
+    // This caches the remote records, so that the fetches below need no download.
     run.fetch_records(TIERED, 0)?;
 
     for order in [[(TIERED, 0), (COMPACTED, 0)], [(COMPACTED, 0), (TIERED, 0)]] {
@@ -188,6 +190,7 @@ fn local_and_remote_partitions_share_the_size_limit() -> Checked {
 #[test]
 fn a_committed_read_makes_few_requests_however_far_the_marker_is() -> Checked {
     let mut run = started(1)?;
+    // Producer 1 is transactional. `settle` aborts a transaction that begins at an even offset.
     (0..80).try_for_each(|_| run.produce_batch(1, NOW_MS))?;
     run.pass(1_000)?;
     assert_eq!(run.tier_end(), 0, "an open transaction is not uploaded");
@@ -209,6 +212,7 @@ fn an_outage_stops_neither_produce_nor_tail_reads_and_deletes_nothing() -> Check
     set_store_down(&run);
     run.kill(run.leader(TIERED))?;
     run.produce(40)?;
+    // This fetch starts the remote read, whose failure the later fetch reports.
     error_at(&mut run, 0)?;
     run.pass(3_000)?;
 
@@ -299,6 +303,7 @@ fn a_store_that_ignores_conditions_is_not_used() -> Checked {
     run.produce(20)?;
     run.pass(3_000)?;
 
+    // The store has only the object with which the broker tests conditional writes.
     assert_eq!(run.store.lock().objects.keys().collect::<Vec<_>>(), ["probe"]);
     Ok(())
 }
@@ -361,6 +366,7 @@ fn a_read_only_tier_and_a_copy_lag_hold_uploads_back() -> Checked {
 
 #[test]
 fn settings_that_would_lose_data_are_rejected() -> Checked {
+    // The topic is tiered and has `local.retention.bytes=300`.
     let mut run = started(1)?;
     for (name, value, words) in [
         ("remote.storage.enable", "false", "without deleting remote data"),
@@ -383,6 +389,7 @@ fn a_deletion_that_timed_out_is_not_applied_when_the_controller_returns() -> Che
     let request =
         DeleteTopicsRequest { topic_names: vec![TIERED.to_owned()], ..Default::default() };
 
+    // Machine 0 is the only controller, so machine 1 cannot forward the request.
     assert_eq!(run.without(0, |run| run.call(1, &request, 5))?, None);
     run.pass(20_000)?;
     run.read_all()

@@ -35,6 +35,7 @@ fn a_store_that_fails_true_conditions_is_not_used() -> Checked {
 
     run.begin(1)?;
     run.pass(3_000)?;
+    // The store has only the object with which the broker tests conditional writes.
     assert_eq!(run.store.lock().objects.keys().collect::<Vec<_>>(), ["probe"]);
     Ok(())
 }
@@ -86,6 +87,7 @@ fn a_slow_partition_needs_two_puts_per_upload_and_few_objects() -> Checked {
 
     let before = run.store.lock().puts;
     upload_one_batch(&mut run)?;
+    // One request writes the records, and the other the manifest.
     assert_eq!(run.store.lock().puts - before, 2);
 
     (0..18).try_for_each(|_| upload_one_batch(&mut run))?;
@@ -117,6 +119,7 @@ fn a_missing_object_alerts_without_a_consumer_until_it_is_repaired() -> Checked 
     let entry = second_entry(&manifest);
     remove(&mut run, &entry.batches_key(manifest.prefix));
 
+    // The simulated broker audits its objects every 40 s.
     run.pass(41_000)?;
     assert!(run.is_failing());
     assert_eq!(error_at(&mut run, entry.id.base.0)?, Some(ErrorCode::KafkaStorageError));
@@ -131,6 +134,7 @@ fn a_refused_read_alerts_for_as_long_as_its_cause_lasts() -> Checked {
     let mut run = filled(1)?;
     run.store.lock().refusal = Some(|request| request.key.ends_with(LOG).then_some(Rejected));
 
+    // This fetch triggers the read that the store refuses.
     error_at(&mut run, 0)?;
     run.pass(5_000)?;
     assert!(run.is_failing());
@@ -232,6 +236,7 @@ fn an_old_disk_that_was_written_during_an_outage_does_not_continue_the_backup() 
     run.replace_logs(old_disk, false);
     run.continue_from_leaders(PerTopic::default())?;
     run.produce_keyed(6)?;
+    // The node restarts, and finds the store available again.
     run.without(0, |run| run.store.lock().faults.unavailable = 0);
     run.pass(3_000)?;
 
@@ -255,6 +260,7 @@ fn a_removed_directory_comes_back_and_no_offset_is_assigned_twice() -> Checked {
     run.read_all()?;
     run.pass(1_000)?;
 
+    // Only 2 records were uploaded, but the checkpoints make the log skip the 20 lost offsets.
     assert_eq!(run.list_offset(COMPACTED, LATEST)?, 22);
     Ok(())
 }
@@ -263,6 +269,7 @@ fn a_removed_directory_comes_back_and_no_offset_is_assigned_twice() -> Checked {
 fn a_lost_segment_of_the_only_replica_comes_back_from_the_store() -> Checked {
     let mut run = started(1)?;
     run.configure(&[("local.retention.bytes", "-2")])?;
+    // This lag prevents compaction, so the topic keeps several segments.
     run.configure_topic(COMPACTED, &[("min.compaction.lag.ms", "864000000")])?;
     run.produce(40)?;
     run.end_transactions()?;

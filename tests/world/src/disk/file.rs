@@ -295,6 +295,7 @@ mod tests {
             let content = file.content();
             let old = count(content, 1);
             let new = count(content, 2);
+            // Either the truncation was lost with the write after it, or only 100 old bytes remain.
             assert!(old == 2 * PAGE_BYTES && new == 0 || old == 100, "seed {seed}: {old} {new}");
         }
     }

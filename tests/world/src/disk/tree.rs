@@ -217,6 +217,8 @@ impl Tree {
         Ok(())
     }
 
+    /// Removes up to `entries_max` entries at and below `path`, innermost first. A missing path
+    /// counts as removed.
     pub(super) fn remove(&mut self, path: &Path, entries_max: usize) -> Result<(), IoError> {
         let Some(ino) = self.resolve(path) else {
             return Ok(());
@@ -280,6 +282,7 @@ impl Tree {
         self.mounts.values().copied().map(Some).chain([None]).collect()
     }
 
+    /// Keeps a random prefix of each filesystem's journal, and resets all caches to the disk.
     pub(super) fn lose_power(&mut self, rng: &mut Rng, torn_page: u32) {
         for mount in self.filesystems() {
             let count = match rng.below(3) {

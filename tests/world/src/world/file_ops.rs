@@ -348,6 +348,7 @@ impl<M> World<M> {
         Ok(Bytes::copy_from_slice(bytes))
     }
 
+    /// Writes the bytes after the first `written`. An injected error stores only a random prefix.
     fn write(
         &mut self,
         file: &FileRef,

@@ -250,6 +250,7 @@ impl<M> World<M> {
         loop {
             let read_fails = self.next_read_breaks(client);
             let Some(link) = self.net.links.get_mut(&client) else { return };
+            // A closed client exerts no backpressure. The bytes cause a reset when they arrive.
             let room = if link.client_reads { link.to_client.room_bytes() } else { usize::MAX };
             let Server::Open(socket) = &mut link.server else { return };
             let Some(chunks) = &mut socket.sending else { return };
@@ -427,6 +428,7 @@ impl<M> World<M> {
 
     fn accept(&mut self, client: ClientId, shard: ShardId) {
         let Some(link) = self.net.links.get_mut(&client) else { return };
+        // The connection has ended while it waited in the backlog.
         if link.client_end.is_some() {
             link.server = Server::Gone;
             self.net.remove_if_closed(client);

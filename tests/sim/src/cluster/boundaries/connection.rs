@@ -84,6 +84,8 @@ impl Connections {
         Ok(response)
     }
 
+    /// Sends a frame to the current node, and runs the cluster until the response arrives.
+    /// Returns `None` if the node is down, closes the connection or takes too long.
     fn exchange(
         &mut self,
         cluster: &mut Cluster,
@@ -138,6 +140,7 @@ impl Connections {
     }
 }
 
+/// Decodes a response. For `Plant::LongMemberId`, it also re-encodes it with an oversized id.
 fn decode(layout: Layout, frame: &[u8], plant: Plant) -> Result<Value, millrace_wire::WireError> {
     let mut reader = Reader::new(frame);
     decode_response_header(&mut reader, layout.key, layout.version)?;

@@ -117,6 +117,7 @@ impl Layout {
         let mut tagged = TaggedFields::new();
         for (field, value) in fields {
             let write = |writer: &mut Writer| {
+                // A nullable struct starts with a marker: 1 if it is present, and -1 if it is null.
                 if field.nullable_versions.is_some() && matches!(value, Value::Struct(_)) {
                     writer.i8(1);
                 }
@@ -184,6 +185,7 @@ pub(super) fn element(kind: &Type) -> &Type {
 /// Returns the size of an integer type in bytes.
 pub(super) fn width(kind: &Type) -> usize {
     let Type::Fixed(name) = kind else { unreachable!("{kind:?} is not an integer") };
+    // Names such as `i16` end in the number of bits, and `bool` takes one byte.
     name[1..].parse::<usize>().map_or(1, |bits| bits / 8)
 }
 

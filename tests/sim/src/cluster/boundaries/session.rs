@@ -100,6 +100,7 @@ impl Session {
                 self.set(name, value.clone());
             }
             (_, "generation_id") => self.set("member_epoch", value.clone()),
+            // The producer ids in this response may belong to other clients.
             (ApiKey::ListTransactions, _) => {}
             (_, name) if LEARNED.split(' ').any(|learned| learned == name) => {
                 self.set(name, value.clone());
@@ -109,12 +110,14 @@ impl Session {
     }
 
     pub(super) fn request(&mut self, template: Template<'_>) -> Value {
+        // Epoch 0 opens a new share session, so the count restarts.
         if template.step.values.get("share_session_epoch") == Some(&"0") {
             self.set("share_session_epoch", Value::Int(0));
         }
         self.value(template, "", &template.layout.request(), "")
     }
 
+    /// Builds a field from one of the script's choices, else from a variable, else its default.
     fn field(&mut self, template: Template<'_>, parent: &str, field: &'static Field) -> Value {
         let Template { step, layout, .. } = template;
         let name = field.name.as_str();
@@ -131,6 +134,7 @@ impl Session {
             return self.value(template, name, &field.kind, text);
         }
 
+        // The field would be null or empty, but the mutation's target must be present.
         let mut contained = layout.nested_fields(&field.kind).into_iter().chain([field]);
         if template.target.is_some_and(|target| contained.any(|inner| std::ptr::eq(inner, target)))
         {
@@ -144,6 +148,7 @@ impl Session {
         }
     }
 
+    /// Converts a script's literal or `$variable` to the type `kind`. An array gets one element.
     fn value(&mut self, template: Template<'_>, name: &str, kind: &Type, text: &str) -> Value {
         let variable = text.strip_prefix('$').and_then(|name| self.variable(template, name));
         match (kind, variable) {

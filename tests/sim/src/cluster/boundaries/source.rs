@@ -25,6 +25,7 @@ impl SourceProxy {
         Self { rate, changed_count: 0, in_flight: BTreeMap::new(), rng }
     }
 
+    /// Records the request's API and version for decoding its response, and forwards it unchanged.
     pub(in crate::cluster) fn on_request(&mut self, socket: Socket, frame: &[u8]) -> Vec<u8> {
         let header = RequestHeader::decode(&mut Reader::new(frame)).expect("a node has sent it");
         self.in_flight

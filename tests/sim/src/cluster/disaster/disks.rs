@@ -94,6 +94,7 @@ impl Run {
         let paths = entries.into_iter().map(|entry| directory.join(entry.name));
         let (segments, others) = paths.partition(|path| path.extension() == Some("log".as_ref()));
 
+        // A single node keeps its segments, because no other replica could restore them.
         match self.rng().below(6) {
             0..=2 if self.site.node_count() > 1 => segments,
             3 if self.site.node_count() > 1 => vec![directory],
@@ -114,6 +115,7 @@ impl Run {
         if works_afterwards { self.work() } else { self.site.pause(10) }
     }
 
+    /// Stops or kills a node, which then stays down until it is resumed.
     fn end_process(&mut self, node: usize) -> Checked {
         let is_clean = self.rng().chance(500);
         self.site.log(format_args!("node {} ends, cleanly: {is_clean}", node + 1));

@@ -18,6 +18,7 @@ use crate::cluster::node::id_of;
 const DRAINED_NODES: &str = "millrace.drained.nodes";
 
 impl Run {
+    /// Removes a random node's replicas and vote, lets the clients work, and gives both back.
     pub(super) fn drain(&mut self) -> Checked {
         self.site.await_health()?;
         let node = self.site.any_node();

@@ -115,6 +115,7 @@ impl Group {
         self.member = None;
         let before = std::mem::take(&mut self.committed);
 
+        // The planted bug keeps the offsets from before the loss.
         if site.has_plant(Plant::GroupAhead) {
             let stale = before
                 .into_iter()

@@ -147,6 +147,7 @@ impl Ledger {
     }
 
     /// Compares everything that a consumer has found in a topic with what was acknowledged.
+    /// Marks each record of a reported loss as lost or stored, depending on whether it was served.
     pub(super) fn audit(&mut self, topic: Topic, served: &[Record]) -> Checked {
         let history = self.history(topic);
         for record in served {

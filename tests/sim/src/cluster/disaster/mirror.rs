@@ -136,6 +136,7 @@ impl Run {
         let (_, _, progress) = partition.ok_or("the mirror's status lacks its partition")?;
         self.site.log(format_args!("the mirror reports {progress:?}"));
 
+        // A forced promotion aborts a partly copied transaction, so its copied records go too.
         let first_lost = if progress.in_transaction {
             self.ledger.transaction_before(MIRRORED, progress.end).unwrap_or(progress.end)
         } else {

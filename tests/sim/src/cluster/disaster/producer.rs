@@ -176,6 +176,7 @@ impl Producers {
         ledger: &mut Ledger,
         topics: &[Topic],
     ) -> Checked {
+        // Starting the transactional session aborts the transaction that the last one left open.
         self.transactional_session(site)?;
         let session = match &mut self.idempotent {
             Some(session) => session,

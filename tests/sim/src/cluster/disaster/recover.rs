@@ -49,6 +49,7 @@ impl Run {
             }
         }
 
+        // The recovery may discard committed metadata, so the invariants start without history.
         self.site.cluster.rules = Rules::default();
         self.site.cluster.nodes[survivor].resume();
         self.site.wait("the survivor serves", |site| site.cluster.nodes[survivor].is_serving())?;

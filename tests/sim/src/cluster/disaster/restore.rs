@@ -60,6 +60,7 @@ impl Site {
             outcome.moved, outcome.plan.warnings
         ));
 
+        // The planted bug reports one more record than was restored.
         let excess = i64::from(self.has_plant(Plant::UnderstatedLoss));
         let mut ends = Offsets::new();
         for topic in ledger.topics() {
@@ -81,6 +82,7 @@ impl Site {
         self.cluster.rules = Rules::default();
     }
 
+    /// Wipes all nodes, gives the first one the restored files, and waits for a healthy cluster.
     fn start_from(&mut self, restoration: &Restoration) -> Checked {
         self.destroy();
         replace_disk(&mut self.cluster.nodes[0], &restoration.files);
@@ -156,6 +158,7 @@ impl Run {
             Site::new(self.rng().word(), 1, self.site.cluster.terms.plant, self.site.is_traced());
         copy.cluster.set_time(self.site.cluster.now);
         *copy.store.lock() = self.site.store.lock().snapshot();
+        // The rehearsal has one machine, so other nodes and the mirror's source are unreachable.
         for node in &self.site.cluster.nodes[1..] {
             copy.cluster.nodes[0].world.set_reachable(&node.host, PORT, false);
         }
@@ -175,6 +178,7 @@ impl Run {
         result.map_err(|violation| format!("in a rehearsal, {violation}"))
     }
 
+    /// Restores and audits `copy`, and records its ends as the least that later restores must have.
     fn check_restored(&mut self, copy: &mut Site) -> Checked {
         let mut ledger = self.ledger.clone();
         let mut groups = self.groups.clone();

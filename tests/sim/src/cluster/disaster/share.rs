@@ -67,6 +67,7 @@ impl ShareWorker {
             "share fetch: error {}, {:?}",
             data.error_code, data.acquired_records
         ));
+        // After an empty fetch, the next poll joins again, in case the membership was lost.
         self.has_joined = !data.acquired_records.is_empty();
 
         for batch in BatchIter::new(data.records.as_deref().unwrap_or_default()) {

@@ -151,12 +151,14 @@ impl Site {
                 && partitions.all(|partition| partition.isr.len() == partition.replicas.len())
         })?;
 
+        // The cluster exists now, so a node that restarts on an empty disk must join it.
         for node in self.nodes_mut() {
             node.joins_all = true;
         }
         Ok(())
     }
 
+    /// Whether a node serves clients, is live, votes in a complete quorum and has current metadata.
     fn is_full_member(&self, index: usize) -> bool {
         let node = &self.cluster.nodes[index];
         let image = self.cluster.image();

@@ -123,6 +123,7 @@ impl Run {
         })
     }
 
+    /// Checks that the mirror reports no lag of zero for a partition that still lacks records.
     pub(super) fn check_lag(&mut self) -> Checked {
         let reported = self.request(Action::Describe)?.remove(0).partitions;
         for (&partition, model) in &self.models {
@@ -146,6 +147,7 @@ impl Run {
         for &input in promoted_ends.keys() {
             let Some(copied) = self.committed(input)? else { continue };
             let model = &self.models[&input];
+            // This offset was committed at the destination, so the mirror did not copy it.
             if model.committed_at_destination.is_some() {
                 continue;
             }
@@ -162,6 +164,8 @@ impl Run {
         Ok(())
     }
 
+    /// Appends a batch of `producer` to each promoted partition, and checks the log, the group's
+    /// offset and the replicas. Only a promotion that `is_planned` must have every record.
     pub(super) fn check_promoted(&mut self, is_planned: bool, producer: i64) -> Checked {
         let mut promoted_ends = BTreeMap::new();
         for (partition, model) in self.models.clone() {
@@ -257,7 +261,10 @@ impl Run {
         )
     }
 
+    /// Checks that each replica's files match the `served` bytes. The logs may start at different
+    /// offsets.
     fn check_agreement(&self, partition: TopicPartition, served: &[u8]) -> Checked {
+        // Each replica compacts on its own schedule.
         if partition == KEYED {
             return Ok(());
         }

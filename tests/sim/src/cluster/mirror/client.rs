@@ -25,6 +25,7 @@ const GROUP: &str = "readers";
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
 
+/// Returns the group's partition of the offsets topic, which has two partitions in these runs.
 fn coordinator() -> TopicPartition {
     TopicPartition { topic: "__consumer_offsets", index: partition_of(GROUP, 2) }
 }
@@ -120,6 +121,7 @@ impl Run {
         })?;
 
         self.settings.replication_factor = i16::try_from(self.cluster.terms.nodes).ok();
+        // These lookups create the offsets topic and the transaction state topic.
         self.find_coordinator(Side::Source, GROUP_KEY)?;
         self.find_coordinator(Side::Source, TRANSACTION_KEY)?;
         self.create_topic(EVENTS)
@@ -156,6 +158,7 @@ impl Run {
         let request =
             create_topics::CreateTopicsRequest { topics: vec![topic], ..Default::default() };
         self.retry(Side::Source, partition, &request, 5, |response| response.topics[0].error_code)?;
+        // The first write adds the partition to the model.
         self.produce(partition, 0)
     }
 
@@ -237,6 +240,7 @@ impl Run {
         self.produce_batch(partition, producer, count)
     }
 
+    /// Writes `count` records to the source and the model. Producers above 0 are transactional.
     pub(super) fn produce_batch(
         &mut self,
         partition: TopicPartition,
@@ -351,6 +355,7 @@ impl Run {
             let response = self.retry(side, partition, &request, 11, |response| {
                 let data = &response.responses[0].partitions[0];
                 let is_empty = data.records.as_ref().is_none_or(Bytes::is_empty);
+                // An empty response counts as an error, so that the fetch is retried.
                 if is_empty && data.error_code == 0 { -1 } else { data.error_code }
             })?;
 
@@ -460,6 +465,7 @@ impl Run {
             .retry(Side::Destination, coordinator(), &request, 7, |response| response.error_code)?;
 
         let fetched = &response.topics[0].partitions[0];
+        // The group commits without a leader epoch, so the destination must not return one.
         if fetched.committed_leader_epoch != -1 {
             return Err(format!("a client sees {fetched:?}"));
         }
@@ -471,6 +477,8 @@ impl Run {
         Ok(self.call(Side::Destination, EVENTS, &request, 2)?.as_ref().map(Response::decode))
     }
 
+    /// Repeats a mirror command until it succeeds. "Already exists" means that an earlier attempt
+    /// did. Only `Describe` returns statuses.
     pub(super) fn request(&mut self, action: Action) -> Checked<Vec<Status>> {
         self.until(&format!("{action:?} succeeds"), |run| {
             Ok(match run.try_request(action.clone())? {

@@ -18,6 +18,8 @@ impl Node {
     pub(super) fn apply_naming(&mut self, setup: &mut Setup) {
         let was_misconfigured = std::mem::take(&mut self.is_misconfigured);
         let naming = self.terms.naming();
+        // Only a node whose disk shows its membership can notice a shortened list. After a
+        // refused start, it gets the complete list again.
         let is_shortened = naming == Naming::Shortened
             && self.has_served
             && !was_misconfigured

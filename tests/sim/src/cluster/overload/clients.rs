@@ -84,10 +84,13 @@ impl LoadClient {
         !matches!(self.behavior, Behavior::Stalled | Behavior::NotReading)
     }
 
+    /// Whether a well-behaved client has yet to complete the bursts that precede the faults.
     pub(super) const fn is_starved(&self) -> bool {
         self.is_well_behaved() && (self.bursts < BURSTS || self.missing > 0)
     }
 
+    /// Reads responses, starts the next burst if it is due, and sends its bytes. Responses and
+    /// disconnections are checked only while there are no faults.
     pub(super) fn step<M>(
         &mut self,
         world: &mut World<M>,
@@ -148,6 +151,7 @@ impl LoadClient {
         }
     }
 
+    /// Checks that a write succeeded beyond the client's previous offset, and records the new one.
     fn check_acknowledgement(&mut self, frame: &[u8]) -> Result<(), String> {
         let (_, response) = read_response::<ProduceRequest>(frame, PRODUCE_VERSION)
             .map_err(|error| format!("a Produce response is malformed: {error}"))?;

@@ -55,7 +55,8 @@ impl Ledger {
         Self { limit, records: BTreeMap::new(), lost_fetches: 0 }
     }
 
-    /// Checks the delivery of a record. `tenure` is the leader's when the response arrived.
+    /// Records and checks the delivery of a record. `tenure` is the leader's when the response
+    /// arrived. Duplicate attempts count only if it has not changed since the fetch was sent.
     pub(super) fn on_delivered(
         &mut self,
         id: RecordId,

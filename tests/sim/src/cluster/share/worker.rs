@@ -94,6 +94,7 @@ impl Worker {
 
     pub(super) fn on_wake(&mut self, nodes: &mut Nodes<'_>, ledger: &mut Ledger) {
         let node = nodes.leader(TOPIC, self.partition);
+        // A wake-up while a request is in flight means that the request has timed out.
         let is_stuck = match &self.session {
             Some(session) => session.link.waiting() > 0,
             None => !nodes.all[node].is_up(),

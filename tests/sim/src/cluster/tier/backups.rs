@@ -50,6 +50,7 @@ impl Run {
     /// Restarts a single node on these files.
     pub fn start_on(&mut self, files: &Files) -> Checked {
         self.without(0, |run| run.cluster.nodes[0].restore_disk(files));
+        // The files may hold older metadata, so the invariants' history no longer applies.
         self.cluster.rules = Rules::default();
         self.wait("the node serves", |run| run.cluster.nodes[0].is_serving())
     }
@@ -61,7 +62,7 @@ impl Run {
         self.checks.manifests.tiered = restored.map(|survey| survey.manifest.clone());
     }
 
-    /// Takes the store from one node.
+    /// Makes all of one node's requests to the object store fail.
     pub fn disconnect_from_store(&mut self, node: usize) {
         let unreachable = millrace_world::Store::default();
         unreachable.lock().faults.unavailable = 1_000;
@@ -138,6 +139,7 @@ impl Run {
         Ok(response.topics[0].partitions[0].committed_offset)
     }
 
+    /// Returns the sum of the uploaded end offsets of the partitions with group state.
     fn uploaded_commits(&mut self) -> Checked<i64> {
         let partitions = self.plan_restore()?.partitions.into_iter();
         let groups = partitions.filter(|survey| millrace_tier::has_group_state(&survey.topic));

@@ -51,6 +51,7 @@ impl Run {
         Ok(())
     }
 
+    /// Puts boundary values into random objects, and adds empty objects with extreme names.
     fn change_objects(&mut self) {
         let rng = &mut self.cluster.rng;
         let mut bucket = self.store.lock();

@@ -171,6 +171,7 @@ impl Run {
             if self.model.open_transaction(producer).is_some() && self.rng().chance(700) {
                 self.end_transaction(producer)?;
             } else {
+                // A replica that has forgotten a transactional producer would reject its sequence.
                 let producer = if self.model.may_forget(producer) { 0 } else { producer };
                 self.produce_batch(producer, timestamp)?;
             }
@@ -329,6 +330,7 @@ impl Run {
             return Ok(offset);
         };
 
+        // A follower or a deposed leader may lag, so only the leader's error proves a deletion.
         let is_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code()
             && node == leader
             && node == self.leader(TIERED);

@@ -76,6 +76,7 @@ impl Run {
         self.wait_for_replicas()?;
         self.configure(&[("unclean.leader.election.enable", "true")])?;
 
+        // The replicas are on machines 1 and 2. Machine 1 misses the following records.
         self.cluster.nodes[1].kill(u64::MAX);
         self.produce(10)?;
         self.produce_keyed(4)?;

@@ -66,10 +66,12 @@ impl Model {
         last.is_some_and(|batch| batch.header.base_offset.0 < self.deletable)
     }
 
+    /// Returns the first offset of a producer's open transaction.
     pub(super) fn open_transaction(&self, producer: i64) -> Option<i64> {
         self.batches_of(producer).next()?.transaction
     }
 
+    /// Returns a timestamp to search for: that of the batch at `offset`, plus one if that is odd.
     pub(super) fn timestamp_near(&self, offset: i64) -> i64 {
         self.batches_from(offset)
             .first()
@@ -100,6 +102,7 @@ impl Model {
         Ok(())
     }
 
+    /// Marks the batches as deletable that precede the newest `retention_bytes` of the log.
     pub(super) fn apply_retention(&mut self) {
         let mut kept = 0;
         let oldest = self.batches.iter().rev().find(|batch| {
@@ -118,6 +121,7 @@ impl Model {
     pub(super) fn check_records(&self, mut offset: i64, records: &[u8]) -> Checked<i64> {
         for batch in BatchIter::new(records) {
             let base = batch.header.base_offset.0;
+            // The records may skip offsets that retention is allowed to delete.
             let Some(expected) = self.batches_from(offset.max(base.min(self.deletable))).first()
             else {
                 break;
@@ -161,6 +165,7 @@ impl Model {
 
     /// Checks that a replica knows the producers and the epochs, even of records that it never had.
     pub(super) fn check_replica(&self, log: &Log) -> Checked {
+        // The first batch is skipped, because the log may start inside it.
         for Batch { header, .. } in self
             .batches_from(self.deletable)
             .iter()

@@ -48,6 +48,7 @@ impl Run {
         self.manifest().map_or(0, |manifest| manifest.end.0)
     }
 
+    /// Checks and records the changed manifests, and checks local retention and the cache.
     pub(super) fn check_store(&mut self) -> Checked {
         let changed = std::mem::take(&mut self.store.lock().changed);
         if self.checks.is_damaged {
@@ -117,6 +118,7 @@ impl Run {
             return Err(format!("the entries are not contiguous in {new:?}"));
         }
 
+        // Only the compacted topic may have entries without records.
         let is_dense = self
             .cluster
             .image()
@@ -132,6 +134,7 @@ impl Run {
         missing.map_or(Ok(()), |key| Err(format!("the manifest names {key}, which does not exist")))
     }
 
+    /// Checks that all objects are intact and referenced, and that the tier matches the model.
     pub(super) fn check_content(&mut self) -> Checked {
         let mut named = Vec::new();
         let surveys = self.plan_restore()?.partitions.into_iter();

@@ -60,13 +60,14 @@ impl Ledger {
         })
     }
 
-    /// Checks a fetch that returned no offset.
+    /// Checks a fetch that returned no offset, and records an expiry if that may explain it.
     pub(super) fn on_no_offset(&mut self, spot: Spot, mark: Mark, time: u64) {
         let history = self.histories.entry(spot).or_default();
         let recent =
             history.superseded.iter().filter(|(_, superseded_at)| **superseded_at >= mark.clock);
         let visible: Vec<usize> =
             history.candidates.iter().chain(recent.map(|(number, _)| number)).copied().collect();
+        // Commits are numbered from 1, and 0 stands for the state before any commit.
         let may_be_uncommitted = visible.contains(&0);
         let commits =
             || visible.iter().filter(|number| **number > 0).map(|number| &self.commits[number - 1]);

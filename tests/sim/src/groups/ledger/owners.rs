@@ -165,7 +165,8 @@ impl Ledger {
         }
     }
 
-    /// Checks that no other member got these partitions in the same epoch, unless the epochs restarted.
+    /// Records the member as the owner of these partitions in an epoch. If one has another owner,
+    /// the epochs restart if the group may have been empty. Otherwise it is a violation.
     pub(super) fn check_one_owner(
         &mut self,
         epoch: i32,
@@ -251,6 +252,7 @@ impl Ledger {
         topics: &BTreeSet<usize>,
         time: u64,
     ) {
+        // The group's epochs have restarted since the request, so it may concern the old group.
         if mark.era != self.era {
             return;
         }
@@ -306,6 +308,7 @@ impl Ledger {
         spots: &BTreeSet<Spot>,
         mark: Mark,
     ) {
+        // A response from a superseded generation confers no ownership.
         let is_newest = generation >= self.leader_generation;
         let view = self.views.entry(member.id.to_owned()).or_default();
         view.instance = member.instance.map(str::to_owned);
@@ -324,6 +327,7 @@ impl Ledger {
         id: &str,
         error: ErrorCode,
     ) {
+        // The group's epochs have restarted since the request, so it may concern the old group.
         if mark.era != self.era {
             return;
         }
@@ -361,7 +365,7 @@ impl Ledger {
         }
     }
 
-    /// Checks a successful heartbeat response.
+    /// Checks a successful heartbeat response, and records the member's epoch and assignment.
     pub(in super::super) fn on_heartbeat(
         &mut self,
         mark: Mark,
@@ -371,6 +375,7 @@ impl Ledger {
         let Heartbeat { member, epoch, is_join, assigned, owned } = heartbeat;
         let id = member.id;
         self.log(format_args!("{id} in epoch {epoch} is assigned {assigned:?}, has {owned:?}"));
+        // The group's epochs have restarted since the request, so they are not comparable.
         if mark.era != self.era {
             self.forget_last_owners(assigned.into_iter().flatten());
             return;
@@ -424,7 +429,8 @@ impl Ledger {
         self.views.get(id)?.requested_since
     }
 
-    /// Checks that no other member certainly owns a partition that is assigned to `id`.
+    /// Checks that no other member certainly owns a partition assigned to `id`. Members that
+    /// may have been evicted lose the partition.
     fn check_owners(&mut self, id: &str, spot: Spot, time: u64) {
         let Self { spec, claims, views, histories, .. } = self;
         let other_owner = views.iter_mut().find_map(|(other, view)| {

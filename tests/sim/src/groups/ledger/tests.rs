@@ -65,6 +65,7 @@ fn an_offset_does_not_expire_while_a_member_subscribes_to_its_topic() {
         }
         commit(&mut ledger, "m", Epoch::Modern(2), 2);
 
+        // The clock jumps 100 s ahead, which exceeds the retention of 60 s.
         ledger.observe_wall_clock(3 * MS, 100_000);
         fetch_no_offset(&mut ledger, 4);
 
@@ -75,6 +76,7 @@ fn an_offset_does_not_expire_while_a_member_subscribes_to_its_topic() {
 
 #[test]
 fn rejoining_after_the_session_timeout_interrupts_the_subscription() {
+    // The session timeout is 500 ms. The clock's jump of 100 s exceeds the retention of 60 s.
     for (silent_ms, may_be_out) in [(300, false), (700, true)] {
         let mut ledger = ledger(true);
         let topics = BTreeSet::from([0]);
@@ -104,6 +106,8 @@ fn retention_of_a_classic_group_may_start_after_the_clock_was_set_back() {
         let mut ledger = ledger(is_classic);
         commit(&mut ledger, "m", Epoch::Classic(1), 1);
 
+        // The retention is 60 s. The clock ends 70 s after its lowest value, but only about 20 s
+        // after the commit.
         ledger.observe_wall_clock(1_000 * MS, -50_000);
         ledger.observe_wall_clock(2_000 * MS, 20_000);
         fetch_no_offset(&mut ledger, 3_000);
@@ -115,6 +119,7 @@ fn retention_of_a_classic_group_may_start_after_the_clock_was_set_back() {
 #[test]
 fn a_clock_jump_before_the_commit_does_not_expire_the_offset() {
     let mut ledger = ledger(true);
+    // The jump of 100 s exceeds the retention of 60 s.
     ledger.observe_wall_clock(MS, 100_000);
     commit(&mut ledger, "m", Epoch::Classic(1), 2);
 
@@ -128,6 +133,7 @@ fn a_clock_jump_before_the_commit_does_not_expire_the_offset() {
 fn an_offset_may_expire_during_a_deletion_that_is_refused() {
     let mut ledger = ledger(false);
     commit(&mut ledger, "m", Epoch::Modern(2), 1);
+    // The jump of 100 s exceeds the retention of 60 s.
     ledger.observe_wall_clock(2 * MS, 100_000);
 
     let mark = ledger.mark(3 * MS);
@@ -157,6 +163,7 @@ fn a_deleted_group_restarts_its_epochs_and_must_be_empty() {
         ledger.violation().is_some_and(|violation| violation.contains("is told to c and to b"))
     );
 
+    // A deletion within a member's session of 500 ms is a violation.
     let mut ledger = self::ledger(false);
     let mark = ledger.mark(0);
     join(&mut ledger, mark, "a", 2, 1);
@@ -227,6 +234,7 @@ fn an_owner_from_before_a_state_loss_may_commit_until_it_revokes() {
 
 #[test]
 fn a_static_member_inherits_the_assignment_of_an_id_whose_response_was_lost() {
+    // A generated member id is the instance id and a UUID, so only instance "i" matches this one.
     let given = "i-9232c594-3061-4603-8051-4809d058e400";
     for (instance, is_right) in [("i", true), ("i-9232c594", false), ("k", false)] {
         let mut ledger = ledger(true);
@@ -268,6 +276,7 @@ fn the_revocation_timeout_starts_with_the_broker_after_a_state_loss() {
             ledger.on_heartbeat(mark, heartbeat, at_ms * MS);
         }
 
+        // The timeout of 500 ms ends at 600 ms if it began at the restart, or else at 700 ms.
         let mark = ledger.mark(600 * MS);
         ledger.on_heartbeat_refused(mark, "m", ErrorCode::UnknownMemberId, 610 * MS);
         assert_eq!(ledger.violation().is_none(), is_lost, "{:?}", ledger.violation());
@@ -295,6 +304,7 @@ fn the_revocation_timeout_runs_until_the_revocation_is_reported() {
             ledger.on_heartbeat(mark, heartbeat, (at_ms + 1) * MS);
         };
 
+        // The revocation starts at 100 ms, so it times out at 600 ms unless it is reported.
         exchange(100, None, Some(&none), &spot);
         exchange(250, Some(&spot), Some(&none), &none);
         if reported_ms == 300 {

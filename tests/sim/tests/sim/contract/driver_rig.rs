@@ -125,6 +125,7 @@ impl Rig for DriverRig {
     fn client_reset(&mut self, client: usize) {
         if let Some(stream) = self.clients[client].stream.take() {
             let socket = socket2::Socket::from(stream);
+            // Closing with a linger time of zero sends a reset.
             socket.set_linger(Some(Duration::ZERO)).expect("a socket can be told to linger");
         }
     }

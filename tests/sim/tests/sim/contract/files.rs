@@ -28,6 +28,7 @@ pub(crate) fn every_token_is_echoed_once(rig: &mut dyn Rig) {
     ops.push(Op::DropCache { file: files[0].clone(), position: 0, length: 1000 });
     ops.push(Op::MakeDir { token: token(90), path: rig.root().join("d"), is_new: false });
 
+    // `Writeback` and `DropCache` have no completion. The idle turns would reveal a duplicate.
     let mut completions = turns_until(rig, ops, |completions| completions.len() >= 91);
     completions.extend(crate::contract::rig::idle(rig, 5));
 

@@ -184,6 +184,7 @@ impl WorldRig {
         let faults = Faults { reset: 0, ..Faults::swarm(&mut rng) };
         let config = WorldConfig { shards, listening: shards, faults, ..WorldConfig::new(seed) };
         let mut world = World::new(config);
+        // Creating and removing a file leaves the empty root directory.
         world.disk_mut().put("root/x", Vec::new());
 
         let mut rig = Self { world, clients: Vec::new() };

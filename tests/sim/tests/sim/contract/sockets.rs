@@ -256,6 +256,7 @@ pub(crate) fn a_file_that_is_too_short_closes_the_connection(rig: &mut dyn Rig) 
         idle(rig, 1);
         bytes.extend(rig.client_receive(client));
         if rig.client_ended(client) {
+            // The complete send would have had 4 + 51 bytes.
             assert!(bytes.len() < 55, "{}", bytes.len());
             return;
         }

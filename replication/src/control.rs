@@ -3,7 +3,7 @@
 //! This module handles keys and values only. The caller puts them into control batches (attribute
 //! bit 5). A snapshot file consists of a control batch with the header (and, for a dynamic quorum,
 //! the KRaft version and the voters), batches of metadata records, and a control batch with the
-//! footer.
+//! footer. Every value begins with its 16-bit schema version, which is written as 0.
 //!
 //! Source: KIP-630 (snapshots), KIP-853 (voters), KIP-595 (leader change).
 

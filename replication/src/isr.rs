@@ -294,6 +294,7 @@ impl Leading {
 
     /// Whether all replicas are in sync.
     pub fn is_fully_in_sync(&self) -> bool {
+        // The ISR includes the leader, and `followers` does not.
         self.isr.len() > self.followers.len()
     }
 
@@ -340,6 +341,7 @@ impl Leading {
 
         let staying = self.isr.iter().filter(|id| !is_lagging(id));
         let isr: Vec<BrokerId> = staying.chain(joining.map(|(id, _)| id)).copied().collect();
+        // A member that has sent no broker epoch, such as the leader, gets the registered one.
         let epoch_of = |id: &BrokerId| {
             let fetched = self.followers.get(id).map_or(-1, |follower| follower.broker_epoch);
             let registered = image.broker(*id).map_or(-1, |broker| broker.epoch);
@@ -450,6 +452,7 @@ mod tests {
         }
     }
 
+    /// Records a follower's fetch at `offset` while the leader's log ends at `end`.
     fn fetch(leading: &mut Leading, broker: i32, offset: i64, end: i64, now: u64) {
         let broker_epoch = i64::from(broker) * 10;
         let fetched =
@@ -464,6 +467,7 @@ mod tests {
     #[test]
     fn a_follower_that_stays_a_few_fetches_behind_is_in_sync_and_a_slower_one_is_not() {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 0, 1);
+        // Broker 2 stays 30 offsets below the log end, and broker 3 copies at half the write rate.
         for (step, now) in (1..=100).zip((10..).step_by(10)) {
             fetch(&mut leading, 2, step * 10, step * 10 + 30, now);
             fetch(&mut leading, 3, step * 5, step * 10 + 30, now);
@@ -568,6 +572,7 @@ mod tests {
         fetch(&mut leading, 2, 90, 100, 2);
         fetch(&mut leading, 3, 100, 100, 2);
 
+        // Brokers 1 and 2 share a rack, and broker 3 is alone in another.
         let near = |leading: &Leading, id, offset| {
             leading.preferred_read_replica(&image(&[]), BrokerId(id), offset).map(|id| id.0)
         };
@@ -628,6 +633,7 @@ mod tests {
         fetch(&mut leading, 2, 100, 150, 3);
         assert_eq!(leading.propose(&image(&[2]), (150, 50), (3, LAG)), None, "fenced");
 
+        // Broker 2 is registered with epoch 20.
         let stale =
             FollowerFetch { broker: BrokerId(2), broker_epoch: 19, offset: 100, log_start: 0 };
         leading.on_fetch(stale, 150, 3);

@@ -4,7 +4,7 @@
 //! continue no later than where the log then ended. Coordinators apply that limit when they read a
 //! position, however long after the loss that is.
 //!
-//! A position's timestamp tells whether it is older than a loss. Each loss has a cutoff that lies
+//! A position's timestamp shows whether it is older than a loss. Each loss has a cutoff that lies
 //! [`CLOCK_MARGIN_MS`] in the future, and a coordinator that knows the loss stamps new positions
 //! after the cutoff. One that does not know it yet can make a group repeat records, but not skip any.
 
@@ -102,6 +102,7 @@ impl Losses {
         self.recorded.last().map_or(now_ms, |loss| now_ms.max(loss.cutoff_ms.saturating_add(1)))
     }
 
+    /// Records a loss and drops those that it supersedes. A repeated or late report is ignored.
     fn add(&mut self, report: &LossReport) {
         let &LossReport { leader_epoch, end, last_epoch, time_ms, .. } = report;
         let earliest_cutoff_ms = time_ms.saturating_add(CLOCK_MARGIN_MS);
@@ -121,6 +122,7 @@ impl Losses {
         self.recorded.push(Loss { leader_epoch, end, cutoff_ms });
         self.is_suspected = false;
 
+        // The oldest two merge into one with the lower end and the later cutoff.
         if self.recorded.len() > LOSSES_MAX {
             self.recorded[0].cutoff_ms = self.recorded.remove(1).cutoff_ms;
         }
@@ -225,6 +227,7 @@ mod tests {
     fn a_replica_that_brings_the_records_back_lifts_the_limit() {
         let mut losses = Losses::default();
         losses.add(&report(5, 0));
+        // This log ends in epoch 4, so it is from before the loss in epoch 5.
         losses.add(&LossReport { last_epoch: Some(4), ..report(6, 100) });
         assert_eq!(losses.limit(0), Some(100));
     }

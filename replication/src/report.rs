@@ -1,8 +1,8 @@
 //! What a broker reports to the controller about replicas that need a decision.
 //!
-//! The metadata says which replicas should have every committed record. After a power loss or a restored disk that can
-//! be wrong, so brokers describe the logs that they really have. The reports travel in a tagged field of the
-//! heartbeat, which other controllers ignore, and are never stored.
+//! The metadata lists the replicas that should have every committed record. After a power loss or
+//! a restored disk that can be wrong, so brokers describe their actual logs. The reports travel in
+//! a tagged field of the heartbeat, which other controllers ignore, and are never stored.
 
 use millrace_wire::Uuid;
 
@@ -85,6 +85,7 @@ impl LogSummary {
 
         let shared = self.shared_end(other);
         let continues = shared >= other.end && self.end > other.end;
+        // If both logs have committed records after they diverge, the later epoch wins.
         let overrules = shared >= other.high_watermark || self.position().0 > other.position().0;
         continues || self.high_watermark > other.end || shared < self.high_watermark && overrules
     }
@@ -96,6 +97,7 @@ impl LogSummary {
             return self.end.min(other.end);
         }
 
+        // `None` is the minimum, so this finds the latest epoch that both logs have.
         let shared = |(epoch, _): &(i32, i64)| self.end_of(*epoch).min(other.end_of(*epoch));
         self.epochs.iter().rev().find_map(shared).unwrap_or(0)
     }

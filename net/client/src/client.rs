@@ -180,6 +180,7 @@ impl Client {
         self.unless_lost(|connection| connection.receive::<R>(sent))
     }
 
+    /// Runs `operation` unless the connection has failed. Any error marks the connection as lost.
     fn unless_lost<T>(
         &mut self,
         operation: impl FnOnce(&mut Connection) -> Result<T, Error>,
@@ -223,6 +224,7 @@ impl Client {
     }
 }
 
+/// Requests the broker's API versions with ApiVersions v3, and falls back to v0.
 fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
     let request = ApiVersionsRequest {
         client_software_name: connection.client_id.to_owned(),
@@ -291,6 +293,7 @@ mod tests {
 
     #[test]
     fn a_wrong_correlation_id_fails_all_later_requests() {
+        // The first two responses complete the negotiation. The third should have the id 3.
         let mut client = connect(vec![(1, UNSUPPORTED), (2, ONLY_V0), (9, ONLY_V0), (4, ONLY_V0)]);
         let mut call = || client.call(&ApiVersionsRequest::default()).unwrap_err().kind;
         assert_eq!(call(), ErrorKind::Protocol);

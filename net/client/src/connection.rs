@@ -180,7 +180,7 @@ impl Connection {
     }
 
     /// Runs the SASL exchange of KIP-43 and KIP-152, with `version` of SaslAuthenticate. Returns the
-    /// last response, whose error code tells whether the broker accepted the credentials.
+    /// last response, whose error code shows whether the broker accepted the credentials.
     pub fn authenticate(
         &mut self,
         credentials: &Credentials,

@@ -20,6 +20,7 @@ impl Credentials {
     /// Reads the credentials. An error never contains the password.
     pub(crate) fn read(properties: &Properties) -> Result<Self, ConfigError> {
         let text = |name: &str| properties.text(name);
+        // GSSAPI is Kafka's default. It is unsupported, so a missing mechanism is an error.
         let name = text("sasl.mechanism").or_else(|| text("sasl.mechanisms")).unwrap_or("GSSAPI");
         let mechanism = Mechanism::from_name(&name.to_ascii_uppercase())
             .ok_or_else(|| ConfigError::UnknownMechanism(name.to_owned()))?;

@@ -100,6 +100,7 @@ impl GroupMember {
         };
 
         let joined = coordinator.call_up_to(&request, 7)?;
+        // `MEMBER_ID_REQUIRED` also carries an id, which the caller's retry needs.
         if !joined.member_id.is_empty() {
             self.id.clone_from(&joined.member_id);
         }
@@ -195,6 +196,7 @@ impl GroupMember {
             ..Default::default()
         };
 
+        // From version 8 on, the request has a list of groups instead of these fields.
         let response = coordinator.call_up_to(&request, 7)?;
         self.check(response.error_code)?;
 
@@ -233,6 +235,7 @@ impl GroupMember {
             ..Default::default()
         };
 
+        // From version 10 on, topics are identified by id.
         let response = coordinator.call_up_to(&request, 9)?;
         response
             .topics
@@ -246,6 +249,7 @@ impl GroupMember {
         let group_id = self.group.clone();
         let member_id = self.id.clone();
         let request = LeaveGroupRequest { group_id, member_id, members: Vec::new() };
+        // From version 3 on, `members` replaces `member_id`.
         self.check(coordinator.call_up_to(&request, 2)?.error_code)?;
 
         self.id.clear();

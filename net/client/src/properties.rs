@@ -238,6 +238,7 @@ mod tests {
             ("ssl.truststore.location", "/t"),
         ]);
 
+        // The lookup marks the property as used.
         properties.text("sasl.username");
 
         let [warning] = &properties.unused()[..] else { panic!("one warning") };

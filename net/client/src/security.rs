@@ -110,7 +110,8 @@ fn connector(
     load: Load<'_>,
     clock: &Clock,
 ) -> Result<Connector, ConfigError> {
-    // The contents of a store determine its type, so these two need no warning.
+    // The contents of a store determine its type. The lookups only mark these properties as used,
+    // which suppresses their warnings.
     for name in ["ssl.keystore.type", "ssl.truststore.type"] {
         properties.get(name);
     }

@@ -198,7 +198,8 @@ impl ShareSession {
         }
     }
 
-    /// Returns a request with the queued acknowledgements. With `close`, it also ends the session.
+    /// Moves the queued acknowledgements into a request, and advances the session's epoch. With
+    /// `close`, the request also ends the session.
     pub fn acknowledge_request(&mut self, close: bool) -> ShareAcknowledgeRequest {
         let mut request = ShareAcknowledgeRequest {
             group_id: Some(self.group.clone()),
@@ -267,7 +268,7 @@ impl ShareSession {
         }
     }
 
-    /// Takes the response to [`Self::fetch_request`].
+    /// Processes the response to [`Self::fetch_request`].
     pub fn on_fetch(&mut self, mut response: ShareFetchResponse) -> ShareOutcome {
         let mut deliveries = Vec::new();
         let mut errors = Vec::new();
@@ -289,7 +290,7 @@ impl ShareSession {
         outcome
     }
 
-    /// Takes the response to [`Self::acknowledge_request`].
+    /// Processes the response to [`Self::acknowledge_request`]. A top-level error ends the session.
     pub fn on_acknowledge(&mut self, response: ShareAcknowledgeResponse) -> ShareOutcome {
         let mut outcome = ShareOutcome::default();
         let unconfirmed = std::mem::take(&mut self.unconfirmed);

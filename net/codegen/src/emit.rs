@@ -480,6 +480,7 @@ fn min_size_in(schema: &Schema, kind: &Type, version: i16, null: Option<Versions
             let sum: usize = present
                 .map(|field| min_size_in(schema, &field.kind, version, field.nullable_versions))
                 .sum();
+            // A flexible struct ends with at least the count of its tagged fields.
             sum + usize::from(compact)
         }
     }

@@ -95,6 +95,7 @@ impl<'a> Sampler<'a> {
             self.uvarint(inner.len());
             self.out.extend(inner);
         }
+        // No schema has tag 1000. Its size and three arbitrary bytes follow.
         if unknown {
             self.uvarint(1000);
             self.uvarint(3);
@@ -162,6 +163,7 @@ impl<'a> Sampler<'a> {
             "i32" | "u32" => self.out.extend(&wide[4..]),
             "i64" => self.out.extend(&wide),
             "f64" => {
+                // Arbitrary bits could form a NaN, which does not compare equal to itself.
                 let halves = f64::from(i16::from_be_bytes([wide[6], wide[7]])) / 2.0;
                 self.out.extend(halves.to_be_bytes());
             }

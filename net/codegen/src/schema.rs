@@ -200,6 +200,7 @@ struct Parser {
 }
 
 impl Parser {
+    /// Parses one line. Its indentation selects the struct that a field belongs to.
     fn line(&mut self, line: &str) -> Result<(), ParseError> {
         let text = line.trim_end();
         if text.is_empty() || text.starts_with('#') {

@@ -158,7 +158,7 @@ mod tests {
         Credential::of_salted(hash, &salted, salt, iterations)
     }
 
-    /// Runs a complete SCRAM exchange between a client and a server.
+    /// Runs a SCRAM exchange with the password `pencil`. An error names the step that failed.
     fn run_exchange(hash: Hash, stored: Option<Credential>) -> Result<(), &'static str> {
         let (first, mut client) =
             Login::begin(Mechanism::Scram(hash), "CN=a,O=b", Secret::new("pencil"), "abc");
@@ -276,6 +276,7 @@ mod tests {
 
     #[test]
     fn client_rejects_invalid_challenges_and_signatures() {
+        // These have too few iterations, too many, another client's nonce, and no server nonce.
         for challenge in [
             "r=abcx,s=c2FsdA==,i=1",
             "r=abcx,s=c2FsdA==,i=4000000000",

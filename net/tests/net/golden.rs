@@ -20,6 +20,7 @@ struct Golden {
 }
 
 impl Golden {
+    /// Returns the function that decodes this kind of body and encodes it again.
     fn rewrite(&self) -> Rewrite {
         if self.is_request { self.entry.request } else { self.entry.response }
     }
@@ -88,6 +89,7 @@ fn golden_metadata_response_decodes_to_the_expected_fields() {
     let body = &metadata.expect("Metadata response 13").body;
     let response = MetadataResponse::decode(&mut Reader::new(body), 13).expect("golden bytes");
 
+    // These are the arbitrary values that were encoded into the test data.
     assert_eq!((response.throttle_time_ms, response.brokers[0].node_id), (2, 3));
     assert_eq!((response.brokers[0].host.as_str(), response.brokers[0].port), ("s3", 5));
     assert_eq!(response.brokers[0].rack.as_deref(), Some("s5"));

@@ -32,6 +32,7 @@ pub fn read_nullable_string(
     form: Form,
 ) -> Result<Option<String>, WireError> {
     let Some(text) = read_nullable_str(reader, form)? else { return Ok(None) };
+    // Long strings are counted for `Reader::repeated_text_bytes`.
     if text.len() > SHORT_TEXT_BYTES_MAX {
         add_saturating(&mut reader.enclosing_text_bytes, text.len());
     }
@@ -85,7 +86,7 @@ pub fn read_utf8<'a>(reader: &mut Reader<'a>, form: Form) -> Result<Option<&'a [
     Ok(text.map(str::as_bytes))
 }
 
-/// The standard library checks strings shorter than a vector register a byte at a time.
+/// Checks for ASCII four bytes at a time. The standard library checks short strings bytewise.
 #[inline]
 fn is_ascii(text: &[u8]) -> bool {
     let Some(last) = text.last_chunk() else { return text.iter().all(u8::is_ascii) };
@@ -139,6 +140,7 @@ pub fn read_nullable_array<'a, T>(
         return Ok(None);
     };
 
+    // Handlers may copy an enclosing string, such as a topic name, once for each element.
     let enclosing = reader.enclosing_text_bytes;
     if enclosing > 0 {
         add_saturating(&mut reader.repeated_text_bytes, count.saturating_mul(enclosing as usize));
@@ -150,6 +152,7 @@ pub fn read_nullable_array<'a, T>(
     let mut list = Vec::with_capacity(count.min(reserved));
     for _ in 0..count {
         list.push(element(reader)?);
+        // An element's own strings do not enclose the next element.
         reader.enclosing_text_bytes = enclosing;
     }
     Ok(Some(list))
@@ -183,7 +186,7 @@ pub fn not_null<T>(value: Option<T>) -> Result<T, WireError> {
     value.ok_or(WireError::Invalid("a non-nullable field is null"))
 }
 
-/// Rejects null unless `allowed` says that this version permits it.
+/// Rejects null unless it is `allowed` in this version.
 pub fn null_only_if<T>(value: Option<T>, allowed: bool) -> Result<Option<T>, WireError> {
     if value.is_none() && !allowed {
         return Err(WireError::Invalid("a non-nullable field is null"));
@@ -191,7 +194,7 @@ pub fn null_only_if<T>(value: Option<T>, allowed: bool) -> Result<Option<T>, Wir
     Ok(value)
 }
 
-/// Replaces null with the empty value unless `allowed` says that this version permits it.
+/// Replaces null with the empty value unless null is `allowed` in this version.
 pub fn null_or_empty<T: Default>(value: Option<T>, allowed: bool) -> Option<T> {
     if allowed { value } else { Some(value.unwrap_or_default()) }
 }
@@ -395,6 +398,7 @@ mod tests {
             read_array(reader, Form::Classic, 4, Reader::i32)
         };
         read_array(&mut reader, Form::Classic, 1, topic).unwrap();
+        // The names of 1,000 and 300 bytes count ten times each. One of 249 bytes is not long.
         assert_eq!(reader.repeated_text_bytes(), 13_000);
     }
 }

@@ -59,6 +59,7 @@ impl std::str::FromStr for Uuid {
                 .iter()
                 .position(|candidate| candidate == byte)
                 .ok_or(WireError::Invalid("uuid text holds a character outside base64url"))?;
+            // The last digit carries only 2 bits, followed by 4 bits of padding.
             value = if index == 21 {
                 (value << 2) | (digit as u128 >> 4)
             } else {

@@ -68,7 +68,7 @@ impl Writer {
         self.is_too_long = true;
     }
 
-    /// Converts a length to the type of its prefix.
+    /// Converts a length to the type of its prefix. On overflow, it returns 0 and `check` fails.
     #[inline]
     pub(crate) fn prefix<T: TryFrom<usize> + Default>(&mut self, length: usize) -> T {
         T::try_from(length).unwrap_or_else(|_| {

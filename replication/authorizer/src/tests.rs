@@ -147,12 +147,15 @@ fn authorized_operations_have_one_bit_each() {
     let principal = Principal::user("a");
     let requester = Requester { principal: &principal, host: HOST };
 
+    // Read has id 3, and implies Describe, which has id 8.
     assert_eq!(rules.operations(requester, (ResourceKind::Topic, "t")), 1 << 3 | 1 << 8);
     assert_eq!(rules.operations(requester, (ResourceKind::Topic, "u")), 0);
 }
 
 /// Applies the rules in the crate documentation by scanning all entries.
 fn model(entries: &[AccessControlEntry], user: &str, operation: Operation, topic: &str) -> bool {
+    // The numbers are Kafka's ids: pattern 3 is Literal, and permission 2 is Deny. Operation 2 is
+    // All, 3 Read, 4 Write, 6 Delete, 7 Alter and 11 AlterConfigs.
     let matches_topic = |entry: &&AccessControlEntry| {
         let name = entry.resource_name.as_str();
         match entry.pattern_type {

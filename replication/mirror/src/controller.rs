@@ -95,6 +95,7 @@ impl Controller {
     }
 }
 
+/// Validates a new mirror, and returns the records that store it and reserve its producer ids.
 fn create(
     image: &Image,
     name: String,
@@ -134,6 +135,7 @@ fn create(
 }
 
 fn check_settings(image: &Image, settings: &Settings) -> Result<(), MirrorError> {
+    // The patterns are compiled only to validate the settings.
     settings.compile()?;
 
     let brokers = image.brokers().count();
@@ -161,6 +163,7 @@ fn change(image: &Image, mut mirror: Mirror, action: Action) -> Result<Vec<Recor
 
     match action {
         Action::Create(..) => Err(MirrorError::AlreadyExists(name)),
+        // Of these, only a report on an outdated version of the mirror gets here.
         Action::Describe | Action::Report(_) | Action::RecordLosses(_) => Err(MirrorError::Changed),
         Action::Delete if topics().next().is_some() => {
             Err(MirrorError::HasTopics { name: name.clone(), count: topics().count() })
@@ -243,7 +246,8 @@ fn on_report(
     (records, Response::Guidance(guidance))
 }
 
-/// Makes the sealed topics writable, and completes the promotion once no others remain.
+/// Makes the topics writable whose logs are ready for producers (sealed), and completes the
+/// promotion once no others remain.
 fn release_sealed_topics(
     image: &Image,
     reports: &Reports,

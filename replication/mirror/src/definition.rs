@@ -112,7 +112,7 @@ impl Filter {
     }
 }
 
-/// Splits a comma-separated list of regular expressions.
+/// Splits a list of regular expressions at the commas outside of braces and brackets.
 fn alternatives(pattern: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0;
     let parts = pattern.split(move |symbol| {

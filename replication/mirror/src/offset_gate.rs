@@ -1,7 +1,7 @@
 //! Holds back group offsets until the mirror has the records that were written before them.
 //!
-//! A group commits an input offset after it has written its output, and nothing tells which topics
-//! those are. A [`Snapshot`] therefore waits for all partitions of the mirror, except those that are
+//! A group commits an input offset after it has written its output, and the output topics are
+//! unknown. A [`Snapshot`] therefore waits for all partitions of the mirror, except those that are
 //! stuck. Only the oldest one is kept, so offsets also advance in a mirror that always lags.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,11 +30,11 @@ pub struct Snapshot<T> {
 /// Which offsets may be committed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Release<T> {
-    /// Those that were just read.
+    /// The offsets that were just read may be committed.
     Latest(BTreeMap<String, T>),
-    /// Those of an earlier round.
+    /// The offsets of an earlier round may be committed.
     Earlier(BTreeMap<String, T>),
-    /// None.
+    /// No offsets may be committed yet.
     Nothing,
 }
 
@@ -62,7 +62,8 @@ impl<T> Snapshot<T> {
 }
 
 impl<T> OffsetGate<T> {
-    /// Takes the snapshot of a round. Rounds are `interval_ms` apart, and `ends` are the mirror's.
+    /// Accepts a round's snapshot, and returns the offsets that may now be committed. Rounds are
+    /// `interval_ms` apart, and `ends` are the mirror's.
     pub fn advance(
         &mut self,
         mut latest: Snapshot<T>,
@@ -118,6 +119,8 @@ impl<T> OffsetGate<T> {
         self.held = None;
     }
 
+    /// Updates how long each lagging partition has had an error or an unknown source end. A failed
+    /// partition counts as stuck at once.
     fn count_errors(&mut self, lagging: &SourceEnds, ends: &Ends, interval_ms: u64) {
         let before = std::mem::take(&mut self.error_ms);
         for (partition, source_end) in lagging {
@@ -150,6 +153,7 @@ impl<T> OffsetGate<T> {
         })
     }
 
+    /// Returns a snapshot's offsets, and records its unreached partitions as overtaken.
     fn release(&mut self, snapshot: Snapshot<T>) -> BTreeMap<String, T> {
         self.wait_warning = None;
         if !snapshot.groups.is_empty() {

@@ -200,6 +200,7 @@ impl Ends {
         let reported = self.copied.get(topic).and_then(|partitions| partitions.get(&index));
         match (reported, self.offset(topic, index)) {
             (Some(copied), _) => *copied,
+            // An older controller sends only high watermarks.
             (None, Some(end)) => Copied { end, health: Health::Working },
             (None, None) => Copied { end: 0, health: Health::Stalled },
         }

@@ -16,7 +16,7 @@ use crate::definition::setting;
 
 /// The hidden topic setting with the id of the source's topic.
 pub(crate) const SOURCE_ID: &str = "millrace.mirror.source.id";
-/// The prefix of the hidden topic settings that say why a partition has stopped.
+/// The prefix of the hidden topic settings that record why a partition has stopped.
 pub(crate) const FAILED: &str = "millrace.mirror.failed.";
 /// The settings that are copied only when a topic is created, because they depend on the cluster.
 const INITIAL_SETTINGS: [&str; 4] =
@@ -54,7 +54,8 @@ impl<'a> MirroredTopic<'a> {
         self.overrides.get(SOURCE_ID).and_then(|id| id.parse().ok()).unwrap_or(Uuid::ZERO)
     }
 
-    /// Whether the source's topic with this id is the one that was copied.
+    /// Whether the source's topic with this id is the one that was copied. If the source had no
+    /// topic ids, any id matches.
     pub fn is_copy_of(self, id: Uuid) -> bool {
         [Uuid::ZERO, id].contains(&self.source_id())
     }

@@ -12,6 +12,8 @@ fn groups(offset: Offset) -> BTreeMap<String, Offset> {
     [("job".to_owned(), offset)].into()
 }
 
+/// Runs a round in which `out-0` ends at `source` in the source and at `end` in the mirror.
+/// Two rounds add up to `STUCK_MS`.
 fn round(
     gate: &mut OffsetGate<Offset>,
     source: Offset,
@@ -59,6 +61,7 @@ fn a_stuck_partition_is_overtaken_and_named_until_it_has_caught_up() {
 fn an_unknown_or_truncated_end_does_not_block_later_offsets() {
     for unreachable in [None, Some(1_000)] {
         let gate = &mut OffsetGate::default();
+        // The gate holds the first snapshot, and replaces it with the second.
         round(gate, unreachable, 0, Health::Working);
         round(gate, Some(10), 0, Health::Working);
         assert_eq!(round(gate, Some(20), 10, Health::Working), Release::Earlier(groups(Some(10))));

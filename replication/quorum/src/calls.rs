@@ -93,6 +93,7 @@ impl Calls {
     pub(crate) fn clear(&mut self) {
         for peer in self.peers.values_mut() {
             peer.call = None;
+            // A plain pause ends with the role, but the backoff after failures continues.
             if peer.failures == 0 {
                 peer.not_before = Mono(0);
             }

@@ -54,12 +54,14 @@ impl Quorum {
     fn voter_change_fault(&self, level: i16) -> Option<Fault> {
         let Role::Leader(leading) = &self.role else { return Some(Fault::NotLeaderOrFollower) };
         let committed = self.high_watermark.unwrap_or(0);
+        // Changes are serial, and wait until a record of this leader's epoch is committed.
         if leading.change.is_some() || committed <= leading.epoch_start {
             return Some(Fault::RequestTimedOut);
         }
         if self.voters().kraft_version < level {
             return Some(Fault::UnsupportedVersion);
         }
+        // A change that has timed out may still be uncommitted in the log.
         (self.voters.changed_at() > committed).then_some(Fault::RequestTimedOut)
     }
 
@@ -86,6 +88,7 @@ impl Quorum {
         self.advance_high_watermark(now);
     }
 
+    /// Handles AddVoter by sending ApiVersions to the node. `on_versions` continues the change.
     pub(crate) fn add_voter(&mut self, now: Mono, ticket: u64, voter: Voter, ack: Ack) {
         if let Some(fault) = self.voter_change_fault(1) {
             return self.refuse(ticket, fault);
@@ -153,6 +156,7 @@ impl Quorum {
             return self.refuse(ticket, fault);
         }
         let is_voter = self.voters().by_id(key.id).is_some_and(|voter| key_of(voter) == key);
+        // The last voter cannot be removed.
         if !is_voter || self.voters().all.len() == 1 {
             return self.refuse(ticket, Fault::VoterNotFound);
         }
@@ -177,6 +181,7 @@ impl Quorum {
         is_alive && duplicates.any(|(_, progress)| progress.contact.is_some_and(is_recent))
     }
 
+    /// Handles UpdateVoter, and appends a new voter set if the voter's entry has changed.
     pub(crate) fn update_voter(&mut self, now: Mono, ticket: u64, epoch: i32, voter: Voter) {
         if let Some(fault) = self.leadership_fault(epoch) {
             return self.refuse(ticket, fault);
@@ -288,6 +293,7 @@ impl Quorum {
         let voters = self.voters();
         let own = &self.config.own;
         if let Some(recorded) = voters.find(self.me) {
+            // A static voter always reports itself, because an upgrade needs its directory id.
             if voters.kraft_version != 0 && recorded == own {
                 return None;
             }

@@ -124,6 +124,7 @@ impl Epochs {
 mod tests {
     use super::*;
 
+    /// Returns an unsynced log with the offsets 0 to 5 in epoch 1, and 6 to 8 in epoch 3.
     fn log() -> Epochs {
         let mut log = Epochs::default();
         for (epoch, next) in [(1, 4), (1, 6), (3, 9)] {

@@ -53,6 +53,7 @@ impl Quorum {
                     self.refuse(ticket, fault);
                 } else {
                     self.record_contact(now, replica);
+                    // The bootstrap snapshot at offset 0 is local to this node and is never served.
                     if self.snapshot == Some(snapshot) && snapshot.offset > 0 {
                         self.reply(ticket, None, Response::Chunk { snapshot, position, bytes_max });
                     } else {
@@ -126,6 +127,7 @@ impl Quorum {
                 // Some response types carry no epoch.
                 self.dispatch_response(now, target, status.fault, response);
             } else if !self.observe_leader(now, status.epoch, status.leader) {
+                // The sender's epoch is stale, so its response is ignored.
                 self.pause(now, target);
             } else if before == (self.role.name(), self.epoch) {
                 // After a change of role or epoch, the body would belong to the previous role.

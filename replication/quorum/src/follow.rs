@@ -28,7 +28,9 @@ const DISCONNECTED_MS: u64 = 100;
 /// What a follower knows of its leader.
 #[derive(Debug)]
 pub(crate) struct Following {
+    /// When the follower times out unless the leader responds.
     until: Mono,
+    /// The start of the delay before the next introduction, which updates or adds this voter.
     since: Mono,
     has_leader_contact: bool,
     /// The snapshot being fetched, and the number of bytes received so far.
@@ -109,7 +111,8 @@ impl Quorum {
         }
     }
 
-    /// Sends the next request to the leader.
+    /// Sends the next request to the leader: an introduction (UpdateVoter or a request to join) if
+    /// one is due, otherwise FetchSnapshot or Fetch.
     pub(crate) fn follow(&mut self, now: Mono) {
         let introduction_ms = self.config.introduction_ms;
         let Some(leader) = self.leader else {
@@ -243,10 +246,12 @@ impl Quorum {
         }
     }
 
+    /// Adjusts the follower's next request after the leader has returned an error.
     fn on_refused(&mut self, now: Mono, fault: Fault) {
         let Some(following) = self.following() else { return };
         match fault {
             Fault::SnapshotNotFound | Fault::PositionOutOfRange => following.download = None,
+            // The leader would refuse this node's voter information again, so it is not resent.
             Fault::UnsupportedVersion | Fault::InvalidRequest => {
                 following.has_introduced_itself = true;
             }

@@ -50,7 +50,7 @@ pub(crate) struct Progress {
     last_fetch: Option<(i64, Mono)>,
     /// When the leader last sent BeginQuorumEpoch to the replica.
     announced_at: Option<Mono>,
-    /// When it began to fetch without knowing a high watermark, as a starting broker does.
+    /// When the replica began to fetch without a high watermark, as a starting broker does.
     starting_since: Option<Mono>,
 }
 
@@ -61,8 +61,8 @@ struct ParkedFetch {
     offset: i64,
     high_watermark: i64,
     until: Mono,
-    /// The reply names a high watermark only if a majority has followed this leader since then. A deposed leader
-    /// would otherwise make a starting broker take an old image for the current one.
+    /// The reply names a high watermark only if a majority has followed this leader since then.
+    /// A starting broker could otherwise mistake a deposed leader's image for the current one.
     confirm_since: Option<Mono>,
 }
 
@@ -184,6 +184,8 @@ impl Quorum {
 
     /// Holds a Fetch until there are new records or a new high watermark, or its wait time ends.
     fn park_fetch(&mut self, now: Mono, ticket: u64, fetch: &Fetch) {
+        // An observer without a high watermark is a starting broker. It gets one only after a
+        // majority has fetched again, which proves that this leader is not deposed.
         let is_starting =
             fetch.high_watermark < 0 && self.voters().by_id(fetch.replica.id).is_none();
         let key = self.voters().key_of(fetch.replica);
@@ -216,6 +218,7 @@ impl Quorum {
     /// start.
     fn check_divergence(&self, last: LogEnd) -> Option<Response> {
         let start = self.log.start();
+        // An empty follower starts from the snapshot too, if there is one.
         let is_before_start = last.offset == 0
             || last.offset < start.offset
             || last.offset == start.offset && last.epoch != start.epoch
@@ -375,7 +378,7 @@ impl Quorum {
         }
     }
 
-    /// Handles a response to one of the leader's requests.
+    /// Handles a response to one of the leader's requests. Only ApiVersions has a body to process.
     pub(crate) fn on_response_as_leader(
         &mut self,
         now: Mono,

@@ -351,10 +351,11 @@ impl Quorum {
             && self.log.position(committed).epoch == self.epoch
     }
 
-    /// Whether this node is in the voter set.
+    /// Whether this node acts as a voter: it is in the voter set, and its log qualifies it.
     pub fn is_voter(&self) -> bool {
-        // A gap this large means that a survivor was made the only voter. The voters in this log are obsolete.
+        // A gap this large means that an offline recovery has made another node the only voter.
         let is_superseded = self.epoch - self.log.end().epoch >= RECOVERY_EPOCHS / 2;
+        // A node with an empty log must not lead a cluster that is known to exist.
         let is_waiting = self.config.awaits_metadata && self.log.end().offset == 0;
         self.voters().find(self.me).is_some() && !is_superseded && !is_waiting
     }
@@ -412,6 +413,7 @@ impl Quorum {
         ResponseStatus { fault, epoch: self.epoch, leader, address }
     }
 
+    /// Returns the status for role transitions. A stopping node must not stand for election.
     fn voter_status(&self) -> VoterStatus {
         if !self.is_voter() || self.is_stopping {
             VoterStatus::Observer
@@ -501,6 +503,7 @@ impl Quorum {
         let before = self.role.name();
         let next = role::next(before, cause, self.voter_status());
         let next = next.unwrap_or_else(|| panic!("{before:?} cannot meet {cause:?}"));
+        // A rejected candidate keeps its state and waits for its election timeout.
         if before == next && cause == Cause::Refused {
             return;
         }
@@ -590,6 +593,7 @@ impl Quorum {
         }
     }
 
+    /// Brings the next deadline forward to `at`, unless it is already earlier.
     fn wake_at(&mut self, at: Mono) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }

@@ -260,7 +260,7 @@ impl MetadataLog {
     }
 
     /// Writes a snapshot of the state at a committed offset, so that the log before it can be
-    /// deleted.
+    /// deleted. It does nothing while an earlier snapshot is still being written.
     pub fn write_snapshot<M>(&mut self, ops: &mut Vec<Op<M>>, id: LogEnd, bytes: Bytes) {
         if self.pending_snapshot.is_none() {
             let path = self.spec.directory.join(snapshot_name(id));
@@ -283,6 +283,7 @@ impl MetadataLog {
         } else if let Completion::Read { token, result } = &completion
             && token.owner == files_owner
         {
+            // A failed read yields a response without records, and the follower fetches again.
             self.respond_to_read(token.seq, result.clone().unwrap_or_default());
         } else {
             let mut events = Vec::new();
@@ -324,6 +325,7 @@ impl MetadataLog {
                 self.change = None;
                 self.quorum.on_loaded(now.mono, None);
             }
+            // The removal of an old snapshot needs no follow-up, even if it has failed.
             _ => {}
         }
     }
@@ -425,6 +427,7 @@ impl MetadataLog {
                 self.change = Some(LogChange::Writing(id, bytes));
             }
             Some(LogChange::Restarting(id, bytes)) => {
+                // Only the truncation has finished, and the restart comes next.
                 if self.log.log_start_offset().0 != id.offset {
                     self.change = Some(LogChange::Restarting(id, bytes));
                     return self.restart(ops);
@@ -505,6 +508,7 @@ impl MetadataLog {
         }
     }
 
+    /// Appends a batch from the leader, and holds it until it is committed.
     fn append_replicated<M>(&mut self, now: Now, batch: Batch, ops: &mut Vec<Op<M>>) {
         let validated = ValidatedBatch::trusted(batch.bytes.clone(), ProducerRules::Sequenced);
         match self.log.append_replica(now, &validated, 0, ops) {
@@ -521,6 +525,7 @@ impl MetadataLog {
         self.held.extend(records::read(&bytes));
     }
 
+    /// Emits the held batches below `offset` as committed.
     fn commit(&mut self, offset: i64) {
         self.committed = self.committed.max(offset);
         while let Some(batch) = self.held.pop_front_if(|batch| batch.next_offset <= offset) {

@@ -136,7 +136,8 @@ pub fn plan(
     Ok(Plan { end_offset: end.offset, lost, losses, has_store, files })
 }
 
-/// Skips the producer ids that the lost nodes may have assigned, and marks all earlier ones.
+/// Skips the producer ids that the lost nodes may have assigned. It also stores the first new id
+/// in a hidden setting, so that ids from before the recovery can be recognized.
 fn skip_producer_ids(image: &Image, records: &mut Vec<Record>) {
     let next_producer_id = image.next_producer_id().max(0) + PRODUCER_ID_JUMP;
     records.retain(|record| !matches!(record, Record::ProducerIds(_)));
@@ -162,6 +163,7 @@ pub fn first_producer_id(image: &Image) -> i64 {
     settings.and_then(|settings| settings.get(FIRST_PRODUCER_ID)?.parse().ok()).unwrap_or(0)
 }
 
+/// Returns the brokers that the operator has `named` as lost or, by default, all other voters.
 fn lost_brokers(
     image: &Image,
     me: BrokerId,
@@ -244,7 +246,7 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
     Ok((draft.finish().0, end))
 }
 
-/// Takes the lost brokers out of a partition's leadership and ISR. Returns what the partition loses, if anything.
+/// Removes the lost brokers from a partition's leadership and ISR, and returns what it loses.
 fn recover_partition(
     partition: &mut PartitionRecord,
     me: BrokerId,
@@ -265,6 +267,7 @@ fn recover_partition(
     let eligible = surviving(&partition.eligible_leader_replicas.take().unwrap_or_default());
     partition.last_known_elr = None;
     partition.isr = surviving(&partition.isr);
+    // Members of the ISR and the ELR have all committed records.
     let has_all = !partition.isr.is_empty() || !eligible.is_empty();
     if partition.isr.is_empty() {
         partition.isr.push(eligible.first().copied().unwrap_or(best));

@@ -172,6 +172,7 @@ mod tests {
         let text = include_str!("role.rs");
         let rows = text.lines().filter_map(|line| line.strip_prefix("//!  "));
         let rows = rows.map(|row| row.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        // A row has the role and one cell for each of the seven causes.
         rows.filter(|row| row.len() == 8).collect()
     }
 

@@ -63,6 +63,7 @@ pub fn write(image: &Image, now: WallMs) -> Option<Bytes> {
     Some(Bytes::from(bytes))
 }
 
+/// Encodes a control batch at `offset`, and advances `offset` past it.
 fn control_batch(offset: &mut i64, now: WallMs, records: &[ControlRecord]) -> Bytes {
     let flags = BatchFlags { control: true, ..BatchFlags::default() };
     let spec = BatchSpec { base_offset: Offset(*offset), flags, ..BatchSpec::default() };

@@ -14,6 +14,8 @@ use crate::{Quorum, is_same_voter};
 impl Quorum {
     /// Handles a Vote request.
     pub(crate) fn on_vote(&mut self, now: Mono, ticket: u64, vote: VoteRequest) {
+        // A pre-vote carries the candidate's current epoch. A binding vote carries a new epoch,
+        // which has no records yet.
         let is_valid = vote.last.offset >= 0
             && vote.last.epoch >= 0
             && match vote.kind {
@@ -61,6 +63,7 @@ impl Quorum {
         }
     }
 
+    /// Whether this epoch's binding vote is still free, or has already gone to `candidate`.
     fn may_vote_for(&self, candidate: VoterKey) -> bool {
         match self.role.name() {
             RoleName::Unattached | RoleName::Prospective => match self.voted {

@@ -83,6 +83,7 @@ struct Job {
     /// `None` stands for a snapshot that pruning needs.
     operation: Option<StateOperation>,
     requester: Option<Requester>,
+    /// The occasions on which the data partition may have lost the end of its log.
     losses: Losses,
 }
 
@@ -199,6 +200,7 @@ impl ShareCoordinator {
                 ErrorCode::UnknownTopicOrPartition.into()
             })
         } else if operation == StateOperation::ReadSummary {
+            // The summary omits offsets that the partition has lost since the state's creation.
             let stored = self.stored.get(&key);
             let limited = stored.and_then(|stored| stored.after_losses(&losses, now.wall));
             Ok(limited.as_ref().or(stored).map(|stored| stored.state.summary()).unwrap_or_default())
@@ -512,7 +514,7 @@ fn append_error(error: ErrorCode) -> ShareError {
     ShareError::new(code, error.name())
 }
 
-/// An epoch of -1 is not checked.
+/// Fails with `fenced` if `epoch` is below `current`. An epoch of -1 is not checked.
 fn check_epoch(epoch: i32, current: i32, fenced: ErrorCode) -> Result<(), ShareError> {
     if epoch != -1 && epoch < current { Err(fenced.into()) } else { Ok(()) }
 }

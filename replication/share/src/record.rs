@@ -54,6 +54,7 @@ impl Record {
         ShareStateKey { group_id, topic_id: share.topic, partition: share.partition }
             .encode(&mut key, 0);
 
+        // The value begins with its schema version.
         value.i16(0);
         match self {
             Self::Snapshot(snapshot) => snapshot.encode(&mut value, 0),
@@ -93,6 +94,7 @@ impl Stored {
         }
     }
 
+    /// Applies an update. A start offset or leader epoch of -1 means that the field is unchanged.
     pub(crate) fn update(&mut self, update: &ShareUpdateValue) {
         if update.start_offset != -1 {
             self.state.start_offset = update.start_offset;

@@ -47,7 +47,7 @@ impl Rewind {
             Record::Tombstone => return,
         }
 
-        // A reset to an earlier offset skips nothing.
+        // A reset to an earlier offset is kept in any case, because it cannot skip records.
         let latest = &versions.latest;
         if is_kept {
             versions.kept = latest.clone();
@@ -98,6 +98,7 @@ mod tests {
 
     /// Replays start offsets, above each of which the next five offsets are acknowledged. Returns
     /// the new start offset and number of finished offsets for a log with the offsets 3 to 49.
+    /// Only the first `kept` records are old enough to be restored.
     fn rewind(starts: &[i64], kept: usize) -> Option<(i64, i32)> {
         let share = ShareKey { group: "workers".into(), topic: Uuid(7), partition: 0 };
         let mut rewind = Rewind::default();

@@ -153,6 +153,7 @@ impl ShareState {
 
         for batch in batches {
             let first_offset = batch.first_offset.max(start);
+            // `insert` adds 1 to the last offset, which must not overflow.
             let last_offset = batch.last_offset.min(i64::MAX - 1);
             if first_offset <= last_offset {
                 self.insert(StateBatch { first_offset, last_offset, ..*batch });

@@ -156,6 +156,7 @@ impl Window {
                     window.set(index, state);
                 }
                 Some(DeliveryState::Archiving) => {
+                    // The cause is not stored. Below the limit, it must have been a rejection.
                     let is_rejected = delivery_count < config.delivery_limit;
                     window.discard(index, is_rejected);
                 }

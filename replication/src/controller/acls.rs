@@ -190,6 +190,7 @@ mod tests {
     use super::*;
     use crate::ImageDraft;
 
+    /// Returns an entry that allows Read on a topic. Pattern type 3 is literal, and 4 is prefixed.
     fn entry(id: u128, principal: &str, pattern_type: i8, name: &str) -> AccessControlEntry {
         AccessControlEntry {
             id: Uuid(id),
@@ -234,6 +235,7 @@ mod tests {
     #[test]
     fn invalid_entries_are_rejected() {
         let valid = entry(1, "User:a", 3, "t");
+        // Resource type 4 is the cluster, whose name is fixed. The other ids are only for filters.
         let invalid = [
             AccessControlEntry { resource_name: String::new(), ..valid.clone() },
             AccessControlEntry { resource_type: 4, ..valid.clone() },

@@ -96,6 +96,7 @@ impl ClusterState {
         }
     }
 
+    /// Asserts one partition's invariants. A suspect one may lack a leader until logs are compared.
     fn check_partition_invariants(
         &self,
         rules: TopicRules,

@@ -91,6 +91,7 @@ pub fn alter_configs(
         let current = context.image.config(&request.resource).unwrap_or(&empty);
         let mut changes = request.changes.clone();
 
+        // Settings that the broker or a mirror manages survive although the request omits them.
         let is_managed = |name: &str| {
             name.starts_with(tier::MANAGED)
                 || name.starts_with(crate::loss::SETTING)
@@ -131,7 +132,8 @@ fn alter_each(
     decision.in_mode(mode)
 }
 
-/// Eligible leader replicas are safe only if all brokers use the same `min.insync.replicas`. Source: KAFKA-16540.
+/// Rejects a per-broker `min.insync.replicas` while ELR is enabled, because ELR is safe only if
+/// all brokers use the same value. Source: KAFKA-16540.
 fn check_min_isr(image: &Image, request: &AlterResource) -> Result<(), Refusal> {
     let ConfigResource { kind, name } = &request.resource;
     let is_set =
@@ -212,6 +214,7 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
             }
             Ok(())
         }
+        // The empty name stands for the cluster-wide default.
         ResourceType::Broker if resource.name.is_empty() => Ok(()),
         ResourceType::Broker => {
             let id = resource.name.parse::<i32>().map_err(|_| {

@@ -254,6 +254,8 @@ mod tests {
                 panic!("a partition")
             }
         });
+        // Directory 11 starts with two replicas and 12 with none, and the lower id wins a tie.
+        // The first replica stays unassigned, because its broker is not registered.
         let unknown = directory::UNASSIGNED;
         let expected = [12, 12, 11, 12, 11].map(|id| (unknown, id));
         assert_eq!(chosen.collect::<Vec<_>>(), expected);
@@ -261,6 +263,7 @@ mod tests {
 
     #[test]
     fn assignment_changes_only_the_reporting_brokers_replicas() {
+        // Topic 7 does not exist. The other broker has partition 1 in directory 99.
         let replicas = [((TOPIC, 1), Uuid(12)), ((TOPIC, 2), Uuid(11)), ((Uuid(7), 0), Uuid(11))];
         let records = assign_directories(&image(), NODE, replicas);
 

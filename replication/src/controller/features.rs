@@ -90,6 +90,7 @@ pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -
     }
 
     let Some(mut records) = formatted else {
+        // The metadata version comes first because Kafka needs it to interpret the other records.
         let (version, others): (Vec<_>, Vec<_>) = FEATURES
             .iter()
             .filter(|feature| feature.initial > 0)

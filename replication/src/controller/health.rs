@@ -50,7 +50,7 @@ pub fn depends_on(
 }
 
 impl ClusterState {
-    /// Replaces a broker's report. That of a process other than the registered one is ignored.
+    /// Replaces a broker's report, unless it comes from a process other than the registered one.
     pub fn set_health(&mut self, broker: BrokerId, epoch: i64, report: HealthReport) {
         if self.image().broker(broker).is_some_and(|registered| registered.epoch == epoch) {
             self.health.insert(broker, (epoch, report));
@@ -62,7 +62,7 @@ impl ClusterState {
         (self.image().broker(broker)?.epoch == *epoch).then_some(report)
     }
 
-    /// Whether the broker's last report says that it is sick.
+    /// Whether the broker's last report declares it sick.
     pub fn is_sick(&self, broker: BrokerId) -> bool {
         self.health_of(broker).is_some_and(|report| report.is_sick)
     }

@@ -284,6 +284,7 @@ pub fn heartbeat(
     let applied_offset = if is_sick { i64::MAX } else { request.applied_offset };
     heartbeats.touch(broker.id, applied_offset, now_ms);
 
+    // The broker epoch is the offset of the broker's registration record.
     let is_caught_up = request.applied_offset >= broker.epoch;
     let before = broker_state(broker);
     let response = |after: BrokerState| HeartbeatOutcome {

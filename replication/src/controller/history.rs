@@ -87,7 +87,8 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, controller: u64) {
     }));
 }
 
-/// Leaders, ISRs and registrations do not count, because a restore replaces them.
+/// Whether a record counts as a change in the history. Leaders, ISRs and registrations do not,
+/// because a restore replaces them.
 fn is_counted(record: &Record) -> bool {
     if let Record::Config(setting) = record {
         return ![DELETED, loss::SETTING].iter().any(|prefix| setting.name.starts_with(prefix));

@@ -75,6 +75,7 @@ pub fn fence_broker(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
 
 /// Returns the records that unfence a broker and elect it in the leaderless partitions it may lead.
 pub(super) fn unfence_broker(state: &ClusterState, broker: BrokerId, epoch: i64) -> Vec<Record> {
+    // In a change record, -1 unfences the broker.
     let change = BrokerRegistrationChangeRecord { fenced: -1, ..unchanged(broker, epoch) };
     let waiting = state.replicas.leaderless();
     let own = waiting.filter(|key| {

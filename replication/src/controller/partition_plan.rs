@@ -72,7 +72,7 @@ pub(super) struct PartitionPlan<'a> {
     pub(super) leader_recovery_state: i8,
     /// A replica that has been found in another log directory.
     pub(super) new_directory: Option<(BrokerId, Uuid)>,
-    /// The replica that must lead because of its log, whatever the ISR says.
+    /// The replica that must lead because of its log, regardless of the ISR.
     pub(super) successor: Option<BrokerId>,
 }
 
@@ -230,6 +230,7 @@ impl<'a> PartitionPlan<'a> {
                 ElectionResult::Unclean(successor)
             };
         }
+        // The last ISR member has restarted uncleanly, so the logs must be compared first.
         if self.election != Election::Unclean && self.state.is_suspect(self.topic, self.old) {
             return ElectionResult::NoLeader;
         }
@@ -255,6 +256,7 @@ impl<'a> PartitionPlan<'a> {
         if self.election != Election::Unclean {
             return ElectionResult::NoLeader;
         }
+        // An unclean election prefers the best reported log, and then the last leader.
         let best = self.state.best_reported(self.topic, self.old, Condition::Candidate);
         let mut in_order = best.iter().chain(&self.old.last_known_elr).chain(&self.replicas);
         let leader = in_order.find(|id| self.replicas.contains(id) && self.can_lead(**id));
@@ -321,7 +323,8 @@ impl<'a> PartitionPlan<'a> {
         (!before.eq(after.iter().copied())).then_some(after)
     }
 
-    /// Returns a target replica's directory. A new replica has one only if its broker has no other.
+    /// Returns a target replica's directory. A new replica stays unassigned unless its broker has
+    /// exactly one directory.
     fn directory(&self, id: BrokerId) -> Uuid {
         if let Some((broker, directory)) = self.new_directory
             && broker == id

@@ -56,6 +56,7 @@ impl ClusterState {
                 .is_some_and(|(_, partition)| partition.replicas.contains(&broker))
             {
                 self.reports.by_partition.entry(key).or_default().insert(broker, (epoch, report));
+                // This makes the next `plan_recovery` evaluate the report at once.
                 self.reports.next_check_ms = 0;
             }
         }
@@ -109,7 +110,8 @@ impl ClusterState {
     }
 }
 
-/// The records that follow from the reports. It returns at once if there is nothing new to examine.
+/// Returns the records that the reports call for, and discards the reports that it has acted on.
+/// Without a new report, it evaluates the partitions only every `CHECK_MS`.
 ///
 /// - `timeout_ms`: how long an election waits for replicas that have not reported.
 pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> Vec<Record> {
@@ -172,7 +174,7 @@ fn last_leader(partition: &Partition) -> Option<BrokerId> {
     }
 }
 
-/// The last leader of an orphaned partition, if it can lead again.
+/// Returns the last leader if it can lead again and no replica is known to be complete.
 fn returned_leader(state: &ClusterState, partition: &Partition) -> Option<BrokerId> {
     let last = last_leader(partition)?;
     (is_orphaned(state, partition) && state.can_lead(partition, last)).then_some(last)
@@ -210,7 +212,7 @@ fn plan_partition(
     if has_others { plan(BrokerTransition::Stopped(leaving)).record() } else { None }
 }
 
-/// Returns a replica that counts as complete and reports that it is not, if another is intact.
+/// Returns an ISR or ELR member that reports missing records, if an intact ISR member exists.
 fn replaceable_replica(
     state: &ClusterState,
     topic: &Topic,

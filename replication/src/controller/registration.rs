@@ -51,6 +51,8 @@ pub fn register(
     let is_same =
         |registration: &&BrokerRegistration| registration.incarnation_id == broker.incarnation_id;
     let same_process = existing.filter(is_same);
+    // The id is taken while the previous process has a session, unless that process is shutting
+    // down or has stopped cleanly.
     if same_process.is_none()
         && let Some(existing) = existing
         && heartbeats.has_session(existing, now_ms)
@@ -115,6 +117,7 @@ fn check_directories(image: &Image, broker: &BrokerRegistrationRequest) -> Resul
 
     let refuse = |message: String| Err(Refusal::new(RefusalKind::InvalidRegistration, message));
     let ids: BTreeSet<_> = broker.log_dirs.iter().copied().collect();
+    // This broker only reserves its id.
     if ids.is_empty() && broker.endpoints.is_empty() {
         return Ok(());
     }

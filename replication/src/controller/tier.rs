@@ -1,4 +1,4 @@
-//! What the metadata says about tiered storage, and the controller's rules for it. Source: KIP-405,
+//! The tiered storage state in the metadata, and the controller's rules for it. Source: KIP-405,
 //! KIP-950, KIP-1241.
 //!
 //! The controller keeps its state in configuration records, so the log stays readable for Kafka.
@@ -120,6 +120,7 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, random: &mut Random) {
         Record::Config(ConfigRecord { resource_type, resource_name, name, value })
     };
 
+    // Only this function assigns tier ids.
     records.retain(|record| !matches!(record, Record::Config(config) if config.name == TIER_ID));
     let mut added = Vec::new();
     let mut deletions = Vec::new();
@@ -132,6 +133,7 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, random: &mut Random) {
         {
             let is_enabled = config.value.as_deref().and_then(parse_bool) == Some(true);
             let tier = tier_id(image, &config.resource_name);
+            // The record does not switch tiering on or off.
             if is_enabled == tier.is_some() {
                 continue;
             }

@@ -182,6 +182,7 @@ mod tests {
     struct Tokens(std::sync::Arc<Image>);
 
     impl Tokens {
+        /// Applies an operation at `now_ms`. A token that is created at time 10 gets the id `t10`.
         fn change(
             &mut self,
             now_ms: i64,
@@ -220,6 +221,7 @@ mod tests {
     #[test]
     fn token_expires_without_renewal_and_at_its_maximum_lifetime() {
         let mut tokens = Tokens(Image::empty().into());
+        // A token lasts 100 ms per renewal and 1,000 ms in total. `a` owns it, and `r` may renew.
         let token = tokens.change(10, create(-1)).unwrap();
         assert_eq!((token.expiration_timestamp, token.max_timestamp), (110, 1010));
         assert_eq!(tokens.change(50, renew("t10", "r", -1)).unwrap().expiration_timestamp, 150);
@@ -236,6 +238,7 @@ mod tests {
     fn only_owner_and_renewers_can_change_a_token() {
         let mut tokens = Tokens(Image::empty().into());
         tokens.change(10, create(0)).unwrap();
+        // `admin` has only requested the token. Its owner is `a`, and its renewer is `r`.
         for by in ["admin", "b"] {
             assert_eq!(tokens.change(20, renew("t10", by, 1)), Err(TokenError::OwnerMismatch));
             assert_eq!(tokens.change(20, expire("t10", by, -1)), Err(TokenError::OwnerMismatch));

@@ -113,6 +113,7 @@ impl ImageDraft {
 
     /// Replaces the draft's state with an image that was loaded from a snapshot.
     pub fn reset_to(&mut self, image: &Image) {
+        // Anything may differ now, so the delta must compare everything.
         for version in [&self.base, &self.image, image] {
             self.touched.add_all(version);
         }
@@ -129,6 +130,7 @@ impl ImageDraft {
         match record {
             Record::RegisterBroker(record) => self.register_broker(record),
             Record::UnregisterBroker(record) => {
+                // This only verifies that the broker is registered with that epoch.
                 self.registered(record.broker_id, record.broker_epoch)?;
                 Arc::make_mut(&mut self.image.brokers).remove(&record.broker_id);
             }
@@ -234,6 +236,7 @@ impl ImageDraft {
     ) -> Result<(), ReplayError> {
         let registration = self.registered(record.broker_id, record.broker_epoch)?;
 
+        // Zero and empty fields mean no change. `fenced` is 1 to fence and -1 to unfence.
         if record.fenced != 0 {
             registration.fenced = record.fenced > 0;
         }
@@ -305,6 +308,7 @@ impl ImageDraft {
         Ok(())
     }
 
+    /// Clears the ELR and the last known ELR of one topic, or of all topics if `name` is empty.
     fn clear_elr(&mut self, name: &str) -> Result<(), ReplayError> {
         let topics: Vec<Arc<Topic>> = if name.is_empty() {
             self.image.topics().cloned().collect()
@@ -334,6 +338,7 @@ impl ImageDraft {
             .ok_or(ReplayError::UnknownResourceType(record.resource_type))?;
         let resource = ConfigResource { kind, name: record.resource_name.clone() };
         self.touched.configs.insert(resource.clone());
+        // The tier's bookkeeping is stored as broker settings, but configures nothing.
         self.touched.has_broker_setting |= kind == ResourceType::Broker
             && !record.name.starts_with(tier::DELETED)
             && record.name != tier::HISTORY;

@@ -53,6 +53,7 @@ impl Topics {
         self.replica_counts.get(&(broker, directory)).copied().unwrap_or(0)
     }
 
+    /// Returns the name of a topic that equals `key` once its dots are replaced by underscores.
     pub(super) fn name_with_collision_key(&self, key: &str) -> Option<&str> {
         if let Some(topic) = self.by_name(key) {
             return Some(&topic.name);

@@ -220,6 +220,7 @@ mod tests {
     #[test]
     fn configurations_of_new_topics_are_checked_one_by_one_and_together() {
         let image = one_broker();
+        // In the test's table, `max.compaction.lag.ms` is 100, and remote storage is unsupported.
         for (configs, code) in [
             (&[("retention.ms", Some("x"))][..], 40),
             (&[("nope", Some("x"))], 40),
@@ -340,6 +341,7 @@ mod tests {
         assert_eq!(decision.responses[0].as_ref().unwrap_err().code(), 3);
     }
 
+    /// Runs IncrementalAlterConfigs on one resource. The text `null` stands for a null value.
     fn alter(
         image: &Image,
         resource: ConfigResource,
@@ -392,6 +394,7 @@ mod tests {
         let image = one_broker();
         let one = ConfigResource::broker(BrokerId(1));
         let all = ConfigResource::cluster_default();
+        // `num.partitions` is read-only, `broker.own` is per broker, and `my.own` is unknown.
         for (resource, change, code) in [
             (&one, (Set, "num.partitions", "7"), 42),
             (&all, (Set, "num.partitions", "7"), 42),
@@ -663,6 +666,7 @@ mod tests {
             can_downgrade(29, 23) && !can_downgrade(29, 22),
             "4.0-IV1 has eligible leader replicas"
         );
+        // Levels 32 and 33 changed the records, and level 31 did not.
         assert!(can_downgrade(31, 30) && !can_downgrade(32, 31) && !can_downgrade(33, 32));
     }
 
@@ -711,6 +715,7 @@ mod tests {
         let grown = create_partitions(&context(&image), &[more(7)], Mode::Apply, &mut refuse);
         let deleted = delete_topics(&image, &[TopicRef::Name("a".to_owned())], &mut refuse);
         assert!(grown.records.is_empty() && deleted.records.is_empty());
+        // Topic `a` has two partitions, so the requests would add five and delete two.
         assert_eq!(requested, [5, 2]);
     }
 }

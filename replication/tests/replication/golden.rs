@@ -79,6 +79,7 @@ fn every_type_and_version_that_kafkas_classes_write_is_read_and_written_alike() 
             let bytes = unhex(hex);
             let record = Record::decode(&bytes).expect("the golden records are valid and complete");
             types.insert(record.record_type());
+            // A record begins with its frame version, type and version, here one byte each.
             let version = u32::from(bytes[2]);
             assert_eq!(version == record.version_max(), age == "full", "{record:?}");
             assert_eq!(record.encode_as(version), bytes, "{record:?}");
@@ -112,6 +113,7 @@ fn records_are_written_for_a_kafka_as_old_as_the_metadata_version() {
         (33, [4, 2, 2]),
     ] {
         let log = GOLDEN[0].log();
+        // Byte 1 of a record is its type, and byte 2 is its version.
         let written = |kind: u8| {
             let (_, bytes) =
                 log.iter().find(|(_, bytes)| bytes[1] == kind).expect("the log has this type");

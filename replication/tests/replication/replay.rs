@@ -153,6 +153,7 @@ mod tests {
 
     #[test]
     fn an_unknown_record_is_an_error_of_its_own() {
+        // The bytes are the frame version, the type, the version and an empty tag section.
         assert_eq!(Record::decode(&[1, 99, 0, 0]), Err(RecordError::UnknownType(99)));
         assert_eq!(Record::decode(&[2, 2, 0, 0]), Err(RecordError::FrameVersion(2)));
         assert!(matches!(

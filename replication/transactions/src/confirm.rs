@@ -55,6 +55,7 @@ impl TxnCoordinator {
         self.maybe_confirm();
     }
 
+    /// Starts a confirming write for the waiting responses, unless one is in flight.
     fn maybe_confirm(&mut self) {
         let Unconfirmed { responses, covered } = &mut self.unconfirmed;
         if covered.is_none() && !responses.is_empty() {

@@ -32,6 +32,7 @@ pub(crate) fn evaluate(
     const BUSY: EndAction = EndAction::Refuse(ErrorCode::ConcurrentTransactions);
 
     let Producer { id, epoch } = txn.producer();
+    // The first attempt used up the last epoch, so the producer was moved to a new id.
     let is_retry_with_old_id = producer.id == txn.value.previous_producer_id
         && producer.epoch == EPOCH_LAST
         && epoch == 0

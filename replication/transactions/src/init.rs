@@ -74,6 +74,7 @@ impl TxnCoordinator {
 
         let id = request.transactional_id.as_str();
         if !self.txns.contains_key(id) {
+            // Without a free producer id, this error makes the request wait.
             let producer_id = unused_ids.next().ok_or(ErrorCode::CoordinatorLoadInProgress)?;
             self.txns.insert(Arc::from(id), Txn::unused(producer_id));
         }

@@ -276,6 +276,8 @@ impl TxnCoordinator {
         TxnCounts { ids: self.txns.len(), open: self.open.len() }
     }
 
+    /// Sends a response. With a replicated log, an error that is fatal for the producer first waits
+    /// for proof that this coordinator still leads.
     fn reply(&mut self, ticket: Ticket, response: TxnResponse) {
         if self.config.is_replicated && confirm::is_final_refusal(&response) {
             return self.reply_once_confirmed(ticket, response);
@@ -500,6 +502,7 @@ impl TxnCoordinator {
 
     /// Appends a new state. It takes effect when the append is committed.
     fn append_change(&mut self, id: &Arc<str>, mut change: Change) {
+        // Records use the flexible version 1 from `transaction.version` 1 on.
         let version = i16::from(self.config.version >= 1);
         let value = change.value.as_mut().map(|value| {
             value.last_producer_epoch = change.last_epoch;
@@ -538,6 +541,7 @@ impl TxnCoordinator {
     /// Reports the result of an [`Effect::Append`].
     pub fn on_appended(&mut self, now: Now, id: &str, result: Result<(), ErrorCode>) {
         self.now = now;
+        // This write changed no state. It only tested whether this coordinator still leads.
         if id == confirm::ID {
             return self.on_confirmed(result);
         }
@@ -676,8 +680,10 @@ impl TxnCoordinator {
 
         let is_trusted = txn.value.producer_id >= self.config.first_trusted_id;
         match marked {
+            // A newer coordinator is active and completes the transaction.
             MarkerResult::Refused if is_trusted => {}
-            // The partition has a later epoch, so it got its marker before the recovery.
+            // A refusal of an id from before `cluster recover` counts as done: the partition has a
+            // later epoch, so it got its marker before the recovery.
             MarkerResult::Done | MarkerResult::Refused => {
                 txn.unmarked.remove(partition);
                 if txn.unmarked.is_empty() {

@@ -166,6 +166,7 @@ impl Txn {
         timeout_ms: i32,
         now: WallMs,
     ) -> TransactionLogValue {
+        // A retry keeps the previous id, by which a further retry is recognized.
         let is_retry = producer == self.producer();
         let previous =
             if is_retry { self.value.previous_producer_id } else { self.value.producer_id };
@@ -253,6 +254,7 @@ impl Txn {
             value.transaction_start_timestamp_ms = now.0;
             value.transaction_partitions = None;
         }
+        // A prepared record has a partition list that may be empty but is never null.
         value.transaction_partitions.get_or_insert_default();
 
         if bumps_epoch {

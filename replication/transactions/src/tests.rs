@@ -1,5 +1,5 @@
 //! Tests the transaction coordinator against records that Apache Kafka wrote, the rules of KIP-890
-//! and KIP-360, and failures at each step.
+//! and KIP-360, and failures at each step. New producer ids start at 1002.
 
 use std::collections::BTreeMap;
 
@@ -78,6 +78,7 @@ struct Bench {
 }
 
 impl Bench {
+    /// Loads a coordinator from hex records of `ledger-open`. Its writes stay in flight by default.
     fn new(values: &[&str]) -> Self {
         let mut coordinator = TxnCoordinator::new(CONFIG);
         for value in values {
@@ -106,6 +107,7 @@ impl Bench {
         Now { mono: Mono(0).plus_ms(self.mono_ms), wall: WallMs(self.wall) }
     }
 
+    /// Collects the coordinator's effects, and completes them unless `holds` is set.
     fn pump(&mut self) {
         self.coordinator.check_invariants();
 
@@ -207,6 +209,7 @@ impl Bench {
 #[test]
 fn timed_out_transaction_is_aborted_with_kafkas_records() {
     let mut bench = Bench::new(&[ONGOING]);
+    // The periodic check then runs at the time that is stamped in Kafka's record.
     bench.wall = PREPARED - 10_000;
     bench.tick(10_000);
     assert_eq!(bench.appended(), bytes(PREPARE_ABORT));
@@ -265,6 +268,7 @@ fn only_a_coordinator_that_can_commit_refuses_a_producer() {
         let mut bench = replicated();
         assert_eq!(bench.call(verify(producer(3, 0), 0)), TxnResponse::Missing(Ok(Vec::new())));
 
+        // Each refusal waits for a write of its own. The first write commits, and the second fails.
         let leading = bench.request(request.clone());
         let deposed = bench.request(request.clone());
         bench.complete_in_flight(Ok(()));
@@ -300,6 +304,8 @@ fn a_second_load_changes_nothing() {
 #[test]
 fn prepared_transaction_is_completed_right_after_loading() {
     let mut value = PREPARE_ABORT.to_owned();
+    // The status follows the version, producer id, epoch and timeout, at two digits per byte.
+    // It is changed from PrepareAbort (3) to PrepareCommit (2).
     let status_at = 2 * (2 + 8 + 2 + 4);
     assert_eq!(&value[status_at..status_at + 2], "03");
     value.replace_range(status_at..status_at + 2, "02");
@@ -315,6 +321,7 @@ fn prepared_transaction_is_completed_right_after_loading() {
 #[test]
 fn exhausted_epochs_lead_to_a_new_producer_id() {
     let mut bench = Bench::new(&[LAST_ONGOING]);
+    // The times and the producer are those in Kafka's records.
     bench.wall = 0x01a2_86ce_69ce;
     let last = producer(0xd_bba2, 32_766);
 
@@ -419,6 +426,7 @@ fn init_fences_the_previous_producer_and_repeats_a_lost_response() {
     bench.add(producer(1002, 1), 0, Protocol::V2);
     assert_eq!(bench.init(Some(producer(1002, 0))), Err(ErrorCode::ProducerFenced), "an old one");
     assert_eq!(bench.init(None), Err(ErrorCode::ConcurrentTransactions), "it is aborted first");
+    // The abort has used epoch 2.
     assert_eq!(bench.init(None), Ok(producer(1002, 3)));
 
     let end = bench.end(producer(1002, 1), Decision::Commit, Protocol::V2);
@@ -456,6 +464,7 @@ fn timeout_is_reported_once_when_the_abort_waits_for_a_producer_id() {
     let mut bench = Bench::new(&[LAST_ONGOING]);
     let ids = std::mem::replace(&mut bench.ids, 0..0);
 
+    // The transaction is in its producer's last epoch, and times out after 60 s.
     bench.tick(70_000);
     bench.tick(10_000);
     assert_eq!((bench.timed_out, bench.appends.len()), (0, 0), "it is as it was");
@@ -481,12 +490,14 @@ fn added_partitions_wait_briefly_for_the_previous_transaction() {
     let waiting =
         [bench.add(producer(1002, 1), 1, protocol), bench.add(producer(1002, 1), 2, protocol)];
     assert!(waiting.iter().all(|item| !bench.responses.contains_key(item)));
+    // This is `add_wait_ms`.
     bench.tick(100);
     let busy = TxnResponse::Added(Err(ErrorCode::ConcurrentTransactions));
     assert!(waiting.iter().all(|item| bench.responses.get(item) == Some(&busy)));
 
     let waiting =
         [bench.add(producer(1002, 1), 1, protocol), bench.add(producer(1002, 1), 2, protocol)];
+    // The marker is written, and then the CompleteCommit record.
     bench.complete_in_flight(Ok(()));
     bench.complete_in_flight(Ok(()));
     assert_eq!(bench.appends.len(), 1, "both in one record");
@@ -520,6 +531,7 @@ fn maximum_epoch_is_never_assigned_before_version_2() {
     let mut bench = Bench::new(&[LAST_ONGOING]);
     bench.coordinator.set_config(TxnConfig { version: 1, ..CONFIG });
     bench.holds = false;
+    // The transaction times out after 60 s, and its abort uses the maximum epoch.
     bench.tick(70_000);
 
     let last = producer(0xd_bba2, EPOCH_LAST);
@@ -541,12 +553,14 @@ fn failed_appends_and_markers_are_retried_or_reported() {
     bench.complete_in_flight(Err(ErrorCode::KafkaStorageError));
 
     bench.tick(10_000);
+    // These bytes hold the producer epoch.
     assert_eq!(bench.appended()[10..12], [0, 1], "the epoch rises once");
 
     bench.complete_in_flight(Ok(()));
     let (partition, ..) = bench.marks.remove(0);
     bench.coordinator.on_marked(bench.now(), "ledger-open", &partition, MarkerResult::Retry);
     bench.marks.clear();
+    // After `RETRY_MS`, only the failed marker is sent again.
     bench.tick(200);
     assert_eq!(bench.timed_out, 1, "reported once");
     assert_eq!(
@@ -565,6 +579,7 @@ fn failed_appends_and_markers_are_retried_or_reported() {
 #[test]
 fn an_id_that_is_not_used_is_forgotten() {
     let mut bench = Bench::new(&[COMPLETE_ABORT]);
+    // Expiry is checked hourly. At the first check, the id has just reached the age limit.
     bench.wall = COMPLETED + CONFIG.expiration_ms - 3_600_000;
     bench.tick(3_600_000);
     assert!(bench.appends.is_empty(), "not before its time");

@@ -77,6 +77,8 @@ mod tests {
         let members = [("a", old), ("b", new)].into();
         let counts = [("t".to_owned(), 3), ("u".to_owned(), 1)].into();
 
+        // The rows are range, round-robin and cooperative. The last withholds partition 1 of `t`,
+        // which `a` still owns.
         assert_eq!(
             NAMES.map(|name| format!("{:?}", assign(name, &members, &counts))),
             [

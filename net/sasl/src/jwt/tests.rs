@@ -86,12 +86,14 @@ fn valid_token_yields_user_and_expiry() {
         validate(&claims_with(&json!({"aud": "other", "sub": " alice "}))),
         Ok(proven.clone())
     );
+    // The rules allow 30 s of clock skew.
     assert_eq!(validate(&claims_with(&json!({"scope": ["a", "b"], "nbf": NOW + 29}))), Ok(proven));
     assert!(validate(&claims_with(&json!({"exp": NOW - 29}))).is_ok(), "clocks differ");
 }
 
 #[test]
 fn each_invalid_claim_is_rejected() {
+    // The rules allow 30 s of clock skew, and require the issuer `https://issuer` exactly.
     for (changes, error) in [
         (json!({"exp": NOW - 30}), TokenError::Expired),
         (json!({"exp": null}), TokenError::Claim("exp")),
@@ -116,6 +118,7 @@ fn each_invalid_claim_is_rejected() {
 #[test]
 fn signature_must_match_a_provider_key_and_its_algorithm() {
     let header = |algorithm: &str, id: &str| json!({"alg": algorithm, "kid": id});
+    // Every token is signed with RS256, regardless of what its header declares.
     let token = |header: &Value| signed(header, &claims());
     let provider_keys = keys(&[rsa_jwk("a")]);
     let validate = |token: &str, keys: &Keys| check(token, keys, &rules(), NOW_MS).map(drop);
@@ -223,6 +226,7 @@ fn unsecured_token_must_declare_algorithm_none() {
 #[test]
 fn malformed_tokens_are_rejected() {
     let provider_keys = keys(&[rsa_jwk("a")]);
+    // In base64url, `e30` is `{}` and `W10` is `[]`.
     for text in ["", ".", "..", "a.b", "a.b.c", "e30.e30", "e30.W10.", "!.e30.", "e30.e30.!"] {
         assert_eq!(
             check(text, &provider_keys, &rules(), NOW_MS),

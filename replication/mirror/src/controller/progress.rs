@@ -38,6 +38,7 @@ impl Entry {
         progress
     }
 
+    /// Returns how much the mirror has. Offsets that the source has compacted away count as copied.
     const fn copied(&self) -> Copied {
         let end = self.progress.end.saturating_add_unsigned(self.progress.gap);
         match (self.progress.stage, &self.progress.error) {
@@ -85,6 +86,7 @@ impl Reports {
         }
     }
 
+    /// Merges a shard's report, ignoring superseded leaders, and updates `drained_since`.
     pub(super) fn add(&mut self, image: &Image, mirror: &Mirror, report: Report) {
         let Report { sender, partitions, discovery, groups, .. } = report;
         for (topic, index, progress) in partitions {
@@ -166,6 +168,7 @@ impl Reports {
         u64::try_from(share).unwrap_or(u64::MAX)
     }
 
+    /// Returns how far each reported partition is copied, which limits the group offsets to copy.
     pub(super) fn ends(&self, image: &Image, mirror: &Mirror) -> Ends {
         let mut ends = Ends { drained_since: self.drained_since, ..Ends::default() };
         for (mirrored, partition, entry) in self.partition_entries(image, mirror) {
@@ -214,6 +217,7 @@ impl Reports {
             return Some(missing);
         }
 
+        // A coordinator's round counts only if it began after all records had been copied.
         let is_copied = |partition: &Partition| {
             self.groups.get(&partition.leader).is_some_and(|round| {
                 round.error.is_none()
@@ -239,6 +243,7 @@ impl Reports {
             && image.topic(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions().all(is_checked))
     }
 
+    /// Whether every leader of the topic has reported that its log is ready for local producers.
     pub(super) fn is_sealed(&self, topic: &Topic) -> bool {
         let stage = |partition| self.entry(topic, partition).map(|entry| entry.progress.stage);
         topic.partitions().all(|partition| stage(partition) == Some(Stage::Sealed))

@@ -53,6 +53,7 @@ impl ReservedNames {
 
     fn refusal(&self, image: &Image, topic: &str) -> Option<Refusal> {
         let (mirror, _) = self.filters.iter().find(|(_, filter)| filter.has_topic(topic))?;
+        // An existing topic gets the ordinary error from CreateTopics.
         if image.topic(topic).is_some() {
             return None;
         }

@@ -57,6 +57,7 @@ pub(super) fn follow(
 
     for source in existing {
         let mirrored = MirroredTopic::named(image, &mirror.name, &source.name);
+        // A local topic of that name, or a copy of an earlier source topic, is left unchanged.
         let Some(mirrored) = mirrored.filter(|copy| copy.is_copy_of(Uuid(source.id))) else {
             continue;
         };
@@ -78,6 +79,7 @@ pub(super) fn follow(
     records
 }
 
+/// Builds the request that creates the copy of a source topic, adapted to this cluster.
 fn new_topic(
     image: &Image,
     mirror: &Mirror,

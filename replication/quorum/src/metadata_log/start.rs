@@ -268,6 +268,7 @@ impl Starting {
         }
     }
 
+    /// Holds the batches of one log read. A read that makes no progress is an error.
     fn on_records(&mut self, result: Result<Bytes, IoError>) -> Result<(), StartError> {
         self.is_reading = false;
         let bytes = result.map_err(StartError::UnreadableLog)?;
@@ -300,6 +301,7 @@ impl Starting {
         };
 
         self.next_offset = self.next_offset.max(start);
+        // The quorum needs a log that is open and fully synced.
         if !log.is_running()
             || log.is_being_truncated()
             || log.committed_offset() < log.written_offset()
@@ -309,6 +311,7 @@ impl Starting {
         }
 
         let last_epoch = log.epochs().epoch_of(log.written_offset().plus(-1));
+        // A snapshot can be a leader's only if this node has reached that snapshot's epoch.
         let fetched = self
             .snapshot
             .filter(|id| self.election.is_some_and(|election| election.epoch >= id.epoch));

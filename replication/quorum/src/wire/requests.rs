@@ -232,6 +232,7 @@ pub fn read(cluster_id: &str, message: Message) -> Result<Request, ErrorCode> {
             let candidates =
                 candidates.map(|replica| key(replica.candidate_id, replica.candidate_directory_id));
             let mut successors: Vec<VoterKey> = candidates.collect();
+            // Version 0 lists the successors only by node id.
             if successors.is_empty() {
                 let ids = partition.preferred_successors.into_iter();
                 successors = ids.map(|id| key(id, Uuid::ZERO)).collect();

@@ -257,7 +257,7 @@ fn read_status(
     ResponseStatus { fault: fault(partition_error), epoch, leader, address }
 }
 
-/// Builds a response that has only an error code.
+/// Builds a response that has only an error code, which may also mean success.
 fn error_response(code: ErrorCode) -> (ResponseStatus, ResponseBody) {
     let status =
         ResponseStatus { fault: fault(code.code()), epoch: -1, leader: None, address: None };

@@ -378,6 +378,7 @@ fn committed_batches_survive_power_loss_on_any_node() {
             }
         }
 
+        // The nodes converge in a period without appends or faults.
         for _ in 0..1500 {
             cluster.step();
         }
@@ -387,6 +388,7 @@ fn committed_batches_survive_power_loss_on_any_node() {
         for node in &cluster.nodes {
             assert_eq!(node.state.committed, cluster.committed, "seed {seed}");
         }
+        // The remaining checks show that the runs were not trivial.
         assert!(cluster.snapshots > 3);
         committed += ends[0];
     }

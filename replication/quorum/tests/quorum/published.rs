@@ -54,6 +54,7 @@ impl Node {
     fn leading() -> Self {
         let mut node = Self::with_voters(3);
         node.advance_until(RoleName::Prospective);
+        // Node 2 grants the pre-vote in epoch 0, and then the binding vote in epoch 1.
         node.respond(2, 0, None, ResponseBody::Vote { granted: true });
         node.respond(2, 1, None, ResponseBody::Vote { granted: true });
         assert_eq!(node.quorum.role(), RoleName::Leader);
@@ -108,6 +109,7 @@ impl Node {
         self.execute_actions();
     }
 
+    /// Sends a pre-vote from node 3, with an equally long log, and returns whether it is granted.
     fn would_vote_for_3(&mut self, epoch: i32) -> bool {
         let last = self.quorum.log().end();
         let kind = VoteKind::Pre;
@@ -133,7 +135,8 @@ fn first_batch(epoch: i32, controls: Vec<Control>) -> Batch {
     Batch { base_offset: 0, next_offset: 1, epoch, controls, bytes: Bytes::new() }
 }
 
-/// A broker took a new leader's old high watermark for the end of the metadata, and its newest topics for strays.
+/// A broker would otherwise take a stale high watermark for the end of the metadata, and its
+/// newest topics for strays.
 #[test]
 fn new_leader_reports_no_high_watermark_until_its_epoch_commits() {
     let mut node = Node::following();
@@ -149,7 +152,8 @@ fn new_leader_reports_no_high_watermark_until_its_epoch_commits() {
     assert_eq!(response, Response::Records { from: 1, high_watermark: -1 });
 }
 
-/// A starting broker takes the metadata below the high watermark for current, and a successor may have committed more.
+/// A starting broker treats the metadata below the high watermark as current, although a successor
+/// may have committed more. Node 2 is a voter, and node 9 is the starting broker.
 #[test]
 fn a_leader_that_may_be_deposed_gives_a_starting_broker_no_high_watermark() {
     let mut node = Node::leading();
@@ -170,6 +174,7 @@ fn a_leader_that_may_be_deposed_gives_a_starting_broker_no_high_watermark() {
         );
     }
 
+    // This fetch proves that a majority still follows the leader.
     fetch(&mut node, 2, last.offset);
     assert_eq!(fetch(&mut node, 9, -1), records_with(last.offset));
 }
@@ -178,6 +183,7 @@ fn a_leader_that_may_be_deposed_gives_a_starting_broker_no_high_watermark() {
 #[test]
 fn leader_without_fetches_resigns() {
     let mut node = Node::leading();
+    // The limit is 1.5 times the default fetch timeout of 2,000 ms.
     node.advance_ms(3_001);
     assert_eq!(node.quorum.role(), RoleName::Resigned);
 }
@@ -200,6 +206,7 @@ fn a_removed_leader_finds_its_successor_before_the_election_timeout() {
     replicate(&mut node);
     assert_eq!(node.quorum.role(), RoleName::Resigned);
 
+    // Node 2 acknowledges the resignation, and is polled for the new leader 100 ms later.
     node.respond(2, 1, Some(1), ResponseBody::Nothing);
     node.requested.retain(|(_, to, _)| *to == 2);
     assert!(node.requested.is_empty(), "the node polls without a pause");
@@ -256,6 +263,7 @@ fn removed_voter_does_not_rejoin() {
     node.respond(2, 1, Some(2), records(vec![first_batch(1, vec![others])]));
     assert!(!node.quorum.is_voter());
 
+    // After `introduction_ms`, which is 100, a joining node would send AddVoter instead of Fetch.
     node.advance_ms(400);
     node.respond(2, 1, Some(2), records(Vec::new()));
     assert!(
@@ -297,6 +305,7 @@ fn prospective_node_grants_pre_votes() {
 #[test]
 fn a_higher_epoch_spreads_by_pre_votes() {
     let mut node = Node::leading();
+    // Only the request's epoch matters, not whether the pre-vote is granted.
     node.would_vote_for_3(5);
     assert_eq!((node.quorum.role(), node.quorum.epoch()), (RoleName::Unattached, 5));
 }

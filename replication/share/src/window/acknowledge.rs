@@ -75,7 +75,7 @@ impl Window {
         Ok(())
     }
 
-    /// Checks that the member holds the lock of every offset in a batch, and may renew if it does.
+    /// Checks that the member holds every lock in a batch, and that any renewal in it is allowed.
     fn check_held(
         &self,
         member: &Arc<str>,

@@ -63,6 +63,7 @@ impl Rig {
         );
     }
 
+    /// Executes all effects and returns the responses. Appends fail if `failure` is set.
     fn settle(&mut self) -> Vec<StateResult> {
         let mut results = Vec::new();
         while let Some(effect) = self.coordinator.next_effect() {
@@ -101,6 +102,7 @@ fn a_loss_moves_the_state_back_once() {
     rig.call(1, INITIALIZE).unwrap();
     rig.call(1, advance(50)).unwrap();
 
+    // The partition's log was truncated to offset 20 at time 1000, after the state's creation.
     rig.losses = Losses::parse("1:20:1000");
     assert_eq!(rig.call(1, StateOperation::ReadSummary).unwrap().start_offset, 20);
     assert_eq!(rig.call(1, advance(60)), Err(ErrorCode::FencedStateEpoch.into()));
@@ -147,6 +149,7 @@ fn a_snapshot_follows_exactly_the_configured_number_of_updates() {
     }
     rig.settle();
 
+    // Type 0 is a snapshot and type 1 an update. `CONFIG` allows two updates per snapshot.
     let record_types: Vec<u8> = rig.log.iter().map(|(key, _)| key[1]).collect();
     assert_eq!(record_types, [0, 1, 1, 0, 1, 1, 0]);
 }
@@ -159,6 +162,7 @@ fn pruning_keeps_the_state_of_idle_partitions_and_drops_deleted_topics() {
     }
     rig.call(2, StateOperation::Write(state(4, &[(6, 7, 2, 1)]))).unwrap();
 
+    // Pruning runs every 100 ms.
     rig.failure = Some(ErrorCode::NotEnoughReplicas);
     rig.coordinator.on_timer(at(100), |_| false);
     assert!(rig.call(2, StateOperation::Write(state(9, &[]))).is_err());
@@ -167,6 +171,7 @@ fn pruning_keeps_the_state_of_idle_partitions_and_drops_deleted_topics() {
     rig.failure = None;
     rig.coordinator.on_timer(at(200), |topic| topic == Uuid(3));
     rig.settle();
+    // The snapshots replace the three initializations and the one successful write.
     assert_eq!(rig.log_start, 4);
 
     let mut next = Rig::load(&rig.log[rig.log_start..]);
@@ -183,6 +188,7 @@ fn pruning_keeps_the_history_that_a_restore_needs() {
     rig.send(1, INITIALIZE);
     rig.call(1, StateOperation::Write(state(4, &[]))).unwrap();
 
+    // Pruning starts at 100 ms, and deletes the two replaced records `history_ms` later.
     for (ms, log_start) in [(100, 0), (149, 0), (150, 2)] {
         rig.coordinator.on_timer(at(ms), |_| false);
         rig.settle();
@@ -199,6 +205,7 @@ fn a_request_that_has_timed_out_gets_one_response_and_is_not_started() {
 
     rig.coordinator.on_timer(at(5), |_| false);
     assert_eq!(rig.settle(), vec![Err(ErrorCode::CoordinatorNotAvailable.into()); 2]);
+    // The append in flight was still committed, and the queued deletion never ran.
     assert!(rig.call(1, READ).is_ok());
 }
 

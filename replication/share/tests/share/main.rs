@@ -9,6 +9,7 @@ mod window;
 use millrace_share::{ShareState, StateBatch};
 
 /// A state with batches given as first offset, last offset, state and delivery count.
+/// State 0 is Available, and state 2 is Acknowledged.
 fn state(start_offset: i64, batches: &[(i64, i64, i8, i16)]) -> ShareState {
     let batch = |&(first_offset, last_offset, delivery_state, delivery_count)| StateBatch {
         first_offset,

@@ -78,6 +78,7 @@ fn a_lock_times_out_unless_it_is_renewed() {
     let mut rig = Rig::new(&state(0, &[]), &[(0, 3)]);
     rig.fetch("a", ALL);
 
+    // A lock lasts 1,000 ms.
     rig.pass(999);
     rig.ack("a", 1, 2, Renew).unwrap();
     assert!(rig.fetch("b", ALL).is_empty() && !rig.window.is_changed());
@@ -115,6 +116,7 @@ fn a_start_offset_inside_a_batch_is_respected_by_every_fetch() {
 #[test]
 fn a_full_window_redelivers_only_what_the_read_returned() {
     let mut rig = Rig::new(&state(0, &[]), &[(0, 49), (50, 119), (120, 129)]);
+    // The window's limit of 100 offsets is rounded up to the end of the second batch.
     assert_eq!(rig.fetch("a", ALL), [(0, 119, 1)]);
     assert_eq!(rig.window.next_offset(), None);
 
@@ -176,6 +178,7 @@ proptest! {
         let mut available: BTreeMap<i64, i16> = (0..210).map(|offset| (offset, 0)).collect();
         let mut held = BTreeMap::new();
 
+        // Actions 0 to 2 fetch, 3 accepts, 4 to 6 release, and 7 reloads the window.
         for (action, number) in steps {
             if action < 3 {
                 let demand = Demand { records: number, unit_size: 10, is_strict: action == 0 };
@@ -185,6 +188,7 @@ proptest! {
                 for (first, last, count) in acquired {
                     for offset in first..=last {
                         prop_assert_eq!(available.pop_first(), Some((offset, count - 1)));
+                        // The window can exceed its width of 100 by one batch of 7.
                         prop_assert!(offset < start + 107);
                         held.insert(offset, count);
                     }

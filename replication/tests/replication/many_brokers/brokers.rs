@@ -1,4 +1,5 @@
 //! Tests broker registration, heartbeats, fencing and shutdown.
+//! A partition's state is written as `leader | ISR | ELR`.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;
@@ -183,6 +184,7 @@ fn expired_sessions_are_fenced_one_at_a_time() {
         cluster.fence(broker.0);
     }
 
+    // Broker 2 has the oldest heartbeat, and the other two follow in id order.
     assert_eq!(fenced, [2, 1, 3]);
     assert_eq!(cluster.leader_isr_elr("t"), "-1 | 3 | ");
     assert_eq!(cluster.heartbeats.next_deadline(), None);

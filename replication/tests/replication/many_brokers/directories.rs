@@ -1,4 +1,5 @@
 //! Tests failed and cordoned log directories, and the assignment of replicas to directories.
+//! Each broker has two directories. A partition's state is written as `leader | ISR | ELR`.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;

@@ -1,4 +1,5 @@
-//! Tests leader elections when brokers stop and return.
+//! Tests leader elections when brokers stop and return. `start` restarts a broker after a crash,
+//! and a partition's state is written as `leader | ISR | ELR`.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;
@@ -178,6 +179,7 @@ fn leaderships_go_back_to_the_first_replicas() {
     assert_eq!(cluster.leaderships(), [(2, 3)].into());
     assert!(plan_leader_balance(&cluster.state).is_empty(), "1 is not in sync");
 
+    // Broker 1 rejoins the ISR of partition 0 only.
     cluster.set_isr("t", &[2, 1]);
     let records = plan_leader_balance(&cluster.state);
     assert_eq!(records.len(), 1);
@@ -198,6 +200,7 @@ fn ten_thousand_partitions_change_hands_in_one_decision() {
     cluster.apply(&records);
     let after = cluster.leaderships();
     assert_eq!(after.values().sum::<usize>(), 9990);
+    // Each broker led a third of the 9,990 partitions before.
     for id in [2, 3] {
         assert!(after[&id] > 3330 + led / 3, "what it led goes to both others: {after:?}");
     }
@@ -210,6 +213,7 @@ fn fencing_changes_only_the_brokers_own_partitions() {
     cluster.create("near", &[&[3, 4], &[4, 1]]);
 
     let records = fence_broker(&cluster.state, BrokerId(4));
+    // Two records change the partitions of `near`, and one fences the broker.
     assert_eq!(records.len(), 3);
     cluster.apply(&records);
     assert!(fence_broker(&cluster.state, BrokerId(4)).is_empty(), "it is fenced already");

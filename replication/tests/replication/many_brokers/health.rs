@@ -1,4 +1,5 @@
-//! Brokers that send heartbeats but cannot do their work.
+//! Tests sick brokers, which send heartbeats but cannot do their work.
+//! A partition's state is written as `leader | ISR | ELR`.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{HealthReport, HeartbeatOutcome};

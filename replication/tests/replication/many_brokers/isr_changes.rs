@@ -85,6 +85,7 @@ fn only_eligible_replicas_join_the_isr() {
 
     cluster.start(3);
     let change = cluster.isr_change("t", &[1, 2, 3]);
+    // Broker 3 needs a leadership to enter controlled shutdown instead of stopping at once.
     cluster.create("own", &[&[3]]);
     let stopping = HeartbeatRequest { want_shut_down: true, ..cluster.heartbeat_request(3) };
     assert!(!cluster.heartbeat(&stopping).should_shut_down);

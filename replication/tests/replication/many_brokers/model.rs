@@ -134,6 +134,7 @@ impl World {
 
         let mut is_everywhere = true;
         for id in needed.into_iter().filter(|id| *id != partition.leader) {
+            // A running follower misses one record in eight.
             if self.runs(id) && self.below(8) > 0 {
                 self.logs.insert((index, id), log.clone());
             } else {
@@ -238,7 +239,7 @@ impl World {
         self.report_logs();
     }
 
-    /// The running brokers report their replicas of partitions without a leader, and the controller decides.
+    /// Reports the running brokers' logs of leaderless partitions, and applies the elections.
     fn report_logs(&mut self) {
         let topic = self.cluster.state.image().topic(TOPIC).unwrap().id;
         for id in self.running.clone() {
@@ -280,6 +281,7 @@ impl World {
         self.report_logs();
     }
 
+    /// Moves a partition to two or three random brokers or, one time in four, cancels its move.
     fn reassign(&mut self, index: i32) {
         let first = self.broker();
         let count = 2 + i32::try_from(self.below(2)).unwrap();
@@ -292,6 +294,7 @@ impl World {
     }
 
     /// Checks that epochs never decrease, and that each leader has all acknowledged records.
+    /// It also updates the model for removed replicas and unclean elections.
     fn check(&mut self) {
         for index in 0..PARTITIONS {
             let current = self.partition(index);

@@ -1,4 +1,4 @@
-//! Tests partition reassignments.
+//! Tests partition reassignments. A partition's state is written as `leader | ISR | ELR`.
 
 use millrace_replication::controller::*;
 
@@ -16,6 +16,7 @@ fn cancel() -> Reassignment {
     Reassignment { topic: "t".to_owned(), ..unknown_topic() }
 }
 
+/// Applies a reassignment, and returns its error code, which is 0 on success.
 fn reassign(cluster: &mut Cluster, request: Reassignment) -> i16 {
     let mut decision = alter_reassignments(&cluster.state, &[request], FactorChange::Allowed);
     cluster.apply(&decision.records);

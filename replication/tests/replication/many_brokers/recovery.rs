@@ -1,4 +1,5 @@
-//! Decisions that follow from what brokers report about their replicas.
+//! Tests the decisions that follow from what brokers report about their replicas.
+//! A partition's state is written as `leader | ISR | ELR`. Elections wait up to `SESSION_MS`.
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;
@@ -40,12 +41,14 @@ fn report(cluster: &mut Cluster, id: i32, condition: Condition, end: i64) {
     send(cluster, id, report_of(cluster, condition, end));
 }
 
+/// Advances the time, and applies the controller's recovery decisions.
 fn wait(cluster: &mut Cluster, ms: u64) {
     cluster.now_ms += ms;
     let records = plan_recovery(&mut cluster.state, cluster.now_ms, SESSION_MS);
     cluster.apply(&records);
 }
 
+/// Restarts a crashed broker, which reports a log that ends at `end`.
 fn restart(cluster: &mut Cluster, id: i32, end: i64) {
     cluster.start(id);
     report(cluster, id, Condition::Candidate, end);
@@ -225,6 +228,7 @@ fn a_new_controller_completes_the_deferred_election_of_the_last_isr_member() {
     let rules = ReplicaRules { min_isr: 1, unclean_election: false };
     cluster.state = ClusterState::new(cluster.state.image().clone(), rules);
 
+    // The first evaluation starts the new controller's timeout.
     assert!(plan_recovery(&mut cluster.state, cluster.now_ms, SESSION_MS).is_empty());
     wait(&mut cluster, SESSION_MS);
     assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 | ");

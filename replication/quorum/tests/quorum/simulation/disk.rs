@@ -83,7 +83,7 @@ impl Disk {
         self.entries.last().map_or(self.first.hash, |entry| entry.hash)
     }
 
-    /// Returns false if the batch does not follow.
+    /// Appends a batch in any case, and returns whether it starts at the previous log end.
     pub(crate) fn append(&mut self, batch: Batch) -> bool {
         let follows = batch.base_offset == self.end();
         let hash = hash(self.last_hash(), &batch);

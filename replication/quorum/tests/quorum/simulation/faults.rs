@@ -117,6 +117,7 @@ impl World {
         let ends = node.disk.entries.iter().rev().map(|entry| entry.batch.next_offset);
         let Some(end) = ends.filter(|end| *end <= committed).nth(skipped) else { return };
         let is_newer = node.disk.snapshot.as_ref().is_none_or(|snapshot| snapshot.id.offset < end);
+        // The quorum's log is shorter than the disk's while a truncation is pending.
         if !is_newer || quorum.log().end().offset < node.disk.end() {
             return;
         }
@@ -203,7 +204,7 @@ impl World {
         }
     }
 
-    /// Whether a voter by any node's log has lost its disk.
+    /// Whether the latest voter set in any node's log has a voter that has lost its disk.
     fn has_lost_disk(&self) -> bool {
         self.nodes.iter().any(|node| {
             let state = node.disk.state_at(node.disk.end()).unwrap_or_default();

@@ -29,6 +29,7 @@ pub(crate) struct Rules {
 pub(crate) type Violation = String;
 
 impl Rules {
+    /// Records a new leader, and checks rules 1 and 4.
     pub(crate) fn on_leader(&mut self, epoch: i32, id: i32, disk: &Disk) -> Result<(), Violation> {
         let leader = *self.leaders.entry(epoch).or_insert(id);
         if leader != id {
@@ -66,6 +67,7 @@ impl Rules {
         }
     }
 
+    /// Records the last batch of `disk`, and checks rule 5.
     pub(crate) fn on_batch(&mut self, disk: &Disk) -> Result<(), Violation> {
         let Some(entry) = disk.entries.last() else { return Ok(()) };
         let position = (entry.batch.epoch, entry.batch.next_offset);
@@ -75,8 +77,8 @@ impl Rules {
         Err(format!("two logs have other batches before {position:?}"))
     }
 
-    /// Checks that a commit is consistent with earlier ones. If the committing node leads, `majority`
-    /// has its voters and their disks, most of which must hold the records.
+    /// Records a commit, and checks it against earlier ones. If the committing node leads,
+    /// `majority` has its voters and their disks, most of which must hold the records.
     pub(crate) fn on_committed(
         &mut self,
         offset: i64,

@@ -97,11 +97,14 @@ pub(crate) enum Done {
 pub(crate) struct Outcome {
     pub elections: u64,
     pub committed: i64,
+    /// The number of log truncations.
     pub cuts: u64,
     pub snapshots_loaded: u64,
     pub voters_changed: u64,
     pub disks_lost: u64,
+    /// The number of power losses.
     pub power: u64,
+    /// The number of `kraft.version` upgrades.
     pub raised: u64,
     pub events: u64,
 }
@@ -313,6 +316,7 @@ impl World {
 
     fn step(&mut self, event: Event) -> Result<(), Violation> {
         if let Some(until) = self.paused(&event) {
+            // The current timer moves with its event, which would otherwise count as superseded.
             if let Event::Time { node } = event
                 && self.nodes[node].wake == self.now
             {
@@ -324,6 +328,7 @@ impl World {
 
         match event {
             Event::Time { node } => {
+                // This timer has been superseded.
                 if self.nodes[node].wake != self.now {
                     return Ok(());
                 }
@@ -417,6 +422,7 @@ impl World {
         from != to && self.links.get(&(from, to)).is_some_and(|until| *until > self.now)
     }
 
+    /// Completes the fsync of `count` batches, unless the process or the log was reset since.
     fn sync(&mut self, node: usize, incarnation: u64, log_incarnation: u64, count: usize) {
         let now = self.nodes[node].local_time(self.now);
         let node = &mut self.nodes[node];
@@ -431,6 +437,7 @@ impl World {
         }
     }
 
+    /// Completes a disk operation, unless the process that started it has ended.
     fn finish(&mut self, node: usize, incarnation: u64, done: Done) -> Result<(), Violation> {
         if self.nodes[node].incarnation != incarnation {
             return Ok(());
@@ -454,6 +461,7 @@ impl World {
         self.execute_actions(node)
     }
 
+    /// Applies a disk operation. It is idempotent, because `begin` may have applied it already.
     fn persist(&mut self, node: usize, done: &Done) {
         let disk = &mut self.nodes[node].disk;
         match done {
@@ -527,6 +535,7 @@ impl World {
             }
             Action::LoadSnapshot(id) => {
                 self.report(|| format!("{node} loads snapshot {id:?}"));
+                // One download in ten is treated as corrupt.
                 let is_complete = self.below(10) > 0;
                 let snapshot = if is_complete { self.snapshots.get(&id).cloned() } else { None };
                 self.begin(node, Done::Loaded(snapshot));
@@ -626,6 +635,7 @@ impl World {
         }
 
         let after = self.delay();
+        // The network layer serves ApiVersions, so that request never reaches a quorum.
         if request == Request::Versions {
             let status = ResponseStatus { fault: None, epoch: -1, leader: None, address: None };
             let response = ResponseBody::Versions(Some((0, 1)));
@@ -780,6 +790,7 @@ impl World {
         };
 
         let committed = quorum.high_watermark().unwrap_or(0);
+        // Proposals continue until the end, so a lag of 30 offsets is tolerated.
         if quorum.role() != RoleName::Leader || committed + 30 < quorum.log().end().offset {
             return Err(format!("{leader} has committed {committed} of {:?}", quorum.log().end()));
         }

@@ -81,6 +81,7 @@ impl Log {
                 return Ok(self.respond_to_duplicate(original, ticket));
             }
             Err(error) => {
+                // This error ends when other producers expire, and the retry must then come first.
                 if matches!(error, ProducerError::TooManyProducers { .. }) {
                     self.producers.record_rejected(&batch.header);
                 }
@@ -121,6 +122,7 @@ impl Log {
             return AppendOutcome::Duplicate { base_offset, log_append_time_ms };
         }
 
+        // The original is not committed yet, so the retry is acknowledged together with it.
         let index = self.appender.acks.partition_point(|ack| ack.end <= end);
         self.appender.acks.insert(index, Ack { ticket, base_offset, end, log_append_time_ms });
         AppendOutcome::Queued { base_offset, last_offset: original.last_offset }
@@ -149,7 +151,8 @@ impl Log {
         Ok(())
     }
 
-    /// Adds a queued batch to the projected state of the active segment.
+    /// Adds a queued batch to the projected state of the active segment, or of a new one if
+    /// `rolls` is true.
     #[inline]
     pub(crate) fn advance_tip(&mut self, now: Now, header: &BatchHeader, rolls: bool) {
         let tip = &mut self.appender.tip;
@@ -170,6 +173,8 @@ impl Log {
     pub(crate) fn maybe_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits_for_sync =
             self.appender.contract == Durability::EveryBatch && self.offsets.has_unsynced();
+        // Held batches are in memory and in the write-ahead log, but not in the segment yet. More
+        // may join them while that log syncs (`wal/held.rs`).
         let is_flushing_held = self.cover.held.flushing.is_some();
         let is_awaiting_wal = self.cover.held.state == HeldState::AwaitingWal;
         let is_writing = !self.appender.in_flight.is_empty() && !is_awaiting_wal;
@@ -190,6 +195,7 @@ impl Log {
 
         assert!(self.cover.held.is_empty(), "what is held goes into the file first");
         let rolls = front.rolls;
+        // An aborted transaction must be in its index file before its marker is written.
         if !self.aborted.is_stored() && !self.store_next_aborted(ops) {
             return;
         }
@@ -206,6 +212,7 @@ impl Log {
             self.open_segment(active, ops);
             return;
         };
+        // The truncation that frees preallocated blocks could also remove this write.
         if self.segments[active].is_trimming {
             return;
         }
@@ -225,6 +232,7 @@ impl Log {
         let end = self.appender.queue.iter().skip(1).find(starts_segment).map(base_of);
         let range =
             base.unwrap_or(self.segments.active().base_offset)..end.unwrap_or(Offset(i64::MAX));
+        // Without a directory nothing can be stored, so the caller may continue and create it.
         self.appender.is_directory_missing || self.store_aborted(range, ops)
     }
 
@@ -247,6 +255,7 @@ impl Log {
             count += 1;
         }
 
+        // Most logs write one batch at a time, but a first push would allocate room for four.
         if appender.in_flight.capacity() == 0 {
             appender.in_flight.reserve_exact(count);
         }
@@ -283,6 +292,7 @@ impl Log {
         Some((active.file.get()?, active.bytes))
     }
 
+    /// Handles a finished segment write, and passes it to the write-ahead log or to the next sync.
     pub(crate) fn on_written<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         let Outcome::Wrote(mut chunks, result) = outcome else {
             self.fail("a write completed with the wrong kind of completion".to_owned());

@@ -38,8 +38,8 @@ impl CatchUp {
         self.is_first_copy = false;
     }
 
-    /// Returns whether `log` may append the `records` that it fetched from its end. `source_end`
-    /// is the source's high watermark.
+    /// Returns whether `log` may append the `records` that it fetched from its end, and records the
+    /// copy's progress. `source_end` is the source's high watermark.
     pub fn admits(&mut self, now: WallMs, log: &Log, records: &[u8], source_end: Offset) -> bool {
         let config = &log.spec.config;
         if !config.cleanup_compact || !log.is_running() {
@@ -56,6 +56,7 @@ impl CatchUp {
             self.current_at = Some(now);
         }
 
+        // A gap between batches or within one shows that the source has compacted this range.
         let mut next = log.offsets.log_end();
         let mut lacks_offsets = false;
         for header in BatchIter::new(records).map(|batch| batch.header) {
@@ -66,6 +67,7 @@ impl CatchUp {
             }
         }
 
+        // Without an observation, as after a restart, the time of the last append is used.
         let current_at = *self.current_at.get_or_insert(WallMs(log.segments.active().touched_ms));
         // The clock may have been set back.
         self.current_at = Some(current_at.min(now));

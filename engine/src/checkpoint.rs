@@ -327,6 +327,7 @@ mod tests {
         let mut bytes = checkpoint.encode();
         assert_eq!(ShardCheckpoint::decode(&bytes), Ok(checkpoint));
 
+        // An older reader does not know this header field, the length of the extra fields.
         bytes[12..16].fill(0);
         assert_eq!(ShardCheckpoint::decode(&bytes), Ok(sample()));
     }

@@ -146,6 +146,7 @@ fn body(bytes: &[u8]) -> Result<Vec<(usize, &str)>, TextError> {
         entries.pop();
     }
 
+    // The entries start on line 3.
     if entries.len() < count {
         let line = entries.len() + 3;
         return Err(TextError { line, reason: "there are fewer entries than the count says" });

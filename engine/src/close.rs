@@ -9,6 +9,7 @@ use crate::log::{Log, Phase};
 use crate::segment::{OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name};
 
 impl Log {
+    /// Returns whether the log may still write its files. A closing log writes its queued batches.
     pub(crate) const fn accepts_writes(&self) -> bool {
         matches!(self.phase, Phase::Running | Phase::Closing)
     }
@@ -20,6 +21,7 @@ impl Log {
     /// [`Self::checkpoint`] returns the state for the next startup. In-flight reads fail.
     pub fn close<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Running) {
+            // An unfinished recovery must not count as a clean shutdown.
             if matches!(self.phase, Phase::Opening(_)) {
                 self.phase = Phase::Failed;
             }
@@ -29,6 +31,7 @@ impl Log {
 
         self.phase = Phase::Closing;
         self.fail_jobs();
+        // This starts the write of a postponed `partition.metadata`, which `Closed` waits for.
         self.store_topic_id(ops);
         self.has_flushed_for_close = false;
         self.cancel_compaction(now, ops);
@@ -51,6 +54,7 @@ impl Log {
         }
 
         self.has_flushed_for_close = true;
+        // Batches are still queued only if the disk accepts no writes.
         self.abandon_appends(AppendError::NoSpace);
 
         if self.segments.active().max_timestamp.is_some() {
@@ -64,6 +68,7 @@ impl Log {
         self.create_empty_indexes(ops);
         self.write_closing_state(ops);
 
+        // A closing log runs no timers, so a delayed sync must be attempted now.
         self.sync.retry_at = None;
         if self.offsets.has_unsynced() {
             self.sync.is_wanted = true;

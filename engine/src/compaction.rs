@@ -145,6 +145,7 @@ impl KeyOffsets {
         fate: BatchFate,
         limit_bytes: usize,
     ) -> Result<MapOutcome, OpenError> {
+        // Markers and aborted records supersede nothing, so their keys are left out.
         if view.header.is_control() || fate != BatchFate::Live {
             self.end_offset = self.end_offset.max(view.header.next_offset());
             return Ok(MapOutcome::Added);
@@ -230,6 +231,7 @@ pub fn clean_batch(
     }
 }
 
+/// Removes the superseded records and the expired tombstones from a live data batch.
 fn clean_records(
     view: &BatchView<'_>,
     keys: &KeyOffsets,

@@ -195,6 +195,7 @@ fn read_bounded(
     loop {
         let mut step = decoder.by_ref().take(READ_STEP_BYTES);
         step.read_to_end(&mut plain).map_err(corrupt)?;
+        // A step that ends below its limit has reached the end of the data.
         if step.limit() > 0 {
             break;
         }

@@ -198,6 +198,7 @@ impl DirectoryCopy {
                 self.next_file()
             }
             Step::OpenSource => match outcome.opened() {
+                // The log may have deleted the file since the listing.
                 Err(error) if error.kind == IoErrorKind::NotFound => {
                     self.obsolete.extend(self.queue.pop_front().map(|task| task.name));
                     self.next_file()
@@ -246,7 +247,7 @@ impl DirectoryCopy {
         Ok(())
     }
 
-    /// Compares a listing with what has been copied.
+    /// Compares a listing with what has been copied, queues the work, and returns the first step.
     fn plan(&mut self, log: &Log, mut listing: Vec<DirEntry>) -> Result<Step, IoError> {
         listing.retain(is_copied);
         if listing.iter().any(|entry| entry.is_dir) {
@@ -308,6 +309,7 @@ impl DirectoryCopy {
         if needs_sync { Step::Sync(files) } else { Step::Read(files) }
     }
 
+    /// Records the synced part of the current file, and returns the next step.
     fn on_synced<M>(&mut self, files: Files, ops: &mut Vec<Op<M>>) -> Step {
         let task = &mut self.queue[0];
         let position = task.synced;

@@ -67,6 +67,7 @@ impl Log {
             (Err(error), Phase::Running) => {
                 self.on_storage_error(now, error, "creating the directory", ops);
             }
+            // The log opens without a directory, so there is none to sync.
             (Err(error), Phase::Opening(_)) if is_transient(error) => {
                 self.sync.is_directory_dirty = false;
             }
@@ -88,6 +89,7 @@ impl Log {
         }
     }
 
+    /// Takes the directory as this log's own, and creates its first files.
     fn adopt_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.appender.is_directory_missing = false;
         self.sync.is_directory_dirty = true;
@@ -115,6 +117,7 @@ impl Log {
         if !self.accepts_writes() {
             return;
         }
+        // A lack of file descriptors shows nothing about the owner, so the creation fails.
         if let Err(error) = result
             && is_exhausted(error)
         {
@@ -135,6 +138,7 @@ impl Log {
             return;
         }
 
+        // The wait reuses the handling of a full disk, which rejects appends until the retry.
         self.abandon_appends(AppendError::NoSpace);
         if self.is_running() {
             self.begin_space_recovery(now.mono.plus_ms(DIRECTORY_RETRY_MS), ops);

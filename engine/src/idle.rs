@@ -90,6 +90,7 @@ impl Log {
         }
 
         for segment in &mut self.segments {
+            // A pinned segment cannot be reopened, because compaction is still renaming its files.
             if segment.is_pinned {
                 continue;
             }

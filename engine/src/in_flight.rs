@@ -173,6 +173,7 @@ impl InFlightOps {
     pub(crate) fn take(&mut self, token: Token) -> Option<Pending> {
         let index = self.pending.iter().position(|(seq, _)| *seq == token.seq)?;
         let (_, pending) = self.pending.swap_remove(index);
+        // Room for one operation is kept, so that a log with sequential writes does not allocate.
         if self.pending.is_empty() && self.pending.capacity() > 1 {
             self.pending = Vec::new();
         }

@@ -372,6 +372,7 @@ pub(crate) fn offset_entries_before(bytes: &[u8], relative: u32) -> (usize, Opti
 mod tests {
     use super::*;
 
+    /// Returns an index of 100 entries (800 bytes), spaced 10 offsets and 4,200 bytes apart.
     fn filled() -> OffsetIndex {
         let mut index = OffsetIndex::empty();
         for step in 1..=100_u32 {
@@ -383,6 +384,7 @@ mod tests {
     #[test]
     fn lookup_gives_the_last_batch_that_ends_at_or_before_the_offset() {
         let index = filled();
+        // The entries are (10, 4200), (20, 8400) and so on, up to (1000, 420,000).
         assert_eq!(index.position_before(9), 0);
         assert_eq!(index.position_before(10), 4200);
         assert_eq!(index.position_before(19), 4200);
@@ -420,6 +422,7 @@ mod tests {
         let mut index = filled();
         let mut file = index.begin_flush().to_vec();
         file.resize(2000, 0);
+        // There are 100 entries of 8 bytes, and the last one points at byte 420,000.
         assert_eq!(valid_offset_bytes(&file, 1 << 20), 800);
         assert_eq!(valid_offset_bytes(&file, 420_000), 792);
         assert_eq!(valid_time_bytes(&[0; 1200]), 0);

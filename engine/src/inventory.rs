@@ -145,6 +145,7 @@ impl Inventory {
             return Vec::new();
         };
         let first = all(LOG_SUFFIX).next().map_or(last, |(base, _)| base);
+        // Compaction may have changed the files since an inexact inventory was taken.
         let is_comparable = (self.is_exact || !is_compacted) && self.describes(files);
 
         let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
@@ -224,6 +225,7 @@ impl Comparison<'_> {
     fn was_safe(&self, loss: &Loss) -> bool {
         let inventory = self.inventory;
         let Some(recorded) = inventory.segment(loss.base) else {
+            // Without any recorded segment, only the offsets show what was durable.
             return inventory.segments.is_empty() && loss.end <= inventory.safe_end;
         };
 

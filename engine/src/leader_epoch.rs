@@ -95,6 +95,7 @@ impl LeaderEpochs {
         {
             self.entries.pop();
         }
+        // The epoch has an earlier start, so only the removal above has changed the entries.
         if self.latest().is_some_and(|latest| latest.epoch == entry.epoch) {
             return EpochChange::Changed;
         }
@@ -196,6 +197,7 @@ mod tests {
         epochs
     }
 
+    /// Returns the epoch and its end offset in a log that ends at offset 99.
     fn end(epochs: &LeaderEpochs, epoch: i32) -> Option<(i32, i64)> {
         epochs
             .end_offset_for(LeaderEpoch(epoch), Offset(99))

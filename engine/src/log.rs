@@ -193,6 +193,7 @@ impl Log {
     pub fn update_config(&mut self, config: Arc<LogConfig>) {
         let is_tier_removed =
             self.spec.config.tier.is_some_and(|old| config.tier.is_none_or(|new| new.id != old.id));
+        // Without the tier, the records below the local start can no longer be read.
         if is_tier_removed && self.is_running() {
             self.offsets.advance_log_start(self.local_start_offset());
             self.events.push(LogEvent::LogStartAdvanced);
@@ -200,6 +201,7 @@ impl Log {
 
         self.appender.on_config(&config);
         self.spec.config = config;
+        // A log that stops using the write-ahead log must sync the writes that it has there.
         if !self.wants_wal() {
             self.request_sync(self.offsets.log_end());
         }
@@ -259,6 +261,7 @@ impl Log {
     /// Returns the end offset of the data that satisfies the topic's durability contract.
     pub fn committed_offset(&self) -> Offset {
         match self.appender.contract {
+            // Records from the demanded offset on wait for their sync. See `demand_sync`.
             Durability::PageCache if self.is_sync_demanded() => {
                 self.safe_offset().max(self.cover.demanded.start).max(self.offsets.log_start())
             }
@@ -285,6 +288,7 @@ impl Log {
     /// Sets the leader epoch for future appends. It panics if the epoch decreases.
     pub fn become_leader(&mut self, epoch: LeaderEpoch) {
         assert!(epoch >= self.spec.leader_epoch, "leader epochs grow: {epoch}");
+        // A new epoch counts as elected only once `begin_epoch` has recorded it.
         self.is_elected &= epoch == self.spec.leader_epoch;
         self.spec.leader_epoch = epoch;
     }

@@ -199,6 +199,7 @@ mod tests {
                     .map(|record| (record.offset.0, record.timestamp))
             };
 
+            // Offsets 100 to 104 have the timestamps 1000, 990, 1020, 1020 and 1010.
             assert_eq!(find(0, 0), Some((100, 1000)));
             assert_eq!(find(0, 101), Some((101, 990)));
             assert_eq!(find(1001, 0), Some((102, 1020)));

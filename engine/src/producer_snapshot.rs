@@ -83,6 +83,7 @@ pub fn encode(state: &ProducerState) -> Vec<u8> {
     let count: usize = state.iter().map(|(_, entry)| entry.batches().len().max(1)).sum();
     let mut writer = Writer::over(Vec::with_capacity(HEADER_BYTES + 4 + ENTRY_BYTES * count));
     writer.i16(SNAPSHOT_VERSION);
+    // This is a placeholder for the CRC.
     writer.u32(0);
     writer.array_count(Some(count));
 
@@ -91,6 +92,7 @@ pub fn encode(state: &ProducerState) -> Vec<u8> {
         for batch in older.unwrap_or_default() {
             write_entry(&mut writer, producer_id, entry, Some(*batch));
         }
+        // Expiry uses the last entry's timestamp, which a later marker may have changed.
         let timestamp = entry.last_timestamp;
         let last = entry.last_batch().map(|last| BatchMetadata { timestamp, ..*last });
         write_entry(&mut writer, producer_id, entry, last);
@@ -205,6 +207,7 @@ mod tests {
         \x00\x00\x00\x00\x00\x00\x00\x08\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x69\
         \x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x03\x04\xff\xff\xff\xff\x00\x00\x00\x00\x00\x00\x00\x67";
 
+    /// Returns two producers, of which the second has a transaction open from offset 103.
     fn golden_state() -> ProducerState {
         let mut state = ProducerState::default();
         state.record(&header(7, 2, 100, 9, 0));
@@ -217,6 +220,7 @@ mod tests {
         assert_eq!(encode(&golden_state()), GOLDEN);
         assert_eq!(decode(GOLDEN), Ok(golden_state()));
         assert_eq!(decode(GOLDEN).expect("readable").first_undecided_offset(), Some(Offset(103)));
+        // An empty snapshot has only the version, the CRC and the count.
         assert_eq!(encode(&ProducerState::default()).len(), 10);
     }
 
@@ -231,6 +235,7 @@ mod tests {
         let decoded = decode(&encode(&state)).expect("readable");
         assert_eq!(decoded, state);
 
+        // Sequence 3 starts the oldest of the five batches that are tracked.
         let retry = decoded.check(&header(7, 2, 0, 3, 0)).expect("a duplicate is no error");
         assert!(matches!(retry, crate::Admission::Duplicate(_)), "{retry:?}");
     }

@@ -117,6 +117,7 @@ impl ProducerEntry {
         self.last_batch().map_or(-1, |batch| batch.last_sequence)
     }
 
+    /// Sets the epoch. A new one restarts the sequence numbers, so the batches are dropped.
     fn enter_epoch(&mut self, epoch: i16) {
         if self.epoch != epoch {
             self.epoch = epoch;
@@ -522,6 +523,7 @@ impl ProducerState {
             let mut entry = *entry;
             entry.batch_count = entry.batches().partition_point(|batch| batch.last_offset < end);
             entry.txn_first_offset = entry.txn_first_offset.filter(|first| *first < end);
+            // A producer that was last seen after `end` is kept only if it has an earlier batch.
             if !(Offset(0)..end).contains(&entry.last_seen) {
                 let Some(last) = entry.last_batch() else { continue };
                 entry.last_seen = last.last_offset;

@@ -40,6 +40,7 @@ impl Log {
     pub fn lift_quarantine<M>(&mut self, base: Offset, verified_bytes: u64, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.is_sealed_at(base);
         let Some(segment) = self.segments.find_mut(base) else { return };
+        // The active segment may have grown since it was verified, but a sealed one has not.
         if segment.quarantined_from.take_if(|from| is_sealed || *from < verified_bytes).is_none() {
             return;
         }
@@ -74,6 +75,7 @@ impl Log {
             self.drop_rebuild(base);
             self.fail_jobs_with(base, ReadError::Corrupt);
         } else if segment.quarantined_from == Some(0) {
+            // The branch below has already tried to create the file, so its directory is gone.
             return self.fail(format!("the directory {} is missing", self.spec.dir.display()));
         } else {
             // Appends may be waiting for the file.

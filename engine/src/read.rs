@@ -63,6 +63,7 @@ impl Log {
 
         let index = self.segments.len().checked_sub(1)?;
         let segment = &self.segments[index];
+        // Batches that are held in memory must be written to the file before a read.
         if request.offset < segment.base_offset || self.cover.held.written_bytes > 0 {
             return None;
         }
@@ -119,7 +120,7 @@ impl Log {
         is_empty.then_some(ReadOutcome::Empty)
     }
 
-    /// Runs a new job until it finishes or has to wait, and stores it in the latter case.
+    /// Runs a new job and returns its result, or stores the job and returns `None` if it must wait.
     fn begin_job<M>(&mut self, ticket: u64, goal: Goal, ops: &mut Vec<Op<M>>) -> Option<Step> {
         if self.reader.jobs.len() >= JOBS_MAX {
             return Some(goal.failed(ReadError::Busy));
@@ -159,6 +160,7 @@ impl Log {
         }
     }
 
+    /// Stores a job that has to wait, or reports its result as an event.
     fn end_step(&mut self, job: Job, step: Step) {
         let ticket = job.ticket;
         match step {
@@ -186,6 +188,7 @@ impl Log {
         }
     }
 
+    /// Advances a read until it has a result or must wait for I/O.
     fn drive_read<M>(&mut self, job: &mut Job, request: ReadRequest, ops: &mut Vec<Op<M>>) -> Step {
         if let Some(plan) = job.prefetching.take() {
             return Step::Read(ReadOutcome::Ready(plan));
@@ -200,6 +203,7 @@ impl Log {
         if request.skips_aborted && !self.load_aborted(ops) {
             return Step::Wait;
         }
+        // With entries missing from the index, aborted records would be served as committed.
         if request.skips_aborted && !self.aborted.is_known_at(request.offset) {
             return job.goal.failed(ReadError::Corrupt);
         }
@@ -284,6 +288,7 @@ impl Log {
             return self.plan_read(job, request, index, first_batch, end, ops);
         }
 
+        // Continuing in the next segment would silently skip the records in corrupt data.
         if segment.quarantined_from.is_some_and(|from| from >= walk.position) || job.has_skipped {
             return self.skip_corrupt_data(job, walk, ops);
         }
@@ -300,6 +305,8 @@ impl Log {
     /// Continues a scan that has met corrupt data at the next indexed batch, or fails the job.
     fn skip_corrupt_data<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
         let segment = &self.segments[self.segments.index_of(walk.segment)];
+        // Only a read that still seeks its first batch may skip, and only once. A timestamp lookup
+        // could miss its record.
         let may_skip = matches!(job.goal, Goal::Read(_))
             && walk.first_batch.is_none()
             && !job.has_skipped
@@ -361,6 +368,7 @@ impl Log {
 
             let total = header.bytes_total();
             match walk.first_batch {
+                // The requested offset lies in the corrupt data that was skipped.
                 None if job.has_skipped && header.base_offset > request.offset => {
                     return job.goal.failed(ReadError::Corrupt);
                 }
@@ -445,6 +453,7 @@ impl Log {
     pub(crate) fn fail_committed_reads(&mut self, error: IoError) {
         for job in std::mem::take(&mut self.reader.jobs) {
             let needs_index = matches!(job.goal, Goal::Read(request) if request.skips_aborted);
+            // A waiting job has its own operation in flight, whose completion advances it.
             let step = if needs_index && !job.is_waiting {
                 job.goal.failed(ReadError::Io(error))
             } else {

@@ -318,6 +318,7 @@ mod tests {
             write_record(&mut body, deltas, Some(b"k"), None, [].into_iter());
         }
 
+        // Each of the three records takes 8 bytes.
         let walk = |count| RecordIter::new(body.as_slice(), count).last();
         assert!(matches!(walk(3), Some(Ok(Record { offset_delta: 2, .. }))));
         assert_eq!(walk(4), Some(Err(RecordError::Missing { index: 3 })));

@@ -11,9 +11,9 @@
 //!   producer state if that is older. It does not read the whole log.
 //! - At or above the recovery point, the first incomplete or invalid batch ends the log. The file
 //!   is truncated there and later segments are deleted. [`RecoveryReport`] lists what was removed.
-//! - Data below the recovery point was reported durable and is never truncated. A CRC mismatch
-//!   there quarantines the rest of the segment. If no batch can be found at all, the log fails and
-//!   the operator must decide.
+//! - Data below the recovery point was reported durable and is never truncated. Damage there is
+//!   kept or quarantined (`recovery/damage.rs`). If no valid data follows an invalid header, the
+//!   log fails and the operator must decide.
 //! - The page cache survives a process crash. Within the same boot of the machine, the checkpoint's
 //!   written end therefore counts as the recovery point.
 //! - If file descriptors or memory run out, recovery restarts a second later as if the process had
@@ -210,6 +210,7 @@ impl Log {
         true
     }
 
+    /// Ends the recovery: puts the log into the running phase and emits `Ready`.
     fn become_ready(&mut self, now: Now, mut report: RecoveryReport) {
         if self.spec.config.tier.is_none() {
             // Tiering may have been disabled since the log start offset was stored.
@@ -226,6 +227,7 @@ impl Log {
         self.compacted.restore_mapped_to(mapped_to);
 
         self.appender.reset_tip(&self.segments);
+        // Existing data is assumed to be uncached, and only the log's own sync makes it durable.
         self.reader.hot_from = self.offsets.log_end();
         self.cover.uncovered_end = self.offsets.written();
         self.sync.dirty_since = self.offsets.has_unsynced().then_some(now.mono);
@@ -263,6 +265,7 @@ impl Log {
             return;
         }
 
+        // Tails are this log's entries in write-ahead logs, and need a full recovery.
         if let (Step::QuickListed | Step::Listed, Outcome::Listed(Ok(entries))) = (step, &outcome)
             && recovery.opening.tails.is_empty()
             && recovery.open_from_checkpoint(self, now, entries)
@@ -364,6 +367,7 @@ impl Recovery {
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         match step {
+            // The checkpoint was not usable, so recovery needs the details of all files.
             Step::QuickListed => {
                 log.list_directory(ops);
                 Ok(())
@@ -491,6 +495,7 @@ impl Recovery {
         }
     }
 
+    /// Starts the scan from the newest snapshot, or removes it and tries another if it is invalid.
     fn on_snapshot_read<M>(
         &mut self,
         log: &mut Log,

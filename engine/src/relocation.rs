@@ -51,13 +51,14 @@ impl Log {
             self.advance_space_recovery(now, ops);
         }
         if self.appender.in_flight.is_empty() {
+            // This starts the invalidation. `try_freeze` waits for its result.
             self.ensure_wal_writes_voided();
         }
         self.maybe_flush_held(now, ops);
         self.maybe_sync(now, ops);
     }
 
-    /// Closes the files of a paused log if its directory has stopped changing.
+    /// Closes the files of a paused log and returns true, if its directory has stopped changing.
     pub fn try_freeze(&mut self) -> bool {
         let is_read = |pending: &Pending| {
             matches!(pending, Pending::JobRead { .. } | Pending::JobPrefetched { .. })
@@ -92,6 +93,7 @@ impl Log {
         }
         rebase(&mut self.spec.dir, &from, to);
 
+        // The copy has no preallocated blocks, and may not be in the page cache.
         for segment in &mut self.segments {
             segment.reserved_bytes = 0;
             segment.reserved_from = 0;

@@ -160,6 +160,8 @@ impl Log {
     /// Starts a pending truncation once no other operation is in flight.
     pub(crate) fn maybe_truncate<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_idle = self.in_flight_ops.is_empty() && matches!(self.phase, Phase::Running);
+        // A replay of the write-ahead log would restore the removed records, so its entries are
+        // invalidated first.
         if self.pending_truncation.is_none() || !is_idle || !self.ensure_wal_writes_voided() {
             return;
         }

@@ -96,6 +96,7 @@ impl Log {
         let oversize = self.oversize_count(config.retention_bytes);
         let expired = self.expired_count(now, config.retention_ms, i64::MAX, ops);
         let mut count = expired.max(oversize).min(RETENTION_SEGMENTS_MAX);
+        // The active segment can be deleted only once another one follows it.
         if count == self.segments.len() && !self.maybe_roll_for_retention(now, ops) {
             count -= 1;
         }
@@ -121,7 +122,7 @@ impl Log {
     }
 
     /// Counts the leading segments that are older than `retention_ms`. A timestamp after
-    /// `latest_ms` is ignored.
+    /// `latest_ms` is ignored. At an unknown timestamp it stops, and starts loading the index.
     pub(crate) fn expired_count<M>(
         &mut self,
         now: Now,
@@ -216,6 +217,7 @@ impl Log {
         }
         assert!(count < self.segments.len(), "the active segment stays");
 
+        // A failed producer snapshot is retried once before its segments are deleted.
         match self.snapshots.retry() {
             SnapshotRetry::None => {}
             SnapshotRetry::Due => {
@@ -367,6 +369,7 @@ impl Log {
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
+        // A stray directory is kept, so the rename was the last step.
         if to.as_os_str().as_encoded_bytes().ends_with(STRAY_SUFFIX.as_bytes()) {
             return self.on_directory_removed(self.spec.dir.clone(), result);
         }

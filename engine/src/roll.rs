@@ -313,6 +313,7 @@ impl Log {
 
         segment.is_reserving = false;
         segment.reserved_bytes = segment.reserved_bytes.max(end);
+        // The failed range still counts as reserved, but its blocks are not guaranteed.
         if result.is_err() {
             segment.reserved_from = segment.reserved_bytes;
         }
@@ -376,6 +377,7 @@ impl Log {
                     self.quarantine(base, length, "the file was shortened");
                 }
             }
+            // The active segment's length was changed externally.
             Ok((_, length)) => self.recover_again(length, ops),
             Err(error)
                 if error.kind == IoErrorKind::NotFound

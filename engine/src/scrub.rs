@@ -229,6 +229,7 @@ impl Log {
     /// Whether the log still has the bytes that `extent` describes. The active segment may grow.
     pub fn has_extent(&self, extent: SegmentExtent) -> bool {
         self.extent_from(extent.base).is_some_and(|current| {
+            // For the active segment, the comparison ignores the end and the length.
             let earlier = SegmentExtent { end: extent.end, bytes: extent.bytes, ..current };
             extent == if current.is_active { earlier } else { current }
         })
@@ -326,6 +327,7 @@ mod tests {
     #[test]
     fn a_replica_that_is_compacted_differently_or_corrupt_too_changes_nothing() {
         let mut file = batches(&[(0, 10), (1, 10), (2, 10), (3, 10)]);
+        // Byte 70 is in the first batch's record.
         file[70] ^= 1;
         let corrupt = file.clone();
 

@@ -27,6 +27,7 @@ impl Log {
     pub fn demand_sync(&mut self) {
         let safe = self.safe_offset();
         let demanded = &mut self.cover.demanded;
+        // An earlier demand that is still unmet is extended.
         let start = if safe < demanded.end { demanded.start } else { self.offsets.log_end() };
         *demanded = start.min(self.offsets.log_end())..self.offsets.log_end().next();
     }
@@ -64,6 +65,7 @@ impl Log {
         }
 
         self.sync.retry_at = None;
+        // Batches that are held in memory must be in the file before it is synced.
         let waits_for_held = self.cover.held.written_bytes > 0;
         if waits_for_held || self.open_unsynced_files(ops) || !self.ensure_sync_marker(ops) {
             return;
@@ -76,6 +78,7 @@ impl Log {
     fn begin_sync_pass<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.sync.syncs_metadata =
             std::mem::take(&mut self.sync.is_wanted) || self.sync.is_directory_dirty;
+        // `after_write` postpones the epoch file while writes are only in the write-ahead log.
         if !self.has_synced(self.offsets.written()) {
             self.maybe_write_epochs(ops);
         }
@@ -136,6 +139,7 @@ impl Log {
         ops.push(Op::Touch { token, path });
     }
 
+    /// Handles the creation of the `sync-pending` marker, and starts the work that waited for it.
     pub(crate) fn on_sync_marked<M>(
         &mut self,
         now: Now,
@@ -161,6 +165,7 @@ impl Log {
         self.sync_deferred(ops);
     }
 
+    /// Submits the syncs and truncations that waited for the marker or for a sync pass.
     fn sync_deferred<M>(&mut self, ops: &mut Vec<Op<M>>) {
         for (pending, file) in std::mem::take(&mut self.sync.deferred) {
             if matches!(pending, Pending::Truncation) {
@@ -176,6 +181,7 @@ impl Log {
         // If the removal failed, the marker only causes extra work after an unclean shutdown.
         self.sync.mark = SyncMarker::Absent;
         if !self.sync.deferred.is_empty() {
+            // This creates the marker again. Its completion starts the deferred work.
             self.ensure_sync_marker(ops);
         }
     }
@@ -203,12 +209,14 @@ impl Log {
         !waiting.is_empty()
     }
 
+    /// Returns whether a request, the durability contract or a limit requires a sync now.
     pub(crate) fn is_sync_due(&self, now: Now) -> bool {
         let config = &self.spec.config;
         if self.sync.is_wanted || self.offsets.durable() < self.cover.requested_end {
             return true;
         }
         if self.appender.contract != Durability::PageCache {
+            // Only the writes that no write-ahead log covers need the log's own sync.
             return self.offsets.durable() < self.cover.uncovered_end
                 || self.segments.active().is_truncated;
         }
@@ -222,7 +230,8 @@ impl Log {
             || self.sync_deadline().is_some_and(|deadline| now.mono >= deadline)
     }
 
-    /// Returns the deadline for syncing the written data.
+    /// Returns the deadline for syncing the written data, or `None` if there is no such data or a
+    /// running pass or held batches must be finished first.
     pub(crate) fn sync_deadline(&self) -> Option<Mono> {
         let ms = self.spec.config.flush_ms.min(BACKGROUND_SYNC_MS);
         if self.sync.is_running() || self.cover.held.written_bytes > 0 {
@@ -300,6 +309,7 @@ impl Log {
         self.maybe_end_sync();
     }
 
+    /// Ends the sync pass once all its syncs have completed, and advances the durable offset.
     fn maybe_end_sync(&mut self) {
         if self.sync.outstanding > 0 {
             return;

@@ -88,6 +88,7 @@ impl Log {
         }
 
         let index = self.segments.index_of(from);
+        // A segment with corrupt or missing data must not be uploaded.
         if self.segments[index].quarantined_from.is_some() {
             return None;
         }
@@ -178,6 +179,7 @@ impl Log {
         } else {
             self.delete_oldest_segments(count.min(active), ops);
             if count > active {
+                // The active segment is in the tier too. After a roll, a later call deletes it.
                 self.maybe_roll_for_retention(now, ops);
             }
         }

@@ -172,6 +172,7 @@ impl Log {
             return;
         }
 
+        // A truncation needs the writes in the write-ahead log to be synced in the segment first.
         if self.pending_truncation.is_some() {
             let is_synced = self.ensure_wal_writes_synced();
             self.maybe_flush_held(now, ops);

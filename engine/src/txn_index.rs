@@ -266,6 +266,7 @@ impl TxnIndex {
             if entry.first_offset < range.end {
                 overlapping.push(*entry);
             }
+            // All transactions in later entries start at or after this stable offset.
             if entry.last_stable_offset >= range.end {
                 break;
             }
@@ -325,6 +326,7 @@ impl AbortedTxns {
         if self.entries.range(end..).next().is_some() {
             self.entries.split_off(&end);
             self.tail = None;
+            // The file may have the removed entries, so it is rewritten before the next append.
             self.unstored_from = Some(end);
         }
     }
@@ -339,6 +341,7 @@ impl AbortedTxns {
     /// Keeps only the entries of `markers`, which is sorted, within a range that compaction
     /// rewrote.
     pub(crate) fn retain_within(&mut self, range: Range<Offset>, markers: &[Offset]) {
+        // The check keeps the mutable access from allocating for a log without entries.
         if self.holds_resources() {
             self.entries
                 .retain(|last, _| !range.contains(last) || markers.binary_search(last).is_ok());

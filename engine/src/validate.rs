@@ -504,6 +504,7 @@ struct CheckedRecords {
 }
 
 /// Returns the result of [`check_records`] if a summary of the records shows that all are valid.
+/// `None` is no rejection: it means that the records must be checked one by one.
 #[inline(always)]
 fn accept_records(
     header: &BatchHeader,
@@ -578,6 +579,7 @@ fn check_records(
     Ok(checked)
 }
 
+/// Returns why a record violates the topic's rules for keys or timestamps, if it does.
 fn rejection_of(
     header: &BatchHeader,
     record: &Record<'_>,

@@ -250,6 +250,7 @@ impl Wal {
         self.used_bytes + self.gathered.bytes() + bytes + reserved_bytes <= self.header.half_bytes
     }
 
+    /// Continues in the other half, and lists the logs that must sync before the full one is free.
     fn switch_halves(&mut self) {
         self.generation += 1;
         self.used_bytes = 0;
@@ -305,6 +306,7 @@ impl Wal {
         self.phase = Phase::Ending;
         self.unsynced_logs.extend(&self.current);
 
+        // Pending writes are refused. A pending invalidation is confirmed by the file's removal.
         self.in_flight.append(&mut self.waiting);
         for (log, response) in self.in_flight.drain(..) {
             match response {
@@ -376,6 +378,7 @@ impl Wal {
         let position = self.header.start_of(self.generation) + self.used_bytes;
         let end = position + self.gathered.bytes();
         match self.phase {
+            // All logs of the full half have synced, so a new header frees it.
             Phase::Open
                 if self.generation > self.header.oldest && self.unsynced_logs.is_empty() =>
             {
@@ -461,6 +464,7 @@ impl Wal {
                 self.responses.extend(voided);
             }
             (_, Err(_)) => self.close(),
+            // A write-ahead log that was closed meanwhile does not continue its sequence.
             (_, Ok(())) if self.phase == Phase::Ending => {}
             (Step::Create, Ok(())) => {
                 let (token, file) = self.begin(Step::Allocate);
@@ -581,6 +585,7 @@ mod tests {
     fn a_rejected_write_makes_all_logs_of_the_full_half_sync() {
         let mut wal = half_full();
         let target = SegmentPosition { segment: Offset(0), position: 0 };
+        // The space reserved for the void entries of 300 logs exceeds the half, so nothing fits.
         wal.append(Mono(0), log(0), target, Offset(2), &["batch"]);
         assert_eq!(wal.responses, [(log(0), WalResponse::Refused(Offset(2)))]);
 
@@ -601,6 +606,7 @@ mod tests {
             requested
         };
 
+        // 300 logs are paced over 3,000 bytes, which is one per 10 bytes, and at most 32 at once.
         assert_eq!([0, 1, 100, 2_000].map(|used| requested_at(&mut wal, used)), [0, 1, 10, 32]);
 
         wal.used_bytes = 3_000;

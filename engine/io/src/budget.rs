@@ -92,6 +92,7 @@ impl Budget {
     /// Reserves `bytes`, or queues the reservation if they do not fit or others are waiting.
     pub fn reserve(&self, bytes: usize, waiter: Option<Waiter>) -> Reservation {
         let mut queue = self.lock();
+        // Overtaking the queue could starve a large reservation.
         if queue.waiting.is_empty() && self.fits(bytes) {
             return self.grant(bytes);
         }
@@ -107,6 +108,7 @@ impl Budget {
 
     /// Counts `bytes` that are already in use, even if that exceeds the limit.
     pub fn charge(&self, bytes: usize) -> Reservation {
+        // The lock keeps `used` from changing between another thread's check and its grant.
         let _queue = self.lock();
         self.grant(bytes)
     }
@@ -155,6 +157,7 @@ impl Budget {
 }
 
 impl Queue {
+    /// Returns the number of the reservation that is granted next.
     fn next(&self) -> Option<u64> {
         match self.new.last() {
             Some(latest) if self.prefers_new => Some(*latest),

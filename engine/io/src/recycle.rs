@@ -69,6 +69,8 @@ pub fn share(bytes: Vec<u8>) -> Bytes {
     }
 
     let shared = BLOCKS.with_borrow_mut(|[block, previous]| {
+        // A full block is reused if no slice of it is alive. Otherwise `reserve` reclaims the
+        // previous block, or allocates if that is in use too.
         if block.capacity() < bytes.len() && !block.try_reclaim(BLOCK_BYTES) {
             std::mem::swap(block, previous);
             block.reserve(BLOCK_BYTES);
@@ -101,6 +103,7 @@ mod tests {
         }
 
         assert_eq!(held, vec![255; 1024]);
+        // `held` keeps one block alive, and two others alternate.
         assert!(addresses.len() <= 3 * BLOCK_BYTES / 1024, "{}", addresses.len());
     }
 

@@ -36,7 +36,7 @@ pub enum AppendOutcome {
     Duplicate {
         /// The offset of the original batch's first record.
         base_offset: Offset,
-        /// The append time of the original batch in milliseconds, or -1 with CreateTime.
+        /// The largest timestamp of the original batch in milliseconds, with either timestamp type.
         log_append_time_ms: i64,
     },
 }
@@ -225,6 +225,7 @@ impl Appender {
 
     /// Frees the queues after an acknowledgement if batches arrive rarely.
     pub(crate) fn on_acknowledged(&mut self) {
+        // The capacity approximates the number of batches that arrive together.
         let is_infrequent = self.gap_ns >= INFREQUENT_NS * self.acks.capacity() as u64;
         if is_infrequent && self.acks.is_empty() {
             self.shrink();

@@ -41,7 +41,8 @@ impl Log {
         self.begin_space_recovery(retry_at, ops);
     }
 
-    /// Fails all unwritten batches and moves the log end offset back to the written end.
+    /// Fails all unwritten batches and moves the log end offset back to the written end. Unless
+    /// the error is `NoSpace`, written batches that are not yet acknowledged fail too.
     pub(crate) fn abandon_appends(&mut self, error: AppendError) {
         let kept_end = match error {
             // Written batches are kept, because their fsync may still succeed.
@@ -138,6 +139,7 @@ impl Log {
                 self.flush_sealed_indexes(ops);
             }
             (Pending::Probed, Err(_)) => {
+                // The probe's range was not allocated, so no write may rely on its blocks.
                 let active = self.segments.active_mut();
                 active.reserved_from = active.reserved_bytes;
                 self.appender.storage = Storage::Full { retry_at };

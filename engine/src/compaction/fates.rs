@@ -33,6 +33,7 @@ impl Aborted {
             return BatchFate::Live;
         }
 
+        // Only the transaction of the producer's next abort marker can contain the batch.
         let id = header.producer_id;
         let next = self.0.range((id, header.base_offset)..).next();
         let is_aborted = next.is_some_and(|((producer_id, _), first)| {
@@ -133,6 +134,7 @@ mod tests {
     #[test]
     fn marker_stays_as_long_as_the_empty_last_batch_of_its_transaction() {
         let mut fates = Fates::default();
+        // This records that producer 1 still has a batch.
         fates.next(&BatchHeader { record_count: 0, ..data(1, 0) }, true);
         assert_eq!(fates.next(&marker(1, 1), false), BatchFate::Live);
     }

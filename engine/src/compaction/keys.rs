@@ -48,6 +48,7 @@ impl KeyTable {
     pub(super) fn new(rules: MapRules) -> Self {
         let slots_max = (rules.bytes_max / SLOT_BYTES).max(1);
         let percent = usize::from(rules.load_percent.clamp(1, 95));
+        // This is `slots_max * percent / 100`, computed without overflow.
         let keys_max = (slots_max / 100 * percent + slots_max % 100 * percent / 100).max(1);
         Self { secret: rules.secret, slots: Vec::new(), len: 0, slots_max, keys_max }
     }
@@ -111,6 +112,7 @@ impl KeyTable {
         }
     }
 
+    /// Grows the table if it is too full for another key. At its limit it may fill to 95%.
     fn make_room(&mut self) {
         let slot_count = self.slots.len();
         let is_at_limit = slot_count >= self.slots_max;
@@ -136,6 +138,7 @@ impl KeyTable {
 
 /// Returns the slot at which probing for a hash starts.
 fn home(slots: &[Slot], hash: KeyHash) -> usize {
+    // The multiplication maps the hash onto the slots without a division.
     let index = (u128::from(hash.0) * slots.len() as u128) >> 64;
     usize::try_from(index).expect("the index is below the number of slots")
 }
@@ -228,6 +231,7 @@ mod tests {
         let mut model = BTreeMap::new();
 
         for step in 0..3000_i64 {
+            // The prime multiplier visits each of 1,500 keys twice, in scattered order.
             let key = (step * 7919 % 1500).to_string();
             assert_eq!(table.has_room(1), model.len() < 900);
             table.put_all(&[(table.hash(key.as_bytes()), Offset(step))]);

@@ -244,6 +244,7 @@ mod tests {
         KeyOffsets::new(Offset(0), rules)
     }
 
+    /// Runs pass 1 over a chunk of a segment that covers offsets 0 to 8.
     fn map(bytes: Bytes) -> Mapped {
         let bounds = Offset(0)..Offset(9);
         let from = Offset(0);
@@ -256,6 +257,7 @@ mod tests {
         let first = batch(0, "a");
         let second = batch(1, "b");
         let all = [first.clone(), second.clone()].concat();
+        // 30 bytes are less than a header, so the second batch's length is unknown.
         let bytes = Bytes::from(all).slice(..first.len() + 30);
 
         let consumed = map(bytes).consumed;
@@ -274,6 +276,7 @@ mod tests {
 
         let consumed = map(descending).consumed;
         assert_eq!((consumed.next_offset, consumed.end), (Offset(6), bad));
+        // The segment of `map` ends before offset 9.
         assert_eq!(map(batch(9, "a")).consumed.end, bad);
     }
 

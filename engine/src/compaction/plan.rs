@@ -57,6 +57,7 @@ impl Log {
         if !is_wanted || self.compaction.is_some() || self.move_state != MoveState::No {
             return None;
         }
+        // A quarantined segment has corrupt or missing data, which a rewrite would hide.
         if self.quarantined_segments().next().is_some() {
             return None;
         }

@@ -221,6 +221,7 @@ impl Compaction {
         }
     }
 
+    /// Submits the operation for `step`, and returns `Next::Wait`.
     pub(super) fn submit<M>(
         &mut self,
         log: &mut Log,
@@ -298,6 +299,7 @@ impl Compaction {
             if !log.load_aborted(ops) {
                 return Ok(Next::Wait);
             }
+            // With entries missing from the index, aborted records would be taken for committed.
             if !log.aborted.is_known_at(Offset(0)) {
                 return Err(RunError::Cancelled);
             }
@@ -386,6 +388,7 @@ impl Compaction {
         })
     }
 
+    /// Passes a chunk to the background worker, which holds the offset map until it returns.
     fn on_source_read<M>(
         &mut self,
         log: &mut Log,
@@ -542,6 +545,7 @@ impl Compaction {
     /// Finishes a group after all of it has been read and written.
     fn end_group(&mut self, log: &Log) -> Progress {
         let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
+        // A single unchanged segment needs no replacement.
         if target.changed == 0 && target.sources.len() == 1 {
             self.discard(AfterDiscard::NextGroup);
             return Ok(Next::Continue);
@@ -552,6 +556,7 @@ impl Compaction {
         target.segment.touched_ms = last.touched_ms;
         target.segment.index_time();
 
+        // The index files are written whole before the swap, so their entries count as stored.
         let offsets = Bytes::copy_from_slice(target.segment.offset_index.begin_flush());
         let times = Bytes::copy_from_slice(target.segment.time_index.begin_flush());
         target.segment.offset_index.end_flush(true);
@@ -612,6 +617,7 @@ impl Compaction {
     ) -> Result<(), RunError> {
         let Consumed { bytes: used, next_offset, end } = consumed;
         let Some(source) = &mut self.source else { return Err(RunError::Cancelled) };
+        // Pass 1 leaves a small dirty range cached, because pass 2 reads it again.
         if used > 0 && (self.drops_mapped || matches!(self.stage, Stage::Clean)) {
             let file = source.file.clone();
             let position = source.position;

@@ -128,6 +128,7 @@ impl Compaction {
             (SwapStep::RenamingToFinal(remaining), Ok(())) => {
                 *remaining -= 1;
                 if *remaining > 0 {
+                    // The completion has cleared the flag, but other renames are still in flight.
                     self.has_op = true;
                     return Ok(Next::Wait);
                 }
@@ -147,7 +148,7 @@ impl Compaction {
         }
     }
 
-    /// Replaces the old segments with the new one in memory, unless any of them is in use.
+    /// Replaces the old segments with the new one in memory. Returns false if any is in use.
     fn replace_segments<M>(&mut self, log: &mut Log, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let Some(target) = &self.target else { return false };
         let base = target.segment.base_offset;
@@ -178,6 +179,7 @@ impl Compaction {
 
         let segment = target.into_segment();
         let old = log.segments.replace(range, segment);
+        // The first segment's files are overwritten by the final renames instead.
         for segment in old.iter().skip(1) {
             log.deletions.delete_replaced(
                 now.mono,

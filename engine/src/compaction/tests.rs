@@ -12,6 +12,7 @@ const LIMIT: usize = 1 << 20;
 const MAP: MapRules = MapRules { bytes_max: LIMIT, load_percent: 90, secret: (7, 9) };
 const LIVE: BatchPolicy = BatchPolicy { fate: BatchFate::Live, when_empty: WhenEmpty::Remove };
 
+/// Returns the rules at time `now`, with a delete retention of 1,000 ms.
 fn rules(now: i64) -> CleanRules {
     CleanRules {
         now: WallMs(now),
@@ -23,6 +24,7 @@ fn rules(now: i64) -> CleanRules {
 
 type Pair<'a> = (&'a str, Option<&'a str>);
 
+/// Builds a batch with base sequence 50, in which each timestamp is 100 plus the offset.
 fn batch(base_offset: i64, codec: Codec, records: &[Pair<'_>]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchSpec {
         base_offset: Offset(base_offset),
@@ -122,6 +124,7 @@ fn an_emptied_batch_is_removed_unless_it_is_its_producers_last() {
     let last = BatchPolicy { when_empty: WhenEmpty::KeepHeader, ..LIVE };
     let bytes = rewrite(clean_batch(&view(&old), &keys, last, rules(0)));
     let header = view(&bytes).header;
+    // Only the 61-byte header remains. `batch` gave the records the sequences 50 and 51.
     assert_eq!((bytes.len(), header.record_count), (61, 0));
     assert_eq!((header.last_offset(), header.last_sequence()), (Offset(1), 51));
     assert_eq!(header.max_timestamp, view(&old).header.max_timestamp);
@@ -138,6 +141,7 @@ fn a_tombstone_gets_a_horizon_and_is_removed_after_it() {
     let marked = rewrite(clean_batch(&view(&original), &keys, LIVE, rules(5000)));
     let header = view(&marked).header;
     assert!(header.has_delete_horizon());
+    // `rules` has a delete retention of 1,000 ms.
     assert_eq!(header.base_timestamp, 6000);
     assert_eq!(contents(&marked), contents(&original), "timestamps survive the changed base");
 
@@ -173,6 +177,7 @@ fn a_marker_stays_while_needed_and_then_until_its_horizon() {
     assert!(view(&marked).header.has_delete_horizon() && view(&marked).header.is_control());
     assert_eq!(control::end_txn_of(&view(&marked)), Ok(Some(end)));
 
+    // The horizon is the first pass's time plus the 1,000 ms of delete retention in `rules`.
     assert_eq!(clean_batch(&view(&marked), &keys, orphan, rules(5999)), Ok(Cleaned::Keep));
     assert_eq!(clean_batch(&view(&marked), &keys, orphan, rules(6000)), Ok(Cleaned::Remove));
 }
@@ -184,6 +189,7 @@ fn a_full_map_stops_before_the_batch_and_takes_at_least_one() {
         .map(|(offset, key)| batch(offset, Codec::None, &[(key, Some("v"))]))
         .collect();
     let map = |keys| MapRules { bytes_max: keys * keys::SLOT_BYTES, load_percent: 95, ..MAP };
+    // Three slots at a load of 95% hold two keys.
     let mut keys = KeyOffsets::new(Offset(0), map(3));
     let taken = |keys: &mut KeyOffsets, index: usize| {
         keys.take(&view(&batches[index]), BatchFate::Live, LIMIT).expect("opens")
@@ -203,6 +209,7 @@ fn a_protected_tombstone_outlives_its_horizon() {
     let original = batch(0, Codec::None, &[("a", None), ("b", None)]);
     let keys = keys_of(std::slice::from_ref(&original));
     let bytes = rewrite(clean_batch(&view(&original), &keys, LIVE, rules(0)));
+    // The pass at time 0 has set the horizon to 1000, so both tombstones have expired.
     let needed = |tombstones_below| CleanRules { tombstones_below, ..rules(1000) };
 
     let some = rewrite(clean_batch(&view(&bytes), &keys, LIVE, needed(Offset(1))));

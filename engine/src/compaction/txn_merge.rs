@@ -30,7 +30,8 @@ impl TxnIndexMerge {
         Self { unread: sources.iter().rev().copied().collect(), ..Self::default() }
     }
 
-    /// Adds one segment's entries and skips exact duplicates.
+    /// Adds one segment's entries whose markers are kept, and skips exact duplicates. `is_first`
+    /// marks the segment whose file receives the result.
     pub(crate) fn take(&mut self, is_first: bool, bytes: &[u8]) -> Result<(), &'static str> {
         let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
         if !rest.is_empty() {
@@ -83,12 +84,14 @@ mod tests {
         indexes.take(true, &first).expect("whole");
         assert!(!indexes.is_changed);
 
+        // Offset 12 is a duplicate, and offset 13 has no marker.
         let second = [entry(2, 12), entry(4, 13), entry(3, 15)].concat();
         indexes.take(false, &second).expect("whole");
         assert!(indexes.is_changed);
         let joined = [entry(1, 4), entry(2, 12), entry(3, 15)].concat();
         assert_eq!(indexes.content(), joined);
 
+        // An entry has 34 bytes, so this ends inside the second one.
         assert!(indexes.take(false, &first[..40]).is_err());
     }
 }

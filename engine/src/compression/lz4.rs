@@ -60,9 +60,11 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
         return None;
     }
 
+    // The codes 0x40 to 0x70 stand for 64 KiB, 256 KiB, 1 MiB and 4 MiB.
     let block_bytes_max = 256_usize << (block_size >> 3);
     let (descriptor, rest) =
         rest.split_at_checked(if flags & CONTENT_SIZE == 0 { 2 } else { 10 })?;
+    // The header checksum is the second byte of the descriptor's hash.
     let mut rest = rest.strip_prefix(&[hash(descriptor)[1]])?;
 
     loop {

@@ -88,6 +88,7 @@ fn an_lz4_match_at_offset_zero_reveals_nothing_of_an_earlier_batch() {
     assert_eq!(with_decompressed(Codec::Lz4, &earlier, 1000, <[u8]>::len), Ok(1000));
 
     let literals = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
+    // The block has 17 bytes: the literal `a`, a match of 8 bytes at offset 0, and 12 literals.
     let block_start = [17, 0, 0, 0, 0x14, b'a', 0, 0, 0xc0];
     let frame = [&GOLDEN_LZ4_LINKED[..7], &block_start, &literals, &[0; 4]].concat();
     let expected = Ok([&b"a"[..], &[0; 8], &literals].concat());
@@ -107,6 +108,7 @@ const GOLDEN_LZ4: &[u8] = &[
     0x72, 0x61, 0x63, 0x65, 0x20, 0x09, 0x00, 0x50, 0x72, 0x61, 0x63, 0x65, 0x0a, 0x00, 0x00, 0x00,
     0x00, 0x1f, 0x0f, 0xc4, 0x5e,
 ];
+/// Despite the name, the flags (0x60) declare independent blocks. There is no content checksum.
 const GOLDEN_LZ4_LINKED: &[u8] = &[
     0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82, 0x12, 0x00, 0x00, 0x00, 0x99, 0x6d, 0x69, 0x6c, 0x6c,
     0x72, 0x61, 0x63, 0x65, 0x20, 0x09, 0x00, 0x50, 0x72, 0x61, 0x63, 0x65, 0x0a, 0x00, 0x00, 0x00,
@@ -187,6 +189,7 @@ fn the_frames_of_clients_are_decoded_into_one_reused_buffer() {
         for (codec, frame) in frames {
             let decoded = decompressor.decompress(*codec, frame, usize::MAX);
             assert_eq!(decoded, Some(&plain[..*bytes]), "{codec:?}");
+            // The buffer may move while it grows for the large frames, which come first.
             if *bytes < plain.len() {
                 addresses.extend(decoded.map(<[u8]>::as_ptr));
             }

@@ -45,6 +45,7 @@ impl Log {
         ops.push(Op::ReadWhole { token, path, length_max: INDEX_FILE_BYTES_MAX });
     }
 
+    /// Loads an index file and continues with the next one, or starts a rebuild if it is invalid.
     pub(crate) fn on_index_read<M>(
         &mut self,
         base: Offset,
@@ -109,6 +110,7 @@ impl Log {
                 continue;
             }
 
+            // The segment at `base` is not ranked, but counts towards both limits.
             if rank + 1 >= LOADED_SEGMENTS_MAX && !segment.is_loading {
                 segment.offset_index.unload();
                 segment.time_index.unload();
@@ -176,6 +178,7 @@ impl Log {
         }
     }
 
+    /// Indexes the batches that a rebuild has read. After an error, waiting reads fail retriably.
     pub(crate) fn on_rebuild_read<M>(
         &mut self,
         base: Offset,

@@ -39,6 +39,7 @@ impl Snapshots {
         self.retry
     }
 
+    /// Returns the offset of the newest snapshot that may not be at a segment's base offset.
     pub(super) const fn loose(&self) -> Option<Offset> {
         self.loose
     }
@@ -49,6 +50,7 @@ impl Snapshots {
         let previous = self.loose.replace(offset);
         let obsolete = previous.filter(|old| *old != offset && Some(*old) != self.substitute);
 
+        // A retry replaces a segment's failed snapshot, so it is kept as long as that segment.
         if self.retry == SnapshotRetry::InFlight {
             self.substitute.get_or_insert(offset);
         }

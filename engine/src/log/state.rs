@@ -71,6 +71,7 @@ impl Log {
     /// Records the leader epoch of an appended batch, and marks the file dirty if the epoch is new.
     #[inline]
     pub(crate) fn record_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
+        // Legacy messages have no leader epoch.
         if epoch.0 < 0 {
             return;
         }
@@ -97,6 +98,7 @@ impl Log {
         self.epochs.entries().iter().map(pair).collect()
     }
 
+    /// Replaces the epochs with a checkpoint's pairs of epoch and start offset.
     pub(crate) fn install_epochs(&mut self, entries: &[(i32, i64)]) {
         self.epochs = LeaderEpochs::new();
         for (epoch, start) in entries {
@@ -136,6 +138,7 @@ impl Log {
                 Ok(Admission::Append)
             }
             (None, ProducerRules::EpochOnly) => {
+                // A negative sequence number skips the sequence check.
                 self.producers.check(&BatchHeader { base_sequence: -1, ..*header })
             }
             (None, ProducerRules::Sequenced | ProducerRules::EpochBump) => {
@@ -181,6 +184,7 @@ impl Log {
         self.write_metadata_file(&name, content, Pending::SnapshotWritten { offset }, ops);
     }
 
+    /// Handles the write of a producer snapshot, and deletes the segments that waited for it.
     pub(crate) fn on_snapshot<M>(
         &mut self,
         offset: Offset,

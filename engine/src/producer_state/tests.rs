@@ -56,6 +56,7 @@ impl Log {
         }
     }
 
+    /// Appends a marker with coordinator epoch 3.
     fn end_txn(
         &mut self,
         producer_id: i64,
@@ -246,6 +247,7 @@ fn an_old_coordinator_is_fenced() {
     log.produce(transactional(batch(1, 0, 0, 1))).expect("opens");
     log.end_txn(1, 0, TxnOutcome::Committed).expect("was open");
 
+    // `end_txn` has written its marker with coordinator epoch 3.
     let old = EndTxn { outcome: TxnOutcome::Aborted, coordinator_epoch: 2, timestamp: 0 };
     assert!(matches!(
         log.state.check_marker(&batch(1, 0, -1, 1), old),

@@ -219,6 +219,7 @@ impl Reader {
     pub(crate) fn recent_end(&self, active: &Segment, limit: Offset) -> Option<u64> {
         let relative = active.relative(limit);
         let index = self.recent.partition_point(|batch| batch.relative < relative);
+        // If the oldest recent batch starts after the limit, an earlier one may do so too.
         if index == 0 && self.recent.front()?.relative != relative {
             return None;
         }

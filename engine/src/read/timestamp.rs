@@ -70,6 +70,7 @@ impl Log {
         }
     }
 
+    /// Advances a lookup: finds the first segment that can have the timestamp, and searches it.
     pub(super) fn drive_timestamp<M>(
         &mut self,
         job: &mut Job,
@@ -189,6 +190,7 @@ impl Log {
             walk.position += total as u64;
         }
 
+        // Trailing bytes that are shorter than a header cannot be a batch.
         if consumed == 0 {
             let error = self.quarantine(walk.segment, walk.position, "a truncated batch header");
             return job.goal.failed(error);
@@ -277,6 +279,7 @@ pub fn find_timestamp(
 /// A batch decompresses to more than the limit of [`find_within`].
 struct TooLarge;
 
+/// Like `find_timestamp`, but fails if the batch decompresses to more than `limit_bytes`.
 fn find_within(
     header: &BatchHeader,
     bytes: &[u8],

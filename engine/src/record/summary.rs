@@ -43,6 +43,7 @@ impl Summary {
         let mut summary = Self::EMPTY;
         let mut index = 0;
         let mut misses = 0;
+        // The first loop skips runs of alike records, and the second parses all that remain.
         while misses < MISSES_MAX
             && let Some(rest) = summary.add_common(body, index)
         {
@@ -84,6 +85,7 @@ impl Summary {
         }
 
         let (offset_delta, at) = varint(head, at)?;
+        // The delta is still zig-zag encoded, which doubles it.
         if offset_delta != 2 * index {
             return None;
         }

@@ -37,6 +37,7 @@ pub(super) fn change_since(
         }
     }
 
+    // An empty last segment may never have had a file.
     for missing in expected.filter(|segment| segment.bytes > 0) {
         change.add(Offset(missing.base_offset), SegmentChange::Missing);
     }
@@ -61,6 +62,7 @@ impl Recovery {
     pub(super) fn on_changed(&mut self, change: DirectoryChange, entries: &[DirEntry]) {
         self.report.change = Some(change);
         self.opening.is_clean = false;
+        // The shutdown was clean, so the page cache holds no data that the disk lacks.
         self.rewrites = false;
 
         let Some(checkpoint) = &self.opening.checkpoint else { return };
@@ -73,9 +75,9 @@ impl Recovery {
         self.forget_start(entries);
     }
 
-    /// Detects a modified directory after a crash. The directory should hold at least what the
-    /// checkpoint describes. If it ends earlier, a copy was restored or files were truncated or
-    /// removed.
+    /// Detects a modified directory after a crash, and then discards the checkpoint's offsets. If
+    /// the log ends earlier than the checkpoint guarantees, a copy was restored or files were
+    /// truncated or removed.
     pub(super) fn detect_shortened_log(&mut self, entries: &[DirEntry]) {
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let Some(last) = checkpoint.segments.last().filter(|last| last.bytes > 0) else { return };

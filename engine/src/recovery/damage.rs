@@ -73,6 +73,7 @@ impl Recovery {
             self.on_batch(log, &damaged);
             return Ok(Verdict::Resume);
         }
+        // The next segment continues after the last valid batch, so no record is missing.
         if next == Some(end) {
             return Ok(Verdict::Leftover);
         }
@@ -86,6 +87,7 @@ impl Recovery {
         let was_durable =
             end < self.recovery_point && log.offsets.log_start() < self.recovery_point;
         if !was_durable && scanner.is_torn() {
+            // A corrupt length field also makes a batch seem torn, so its real end is searched for.
             let is_searching = scanner.search(Scope::WholeBatch);
             return Ok(if is_searching { Verdict::Resume } else { Verdict::Truncation });
         }

@@ -189,7 +189,8 @@ impl Recovery {
         self.first_scanned = 0;
     }
 
-    /// Removes the producer snapshots beyond the log end offset.
+    /// Removes the producer snapshots beyond the log end offset, and records the newest one between
+    /// two base offsets, which the next snapshot replaces.
     pub(super) fn drop_stale_files<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
         for offset in &self.all_snapshots {
             if *offset > log.offsets.log_end() {

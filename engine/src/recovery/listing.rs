@@ -38,6 +38,7 @@ impl Recovery {
             }
             Err(error) => return Err(Failure::Io(error)),
         };
+        // Only the first listing has the times from before recovery wrote to any segment.
         if self.previous.modified_ms.is_none() {
             let segments = entries.iter().filter(|entry| entry.name.ends_with(LOG_SUFFIX));
             self.previous.modified_ms = segments.map(|entry| entry.modified_ms).max();
@@ -222,6 +223,7 @@ impl Recovery {
 
             let lacks_index = indexes.offsets == 0 || indexes.times == 0;
             if lacks_index && entry.length > INDEXED_FROM_BYTES {
+                // This makes the first load rebuild both indexes.
                 segment.offset_index = OffsetIndex::missing();
                 segment.time_index = TimeIndex::empty();
             }

@@ -66,6 +66,7 @@ impl Recovery {
         false
     }
 
+    /// Returns the rule that decides whether missing first segments are a loss.
     fn start_rule(&self, log: &Log) -> StartRule {
         // A tiered log removes its first segments before their indexes when it skips ahead.
         let is_ambiguous = self.is_tiered && !self.previous.inventory.is_exact;
@@ -153,6 +154,7 @@ impl Recovery {
     fn restore_abort_counts(&self, log: &mut Log) {
         for segment in &mut log.segments {
             let recorded = self.previous.inventory.segment(segment.base_offset);
+            // A segment that has shrunk may have lost markers, so its old count does not apply.
             let recorded = recorded.filter(|recorded| recorded.bytes <= segment.bytes);
             segment.abort_count = recorded.map_or(0, |recorded| recorded.abort_count);
         }

@@ -44,6 +44,7 @@ impl Recovery {
         false
     }
 
+    /// Advances the replay after the segment's open, a read or a write.
     pub(super) fn on_replay<M>(
         &mut self,
         log: &mut Log,

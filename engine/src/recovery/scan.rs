@@ -362,6 +362,7 @@ impl Scanner {
             return total;
         }
 
+        // A small batch is read again from its start, so that its bytes can be reported.
         if total as u64 <= REREAD_BYTES_MAX {
             return 0;
         }
@@ -472,6 +473,7 @@ impl Scanner {
     /// Records a batch with a CRC mismatch. If it contains a hole, it is a torn write.
     fn on_crc_mismatch(&mut self, header: BatchHeader, position: u64, holes: Holes) {
         self.crc_mismatches.push((position, header));
+        // The batch's offset delta may be the corrupt part, so only its base offset is used.
         self.expected = header.base_offset.next();
         self.torn = Some(header);
 
@@ -485,6 +487,7 @@ impl Scanner {
     /// Continues a search with more data.
     fn continue_search(&mut self, mut search: Search, bytes: &[u8]) {
         let reaches_end = self.position + bytes.len() as u64 == self.end;
+        // The invalid batch at the start of the search is no candidate.
         let mut skip = usize::from(self.position == search.from);
         let mut used = 0;
         let hit = loop {
@@ -509,6 +512,7 @@ impl Scanner {
         };
         self.is_torn = search.holes.as_ref().is_some_and(has_hole);
         if self.is_torn || hit == Hit::None {
+            // If no end matches the batch's CRC, its length was right and the write was torn.
             self.is_torn |= search.crcs.is_some() && !search.is_matched();
             self.search = None;
             self.truncation = Some((search.from, search.reason));
@@ -528,6 +532,7 @@ impl Search {
             holes.feed(bytes);
         }
         if let Some((_, crc)) = &mut self.crcs {
+            // The CRC does not cover the bytes before the batch's attributes.
             let covered = (self.from + ATTRIBUTES_AT as u64).saturating_sub(position);
             let covered = usize::try_from(covered).unwrap_or(usize::MAX).min(bytes.len());
             let bytes = &bytes[covered..];
@@ -596,6 +601,7 @@ mod tests {
     #[test]
     fn batches_that_span_chunks_are_found() {
         let mut file = Vec::new();
+        // A chunk has 1 MiB. Batch 2 crosses its end and is read again, and batch 3 is streamed.
         for (base, bytes) in [(0, 10), (1, 900_000), (2, 200_000), (3, 3_000_000), (4, 5)] {
             file.extend_from_slice(&batch(base, bytes));
         }

@@ -33,6 +33,7 @@ impl Holes {
         Self { from: position, at: position, zeros: 0, has_any: false }
     }
 
+    /// Processes the next bytes, and checks for a hole at the end of each sector.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() && !self.has_any {

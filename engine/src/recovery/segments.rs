@@ -118,6 +118,7 @@ impl Recovery {
         let segment = &mut log.segments[self.index];
         let limit = next.unwrap_or(segment.base_offset.plus(SEGMENT_OFFSETS_MAX));
         let end = segment.bytes;
+        // The scan restores the length as it adds each valid batch.
         segment.bytes = position;
         segment.synced_bytes = 0;
         segment.unindexed_bytes = 0;

@@ -91,6 +91,7 @@ impl Previous {
 }
 
 impl Opening {
+    /// Returns what the log is known to have had, against which recovery detects lost segments.
     pub(crate) fn inventory(&self, contract: Durability) -> Inventory {
         let mut inventory = match &self.checkpoint {
             Some(checkpoint) => Inventory::new(checkpoint, self.is_clean),
@@ -300,8 +301,8 @@ impl Recovery {
         }
     }
 
-    /// Schedules a restart for lack of file descriptors, memory or disk space. Recovery releases
-    /// its resources once nothing is in flight, and starts again a second later.
+    /// Schedules a restart, usually for lack of file descriptors, memory or disk space. Recovery
+    /// releases its resources once nothing is in flight, and starts again a second later.
     pub(crate) fn restart_later(&mut self) {
         self.is_exhausted = true;
     }

@@ -137,7 +137,7 @@ impl Recovery {
         self.scan_swap(log, ops)
     }
 
-    /// Handles the `.txnindex` that belongs to the most recently scanned `.swap` file.
+    /// Removes the entries whose markers the scanned `.swap` file lacks from its `.txnindex`.
     pub(super) fn on_swap_txn_index<M>(
         &mut self,
         log: &mut Log,

@@ -142,7 +142,7 @@ impl Log {
         }
     }
 
-    /// Has the active segment's file written whole before the batch at `from`.
+    /// Schedules a rewrite of the active segment's whole index file before the batch at `from`.
     pub(super) fn store_aborted_again(&mut self, from: Offset) {
         self.aborted.tail = None;
         let unstored = self.aborted.unstored_from.get_or_insert(from);
@@ -151,6 +151,7 @@ impl Log {
 
     /// Makes a recovered log's index files match its markers. Returns true once they do.
     pub(crate) fn repair_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        // The load ends by rewriting the files that differ, and clears the flag.
         if self.aborted.needs_repair {
             self.load_aborted(ops);
         }
@@ -261,6 +262,7 @@ impl Log {
             self.aborted.unstored_from = None;
             self.rewrite_stale_txn_indexes(&read, ops);
         }
+        // A log without aborted transactions frees the index's allocation.
         if !self.aborted.holds_resources()
             && self.aborted.is_stored()
             && self.aborted.is_known_at(Offset(0))
@@ -307,6 +309,7 @@ impl Log {
             Phase::Running => {
                 self.fail_committed_reads(error);
                 self.on_aborted_loaded(now, Err(error), ops);
+                // A write is waiting for the index, so the load is retried at once.
                 if self.aborted.unstored_from.is_some() {
                     self.load_aborted(ops);
                 }

@@ -96,6 +96,7 @@ impl Log {
         rebuild.segment = segment.base_offset;
         rebuild.offsets = next..self.segment_end(index);
 
+        // A segment that compaction has emptied has nothing to read.
         if segment.bytes == 0 && rebuild.offsets.end > next {
             rebuild.source = None;
             return self.scan_for_aborts(rebuild, ops);
@@ -169,6 +170,7 @@ impl Log {
         for offsets in &rebuild.incomplete {
             // Retention or compaction may have removed the segment meanwhile.
             let Some(segment) = self.segments.find_mut(offsets.start) else { continue };
+            // The rebuilt entries now determine the count.
             segment.abort_count = 0;
 
             if self.aborted.needs_repair {

@@ -41,6 +41,7 @@ fn patched(batch: &Bytes, at: usize, replacement: &[u8]) -> Bytes {
     bytes.into()
 }
 
+/// Returns the result of the header check, and asserts that the full check has the same errors.
 fn validate_both_ways(records: &Bytes) -> Result<ValidatedBatch, ProduceError> {
     let header = validate(records, CLIENT, &ValidationRules::default(), NOW);
     // The full check must reject a batch with the same error as the header check.
@@ -103,6 +104,7 @@ fn wrong_magic_and_length_get_kafkas_errors() {
         Err(ProduceError::Corrupt(BatchError::Magic { magic: 3 }))
     );
 
+    // The length is at byte 8, and 14 is the smallest that any format allows.
     for batch_length in [i32::MIN, -1, 0, 13] {
         let short = patched(&original, 8, &batch_length.to_be_bytes());
         let error = ProduceError::Corrupt(BatchError::Length { batch_length });
@@ -324,6 +326,7 @@ fn a_compacted_topic_needs_keys_even_in_compressed_batches() {
 #[test]
 fn the_named_rejections_are_bounded_and_the_count_is_not() {
     let mut builder = BatchBuilder::new(spec(Codec::Lz4));
+    // Each timestamp exceeds the default limit of one hour in the future.
     for _ in 0..REJECTIONS_MAX + 500 {
         builder.append(NOW.0 + 2 * HOUR_MS, None, None, &[]);
     }
@@ -349,6 +352,7 @@ fn only_the_full_check_finds_a_body_that_contradicts_its_header() {
         Err(ProduceError::Body(RecordError::Remaining { .. }))
     ));
 
+    // The attributes claim gzip, but the records are not compressed.
     let compressed = patched(&original, ATTRIBUTES_AT, &[0, 1]);
     assert!(validate_both_ways(&compressed).is_ok());
     assert!(matches!(
@@ -398,6 +402,7 @@ fn batches_are_recompressed_with_the_topics_codec() {
         }
     }
 
+    // The size limit also applies to the batch after it is decompressed for storage.
     let policy = CompressionPolicy::Topic { codec: Codec::None, level: None };
     let mut builder = BatchBuilder::new(spec(Codec::Gzip));
     builder.append(NOW.0, None, Some(&[0; 5000]), &[]);
@@ -417,9 +422,11 @@ fn offset_gaps_in_a_compressed_batch_are_closed() {
             builder.append_at(offset_delta, NOW.0, None, Some(b"v"), [].into_iter());
         }
         let gaps = builder.build().expect("compresses");
+        // The header must match the two records, or the batch is rejected before they are read.
         let gaps = patched(&gaps, LAST_OFFSET_DELTA_AT, &1_i32.to_be_bytes());
 
         let valid = validate(&gaps, CLIENT, &full(), NOW).expect("good");
+        // As in Kafka, the offsets of an uncompressed batch are not checked.
         let last = match codec {
             Codec::None => 3,
             Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => 1,
@@ -599,6 +606,7 @@ fn the_path_for_ordinary_batches_changes_no_result() {
         for bit in 0..8 * batch.len() {
             let mut damaged = batch.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
+            // Each damaged batch is tried with a recomputed CRC and with the original one.
             for bytes in [patched(&batch, 0, &damaged), damaged.into()] {
                 assert_eq!(
                     validate(&bytes, CLIENT, &rules, NOW),
@@ -620,6 +628,8 @@ fn the_path_for_ordinary_batches_changes_no_result() {
 fn damage_is_found_in_a_run_of_records_of_one_size() {
     for (key, value_bytes) in [(None, 8), (Some(&b"key"[..]), 70)] {
         let mut builder = BatchBuilder::new(BatchSpec::default());
+        // A run ends at record 40, where the timestamp changes, and at record 64, whose offset
+        // delta needs a second byte.
         for index in 0..70 {
             builder.append(NOW.0 + index / 40, key, Some(&vec![0; value_bytes]), &[]);
         }

@@ -79,6 +79,7 @@ impl Log {
 
         let cover = &mut self.cover;
         match response {
+            // The rejected batches are only in memory, so the next turn writes them to the segment.
             WalResponse::Refused(end) if is_awaiting_wal && end > self.offsets.written() => {
                 cover.held.state = HeldState::Refused;
             }

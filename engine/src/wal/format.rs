@@ -119,6 +119,7 @@ impl FileHeader {
         bytes
     }
 
+    /// Returns `None` if the page has no intact header, and an error if its version is unknown.
     pub(crate) fn decode(page: &[u8]) -> Option<Result<Self, FormatError>> {
         let (checked, mut rest) = page.split_at_checked(HEADER_CHECKED_BYTES)?;
         let mut fields = checked.strip_prefix(MAGIC)?;
@@ -182,10 +183,12 @@ impl Group {
         }
     }
 
+    /// Adds an entry without batches, which invalidates the log's earlier entries.
     pub(crate) fn push_void(&mut self, log: LogId) {
         self.push(log, SegmentPosition { segment: Offset(-1), position: 0 }, &[[]]);
     }
 
+    /// Fills in the group's header and CRC, and returns the bytes to write.
     pub(crate) fn seal(mut self, header: FileHeader, generation: u64) -> Bytes {
         let length = u32::try_from(self.0.len() - GROUP_HEADER_BYTES);
         let mut fields = &mut self.0[CRC_BYTES..];

@@ -142,7 +142,7 @@ impl Log {
         held.bytes_max = jittered(HELD_BYTES_MAX);
     }
 
-    /// The write-ahead log has made the batches in flight durable, up to `end`.
+    /// Marks the batches in flight up to `end` as written, once the WAL has synced them.
     pub(crate) fn on_held(&mut self, now: Now, end: Offset) {
         let bytes = self.mark_written(now, end);
         self.cover.held.written_bytes += bytes;
@@ -171,6 +171,7 @@ impl Log {
     /// Returns whether a segment's file has all written data. If not, it starts the write, after
     /// which read jobs resume.
     pub(crate) fn ensure_readable<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> bool {
+        // Only the active segment can have held batches.
         if index + 1 < self.segments.len() {
             return true;
         }
@@ -189,7 +190,8 @@ impl Log {
         }
     }
 
-    /// Returns the deadline for writing the held batches, or `None` if that write is in flight.
+    /// Returns the deadline for writing the held batches, or `None` if none is confirmed or that
+    /// write is in flight.
     pub(crate) fn held_flush_deadline(&self) -> Option<Mono> {
         let held = &self.cover.held;
         if held.flushing.is_some() || held.written_bytes == 0 {
@@ -247,6 +249,7 @@ impl Log {
         }
     }
 
+    /// Releases the held batches that the segment now has, and resumes the reads that waited.
     pub(crate) fn on_held_flushed<M>(&mut self, now: Now, outcome: Outcome, ops: &mut Vec<Op<M>>) {
         if let Err(error) = outcome.done() {
             // The data was already acknowledged, so the write-ahead log keeps it for the next
@@ -266,6 +269,7 @@ impl Log {
         }
         let writes_back = is_busy && now.mono >= held.since.plus_ms(WRITEBACK_FROM_MS);
 
+        // Bytes beyond the confirmed ones are batches that the write-ahead log has rejected.
         let has_refused = length > held.written_bytes;
         held.written_bytes = held.written_bytes.saturating_sub(length);
         if has_refused {

@@ -53,7 +53,8 @@ impl Linger {
         self.arrived_at = now;
     }
 
-    /// Returns whether the collected group should wait, although it could be written now.
+    /// Returns whether the collected group should wait, although it could be written now. It also
+    /// records the start of the wait.
     pub(crate) fn waits(&mut self, now: Mono) -> bool {
         let waits = now < self.end();
         if waits {
@@ -72,6 +73,7 @@ impl Linger {
         self.sent.has_grown.is_some()
     }
 
+    /// Returns when the wait ends, which is in the past once the expected data has arrived.
     fn end(&self) -> Mono {
         if self.bytes >= self.expected_bytes {
             Mono(0)
@@ -82,6 +84,8 @@ impl Linger {
         }
     }
 
+    /// Records that the group is being written. Its wait counts as growth only if the last data
+    /// arrived within half a sync time.
     pub(crate) fn on_sent(&mut self, now: Mono) {
         let bytes = std::mem::take(&mut self.bytes);
         let is_recent = now.since(self.arrived_at) <= self.sync_ns / 2;
@@ -89,6 +93,7 @@ impl Linger {
         self.sent = Sent { at: now, bytes, has_grown };
     }
 
+    /// Evaluates the synced group's wait, and decides whether and how long the next group waits.
     pub(crate) fn on_synced(&mut self, now: Mono) {
         // The sample is capped, because one disk stall says little about the next sync.
         let duration_ns = now.since(self.sent.at).min(self.sync_ns * 2 + 100_000);
@@ -179,6 +184,7 @@ mod tests {
 
     #[test]
     fn producers_that_return_share_one_sync_and_wait_for_one() {
+        // Each of 80 producers sends again soon after its response, so a sync serves nearly all.
         let served = simulate((0..80).map(|n| (n * 20, 1_000)), |nth| Some((50 + nth * 5, 1_000)));
         assert!(served.requests > served.syncs * 78, "{served:?}");
         assert!(served.mean_us < SYNC_US * 13 / 10, "{served:?}");
@@ -186,6 +192,7 @@ mod tests {
 
     #[test]
     fn a_steady_stream_waits_for_a_sync_and_a_half() {
+        // Without lingering, a request waits for half of the running sync and then for its own.
         let served = simulate((0..RUN_US / 25).map(|n| (n * 25, 1_000)), |_| None);
         assert!(served.mean_us < SYNC_US * 152 / 100, "{served:?}");
     }
@@ -194,6 +201,7 @@ mod tests {
     fn the_end_of_a_burst_does_not_linger() {
         let times = (0..800).flat_map(|burst| (0..10).map(move |n| burst * 5_000 + n * 10));
         let served = simulate(times.map(|at| (at, 20_000)), |_| None);
+        // One request of a burst waits for one sync, and the other nine for almost two.
         assert!(served.mean_us < SYNC_US * 189 / 100, "{served:?}");
     }
 

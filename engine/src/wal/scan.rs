@@ -120,12 +120,14 @@ impl Scanner {
             State::Unused | State::Done => self.state = State::Done,
             State::Group(_) => self.on_groups(bytes),
             State::Search(until) => {
+                // The search starts one byte after the invalid group. A mark follows its CRC.
                 let later = bytes.get(CRC_BYTES + 1..).unwrap_or_default();
                 if let Some(at) = later.array_windows().position(|window| *window == self.mark) {
                     self.damaged_groups += 1;
                     self.position += at as u64 + 1;
                     self.state = State::Group(0);
                 } else if read_end < until.min(self.end) {
+                    // The reads overlap, so that a mark across their boundary is found.
                     self.position = read_end - GROUP_HEADER_LENGTH;
                 } else {
                     self.next_generation();
@@ -152,6 +154,7 @@ impl Scanner {
         Ok(())
     }
 
+    /// Moves to the start of the next generation's half, or ends the scan.
     fn next_generation(&mut self) {
         let Some(generation) = self.generations.next() else {
             self.entries.retain(|_, entries| !entries.is_empty());
@@ -285,6 +288,7 @@ mod tests {
         group.seal(header, generation)
     }
 
+    /// Builds a file with these groups in its two halves of 1,000 bytes, after the header pages.
     fn file(halves: [&[Bytes]; 2]) -> Vec<u8> {
         let mut file = HEADER.encode();
         for (start, groups) in [8192, 9192].into_iter().zip(halves) {
@@ -341,6 +345,7 @@ mod tests {
         let mut file = encode(&tails).to_vec();
         assert_eq!(decode(&Bytes::from(file.clone())), Ok(Content { tails, damaged_groups: 0 }));
 
+        // Byte 11 ends the version. The change counts as corruption until the CRC matches.
         file[11] = 2;
         assert_eq!(decode(&Bytes::from(file.clone())), Err(FormatError::Headers));
 
@@ -374,6 +379,7 @@ mod tests {
 
         // The search for the next group crosses several reads.
         file[500_000] ^= 1;
+        // One of the 21 groups is lost.
         assert_eq!(writes(file).len(), 20);
     }
 }

@@ -196,7 +196,7 @@ impl Source {
         })
     }
 
-    /// Files are read again each time, because their owners rotate them.
+    /// Fetches the credentials. Files are read again each time, because their owners rotate them.
     fn fetch(&self, http: &Http) -> Fetched {
         let send = |method, url: &str, headers: &[(&str, String)], body: String| {
             let response = http.send(method, url, headers, &[body.into()])?;

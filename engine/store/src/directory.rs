@@ -86,7 +86,7 @@ impl Directory {
         Ok(StoreResponse::Done)
     }
 
-    /// Gives a synced file its final name, durably.
+    /// Gives a synced file its final name, durably. An unmet condition fails with `AlreadyExists`.
     fn publish(&self, temporary: &Path, path: &Path, condition: &Condition) -> io::Result<()> {
         let lock = File::create(self.root.join(".lock"))?;
         if *condition != Condition::None {
@@ -129,6 +129,7 @@ impl Directory {
         unless_missing(fs::remove_file(path))?;
 
         for directory in path.ancestors().skip(1).take_while(|parent| *parent != self.root) {
+            // The removal fails at the first directory that is not empty.
             if fs::remove_dir(directory).is_err() {
                 break;
             }

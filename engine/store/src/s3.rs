@@ -149,6 +149,7 @@ impl S3 {
         }
 
         match self.send(self.bucket.put_object(Some(user), key), headers, body) {
+            // S3 responds with 404 to `If-Match` if the object does not exist.
             Err(error) if error.kind == NotFound => Err(ConditionFailed.because(error.message)),
             response => etag(&response?).map(StoreResponse::Tag),
         }
@@ -173,7 +174,7 @@ impl S3 {
             return result;
         }
 
-        // Another store may ignore an unquoted condition, so the failure must be a wrong one.
+        // Another store may ignore an unquoted condition, so the version is compared first.
         match self.get(user, key, None) {
             Ok(StoreResponse::Object(_, current)) if current == version => attempt(true),
             Err(error) if error.kind != NotFound => Err(error),
@@ -338,6 +339,7 @@ impl S3 {
         vec![("x-amz-checksum-crc32c", STANDARD.encode(&digest.finalize().to_be_bytes()[4..]))]
     }
 
+    /// Signs and sends a request. Status 416 is returned as a response, for `get` to interpret.
     fn send<'a, A: S3Action<'a>>(
         &self,
         mut action: A,
@@ -363,7 +365,8 @@ impl S3 {
         }
     }
 
-    /// Classifies the response to a request that was signed with `skew`, and names the remedy.
+    /// Classifies the response to a request that was signed with `skew`, and names the remedy. It
+    /// also corrects the clock skew, or schedules the renewal of rejected credentials.
     fn error(&self, response: &Response, skew: i64, is_write: bool) -> StoreError {
         let date = response
             .header("date")
@@ -468,6 +471,7 @@ mod tests {
         {
             let setting = |name: &str| match name.trim_start_matches("millrace.tier.s3.") {
                 "endpoint" => Some("http://localhost:1".to_owned()),
+                // The keys only have to be set, so any value serves.
                 "addressing" | "access.key.id" | "secret.access.key" => Some(addressing.to_owned()),
                 _ => None,
             };

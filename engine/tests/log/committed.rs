@@ -59,6 +59,7 @@ fn deleted_key_that_a_transaction_had_written_stays_deleted() {
     rig.append(&marker(1, 0, TxnOutcome::Committed)).unwrap();
     put(&mut rig, "gone", None);
 
+    // The rounds are further apart than the delete retention of one second.
     for _ in 0..3 {
         overwrite_keys(&mut rig, 60);
         compact(&mut rig).expect("dirty");
@@ -128,6 +129,7 @@ fn compaction_merges_the_transaction_indexes_of_merged_segments() {
     let before = indexes(&rig);
     assert_eq!(before.len(), 3);
 
+    // The larger size merges all sealed segments, and the wait removes the `.deleted` files.
     rig.log.update_config(LogConfig { segment_bytes: 1 << 20, ..compacted() }.into());
     compact(&mut rig).expect("dirty");
     rig.run_for_ms(120_000);
@@ -162,6 +164,7 @@ impl Workload {
             min_dirty_ratio_ppm: 0,
             ..compacted()
         };
+        // A slot of the offset map takes 24 bytes.
         let map = MapRules { bytes_max: [3, 1000][rng.index(2)] * 24, ..limits().map };
         let limits = CompactionLimits { map, read_bytes: [100, 5000][rng.index(2)] };
 

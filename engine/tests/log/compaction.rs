@@ -26,6 +26,7 @@ pub(crate) fn limits() -> CompactionLimits {
     CompactionLimits { map, read_bytes: 1000 }
 }
 
+/// Returns a compacted log's configuration, with small segments and 1 s of delete retention.
 pub(crate) fn compacted() -> LogConfig {
     LogConfig {
         segment_bytes: 2000,
@@ -158,6 +159,7 @@ fn small_segments_are_merged_and_their_files_deleted_after_the_delay() {
     compact(&mut rig).expect("dirty enough");
     let segments = rig.log.segment_count();
 
+    // Segments are grouped by their size before a compaction, so only the second one merges them.
     overwrite_keys(&mut rig, 30);
     compact(&mut rig).expect("dirty enough");
     assert!(rig.log.segment_count() < segments / 2, "{segments} segments became fewer");
@@ -232,6 +234,7 @@ fn tombstone_is_removed_by_the_first_compaction_after_its_retention() {
         "the value goes, the tombstone stays"
     );
 
+    // The delete retention is 1,000 ms, counted from the first compaction.
     rig.run_for_ms(900);
     overwrite_keys(&mut rig, 40);
     compact(&mut rig).expect("dirty");
@@ -327,6 +330,7 @@ fn damaged_batch_is_not_compacted_and_not_lost() {
     bytes[middle] ^= 1;
     rig.put_file(FIRST_SEGMENT, bytes.clone());
     rig.kill();
+    // Recovery leaves the damage alone, because it is below the recovery point.
     rig.reopen(Opening { recovery_point: Offset(59), ..Opening::default() });
     rig.advance_high_watermark();
 
@@ -423,6 +427,7 @@ impl Workload {
         let faults = Faults { torn_page: [0, 500][rng.index(2)], ..Faults::none() };
         let world = World::new(WorldConfig { faults, ..WorldConfig::new(seed) });
         let map_keys = [3, 10, 1000][rng.index(3)];
+        // A slot of the offset map takes 24 bytes.
         let map = MapRules { bytes_max: map_keys * 24, load_percent: 90, secret: (seed, 7) };
         let limits = CompactionLimits { map, read_bytes: [100, 700, 100_000][rng.index(3)] };
 

@@ -38,12 +38,14 @@ fn recovery_reads_only_the_end_of_a_log_with_large_batches() {
     write(&mut rig, 150);
     let checkpoint = rig.log.checkpoint();
 
+    // The log has 15 MB, and its stored index lags by about 2 MiB at most.
     let bytes = recover(&mut rig, checkpoint).scanned_bytes;
     assert!(bytes < 3 << 20, "{bytes} bytes were read");
 }
 
 #[test]
 fn intact_log_syncs_at_recovery_only_what_its_contract_requires() {
+    // Group commit syncs the segment and the directory.
     for (durability, syncs) in [(Durability::PageCache, 0), (Durability::GroupCommit, 2)] {
         let mut rig = Rig::new(LogConfig { durability, ..LogConfig::default() });
         write(&mut rig, 5);
@@ -52,6 +54,7 @@ fn intact_log_syncs_at_recovery_only_what_its_contract_requires() {
 
         assert_eq!(recover(&mut rig, checkpoint).syncs, syncs, "{durability:?}");
 
+        // The background sync follows within 60 s.
         rig.run_for_ms(61_000);
         assert_eq!(rig.log.durable_offset().0, 65);
         assert_eq!(rig.find_timestamp(TIMESTAMP + 40), Some((40, TIMESTAMP + 40)));
@@ -74,6 +77,7 @@ fn lagging_read_is_prefetched_even_if_this_process_wrote_its_records() {
     let mut rig = Rig::new(LogConfig { segment_bytes: 2_050_000, ..LogConfig::default() });
     write(&mut rig, 40);
 
+    // A segment holds 20 batches. Only the last MiB of the active one is assumed to be cached.
     for (offset, prefetches) in [(0, 1), (19, 1), (20, 1), (35, 0), (39, 0)] {
         rig.prefetches = 0;
         assert_eq!(rig.read(offset, 1), Ok(vec![offset]));
@@ -86,6 +90,7 @@ fn one_prefetch_serves_the_small_reads_that_follow_it_soon() {
     let mut rig = Rig::new(LogConfig::default());
     write(&mut rig, 40);
 
+    // A prefetch covers 1 MiB, which is ten batches, and is trusted for 200 ms.
     for (pause_ms, offset, prefetches) in
         [(0, 1, 1), (0, 10, 0), (0, 11, 1), (0, 0, 1), (200, 2, 1)]
     {

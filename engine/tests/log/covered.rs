@@ -46,6 +46,7 @@ fn write_is_committed_once_it_and_all_earlier_writes_are_durable() {
 #[test]
 fn roll_waits_for_the_sync_of_writes_in_the_wal() {
     let mut rig = covered();
+    // This batch does not fit into the active segment.
     rig.queue(&batch(1, rig.config.segment_bytes as usize - 100, TIMESTAMP)).outcome.unwrap();
 
     let mut ops: Vec<millrace_io::Op<()>> = Vec::new();
@@ -58,6 +59,7 @@ fn roll_does_not_overlap_a_write_that_needs_a_sync() {
     let mut rig = Rig::new(LogConfig { durability: Durability::GroupCommit, ..small_segments() });
     rig.append(&batch(1, 100, TIMESTAMP)).unwrap();
     rig.queue(&batch(1, 100, TIMESTAMP)).outcome.unwrap();
+    // This batch does not fit into the active segment.
     rig.queue(&batch(1, rig.config.segment_bytes as usize - 100, TIMESTAMP)).outcome.unwrap();
 
     let mut ops: Vec<millrace_io::Op<()>> = Vec::new();

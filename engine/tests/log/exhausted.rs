@@ -211,6 +211,7 @@ fn unreadable_directory_is_not_assumed_to_be_unused() {
 
     fail_opens(&mut rig, 0);
     rig.run_for_ms(2_000);
+    // The owner is now readable and is another topic, which is also reported as `NoSpace`.
     assert_eq!(append(&mut rig), Err(AppendError::NoSpace));
     assert_eq!(rig.file(FIRST_SEGMENT), vec![1; 939], "left alone");
     assert_eq!(rig.file("partition.metadata"), foreign);
@@ -249,6 +250,7 @@ fn stale_index_entries_are_truncated_before_the_log_opens() {
         rig.close();
         rig.kill();
 
+        // Only the first of the 40 batches remains, but the indexes keep all their entries.
         let content = rig.file(FIRST_SEGMENT);
         rig.put_file(FIRST_SEGMENT, content[..content.len() / 40].to_vec());
 

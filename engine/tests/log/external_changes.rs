@@ -222,6 +222,7 @@ fn removed_indexes_are_rebuilt() {
         for offset in [0, 57, 100, 119, 150, 239] {
             assert_eq!(rig.read(offset, 1), Ok(vec![offset / 2 * 2]), "{end:?} at {offset}");
         }
+        // The first 60 batches are 10 ms apart and have two records each, so this is batch 51.
         assert_eq!(rig.find_timestamp(TIMESTAMP + 505), Some((102, TIMESTAMP + 510)), "{end:?}");
     }
 }
@@ -319,6 +320,7 @@ fn unreplicated_log_never_assigns_the_offsets_of_removed_segments_again() {
             rig.kill();
             assert_eq!(rig.reopen(Opening::default()).log_end, Offset(122));
             rig.advance_high_watermark();
+            // The empty batch that replaces the removed records begins at `start`.
             let expected: Vec<i64> = (0..=start).step_by(2).chain([120]).collect();
             assert_eq!(rig.read_all(0, 4096), expected, "{end:?} {count}");
         }

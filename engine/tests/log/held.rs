@@ -69,6 +69,7 @@ fn held_batches_are_written_after_a_second_or_at_the_size_limit() {
         held.push(held_bytes(&rig) / 20_000);
     }
     assert_eq!(held[..3], [0, 1, 2], "the first comes after a pause");
+    // Five batches would exceed the limit of 96 KiB.
     assert!(held.iter().all(|batches| *batches < 5), "{held:?}");
 }
 
@@ -78,6 +79,7 @@ fn data_synced_only_in_the_wal_is_written_back_in_small_chunks() {
     for _ in 0..70 {
         write(&mut rig, 20_000).unwrap();
     }
+    // Of 1.4 MB, five windows of 256 KiB are complete, and writeback leaves out the last one.
     assert_eq!(rig.written_back, [0, 1, 2, 3].map(|nth| (nth << 18, 256 << 10)));
 
     let mut rig = group_commit_log();
@@ -99,6 +101,7 @@ fn batches_are_held_longer_but_not_indefinitely_if_many_logs_share_the_wal() {
         rig.run_for_ms(1_000);
         held_bytes(&rig) == 0
     });
+    // With 1,000 logs the holding time is 20 s, which jitter shortens by up to half.
     assert!(written_after.is_some_and(|seconds| (10..=20).contains(&seconds)));
 
     write(&mut rig, 100).unwrap();
@@ -148,6 +151,7 @@ fn large_backlog_is_written_when_the_shard_is_idle() {
     while !rig.log.is_held_flush_due() {
         write(&mut rig, 100).unwrap();
     }
+    // Jitter lowers the limit of 96 KiB by up to half.
     assert!(held_bytes(&rig) >= 48 << 10);
 
     rig.log.flush_held_soon(rig.world.now());
@@ -195,6 +199,7 @@ fn full_disk_rejects_new_appends_and_keeps_held_batches() {
         assert!(rig.log.size_bytes() < 1 << 20, "the reserved blocks end");
     }
 
+    // The log had preallocated 256 KiB before the disk became full.
     assert!(rig.log.is_running() && rig.log.size_bytes() > 200_000);
     assert_eq!(
         rig.read_all(0, 1 << 20).len(),
@@ -209,6 +214,7 @@ fn nothing_is_held_without_reserved_blocks() {
         rig.append(&batch(1, 100, TIMESTAMP)).unwrap();
         rig.log.offer_wal(keeps_reservations);
         if keeps_reservations {
+            // This is enough for the batches, but not for a preallocation.
             rig.limit_free_space(10_000);
         }
 
@@ -232,6 +238,7 @@ fn recovery_scan_does_not_grow_with_the_log() {
         rig.kill();
         let report = rig.reopen(Opening { checkpoint, is_same_boot: true, ..Opening::default() });
         assert_eq!(report.log_end, Offset(batches));
+        // The scan starts at the last stored index entry, which lags by about 512 KiB at most.
         assert!(report.scanned_bytes < 600_000, "{batches}: {}", report.scanned_bytes);
     }
 }

@@ -167,6 +167,7 @@ fn only_a_torn_legacy_message_is_truncated() {
         rig.put_file("00000000000000000103.log", last_segment[..last_segment.len() - 1].to_vec());
 
         let report = rig.reopen(Opening::default());
+        // A compressed set is one wrapper message, so all three of its records are lost.
         let end = if views.len() == 1 { Offset(103) } else { header.base_offset };
         assert_eq!(report.log_end, end, "{name}");
         assert_eq!(

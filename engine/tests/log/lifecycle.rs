@@ -27,6 +27,7 @@ fn retention_by_time_removes_sealed_segments_and_finally_the_active_one() {
     rig.enforce_retention();
     assert_eq!(rig.log.segment_count(), count, "nothing is old");
 
+    // This expires the first 20 batches, which end at offset 40.
     rig.run_for_ms(DAY + 20_000);
     rig.enforce_retention();
     let start = rig.log.log_start_offset();
@@ -55,6 +56,7 @@ fn retention_by_size_keeps_at_least_the_configured_bytes() {
 
     rig.enforce_retention();
     let size = rig.log.size_bytes();
+    // Only whole segments are deleted, and one has at most 4,096 bytes.
     assert!((10_000..10_000 + 4096).contains(&size), "{size}");
 }
 
@@ -65,6 +67,7 @@ fn retention_never_passes_the_high_watermark() {
         rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
     }
     let watermark = rig.log.high_watermark();
+    // Unlike `append`, `queue` does not advance the high watermark.
     for _ in 0..40 {
         rig.queue(&batch(2, 100, TIMESTAMP)).outcome.unwrap();
     }
@@ -315,6 +318,7 @@ fn appends_of_one_turn_keep_their_order_across_rolls() {
 fn index_files_pass_the_checks_of_kafkas_dump_tool() {
     let mut rig = Rig::new(LogConfig { index_interval_bytes: 256, ..LogConfig::default() });
     for index in 0..200 {
+        // The XOR reverses the timestamps within each group of four batches.
         rig.append(&batch(2, 100, TIMESTAMP + (index ^ 3))).unwrap();
     }
     rig.close();
@@ -373,6 +377,7 @@ fn idle_log_holds_no_file_and_little_memory() {
 #[test]
 fn only_a_busy_log_keeps_its_batch_buffers() {
     let mut rig = Rig::new(LogConfig::default());
+    // A log frees its buffers if batches arrive at least a second apart.
     let memory_bytes = [1000, 0, 500, 1000].map(|pause_ms| {
         rig.run_for_ms(pause_ms);
         rig.append(&batch(1, 10, TIMESTAMP)).unwrap();
@@ -465,6 +470,7 @@ fn directory_without_partition_metadata_is_taken_over_after_a_delay() {
     world.disk_mut().put(Rig::path("x"), vec![1; 10]);
     let mut rig = Rig::with_world(world, small_segments());
 
+    // The directory is taken over after 30 s.
     for _ in 0..29 {
         assert!(rig.append(&batch(1, 10, TIMESTAMP)).is_err());
         rig.run_for_ms(1_000);

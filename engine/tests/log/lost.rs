@@ -6,6 +6,7 @@ use super::TIMESTAMP;
 use super::external_changes::{PROCESS_ENDS, ProcessEnd, end_process, unreplicated};
 use super::rig::{Rig, base_offset_of, batch, small_segments};
 
+/// Appends 60 batches of two records, which end at offset 120.
 fn fill(rig: &mut Rig) {
     for index in 0..60 {
         rig.append(&batch(2, 100, TIMESTAMP + index)).unwrap();
@@ -101,6 +102,7 @@ fn running_log_neither_skips_nor_reuses_the_offsets_of_a_lost_file() {
     for length in lengths() {
         for is_active in [false, true] {
             let mut rig = filled_log(false);
+            // An idle log closes its files, so the next use opens the damaged one.
             rig.run_for_ms(200_000);
             let index = if is_active { rig.segment_names().len() - 1 } else { 1 };
             let lost = damage_segment(&mut rig, index, length);
@@ -122,6 +124,7 @@ fn loss_after_the_last_checkpoint_does_not_truncate_the_only_copy() {
         let lost = damage_segment(&mut rig, 1, length);
 
         rig.open(unreplicated(Opening { checkpoint, is_same_boot: true, ..Opening::default() }));
+        // Recovery restarts a second after it has marked a loss.
         rig.run_for_ms(5_000);
         assert_eq!(unreadable_offsets(&mut rig), lost, "{length:?}");
     }
@@ -147,6 +150,7 @@ fn operator_can_give_up_a_segment() {
     rig.remove(&names[1]);
     rig.reopen(opening);
 
+    // Recovery has created an empty file in its place, which the operator replaces with a marker.
     let opening = end_process(&mut rig, ProcessEnd::Stopped);
     rig.remove(&names[1]);
     rig.write_whole(&names[1].replace(".log", ".skip"), Vec::new());
@@ -161,6 +165,7 @@ fn batches_after_a_corrupt_header_are_served() {
     let opening = end_process(&mut rig, ProcessEnd::Stopped);
     let name = rig.segment_names().remove(0);
     let mut content = rig.file(&name);
+    // This zeroes the length fields of the batches at offsets 0 and 10.
     for index in [0, 5] {
         content[index * batch_bytes() + 8..][..4].fill(0);
     }
@@ -181,6 +186,7 @@ fn search_by_timestamp_fails_in_a_segment_that_was_lost_with_its_indexes() {
     rig.reopen(opening);
     let lost = unreadable_offsets(&mut rig);
 
+    // The batch at offset `n` has the timestamp `TIMESTAMP + n / 2`.
     let outcome =
         rig.log.offset_for_timestamp(rig.world.now(), TIMESTAMP + lost[5] / 2, 0, &mut rig.ops);
     assert_eq!(outcome, TimestampOutcome::Failed(ReadError::Corrupt));

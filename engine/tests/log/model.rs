@@ -38,6 +38,7 @@ fn random_config(rng: &mut Rng) -> LogConfig {
 }
 
 impl Model {
+    /// Applies the log's append results to the model, and panics on a failure or corruption.
     fn take_events(&mut self, rig: &mut Rig) {
         for event in std::mem::take(&mut rig.events) {
             match event {
@@ -178,6 +179,7 @@ fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
     }
     model.take_events(rig);
 
+    // Only a contract with fsync keeps acknowledged batches across a power loss.
     let is_power_loss = is_durable && rng.chance(500);
     if is_power_loss {
         rig.lose_power();

@@ -57,6 +57,7 @@ fn retry_is_a_duplicate_after_a_failed_snapshot_and_a_truncation_below_all_other
     }
     rig.append(&idempotent_batch(1, 1)).unwrap();
 
+    // Removing the second segment's snapshot simulates a failure to write it.
     let second = rig.segment_names().remove(1);
     rig.remove(&second.replace(".log", ".snapshot"));
     rig.advance_log_start(base_offset_of(&second)).unwrap();

@@ -190,6 +190,7 @@ fn unknown_batch_format_fails_the_log_without_truncation() {
     let mut rig = filled_log(LogConfig::default(), 3);
     let mut content = rig.file(FIRST_SEGMENT);
     let batch_bytes = content.len() / 3;
+    // Byte 16 of a batch is its magic.
     content[batch_bytes + 16] = 3;
     content[2 * batch_bytes + 16] = 3;
     rig.kill();
@@ -229,6 +230,7 @@ fn corrupt_tail_below_the_recovery_point_fails_the_log_without_truncation() {
     let mut rig = filled_log(LogConfig::default(), 3);
     let mut content = rig.file(FIRST_SEGMENT);
     let batch_bytes = content.len() / 3;
+    // Byte 16 is the magic. 99 is too high for a future format, so it counts as corruption.
     content[2 * batch_bytes + 16] = 99;
     rig.kill();
     rig.put_file(FIRST_SEGMENT, content.clone());
@@ -248,6 +250,7 @@ fn recovery_reads_from_the_recovery_point_and_not_the_whole_log() {
     rig.kill();
     let report = rig.reopen(Opening { recovery_point: Offset(780), ..Opening::default() });
     assert_eq!(report.log_end, Offset(800));
+    // The last ten batches lie in at most two segments of 4,096 bytes.
     assert!(report.scanned_bytes < 3 * 4096, "{} of {total}", report.scanned_bytes);
     rig.advance_high_watermark();
     assert_eq!(rig.read_all(0, 4096).len(), 400);
@@ -283,6 +286,7 @@ fn missing_or_corrupt_indexes_are_rebuilt() {
         for offset in [0, 1, 57, 100, 151, 199] {
             assert_eq!(rig.read(offset, 1), Ok(vec![offset / 2 * 2]), "{garbage:?} at {offset}");
         }
+        // The batches are 10 ms apart and have two records each, so this is batch 51.
         assert_eq!(
             rig.find_timestamp(TIMESTAMP + 505),
             Some((102, TIMESTAMP + 510)),
@@ -395,6 +399,7 @@ fn power_loss_does_not_restore_a_failed_write_in_a_sealed_segment() {
             rig.append(&batch(2, 100, TIMESTAMP + index)).unwrap();
         }
 
+        // Four batches exceed the free space, so their write fails after a part of it.
         rig.limit_free_space(700);
         for _ in 0..4 {
             let _ = rig.queue(&batch(2, 100, TIMESTAMP));
@@ -617,6 +622,7 @@ fn appends_go_to_a_new_segment_if_the_active_one_is_corrupt() {
     let mut rig = filled_log(LogConfig::default(), 4);
     let mut content = rig.file(FIRST_SEGMENT);
     let batch_bytes = content.len() / 4;
+    // This corrupts the second batch's magic.
     content[batch_bytes + 16] ^= 0x40;
     rig.kill();
     rig.put_file(FIRST_SEGMENT, content);

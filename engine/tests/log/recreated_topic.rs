@@ -136,6 +136,7 @@ fn new_log_keeps_its_records_while_the_old_one_has_operations_in_flight() {
             pair.append();
             pair.turn(100);
         }
+        // These turns let all remaining operations complete.
         for _ in 0..100 {
             pair.turn(100);
         }

@@ -168,6 +168,7 @@ fn new_leader_starts_its_epoch_at_the_written_end_if_a_replica_write_fails() {
 
         assert_eq!(rig.log.log_end_offset(), Offset(4));
         let latest = rig.log.epochs().latest().map(|entry| (entry.epoch.0, entry.start_offset.0));
+        // The failed batch takes epoch 2 with it, so without an election only epoch 0 remains.
         assert_eq!(latest, Some(if is_elected { (3, 4) } else { (0, 0) }));
     }
 }
@@ -187,11 +188,13 @@ fn compacted_copy_refuses_a_gap_only_after_falling_behind_the_delete_retention()
     assert!(admits(&mut first_copy, &rig, 0, 0));
     fill(&mut rig, 1);
 
+    // The log ends at offset 2, so a batch at offset 9 follows a gap.
     let mut restarted = CatchUp::default();
     assert!(admits(&mut restarted, &rig, 50, 9));
     assert!(admits(&mut restarted, &rig, 100, 2), "nothing was compacted");
     assert!(!admits(&mut restarted, &rig, 101, 9));
 
+    // A first copy measures its lag from its previous fetch, not from its last append.
     assert!(admits(&mut first_copy, &rig, 50, 9) && admits(&mut first_copy, &rig, 100, 9));
     assert!(!admits(&mut first_copy, &rig, 200, 9), "it was interrupted");
 }

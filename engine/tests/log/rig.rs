@@ -250,6 +250,7 @@ impl Rig {
         panic!("nothing was told about {ticket}: {:?}", self.events);
     }
 
+    /// Plans a read below the high watermark, and waits for the plan if it needs I/O.
     pub(crate) fn read_plan(&mut self, offset: i64, bytes_max: u32) -> ReadOutcome {
         self.read_plan_below(offset, self.log.high_watermark(), bytes_max)
     }

@@ -11,6 +11,7 @@ use super::rig::{FIRST_SEGMENT, QueuedAppend, Rig, batch, producer_batch, small_
 
 #[test]
 fn full_disk_fails_appends_but_not_reads_until_space_is_freed() {
+    // The write ends before, within and after the first 61-byte header, and in later batches.
     for bytes_left in [0, 1, 60, 61, 150, 300, 700] {
         let mut rig = Rig::new(LogConfig { preallocate: false, ..LogConfig::default() });
         for _ in 0..5 {
@@ -146,6 +147,7 @@ fn abandoned_segment_does_not_reappear_after_a_power_loss() {
         let config = LogConfig { preallocate: false, durability, ..small_segments() };
         let mut rig = Rig::with_seed(seed, config);
         let mut length = 0;
+        // This leaves room for at most two more batches, so the next appends need a roll.
         while length < 4096 - 600 {
             rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
             length = rig.file(FIRST_SEGMENT).len();
@@ -272,6 +274,7 @@ fn page_cache_contract_syncs_in_the_background() {
     let mut rig = Rig::new(LogConfig::default());
     rig.append(&batch(1, 100, TIMESTAMP)).unwrap();
     assert_eq!(rig.log.durable_offset(), Offset(0));
+    // Without `flush.*`, a sync follows within 60 s.
     rig.run_for_ms(70_000);
     assert_eq!(rig.log.durable_offset(), Offset(1));
 
@@ -307,6 +310,7 @@ fn duplicates_get_the_old_offset_once_the_original_is_written() {
     assert_eq!(rig.append_result(second), Ok(Offset(5)));
 
     let outcome = rig.queue(&original).outcome;
+    // A duplicate reports the original's largest timestamp, which is that of its second record.
     let expected =
         AppendOutcome::Duplicate { base_offset: Offset(5), log_append_time_ms: TIMESTAMP + 1 };
     assert_eq!(outcome, Ok(expected));

@@ -188,6 +188,7 @@ fn abort_of_an_open_transaction_unblocks_readers_across_restarts() {
     assert_eq!(rig.log.last_stable_offset(), Offset(61));
 
     let mut expected = read_by_kafka();
+    // The open transaction had hidden these two records.
     expected.extend([(57, "behind-8".to_owned()), (59, "last-8".to_owned())]);
     let committed: Vec<_> = committed_from(&mut rig, 0, 1 << 20);
     assert_eq!(committed, expected);
@@ -257,6 +258,7 @@ fn kill_or_a_power_loss_at_any_step_loses_no_aborted_transaction() {
             rig.advance_high_watermark();
             let end = rig.log.log_end_offset();
             assert!(!acknowledged || end == Offset(4), "step {steps}");
+            // If the marker was lost, the transaction of producer 2 is still open from offset 1.
             let stable = if end == Offset(4) { 4 } else { 1 };
             assert_eq!(rig.log.last_stable_offset(), Offset(stable), "step {steps}");
 
@@ -318,9 +320,11 @@ fn queued_batches_do_not_change_the_producer_state_in_a_checkpoint() {
 
 #[test]
 fn lost_transaction_indexes_are_rebuilt_before_a_committed_read() {
+    // With `None`, the files are lost while the log keeps running.
     for end in [Some(ProcessEnd::Stopped), Some(ProcessEnd::Killed), None] {
         let mut rig = open_kafka_log(clean(), |_| true);
         check_against_kafka(&mut rig);
+        // An idle log unloads the index, and keeps only the number of entries in each file.
         rig.run_for_ms(200_000);
         let opening = end.map(|end| end_process(&mut rig, end));
 

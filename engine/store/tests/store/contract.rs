@@ -64,6 +64,7 @@ fn keys(store: &Client, prefix: &str, token: Option<String>) -> Vec<String> {
     [page, next.map(|next| keys(store, prefix, Some(next))).unwrap_or_default()].concat()
 }
 
+/// Checks that exactly one of several concurrent writes with the same condition succeeds.
 fn check_conditions(store: &Client) {
     assert_eq!(call(store, "one/a", Get(None)).map_err(|error| error.kind), Err(NotFound));
 
@@ -104,6 +105,7 @@ fn check_listings(store: &Client) {
     }
     assert_eq!(keys(store, "list/1/", None), names);
 
+    // The second round checks that deleting missing keys succeeds.
     for _ in 0..2 {
         assert_eq!(call(store, "", DeleteMany(names[5..].to_vec())), Ok(StoreResponse::Done));
     }
@@ -135,6 +137,7 @@ fn check_uploads(store: &Client) {
 
     let unfinished = vec![("up/aborted".to_owned(), aborted.clone())];
     assert_eq!(call(store, "up/", ListUploads), Ok(StoreResponse::Uploads(unfinished)));
+    // The second round checks that aborting a missing upload succeeds.
     for _ in 0..2 {
         assert_eq!(
             call(store, "up/aborted", AbortUpload(aborted.clone())),

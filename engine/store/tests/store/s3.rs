@@ -21,7 +21,7 @@ fn client(s3: &Mock, settings: &[(&str, &str)]) -> Client {
         .expect("the settings are valid")
 }
 
-/// Asserts that requests are signed with each of `keys` in turn.
+/// Asserts that requests are signed with each of `keys` in turn, and returns the last request.
 fn assert_signs_with(values: &[(&str, &str)], keys: &[&str]) -> String {
     let s3 = Mock::start(|_| ("200 OK", String::new()));
     let store = client(&s3, values);
@@ -95,6 +95,7 @@ fn an_unsupported_profile_does_not_fall_back_to_another_identity() {
 fn a_web_identity_is_renewed_with_the_rotated_token() {
     let (token, path) = file("a+1\n");
     let sts = Mock::start(move |request| {
+        // The mock rotates the token, and returns credentials that expire at once.
         std::fs::write(&token, "b").unwrap();
         let key = if request.ends_with("WebIdentityToken=a%2B1") { "FIRST" } else { "SECOND" };
         let now = jiff::Timestamp::now();
@@ -140,6 +141,7 @@ fn instance_credentials_use_a_session_and_can_be_disabled() {
     });
     let endpoint = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service.url);
 
+    // The tests' `open` sets `AWS_EC2_METADATA_DISABLED` unless a value overrides it.
     let disabled = open(&[(URL, "s3://bucket"), ("AWS_ENDPOINT_URL", &service.url), endpoint]);
     assert!(disabled.is_err_and(|error| error.contains("no credentials")));
 
@@ -194,6 +196,7 @@ fn a_wrong_clock_is_corrected() {
     });
     let store = client(&s3, &KEYS);
 
+    // The first response supplies the store's date, with which the second request is signed.
     assert_eq!(call(&store, "a", Delete).unwrap_err().kind, Unavailable);
     call(&store, "a", Delete).unwrap();
 }
@@ -276,6 +279,7 @@ fn boundary_values_in_a_response_fail_at_most_its_request() {
 
 #[test]
 fn an_etag_loses_its_quotes_only_after_a_true_condition_has_failed() {
+    // The mock's current version is "new", and it rejects every quoted condition.
     let s3 = Mock::start(|request| {
         let status =
             if request.contains("if-match: \"") { "412 No" } else { "200 OK\r\netag: \"new\"" };
@@ -324,6 +328,7 @@ fn requests_pass_the_proxy_except_those_for_local_credentials() {
 
     let request = proxy.last_request();
     assert!(request.starts_with(&s3.url.replace("http://", "CONNECT ")), "{request}");
+    // The token is `user:SECRET` in Base64.
     assert!(request.contains("Basic dXNlcjpTRUNSRVQ=") && request.contains("Credential=KEY1"));
 }
 

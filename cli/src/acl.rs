@@ -387,6 +387,8 @@ mod tests {
 
     #[test]
     fn producer_and_consumer_entries_match_kafka_acls() {
+        // The numbers are Kafka's ids. Resources: 2 topic, 3 group. Patterns: 3 literal, 4
+        // prefixed. Operations: 3 Read, 4 Write, 5 Create, 8 Describe.
         let entry =
             |kind, name: &str, pattern, operation| (kind, name.to_owned(), pattern, operation);
         assert_eq!(

@@ -32,10 +32,12 @@ impl std::str::FromStr for Addresses {
 /// Parses the address of an admin port, which has no default port.
 pub(crate) fn admin_address(text: &str) -> Result<String, String> {
     let address = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    // Parsing changes the text if it lacks a port or has several addresses.
     let is_valid = address.parse::<Addresses>().is_ok_and(|parsed| parsed.0 == [address]);
     if is_valid { Ok(address.to_owned()) } else { Err(format!("'{text}' is not HOST:PORT")) }
 }
 
+/// Normalizes one address to `host:port`, without a listener prefix and with the default port.
 fn address(word: &str) -> Result<String, String> {
     let authority = match word.split_once("://") {
         Some((protocol, _)) if is_incompatible_scheme(protocol) => {

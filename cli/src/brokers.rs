@@ -168,6 +168,7 @@ pub(crate) fn replicas_of(
     Ok((hosts.collect(), assignments))
 }
 
+/// Plans to move all replicas and the quorum vote off a broker, and does so with `--execute`.
 fn drain(common: &Common, broker: i32, execution: Execution) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let voter_change = votes::plan_removal(&mut cluster, broker)?;
@@ -182,6 +183,7 @@ fn drain(common: &Common, broker: i32, execution: Execution) -> Result<(), CliEr
 
     let moves = plan::drain(&hosts, &assignments, broker);
     if execution.execute {
+        // The broker is marked as drained first, so that it gets no new replicas meanwhile.
         drained::update(&mut cluster, |ids| ids.extend([broker]));
     }
     execution.run(common, &mut cluster, &moves, Wait::All)?;
@@ -206,6 +208,7 @@ fn balance(common: &Common, replicas: usize, execution: Execution) -> Result<(),
     were_drained.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))
 }
 
+/// Unregisters a stopped broker that has no replicas, after removing it from the voters.
 fn leave(common: &Common, broker_id: i32) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let metadata = cluster.metadata(None)?;

@@ -239,6 +239,7 @@ impl Contents {
         };
     }
 
+    /// Adds the doctor's report, the pages of the admin ports and the cluster's state.
     fn collect(&mut self, probe: &Probe, snapshot: &Snapshot) {
         self.add("doctor.json", Ok(doctor::check(probe, snapshot).json()));
         let mut pages = Vec::new();
@@ -266,6 +267,7 @@ impl Contents {
         }
     }
 
+    /// Adds the files that the snapshot provides, and starts the queries for the rest in `pending`.
     fn add_cluster(&mut self, probe: &Probe, cluster: &ClusterState) {
         let address = &cluster.address;
         self.pending.extend([
@@ -281,6 +283,7 @@ impl Contents {
             ("topic-settings.json".to_owned(), probe.query(address, topic_settings)),
         ]);
 
+        // Describing groups stops early enough for their query to return within its timeout.
         let deadline = Instant::now() + probe.timeout / 2;
         for (&id, broker) in &cluster.brokers {
             if !cluster.reaches(broker) {

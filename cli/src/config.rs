@@ -158,6 +158,7 @@ impl Target {
         }
 
         let broker = self.broker.as_deref().unwrap_or_default();
+        // The empty name selects the cluster-wide defaults.
         let name = if broker == "all" { "" } else { broker };
         if !name.is_empty() && name.parse::<i32>().is_err() {
             return Err(CliError::usage(format!(
@@ -347,6 +348,7 @@ fn client_for<'a>(
     resource: &Resource,
 ) -> Result<&'a mut millrace_client::Client, CliError> {
     let Some(node) = resource.node() else { return Ok(&mut cluster.bootstrap) };
+    // This refreshes the list of running brokers and their addresses.
     cluster.metadata(Some(&[]))?;
     cluster.check_running(node)?;
     cluster.node(node)

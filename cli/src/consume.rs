@@ -135,6 +135,7 @@ impl Consume {
         let read = reader.read_in_group(&group, is_stopped);
         let closed = group.close();
 
+        // Only the read error is returned, so the other one is printed here.
         if let (Err(_), Err(error)) = (&read, &closed) {
             error.report();
         }

@@ -103,6 +103,7 @@ pub(crate) fn coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, Cli
 }
 
 fn find_coordinator(cluster: &mut Cluster, group: &str) -> Result<i32, CliError> {
+    // This reconnects if necessary, and loads the address of the node that is returned.
     cluster.metadata(Some(&[]))?;
     let request = FindCoordinatorRequest {
         key: group.to_owned(),
@@ -162,6 +163,7 @@ fn committed(cluster: &mut Cluster, node: i32, group: &str) -> Result<Offsets, C
     check(&subject, response.error_code, None)?;
 
     let mut committed = Offsets::new();
+    // Before version 8, the offsets are in `topics`. Later versions have them in `groups`.
     for topic in response.topics {
         let offsets = topic
             .partitions
@@ -216,6 +218,7 @@ fn delete(options: &Delete) -> Result<(), CliError> {
 
 fn delete_one(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
     let node = coordinator(cluster, name)?;
+    // This warns of the offsets that the deletion loses.
     crate::irreversible::list_offsets(cluster, name, None);
 
     let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };

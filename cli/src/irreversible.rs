@@ -59,6 +59,7 @@ pub(crate) fn list_topics(cluster: &Cluster, names: &[String]) {
     });
 }
 
+/// Sums the offset ranges of a topic's partitions, which is an upper bound for its records.
 fn count_offsets(cluster: &mut Cluster, topic: &MetadataResponseTopic) -> Result<u64, CliError> {
     check_topic(topic)?;
     let starts = offsets(cluster, topic, &indexes(topic), EARLIEST)?;

@@ -71,6 +71,7 @@ impl AbortFilter {
 
         let producer = header.producer_id.0;
         let is_aborted = header.is_transactional() && self.aborted.contains(&producer);
+        // The abort marker ends the transaction, so the producer's later batches are visible again.
         if is_aborted
             && header.is_control()
             && end_txn_of(batch)?.is_some_and(|marker| marker.outcome == TxnOutcome::Aborted)

@@ -136,6 +136,7 @@ impl Lines {
     }
 }
 
+/// Stops the input at the first signal, and exits the process at the second.
 fn on_signals(shared: &Shared, wake: &SyncSender<Event>, on_abort: impl Fn()) {
     if wait_stop_signal().is_err() {
         return;
@@ -149,7 +150,8 @@ fn on_signals(shared: &Shared, wake: &SyncSender<Event>, on_abort: impl Fn()) {
     }
 }
 
-/// Reads until the end of the input, an error or a signal, and returns the final piece.
+/// Sends blocks of whole lines until the end of the input, an error or a signal. Returns the last
+/// event, which the caller must send.
 fn pump(
     mut source: impl Read,
     line_bytes_max: usize,
@@ -226,6 +228,7 @@ mod tests {
         }
     }
 
+    /// Returns all input that `pump` produces with a line limit of 1 MiB.
     fn pumped(source: impl Read) -> Vec<Input> {
         let (sender, events) = sync_channel(100);
         let last = pump(source, 1 << 20, &sender, &Shared::default());

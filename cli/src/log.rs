@@ -154,6 +154,7 @@ impl Dump {
     }
 }
 
+/// Prints the buffered rows as a table or as JSON lines, and empties the buffer.
 fn print_rows(out: Output, rows: &mut Vec<Vec<Value>>) -> Result<(), CliError> {
     let taken = std::mem::take(rows);
     if !out.is_json() {
@@ -237,7 +238,7 @@ impl Verify {
             ));
         }
 
-        // One file alone says nothing about the other segments.
+        // A single file cannot show that segments are missing, so it needs no checkpoints.
         let first = if self.path.is_dir() { directories.first() } else { None };
         let checkpoints = first.map(|first| missing::Checkpoints::read(&first.path.join("..")));
         for directory in directories {

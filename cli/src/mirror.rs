@@ -155,6 +155,7 @@ pub struct Delete {
     common: Common,
 }
 
+/// Parses a rate in bytes per second. `none` becomes 0, which means no limit.
 fn throttle(text: &str) -> Result<u64, String> {
     if text == "none" { Ok(0) } else { crate::byte_rate(text).map(i64::unsigned_abs) }
 }
@@ -194,6 +195,7 @@ impl Mirror {
 /// Sends a request to the controller, and returns the mirrors that it describes.
 fn call(cluster: &mut Cluster, name: &str, action: Action) -> Result<Vec<Status>, CliError> {
     if cluster.bootstrap.is_lost() {
+        // This reconnects.
         cluster.metadata(Some(&[]))?;
     }
 
@@ -264,7 +266,7 @@ impl Create {
         let source = Source::read(options.source_config.as_deref())?;
 
         let mut cluster = common.connect()?;
-        // This also keeps the credentials from a broker that cannot use them.
+        // A broker without mirrors fails this request, and so never receives the credentials.
         let is_new = call(&mut cluster, "", Action::Describe)?
             .iter()
             .all(|status| status.mirror.name != name);
@@ -292,8 +294,11 @@ impl Alter {
         let source = Source::read(options.source_config.as_deref())?;
         let (mut cluster, Status { mirror, .. }) = selection.find()?;
         let settings = options.apply_to(mirror.settings);
+        // This only validates the settings.
         settings.compile().map_err(|error| CliError::usage(error.to_string()))?;
 
+        // The command lacks the stored credentials, so it can check a new address only without
+        // them.
         let is_moved = options.from.is_some() && !mirror.has_security;
         if (is_moved || options.source_config.is_some()) && !options.skip_check {
             let (_, metadata) = source.connect(&settings.from)?;
@@ -345,10 +350,12 @@ impl Promote {
         cluster: &mut Cluster,
         mut status: Status,
     ) -> Result<BTreeSet<String>, CliError> {
+        // A detached mirror no longer follows its source, so there is nothing left to check.
         if status.mirror.state.is_detached() {
             return Ok(BTreeSet::new());
         }
 
+        // The losses are complete only once the brokers have compared the mirror with its source.
         let deadline = Instant::now() + COMPARISON_TIME_MAX.min(Duration::from_secs(self.timeout));
         let is_due = |status: &Status| {
             !status.is_compared && status.mirror.state.is_following() && status.errors.is_empty()
@@ -423,6 +430,7 @@ impl Promote {
 
 /// Fails if a partition will never catch up.
 fn check_promotable(status: &Status) -> Result<(), CliError> {
+    // A detached mirror no longer follows its source, so there is nothing left to check.
     if status.mirror.state.is_detached() {
         return Ok(());
     }

@@ -212,6 +212,7 @@ fn show_moves(common: &Common, selectors: &[Selector], wait: bool) -> Result<(),
 fn cancel(common: &Common, selectors: &[Selector]) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let moving: Vec<_> = selected_moves(&mut cluster, selectors)?.into_values().collect();
+    // A target of `None` cancels a reassignment.
     moves::submit(&mut cluster, &moving, |_| None)?;
 
     let names: Vec<_> = moving
@@ -226,6 +227,7 @@ fn cancel(common: &Common, selectors: &[Selector]) -> Result<(), CliError> {
     common.output().json_or_text(&moving.iter().map(move_json).collect(), &text)
 }
 
+/// Throttles the moves in progress to `rate`, or removes all throttles if it is `None`.
 fn set_throttle(common: &Common, rate: Option<i64>) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let Some(rate) = rate else {
@@ -239,6 +241,7 @@ fn set_throttle(common: &Common, rate: Option<i64>) -> Result<(), CliError> {
             .hint("give --throttle to the command that starts them"));
     }
 
+    // The previous settings are not restored, because the throttle must outlive this command.
     Throttle::set(&mut cluster, &moving, rate)?;
     let topics: std::collections::BTreeSet<_> =
         moving.iter().map(|moved| &moved.from.topic).collect();

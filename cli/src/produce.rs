@@ -260,6 +260,7 @@ impl Import {
             let settled = sender.tally.records + sender.tally.refused;
             self.progress.settled.store(settled, Ordering::Relaxed);
 
+            // The wait for input must delay neither a response nor a batch whose linger time ends.
             let timeout = if sender.is_awaiting() {
                 Some(Duration::ZERO)
             } else {

@@ -190,6 +190,7 @@ impl Set {
         Ok(properties)
     }
 
+    /// Merges the options into the stored profile, or into a new one, and saves it if it is valid.
     fn apply(&self, store: &Store) -> Result<(), CliError> {
         let path = store.path(&self.name)?;
         let changes = self.changes()?;

@@ -153,6 +153,7 @@ impl Store {
         self.open_backup(named, None)
     }
 
+    /// Like `open`, but with the metadata of `backup` instead of the newest, if one is given.
     fn open_backup(
         &self,
         named: &[String],
@@ -168,6 +169,7 @@ impl Store {
 }
 
 impl Selection {
+    /// Opens the store, and returns the key prefix of each partition of the selected topics.
     fn open(&self) -> Result<(OpenStore, Vec<WithTopic<Prefix>>), CliError> {
         let opened = self.store.open(&self.topics)?;
         let mut partitions = opened.catalog.partitions();
@@ -244,6 +246,7 @@ fn row(topic: &str, manifest: &Manifest) -> Option<Vec<Value>> {
     ])
 }
 
+/// Verifies the objects of the selected partitions, prints the results, and fails on corruption.
 fn verify(selection: &Selection) -> Result<(), CliError> {
     let (mut opened, partitions) = selection.open()?;
     let manifests = opened.manifests(partitions)?;
@@ -316,6 +319,7 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
     let mut rows = Vec::new();
     let mut total = 0;
     for (topic, manifest) in opened.manifests(partitions)? {
+        // Unless uploads are disabled, local retention would remove the downloaded segments.
         if !opened
             .catalog
             .image

@@ -384,7 +384,8 @@ impl Alter {
         let mut cluster = self.common.connect()?;
         let mut changed = Vec::new();
         if let Some(count) = self.partitions {
-            // Partitions cannot be removed, so they are added only after the settings were accepted.
+            // This call only validates. Partitions cannot be removed, so they are added only after
+            // the settings were accepted.
             add_partitions(&mut cluster, name, count, true)?;
             changed.push(format!("{count} partitions"));
         }
@@ -444,6 +445,7 @@ impl Delete {
             timeout_ms: TIMEOUT_MS,
         };
 
+        // This warns of the records that the deletion loses.
         crate::irreversible::list_topics(&cluster, &self.names);
         let response = cluster.bootstrap.call(&request)?;
 

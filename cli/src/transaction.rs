@@ -264,6 +264,7 @@ fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
         producer_id: -1,
         producer_epoch: -1,
     };
+    // The coordinator returns CONCURRENT_TRANSACTIONS until the abort is complete.
     for _ in 0..TRIES_MAX {
         let response = cluster.node(node)?.call(&request)?;
         if response.error_code != ErrorCode::ConcurrentTransactions.code() {

@@ -189,6 +189,7 @@ fn run_apply(target: &Target, journal: &Path, is_confirmed: bool) -> Result<(), 
     let plan = Plan::of(&target.check()?);
     show(&plan)?;
     let mut changes: Vec<_> = plan.changes.into_iter().map(|(change, _)| change).collect();
+    // Settings of the systemd unit are only shown, because they cannot be applied at run time.
     changes.retain(|change| matches!(change, Change::Write { .. }));
     if changes.is_empty() || !(is_confirmed || confirm()?) {
         return Ok(());
@@ -231,6 +232,7 @@ fn run_rollback(journal: &Path) -> Result<(), CliError> {
     report(&undone)
 }
 
+/// Prints the findings, including good ones with `all`, and fails if any is a warning or worse.
 fn print_findings(findings: &[Finding], all: bool, output: Output) -> Result<(), CliError> {
     let shown = findings.iter().filter(|finding| all || finding.grade > Grade::Good);
     let rows = shown.map(|finding| {
@@ -273,7 +275,7 @@ fn show(plan: &Plan) -> Result<(), CliError> {
     Output::new(false).rows(&names, rows.collect(), "nothing to change")
 }
 
-/// Measures each change and prints the results.
+/// Measures each change, leaves those that help in effect, and prints the results.
 fn measure_changes(
     directory: &Path,
     changes: &[Change],
@@ -311,6 +313,7 @@ fn measure_changes(
     report(&refused)
 }
 
+/// Prints the result of each change, and fails if any was refused.
 fn report(applied: &[Applied]) -> Result<(), CliError> {
     for Applied { path, value, refused } in applied {
         match refused {

@@ -221,6 +221,7 @@ impl Delete {
     }
 }
 
+/// Deletes a user's credentials for every mechanism, which requires looking them up first.
 fn delete(client: &mut Client, name: &str) -> Result<(), CliError> {
     let requested = vec![UserName { name: name.to_owned() }];
     let users = describe_users(client, Some(requested))?;

@@ -54,6 +54,7 @@ pub fn grade(
     }
     let (best, _) = candidates.swap_remove(0);
 
+    // Costs are relative to the defaults, so those need no measurement.
     let mut cost =
         |settings: &[String]| if settings.is_empty() { Ok(1.0) } else { measure(settings) };
     let mut reached = Vec::new();

@@ -62,6 +62,7 @@ impl Plan {
     }
 }
 
+/// Formats a change, or returns `None` if it belongs in another form.
 fn line(change: &Change, form: Form) -> Option<String> {
     let parameter = |path: &str| Some(path.strip_prefix("/proc/sys/")?.replace('/', "."));
     match (change, form) {

@@ -55,6 +55,7 @@ impl Surface {
     pub(crate) fn new(counts: &[usize]) -> Self {
         let first_values = (0..counts.len()).map(|index| counts[..index].iter().sum()).collect();
         let values: usize = counts.iter().sum();
+        // The index of the first term beyond the last value is the number of terms.
         let means = vec![0.0; term(values, 0)];
         let measured = Vec::new();
         let covariances = Vec::new();
@@ -104,6 +105,8 @@ impl Surface {
 
         let mut residuals = Vec::new();
         for (index, (terms, observed)) in self.measured.iter().enumerate() {
+            // An outlier counts as noisier. The newest measurement has no previous fit to deviate
+            // from.
             let is_new = index + 1 == self.measured.len();
             let deviation =
                 if is_new { 0.0 } else { (observed - sum(&previous_means, terms)).abs() };

@@ -234,6 +234,7 @@ mod tests {
         let rounds = |partitions, written_mib| {
             rounds_for(Workload { partitions, batch_bytes: 1 << 20, written_mib, ..usual })
         };
+        // Rounds of 6, 50 and 1,000 MiB share at least 256 MiB. The count is even and from 2 to 12.
         assert_eq!([6, 50, 1_000].map(|partitions| rounds(partitions, 8)), [12, 4, 2]);
         assert_eq!(rounds(50, 2_048), 12);
     }

@@ -61,6 +61,7 @@ impl Workload {
     fn from_plan(plan: &Plan, rate: f64, record_bytes: f64) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let partitions = plan.partitions.unsigned_abs().min(1000);
+        // With keys, a producer fills a batch for every partition at once. Otherwise it fills one.
         let open_batches = count(plan.producers) * if plan.keys.count > 0 { partitions } else { 1 };
         let batch_rate = rate / f64::from(open_batches);
         let gathered = (batch_rate * plan.linger_ms / 1000.0 * record_bytes) as u32;
@@ -160,6 +161,7 @@ mod tests {
         assert_eq!(Workload::named("fan-out", 2).map(shape), Some((6, 5_000, 1_000, 10)));
         assert_eq!(Workload::named("none", 2), None);
 
+        // The two records average 200 bytes and are too far apart to share a batch.
         let recorded = Workload::parse("millrace-bench trace 1\r\n0 100 0\r\n500000 300 0\r\n");
         assert_eq!(shape(recorded.expect("a trace")), (6, 200, 200, 1));
     }

@@ -32,10 +32,12 @@ struct Move {
 
 /// The log directories of a broker.
 struct Disks {
+    /// The directory that the command names.
     source: DescribeLogDirsResult,
     others: Vec<DescribeLogDirsResult>,
 }
 
+/// Plans to empty the log directory `path`. With `execute`, it cordons and empties it.
 pub(super) fn drain(
     common: &Common,
     broker: i32,
@@ -43,6 +45,7 @@ pub(super) fn drain(
     execute: bool,
 ) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
+    // This loads the broker addresses, which `node` needs.
     cluster.metadata(Some(&[]))?;
     let client = cluster.node(broker)?;
     let output = common.output();
@@ -156,6 +159,7 @@ fn replica_sizes(dir: &DescribeLogDirsResult, is_future: bool) -> BTreeMap<Topic
 }
 
 impl Disks {
+    /// Reads the broker's log directories, with `path` as the source. That one must be online.
     fn describe(client: &mut Client, path: &str) -> Result<Self, CliError> {
         let mut others = log_dirs(client, None)?;
         let Some(position) =
@@ -187,6 +191,7 @@ impl Disks {
                 moves.push(Move { replica, bytes, to: dir.log_dir.clone() });
             }
 
+            // Requesting a replica's current directory cancels its move into the source.
             let staying =
                 current_replicas(dir).into_keys().filter(|replica| arriving.contains_key(replica));
             moves.extend(staying.map(|replica| Move {
@@ -275,6 +280,7 @@ fn await_moves(
                 total += bytes;
                 continue;
             };
+            // The replica is still in the source, so a missing copy means that its move has ended.
             let Some(copy_size) = copies.get(replica) else {
                 let (topic, index) = replica;
                 return Err(CliError::refused(format!(

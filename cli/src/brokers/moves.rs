@@ -78,6 +78,7 @@ impl Execution {
             result = await_end(cluster, moves.len(), is_awaited);
         }
 
+        // Even after an error, the throttle is removed if none of these moves is still running.
         if let Some(throttle) = throttle {
             if list(cluster).is_ok_and(|moving| !moving.keys().any(|key| own.contains(key))) {
                 throttle.restore(cluster)?;

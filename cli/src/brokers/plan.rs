@@ -152,6 +152,7 @@ impl<'a> Plan<'a> {
         plan
     }
 
+    /// Counts one more replica on a host. Hosts that are down have no count.
     fn add(&mut self, id: i32) {
         self.counts.entry(id).and_modify(|count| *count += 1);
     }
@@ -245,6 +246,7 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Returns a move for each changed partition, except those that would have no replica left.
     fn moves(self, assignments: &[Assignment]) -> Vec<Move> {
         self.check_invariants();
 
@@ -297,6 +299,7 @@ mod tests {
         let before = assignments(&[&[1][..]; 9]);
         let moves = balance(&hosts, &before, 1);
         assert_eq!(moves.len(), 6, "{moves:?}");
+        // Each pair has a broker's number of replicas and of preferred leaderships.
         assert!(after(&before, &moves).values().all(|count| *count == (3, 3)));
 
         let moves = balance(&hosts, &before, 3);
@@ -354,6 +357,7 @@ mod tests {
         hosts[2].is_up = false;
         let before = assignments(&[&[1, 3, 2], &[1, 3, 2], &[3, 1, 2], &[1], &[1]]);
         let after = after(&before, &balance(&hosts, &before, 1));
+        // Each broker id has its number of replicas and of preferred leaderships.
         assert_eq!(after, [(1, (4, 2)), (2, (4, 2)), (3, (3, 1))].into());
 
         let moves = drain(&hosts[1..], &assignments(&[&[1, 3]]), 1);

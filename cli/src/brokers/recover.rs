@@ -147,7 +147,8 @@ fn write_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// An operator may run the command as root, and the broker must be able to replace the file later.
+/// Gives a file the owner of its directory. An operator may run the command as root, and the
+/// broker must be able to replace the file later.
 fn inherit_owner(file: &Path, directory: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, chown};
     let owner = fs::metadata(directory)?;

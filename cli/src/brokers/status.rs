@@ -41,7 +41,7 @@ pub(super) fn show_brokers(common: &Common) -> Result<(), CliError> {
     common.output().rows(&COLUMNS, rows, "no brokers")
 }
 
-/// Also prints the effect of stopping each broker, and its role in the metadata quorum.
+/// Prints each broker's partition counts, the effect of stopping it, and its role in the quorum.
 pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let metadata = cluster.metadata(None)?;
@@ -70,6 +70,7 @@ pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     if !common.output().is_json() {
         warn_of_single_copies(&metadata, quorum.as_ref(), brokers.len());
     }
+    // The connection was dropped if the request for the quorum timed out.
     if cluster.bootstrap.is_lost() {
         return Err(CliError::refused(
             "the cluster has no active controller; the table shows the last known state",
@@ -86,6 +87,7 @@ fn warn_of_single_copies(
     brokers: usize,
 ) {
     const NAMES_MAX: usize = 10;
+    // A single broker cannot have further copies, so a warning would not help.
     if brokers < 2 {
         return;
     }
@@ -163,6 +165,7 @@ pub(crate) fn quorum(cluster: &mut Cluster) -> Result<ResponsePartitionData, Cli
 /// Returns the time since a node last fetched from the quorum's leader, by the leader's clock, if it ever has.
 pub(crate) fn silence_ms(quorum: &ResponsePartitionData, node: &ReplicaState) -> Option<i64> {
     let now = quorum.current_voters.iter().map(|voter| voter.last_fetch_timestamp).max()?;
+    // A negative `now` means that the leader reports no fetch times, so no node counts as silent.
     let is_known = node.last_fetch_timestamp >= 0 || now < 0;
     if node.replica_id == quorum.leader_id {
         Some(0)

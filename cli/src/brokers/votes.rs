@@ -45,6 +45,7 @@ pub(super) fn plan_removal(cluster: &mut Cluster, voter: i32) -> Result<Option<R
         .filter(|id| *id != voter)
         .collect();
 
+    // The only voter needs a successor: the running observer that has fetched most recently.
     if others.is_empty() {
         let running = quorum.observers.into_iter().filter(|observer| {
             observer.replica_id != voter && is_fenced(observer.replica_id) == Some(false)
@@ -83,6 +84,7 @@ impl Removal {
         execute: bool,
     ) -> Result<(), CliError> {
         let is_removed = execute && self.apply(cluster)?;
+        // If the vote could not be removed, `apply` has printed a warning.
         if common.output().is_json() || execute && !is_removed {
             return Ok(());
         }
@@ -105,6 +107,7 @@ impl Removal {
 
         retry(cluster, self.voter, |cluster, quorum| {
             let voter = quorum.current_voters.iter().find(|node| node.replica_id == self.voter);
+            // An earlier attempt may have succeeded already. Code 0 means no error.
             let Some(voter) = voter else { return Ok(0) };
             let request = RemoveRaftVoterRequest {
                 cluster_id: None,

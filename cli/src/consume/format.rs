@@ -77,6 +77,7 @@ pub(super) fn format_record(
                 Some(b"\\t") => extend(out, b"\t", "\\t"),
                 Some(b"\\0") => extend(out, b"\0", "\\0"),
                 Some(b"\\\\") => extend(out, b"\\", "\\\\"),
+                // Any other brace or backslash is a literal of one byte.
                 _ => extend(out, &rest.as_bytes()[..1], "{"),
             },
         };
@@ -96,6 +97,8 @@ mod tests {
     use super::*;
     use millrace_engine::{BatchBuilder, BatchSpec, BatchView, Header, OpenBatch};
 
+    /// Runs `test` on a record with timestamp 7, key `k`, a value that is not UTF-8 and header
+    /// `h=1`.
     fn with_record(test: impl Fn(&LogRecord<'_>)) {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         let header = Header { key: b"h", value: Some(b"1") };

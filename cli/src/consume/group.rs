@@ -61,6 +61,8 @@ fn is_rebalance(error: &CliError) -> bool {
 }
 
 impl Membership {
+    /// Starts the heartbeat thread, which ends when the membership is dropped. It does not join
+    /// yet.
     pub(super) fn start(group: &str, member: GroupMember, cluster: Cluster) -> Self {
         let session = Arc::new(Mutex::new(Session {
             group: group.to_owned(),
@@ -183,6 +185,7 @@ impl Session {
         }
     }
 
+    /// Commits the offsets of printed records. After a failure they are kept for the next attempt.
     fn commit(&mut self) -> Result<(), CliError> {
         let printed = std::mem::take(&mut self.printed);
         if printed.is_empty() {

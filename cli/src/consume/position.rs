@@ -36,8 +36,8 @@ impl Position {
         self.end.is_some_and(|end| self.next >= end)
     }
 
-    /// Counts empty responses. `is_empty` refers to the whole response, because a single partition
-    /// can be empty only because others used up the size limit.
+    /// Counts empty responses, and skips to the end after enough of them. `is_empty` refers to the
+    /// whole response, because one partition can be empty if others used up the size limit.
     pub(super) fn on_response(&mut self, is_empty: bool, readable_end: i64) {
         self.empty_responses = if is_empty { self.empty_responses + 1 } else { 0 };
         if let Some(end) = self.end

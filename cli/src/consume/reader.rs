@@ -172,6 +172,7 @@ impl<'a> Reader<'a> {
         self.failure.map_or(Ok(()), Err)
     }
 
+    /// Whether the reader was stopped, has read all its partitions, or has waited in vain for any.
     fn is_done(&self) -> bool {
         let is_at_end = |since: Instant| {
             if self.group.is_some() && self.positions.is_empty() {
@@ -245,6 +246,7 @@ impl<'a> Reader<'a> {
             let end = range.ends[&index];
             if let Some(&offset) = committed.get(&index) {
                 position.next = offset;
+                // With read_committed, `end` is the last stable offset, which a commit may exceed.
                 if offset > end && self.isolation == Isolation::ReadUncommitted {
                     return Err(CliError::refused(format!(
                             "{name} partition {index} ends at offset {end}, but the group has committed {offset}"
@@ -252,6 +254,7 @@ impl<'a> Reader<'a> {
                         .hint("choose another offset with `millrace group reset`"));
                 }
             } else if index as usize >= topic.initial_count {
+                // The partition was added after the command started, so all its records are new.
                 position.next = 0;
             } else if self.group.is_some() && self.options.from != Start::Beginning {
                 // Without this commit, the next owner would apply --from again and skip newer records.
@@ -275,6 +278,7 @@ impl<'a> Reader<'a> {
         match self.group {
             Some(group) if self.assigned_at.is_none() => self.join(group),
             _ if !self.unpositioned.is_empty() => match self.find_positions() {
+                // The partitions that have a position are read while the others are retried.
                 Err(error) if error.is_retriable() => self.fetch().and(Err(error)),
                 positioned => positioned,
             },
@@ -339,6 +343,7 @@ impl<'a> Reader<'a> {
         check(format_args!("fetch from broker {leader}"), response.error_code, None)?;
 
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        // A throttled response is empty even if records remain.
         let is_empty = response.throttle_time_ms == 0
             && partitions
                 .all(|partition| partition.records.as_deref().unwrap_or_default().is_empty());
@@ -454,6 +459,7 @@ impl<'a> Reader<'a> {
     /// Stops reading this partition. The others continue.
     fn on_damage(&mut self, key: Key<'a>, error: CliError) {
         self.positions.entry(key).and_modify(|position| position.end = Some(position.next));
+        // Only the first error is returned, and `--follow` may never return.
         if self.failure.is_some() || self.options.follow {
             output::warn(&error.to_string());
         }
@@ -531,6 +537,7 @@ impl<'a> Reader<'a> {
         for (&name, topic) in &mut self.topics {
             let Some(metadata) = refreshed.remove(name) else { continue };
             if let Err(error) = check_topic(&metadata) {
+                // With `--follow`, a missing topic is skipped as long as another one is available.
                 if !(options.follow && is_any_available && error.is_retriable()) {
                     return Err(error);
                 }

@@ -43,6 +43,7 @@ struct Worker<'a> {
 
 /// Consumes until `--max` is reached or a signal arrives.
 pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Result<(), CliError> {
+    // This fails early if a topic does not exist.
     options.topics.iter().try_for_each(|name| cluster.topic(name, false).map(drop))?;
     let is_stopped = watch_signals()?;
     let mut worker = Worker {
@@ -139,6 +140,7 @@ impl Worker<'_> {
         Ok(())
     }
 
+    /// Fetches records from one leader, prints them, and then acknowledges them.
     fn fetch(&mut self, leader: i32, session: &mut ShareSession) -> Result<(), CliError> {
         session.is_record_limit = true;
         session.max_records = i32::try_from(self.remaining).unwrap_or(i32::MAX).min(RECORDS_MAX);
@@ -207,6 +209,7 @@ impl Worker<'_> {
             for record in open.records() {
                 let record = record.map_err(|error| damaged(&error))?;
 
+                // An acquired offset without a record, such as a compacted one, is a gap.
                 while let Some((gap, _)) = acquired.next_if(|(offset, _)| *offset < record.offset.0)
                 {
                     session.acknowledge(partition, gap..=gap, Acknowledgement::Gap);

@@ -74,6 +74,7 @@ const REBALANCING: Check = warning(
     "If this lasts, use `millrace group describe` to find a member that restarts or exceeds max.poll.interval.ms.",
 );
 
+/// Reports each partition's worst problem with its leader or ISR, and any lack of redundancy.
 pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
     let settings = report.require("topic settings", &cluster.settings);
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_ref();

@@ -182,6 +182,7 @@ const METRICS: [(&str, Check); 13] = [
 const VOTER_SILENCE_MS: i64 = 10_000;
 const CERTIFICATE_NOTICE_MS: i64 = 30 * 86_400_000;
 
+/// Reports the bootstrap addresses that return no metadata or belong to another cluster.
 pub(super) fn seeds(report: &mut Report, snapshot: &Snapshot) {
     for seed in &snapshot.seeds {
         match (&seed.metadata, &snapshot.cluster) {
@@ -206,6 +207,7 @@ fn is_local(address: &str) -> bool {
             .is_ok_and(|socket| socket.ip().is_loopback() || socket.ip().is_unspecified())
 }
 
+/// Reports brokers that are down or advertise a wrong address, and checks certificates and disks.
 pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
     // Before Kafka 4.0, a fenced broker appears only in the lists of replicas.
     let holders = cluster.partitions.values().flat_map(|partition| &partition.replica_nodes);
@@ -225,7 +227,8 @@ pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) 
         }
     }
 
-    // One of the brokers has just responded at the bootstrap address.
+    // One of the brokers has just responded at the bootstrap address. If none responds at its
+    // advertised address, those addresses are wrong.
     let reaches_none = !cluster
         .brokers
         .values()
@@ -284,6 +287,7 @@ fn disk(report: &mut Report, broker: i32, dir: &DescribeLogDirsResult) {
     let largest = largest
         .map(|(bytes, topic)| format!("; its largest topic is {topic} with {}", HumanBytes(bytes)));
 
+    // A disk counts as full below 1% of its size, a threshold kept between 16 MiB and 1 GiB.
     let check = if free < (total / 100).clamp(16 << 20, 1 << 30) { DISK_FULL } else { DISK_LOW };
     let free = HumanBytes(free);
     let total = HumanBytes(total);

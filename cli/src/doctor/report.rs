@@ -57,7 +57,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Errors precede warnings. Otherwise the order is that of the checks, which puts causes before their effects.
+    /// Records that `subject` has a problem. Errors precede warnings. Otherwise the order is that
+    /// of the checks, which puts causes before their effects.
     pub(super) fn add(&mut self, check: Check, subject: impl Display) {
         if let Some((_, subjects)) =
             self.findings.iter_mut().find(|(other, _)| other.id == check.id)

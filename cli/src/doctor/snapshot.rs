@@ -151,6 +151,7 @@ impl ClusterState {
         }
     }
 
+    /// Whether the brokers run on more than one node. A node can have a broker id for each shard.
     pub(super) fn has_several_nodes(&self) -> bool {
         self.brokers.keys().zip(self.brokers.keys().skip(1)).any(|(a, b)| !is_same_node(*a, *b))
     }

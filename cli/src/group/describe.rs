@@ -105,6 +105,7 @@ impl Describe {
         let count = group.members.len();
         output::line(&format!("group {name}  {state}  coordinator {node}  {count} members"))?;
         if count > 0 {
+            // Only the rows of a streams group have the two columns for tasks.
             let rows = member_rows(&group.members);
             output::line(&table(&MEMBER_COLUMNS[..rows[0].len()], &rows))?;
         }
@@ -138,6 +139,7 @@ fn load(cluster: &mut Cluster, name: &str) -> Result<(i32, Group, Positions), Cl
     } else {
         (committed(cluster, node, name)?, BTreeMap::new())
     };
+    // Older versions of DescribeGroups report an unknown group as dead instead of failing.
     if group.state == "Dead" && committed.is_empty() {
         return Err(missing(name));
     }
@@ -181,7 +183,7 @@ fn member_rows(members: &[Member]) -> Vec<Vec<Value>> {
 /// Returns the cells for [`OFFSET_COLUMNS`].
 fn offset_row(partition: &TopicPartition, position: &Position, members: &[Member]) -> Vec<Value> {
     let (topic, index) = partition;
-    // The table of members shows who shares a partition.
+    // A shared partition names no member here. The table of members shows all its readers.
     let reader = if let [only] = position.readers[..] { members.get(only) } else { None };
     vec![
         json!(topic),
@@ -333,6 +335,7 @@ fn streams_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, 
         let mut assigned = Vec::new();
         for tasks in &member.assignment.active_tasks {
             for topic in inputs.get(&tasks.subtopology_id).into_iter().flatten() {
+                // An input topic may have fewer partitions than its subtopology has tasks.
                 let exists =
                     |index: &i32| counts.get(topic).is_some_and(|count| (*index as usize) < *count);
                 assigned.push((

@@ -119,7 +119,8 @@ impl Reset {
         failures.into_result()
     }
 
-    /// Resets one group, or only plans the reset. Returns rows for [`COLUMNS`].
+    /// Resets one group, or only plans the reset. Returns rows for [`COLUMNS`]. `plan` has the
+    /// offsets of `--from-file` by group.
     fn reset_one(
         &self,
         cluster: &mut Cluster,
@@ -363,6 +364,7 @@ fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>
             continue;
         }
 
+        // The line is split from the right, because a group id may contain commas.
         let mut fields = line.rsplitn(3, ',');
         let mut next = || fields.next().ok_or(number);
         let offset: i64 = unquoted(next()?).parse().map_err(|_| number)?;

@@ -17,7 +17,7 @@ use millrace_engine::{BatchHeader, Offset, ShardCheckpoint};
 
 use super::files::{Directory, entries};
 
-/// What a log directory's checkpoints say about its partitions.
+/// The state of the partitions according to a log directory's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// The inventories by partition directory name and topic id.
@@ -42,6 +42,8 @@ impl Gaps {
         if end < base {
             self.between_segments.push(end..base);
         }
+        // Compaction leaves gaps within a segment, batches with missing records, or a delete
+        // horizon.
         self.is_compacted |= header.base_offset > end.max(base)
             || header.record_count <= header.last_offset_delta
             || header.has_delete_horizon();
@@ -96,6 +98,7 @@ impl Checkpoints {
         let losses = inventory.losses(&files, is_compacted, StartRule::Guarded);
         let mut missing: Vec<_> = losses.iter().map(|loss| loss.base..loss.end).collect();
         if missing.is_empty() && !is_compacted {
+            // With a `.skip` file, the operator has accepted the loss.
             let is_given_up = |gap: &Range<Offset>| {
                 files.list(SKIP_SUFFIX, gap.start).any(|(base, _)| base < gap.end)
             };

@@ -156,6 +156,7 @@ impl SegmentReader {
         BatchIter::new(&self.batch).next().map_or(Step::End, |view| Step::Batch { position, view })
     }
 
+    /// Appends up to `bytes` bytes of the file to the buffer, without changing `position`.
     fn fill(&mut self, bytes: u64) -> Result<(), CliError> {
         let read = (&mut self.file).take(bytes).read_to_end(&mut self.batch);
         read.map(drop).map_err(|error| files::failed(&self.path, &error))

@@ -273,6 +273,7 @@ fn check_segment(
     }
 }
 
+/// Adds a batch to the report's totals, and checks its offsets, its CRC and its records.
 fn check_batch(report: &mut Report, location: &str, view: &BatchView<'_>) {
     let header = &view.header;
     report.batches += 1;
@@ -360,6 +361,7 @@ fn check_offset_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, B
     for (index, entry) in entries(report, &name, &bytes, OFFSET_ENTRY_BYTES).iter().enumerate() {
         let relative = big_endian(&entry[..4]);
         let position = big_endian(&entry[4..]);
+        // A first entry of zeros may be the preallocated space of an empty index.
         if index == 0 && relative == 0 && position == 0 {
             continue;
         }
@@ -396,6 +398,7 @@ fn check_time_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, Bat
     for (index, entry) in entries(report, &name, &bytes, TIME_ENTRY_BYTES).iter().enumerate() {
         let timestamp = big_endian(&entry[..8]);
         let relative = big_endian(&entry[8..]);
+        // A first entry of zeros may be the preallocated space of an empty index.
         if index == 0 && timestamp == 0 && relative == 0 {
             continue;
         }
@@ -421,6 +424,7 @@ fn check_time_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, Bat
     }
 }
 
+/// Checks that the index lists each abort found in this segment, and clears that set for the next.
 fn check_txn_index(report: &mut Report, log: &Path) {
     let mut unlisted = std::mem::take(&mut report.aborts);
     let (_, bytes) = read_index(report, log, TXN_INDEX_SUFFIX).unwrap_or_default();

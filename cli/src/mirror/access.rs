@@ -66,6 +66,7 @@ fn require<R: Request>(client: &Client) -> Result<(), CliError> {
     )))
 }
 
+/// Describes the missing Read permission of each topic that the user may not fetch.
 fn lacking_read(client: &mut Client, names: &[String]) -> Result<Vec<String>, CliError> {
     let topics = names.iter().map(|name| FetchTopic {
         topic: name.clone(),
@@ -109,7 +110,9 @@ fn is_group_hidden(client: &mut Client, group: &str) -> Result<bool, CliError> {
     Ok(response.error_code == ErrorCode::GroupAuthorizationFailed.code())
 }
 
+/// Warns if the source's ACLs may hide groups or topics that the mirror's patterns would match.
 fn warn_of_hidden(client: &mut Client, settings: &Settings) -> Result<(), CliError> {
+    // Only a permission for all names covers the name `PROBE`.
     if settings.has_unnamed_groups() && is_group_hidden(client, PROBE)? {
         output::warn(HIDDEN_GROUPS);
     }

@@ -61,6 +61,7 @@ impl Reassign {
         }
 
         let mut cluster = self.common.connect()?;
+        // An empty plan file must select nothing, but `select` would return all partitions.
         let current = if self.partitions.is_empty() {
             Partitions::new()
         } else {
@@ -179,6 +180,7 @@ fn check_min_isr(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> 
     Ok(())
 }
 
+/// Reads the target replicas from a plan of Kafka's reassignment tool or from `--json` output.
 fn read_plan(path: &Path) -> Result<Targets, CliError> {
     let invalid = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
     let plan: Value = serde_json::from_str(&files::read_text(path)?)

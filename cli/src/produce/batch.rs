@@ -147,6 +147,7 @@ mod tests {
     use super::*;
     use millrace_engine::ProducerId;
 
+    /// Builds lines 1 to 5. Line N has a one-byte key, a value of N bytes and timestamp 1000 + N.
     fn batch(codec: Codec) -> Batch {
         let mut pending = PendingBatch::new(codec, Instant::now());
         let headers = [Header { key: b"h", value: None }];
@@ -178,6 +179,7 @@ mod tests {
         let bytes = batch.stamped();
         let view = BatchView::first(&bytes).expect("a batch");
         assert!(view.has_valid_crc());
+        // The five records have the sequence numbers 9 to 13.
         assert_eq!((view.header.producer_id, view.header.last_sequence()), (ProducerId(7), 13));
     }
 }

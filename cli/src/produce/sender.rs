@@ -261,6 +261,8 @@ impl<'a> Sender<'a> {
         self.send_pending(|pending| now.duration_since(pending.since) >= linger)
     }
 
+    /// Seals the batches that are due, and blocks until all sealed ones are sent. Refreshes old
+    /// metadata.
     fn send_pending(&mut self, is_due: impl Fn(&PendingBatch) -> bool) -> Result<(), CliError> {
         for slot in 0..self.partitions.len() {
             if self.partitions[slot].pending.as_ref().is_some_and(&is_due) {
@@ -318,6 +320,8 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
+    /// Sends sealed batches up to the in-flight limits. Nothing is sent while failures await
+    /// recovery.
     fn send_waiting(&mut self) {
         for slot in 0..self.partitions.len() {
             while self.failed.is_empty() && self.may_send(slot) {
@@ -338,12 +342,14 @@ impl<'a> Sender<'a> {
             && at_leader < usize::from(self.options.in_flight)
     }
 
+    /// Sends a partition's oldest waiting batch. A send error is handled when its response is due.
     fn send(&mut self, slot: usize) {
         let partition = &mut self.partitions[slot];
         let Some(mut batch) = partition.waiting.pop_front() else {
             debug_assert!(false, "may_send requires a waiting batch");
             return;
         };
+        // A retry keeps its sequence number, so that the broker can detect a duplicate.
         if batch.stamp.is_none() {
             batch.stamp = Some(partition.next);
             partition.next = next_stamp(partition.next, &batch);
@@ -374,6 +380,7 @@ impl<'a> Sender<'a> {
         }
     }
 
+    /// Counts a batch as stored. A partition that becomes idle returns to one batch in flight.
     fn acknowledge(&mut self, slot: usize, batch: &Batch) {
         self.tally.add(batch);
         let partition = &mut self.partitions[slot];

@@ -96,6 +96,7 @@ impl Store {
         let path = self.existing(name)?;
         let properties = Properties::read(Some(&path), &[])?;
 
+        // The mask has the read permissions of the group and of other users.
         let is_shared = path.metadata().is_ok_and(|metadata| metadata.mode() & 0o044 != 0);
         if is_shared && properties.pairs().any(|(name, _)| redact::is_secret(name)) {
             output::warn(&format!("{} holds secrets and should have mode 0600", path.display()));

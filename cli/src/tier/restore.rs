@@ -99,6 +99,7 @@ impl Restore {
             return Err(error.hint("confirm with --take-over, or change nothing with --rehearse"));
         }
 
+        // The progress bar counts only backed-up partitions, because tiered ones stay in the store.
         let manifests = plan.partitions.iter().map(|survey| &survey.manifest);
         let bytes = manifests
             .filter(|manifest| manifest.prefix.tier.is_none())
@@ -137,6 +138,8 @@ impl Restore {
         })
     }
 
+    /// Prints the result and the next step. `shown` is the plan that was printed before the
+    /// restore.
     fn print_outcome(
         &self,
         opened: &OpenStore,
@@ -209,7 +212,8 @@ fn print_partitions(opened: &OpenStore, plan: &Plan, mut object: Value) -> Resul
     opened.print(&[], rows(plan), object)
 }
 
-/// With `--json`, the warnings go to standard error, so that they still precede the restore.
+/// Prints what the restore loses. With `--json`, the warnings go to standard error, so that they
+/// still precede the restore.
 fn print_losses(output: Output, plan: &Plan) -> Result<(), CliError> {
     output.note(&format!(
         "The metadata is that of backup {}. Records from each end offset on are lost.",

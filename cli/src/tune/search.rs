@@ -57,6 +57,7 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
     };
 
     let result = search(&knobs(), compare).map_err(|error| failed(&error))?;
+    // With the chosen settings, each batch size that holds two records gets its median cost.
     let mut batches = Vec::new();
     for batch_bytes in BATCHES.into_iter().filter(|bytes| *bytes >= workload.record_bytes * 2) {
         let mut costs = Vec::new();
@@ -82,6 +83,7 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
     output::raw(comment(&graded).as_bytes())
 }
 
+/// Formats the result of `--exhaustive` as comment lines of a properties file.
 fn comment(graded: &Graded) -> String {
     let Graded { best, combinations, measured, reached, over_defaults } = graded;
     format!(
@@ -98,6 +100,7 @@ fn cost(estimate: &Estimate) -> String {
     format!("{:.2} ({:.2} to {:.2})", estimate.median, estimate.low, estimate.high)
 }
 
+/// Reads a workload file. If there is no such file, `file` may name a built-in workload.
 fn workload_of(file: &Path) -> Result<Workload, CliError> {
     if !file.is_file()
         && let Some(name) = file.to_str()

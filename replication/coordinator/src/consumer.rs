@@ -191,6 +191,7 @@ impl ConsumerGroup {
         }
     }
 
+    /// Returns a member, which is created if it is missing.
     fn member_mut(&mut self, id: &str) -> &mut ConsumerMember {
         let id: Arc<str> = match self.members.get_key_value(id) {
             Some((id, _)) => Arc::clone(id),
@@ -208,6 +209,7 @@ impl ConsumerGroup {
         }
     }
 
+    /// Releases an instance id, unless a member other than `id` has taken it over.
     fn forget_static(&mut self, instance: &str, id: &Arc<str>) {
         if self.statics.get(instance) == Some(id) {
             self.statics.remove(instance);
@@ -415,6 +417,7 @@ pub(crate) fn topics_hash<'a>(names: impl Iterator<Item = &'a str>, image: &Imag
 
 struct Fnv(u64);
 
+// This is the 64-bit FNV-1a hash. Its result is stored, so it must be the same in every build.
 impl Hasher for Fnv {
     fn finish(&self) -> u64 {
         self.0

@@ -30,6 +30,7 @@ impl ForeignGroups {
     /// id.
     pub(super) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), WireError> {
         let mut reader = Reader::new(key);
+        // The record type is skipped.
         reader.i16()?;
         let name = reader.nullable_string()?.unwrap_or_default();
 

@@ -499,6 +499,7 @@ impl Group {
         self.subscribed = self.subscriptions();
     }
 
+    /// Returns the members' topics, or `None` unless all have a readable consumer subscription.
     fn subscriptions(&self) -> Option<BTreeSet<String>> {
         if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
             return None;

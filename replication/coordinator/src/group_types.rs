@@ -93,7 +93,8 @@ impl Group {
         consumer.chain(share).chain(streams)
     }
 
-    /// Returns the tombstones for the same records of an empty group, in Kafka's order.
+    /// Returns the tombstones of an empty consumer, share or streams group, without those of its
+    /// offsets, in Kafka's order.
     pub(crate) fn membership_tombstones(&self) -> Vec<GroupRecord> {
         if let Some(share) = &self.share {
             with_group_id(&self.name, share.stored.tombstones([Topics(None), Metadata(None)]))

@@ -35,6 +35,7 @@ impl Group {
         };
 
         if !self.has_room_for(cx, &request.member_id) {
+            // An existing member loses its place if the group has filled up before it rejoined.
             if let Some(number) = self.number_of(&request.member_id) {
                 self.remove(cx, number);
                 self.on_members_removed(cx);
@@ -45,6 +46,7 @@ impl Group {
         } else if request.member_id.is_empty() {
             self.join_newcomer(cx, ticket, request, requester);
         } else if self.forget_pending(cx, &request.member_id) {
+            // The member returns with the id that it got with MEMBER_ID_REQUIRED.
             let id = Arc::from(request.member_id.as_str());
             self.admit(cx, ticket, Member::new(id, request, requester), request);
         } else {
@@ -56,6 +58,7 @@ impl Group {
         }
     }
 
+    /// Whether `group.max.size` admits the member. In the join phase, only rejoined members count.
     fn has_room_for(&self, cx: &Context, member_id: &str) -> bool {
         let member = self.number_of(member_id).and_then(|number| self.members.get(&number));
         match self.state() {
@@ -70,6 +73,7 @@ impl Group {
         }
     }
 
+    /// Handles a JoinGroup request without a member id, and generates one.
     fn join_newcomer(
         &mut self,
         cx: &mut Context,
@@ -170,6 +174,7 @@ impl Group {
             return;
         }
 
+        // No rebalance is needed. The response is sent once the new member id is committed.
         let is_leader = self.leader == Some(number);
         let response = if requester.version >= SKIP_ASSIGNMENT_FROM {
             JoinGroupResponse { skip_assignment: is_leader, ..self.join_response(number) }

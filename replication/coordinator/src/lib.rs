@@ -193,6 +193,7 @@ impl GroupCoordinator {
         assert!(!self.is_loaded, "replay is for loading; what is appended replays itself");
 
         if let Some(GroupRecord::Offset(key, Some(value))) = GroupRecord::decode(key, value)? {
+            // The offset counts as in flight, and so cannot expire, until the transaction ends.
             self.group_mut(&key.group).offsets.begin(&key);
             self.add_txn_offset(producer_id, &key, value);
         }
@@ -234,6 +235,7 @@ impl GroupCoordinator {
         }
     }
 
+    /// Applies a record from the log to the in-memory state of its group.
     fn apply(&mut self, record: &GroupRecord) {
         match record {
             GroupRecord::Offset(key, value) => self.replay_offset(key, value.as_ref()),
@@ -273,6 +275,7 @@ impl GroupCoordinator {
             ConsumerRecord::Member(id, _) => {
                 group.member_timers.cancel(cx, &group.name, &Arc::from(id.as_str()));
             }
+            // The tombstone of the epoch deletes the consumer group. Its offsets stay.
             ConsumerRecord::Epoch(_) => {
                 for id in consumer.members.keys() {
                     group.member_timers.cancel(cx, &group.name, id);
@@ -297,6 +300,7 @@ impl GroupCoordinator {
 
         for group in self.groups.values_mut() {
             group.renew_all_sessions(&mut self.cx);
+            // A downgraded group has unowned partitions, and the size limit may have been lowered.
             if group.is_loaded_unassigned || group.members.len() > self.cx.config.size_max {
                 group.maybe_prepare_rebalance(&mut self.cx);
             }
@@ -554,10 +558,12 @@ impl GroupCoordinator {
             return;
         };
         group.commit(&mut self.cx, ticket, request, committer);
+        // A rejected commit must not leave an empty group in the map.
         self.drop_if_vacant(&name);
     }
 
     fn delete_offsets(&mut self, ticket: Ticket, request: &OffsetDeleteRequest) {
+        // A share group has no committed offsets, so it is reported as missing.
         match self.groups.get_mut(request.group_id.as_str()).filter(|group| group.share.is_none()) {
             Some(group) => group.delete_offsets(&mut self.cx, ticket, request),
             None => self.cx.reply(ticket, refuse_offset_delete(ErrorCode::GroupIdNotFound)),
@@ -616,9 +622,11 @@ impl GroupCoordinator {
         if let Some(group) = self.groups.get_mut(&name) {
             group.join(&mut self.cx, ticket, request, requester);
         }
+        // A rejected join must not leave an empty group in the map.
         self.drop_if_vacant(&name);
     }
 
+    /// Handles DeleteGroups for a classic or unknown group.
     fn delete(&mut self, ticket: Ticket, group_id: &str) {
         let state =
             self.groups.get(group_id).filter(|group| !group.has_no_state()).map(Group::state);
@@ -922,11 +930,13 @@ impl GroupCoordinator {
         for group in self.groups.values_mut() {
             group.refuse_all_waiting(&mut self.cx, ErrorCode::NotCoordinator);
 
+            // A share group stops waiting for the share coordinators.
             let task = group.share.as_mut().and_then(|share| share.task.take());
             if task.as_ref().is_some_and(|task| task.blocks) {
                 group.queue.is_busy = false;
             }
 
+            // Queued requests are wrapped as steps only so that `abandon` builds their responses.
             let waiting = std::mem::take(&mut group.queue.waiting).into_iter();
             let steps = waiting.filter_map(|work| match work {
                 Work::Request(ticket, request) => Some(FollowUp::Retry(ticket, request)),
@@ -968,6 +978,8 @@ impl GroupCoordinator {
         self.end_commits(&key, count);
     }
 
+    /// Applies a non-transactional offset or tombstone, which supersedes those of open
+    /// transactions.
     fn replay_offset(&mut self, key: &OffsetKey, value: Option<&OffsetValue>) {
         let count = self.txn_offsets.supersede(key);
         self.end_commits(key, count);

@@ -155,6 +155,7 @@ pub(crate) type Timers = Vec<TimerUpdate>;
 pub(crate) struct MemberTimers(BTreeMap<(Arc<str>, MemberTimer), Mono>);
 
 impl MemberTimers {
+    /// Sets or cancels a member's deadline, both here and in the coordinator's timer queue.
     pub(crate) fn apply(&mut self, cx: &mut Context, group: &Arc<str>, update: TimerUpdate) {
         let timer = Timer::Member(Arc::clone(group), update.timer, Arc::clone(&update.member));
         let key = (update.member, update.timer);

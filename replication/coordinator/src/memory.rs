@@ -57,6 +57,7 @@ impl GroupCoordinator {
         }
     }
 
+    /// Estimates a JoinGroup request. An existing member adds only the growth of its protocols.
     fn join_growth(&self, join: &JoinGroupRequest, requester: &Requester) -> Growth {
         let group = self.groups.get(join.group_id.as_str());
         let member = group.and_then(|group| group.members.get(&group.number_of(&join.member_id)?));
@@ -72,6 +73,7 @@ impl GroupCoordinator {
         Growth { bytes, is_new_member: false }
     }
 
+    /// Estimates by how much the new assignments exceed the group's last committed record.
     fn sync_growth(&self, sync: &SyncGroupRequest) -> Growth {
         let group = self.groups.get(sync.group_id.as_str());
         let replaced_bytes = group.map_or(0, logged_bytes);

@@ -74,8 +74,8 @@ impl Offsets {
         self.topics.get(topic)?.get(&partition)?.committed.as_ref()
     }
 
-    /// Returns the result of a mirror's commit that must not be stored: a copy never replaces the
-    /// commit of a client.
+    /// Returns the result for an offset that a mirror copies if it must be skipped, or `None` if it
+    /// must be stored. A copy never replaces the commit of a client.
     fn skip_copy(
         &self,
         cx: &Context,
@@ -84,18 +84,23 @@ impl Offsets {
     ) -> Option<ErrorCode> {
         let slot = self.topics.get(topic)?.get(&copy.partition_index)?;
         match &slot.committed {
+            // The old offset belongs to an earlier topic with the same name.
             Some(old) if slot.in_flight == 0 && !is_current(&cx.image, topic, old) => None,
+            // A client has committed the old offset.
             Some(old) if old.leader_epoch != COPIED_EPOCH => Some(ErrorCode::UnknownMemberId),
+            // A recent and identical copy succeeds without a write.
             Some(old) if slot.in_flight == 0 => {
                 let is_unchanged = old.offset == copy.committed_offset
                     && *old.metadata == *copy.committed_metadata.as_deref().unwrap_or_default()
                     && cx.now.wall.0.saturating_sub(old.commit_timestamp) < COPY_RENEWAL_MS;
                 is_unchanged.then_some(ErrorCode::None)
             }
+            // A commit is in flight, and it may be a client's.
             _ => Some(ErrorCode::UnstableOffsetCommit),
         }
     }
 
+    /// Returns a partition's slot, which is created if it is missing.
     fn slot(&mut self, topic: &str, partition: i32) -> &mut Slot {
         if !self.topics.contains_key(topic) {
             self.topics.insert(Arc::from(topic), BTreeMap::new());
@@ -344,6 +349,7 @@ impl Group {
         }
 
         if self.consumer.is_none() {
+            // In a classic group, a valid commit also renews the member's session.
             let number = self.check_member(&request.member_id, instance)?;
             if epoch != self.generation {
                 return Err(ErrorCode::IllegalGeneration);
@@ -393,6 +399,8 @@ impl Group {
         }
     }
 
+    /// Builds the record of one commit. A negative `retention_time_ms` selects the broker's
+    /// setting.
     fn offset_record(
         &self,
         cx: &Context,
@@ -432,6 +440,7 @@ impl Group {
     ) {
         let is_consumer = self.consumer.is_some()
             || self.protocol_type.as_deref() == Some(subscription::CONSUMER);
+        // With any other protocol type, the topics that the members use are unknown.
         if self.state() != GroupState::Empty && !is_consumer {
             cx.reply(ticket, refuse_offset_delete(ErrorCode::NonEmptyGroup));
             return;
@@ -600,7 +609,9 @@ fn check_streams_commit(
     let has_epoch = request.generation_id_or_member_epoch >= 0;
 
     match committer {
+        // The commit is from an administrator or a consumer with manually assigned partitions.
         _ if !has_epoch && members.is_empty() => Ok(()),
+        // A producer may commit without naming a member.
         Committer::Transaction(_)
             if !has_epoch && id.is_empty() && request.group_instance_id.is_none() =>
         {
@@ -639,6 +650,7 @@ impl Group {
             return Ok(());
         }
         let Some(id) = &request.member_id else {
+            // An administrator sends neither a member id nor an epoch.
             return if request.member_epoch < 0 { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
         };
 

@@ -206,6 +206,7 @@ impl GroupCoordinator {
         records: &[GroupRecord],
         outcome: Outcome,
     ) {
+        // `apply_committed` has already applied the offset records.
         for record in records.iter().filter(|record| !matches!(record, GroupRecord::Offset(..))) {
             self.apply(record);
         }
@@ -229,6 +230,7 @@ impl GroupCoordinator {
         let Self { groups, cx, .. } = self;
         if let Some(group) = groups.get_mut(name) {
             group.queue.is_busy = false;
+            // The append may have held resolved expressions, so the next heartbeat resolves again.
             if let Some(consumer) = group.consumer.as_deref_mut() {
                 consumer.regexes_resolved = None;
             }
@@ -240,6 +242,7 @@ impl GroupCoordinator {
         self.advance(name);
     }
 
+    /// Handles a group's expired timer. A `Timer::Member` of any kind removes its member.
     fn run_timer(&mut self, name: &Arc<str>, timer: &Timer) {
         let Some(group) = self.groups.get_mut(name) else {
             debug_assert!(false, "{name} does not exist");

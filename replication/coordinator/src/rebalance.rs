@@ -28,6 +28,7 @@ impl Group {
         }
     }
 
+    /// Starts the join phase, and abandons the sync phase of the current generation.
     fn prepare_rebalance(&mut self, cx: &mut Context) {
         if self.state() == GroupState::CompletingRebalance {
             self.refuse_syncs(cx, ErrorCode::RebalanceInProgress);
@@ -70,6 +71,7 @@ impl Group {
             return;
         }
 
+        // The initial delay is repeated if a member joined during it and time is left.
         if let Some(delay) = &mut self.initial_delay
             && delay.joined
             && delay.left_ms > 0
@@ -85,6 +87,7 @@ impl Group {
         self.complete_join(cx);
     }
 
+    /// Ends the join phase and begins the next generation, if there can be one.
     fn complete_join(&mut self, cx: &mut Context) {
         self.set_join_deadline(cx, None);
         self.initial_delay = None;

@@ -257,6 +257,7 @@ mod tests {
 
     #[test]
     fn unknown_types_are_skipped_and_corrupt_records_are_errors() {
+        // The inputs have the unknown type 99, a truncated group id and the unknown version 9.
         assert_eq!(GroupRecord::decode(&[0, 99], None), Ok(None));
         assert!(GroupRecord::decode(&[0, 2, 0, 9], None).is_err());
         let key = GroupRecord::Group("g".to_owned(), None).encode_key();

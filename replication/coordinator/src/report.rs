@@ -51,6 +51,7 @@ impl GroupCoordinator {
             *series_left -= granted;
             omitted += needed - granted;
 
+            // The group itself uses one of the granted series.
             let mut report = group.report(&self.cx.image, granted - 1);
             report.offsets.extend(share_partitions().take(granted - 1).filter_map(
                 |(topic, index)| {

@@ -200,6 +200,8 @@ impl ShareGroup {
 }
 
 impl GroupCoordinator {
+    /// Applies a record to a share group. The first record creates it, and the last tombstone ends
+    /// it.
     pub(crate) fn apply_share(&mut self, name: &str, record: &Record) {
         let group = self.group_mut(name);
         group.share.get_or_insert_default().stored.replay(record.clone());
@@ -218,6 +220,7 @@ impl GroupCoordinator {
         share.ok_or_else(|| self.not_found(name, TYPE))
     }
 
+    /// Handles a request for a share group. A change of offsets waits for a running state task.
     pub(crate) fn run_share(&mut self, ticket: Ticket, request: ShareRequest) {
         let name: Arc<str> = Arc::from(request.group_id());
         if matches!(request, ShareRequest::AlterOffsets(_) | ShareRequest::DeleteOffsets(_))
@@ -233,6 +236,8 @@ impl GroupCoordinator {
         self.submit(&name, planned.unwrap_or_else(refused));
     }
 
+    /// Plans the records and the response for a request. A join or an offset reset may create the
+    /// group.
     fn plan_share(
         &self,
         name: &str,

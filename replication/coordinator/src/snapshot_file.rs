@@ -115,6 +115,7 @@ impl Trailer {
         let mut reader = Reader::new(&front[MAGIC.len()..]);
         let mut read_fields = || -> Result<(u32, Self), WireError> {
             let version = reader.u32()?;
+            // The reserved field is skipped.
             reader.u32()?;
             let trailer = Self {
                 from: reader.i64()?,
@@ -246,6 +247,7 @@ mod tests {
         }
     }
 
+    /// Returns a batch with `a=1` and `b=2` followed by one with `c=3`, and the size of the first.
     fn two_batches() -> (Bytes, usize) {
         let mut first = SnapshotBatch::new(0);
         first.add(WallMs(1), b"a", b"1");
@@ -258,6 +260,7 @@ mod tests {
         (Bytes::from([&first[..], &second[..]].concat()), first.len())
     }
 
+    /// Returns the progress, and the one-letter keys and values as one string.
     fn read(bytes: &[u8], next_record: u64) -> Result<(ReadProgress, String), FormatError> {
         let mut keys = String::new();
         let read = read_batches(bytes, next_record, |key, value| {
@@ -282,6 +285,7 @@ mod tests {
         };
         assert_eq!(read(&bytes[..bytes.len() - 1], 0), Ok((truncated, "a1b2".to_owned())));
 
+        // Five bytes of the second batch do not include its length field.
         let short = ReadProgress { consumed_bytes: first, next_record: 2, next_batch_bytes: None };
         assert_eq!(read(&bytes[..first + 5], 0), Ok((short, "a1b2".to_owned())));
     }

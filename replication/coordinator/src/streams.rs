@@ -163,6 +163,7 @@ pub(crate) struct StreamsGroup {
 }
 
 impl StreamsGroup {
+    /// Returns Kafka's name for the state. A group is not ready until its topics fit its topology.
     pub(crate) fn state(&self) -> &'static str {
         let stored = &self.stored;
         let validated = stored.metadata.as_ref().map(|metadata| metadata.validated_topology_epoch);
@@ -265,7 +266,10 @@ fn timers(id: &Arc<str>, member: &Member, current: Option<&Current>, session_ms:
 }
 
 impl GroupCoordinator {
+    /// Applies a record to a streams group. The first record creates it, and the last tombstone
+    /// ends it.
     pub(crate) fn apply_streams(&mut self, name: &str, record: &Record) {
+        // A removed member also has timers and unpersisted state, except while the log is loading.
         if let Record::Member(id, None) = record
             && self.is_loaded
             && let Some(streams) =
@@ -289,6 +293,8 @@ impl GroupCoordinator {
         self.drop_if_vacant(name);
     }
 
+    /// Applies the unpersisted part of a heartbeat, and reschedules the initial delay if it
+    /// changed.
     pub(crate) fn apply_volatile(&mut self, name: &Arc<str>, change: VolatileChange) {
         let Some(group) = self.groups.get_mut(name).and_then(|group| group.streams.as_mut()) else {
             return;
@@ -328,6 +334,7 @@ impl GroupCoordinator {
         Ok(Outcome::reply(ticket, GroupResponse::StreamsDescribed(Box::new(described))))
     }
 
+    /// Plans a heartbeat. A join (epoch 0) creates the group if it is missing or empty and classic.
     fn plan_streams(
         &self,
         ticket: Ticket,

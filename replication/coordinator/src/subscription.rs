@@ -70,6 +70,7 @@ fn read_topics(reader: &mut Reader<'_>) -> Result<(i16, Vec<String>), WireError>
         return Err(WireError::Invalid("a negative version"));
     }
 
+    // A topic name takes at least the two bytes of its length.
     let count = reader.array_count(2)?.ok_or(WireError::Invalid("no topics"))?;
     let mut topics = Vec::new();
     for _ in 0..count {
@@ -160,6 +161,7 @@ mod tests {
         assert_eq!(topics(&bytes), Some(vec!["a".to_owned(), "bc".to_owned()]));
         assert_eq!(topics(b""), None);
         assert_eq!(topics(&bytes[..9]), None);
+        // These have a negative version, and a topic count that exceeds the input.
         assert_eq!(topics(&[255, 255, 0, 0, 0, 0]), None);
         assert_eq!(topics(&[0, 0, 127, 0, 0, 0]), None);
     }

@@ -195,6 +195,7 @@ impl Group {
         LeaveGroupResponse { members, ..LeaveGroupResponse::default() }
     }
 
+    /// Removes one member or pending member id. The caller starts the rebalance.
     fn leave_one(&mut self, cx: &mut Context, member: &MemberIdentity) -> ErrorCode {
         let instance = member.group_instance_id.as_deref();
         if self.forget_pending(cx, &member.member_id) {

@@ -268,6 +268,7 @@ impl Bench {
         members
     }
 
+    /// Sends SyncGroup. Each member in `assigned` gets the assignment "for" followed by its id.
     pub(super) fn sync(&mut self, member_id: &str, generation: i32, assigned: &[String]) -> u32 {
         let assignments = assigned.iter().map(|member| SyncGroupRequestAssignment {
             member_id: member.clone(),
@@ -324,6 +325,7 @@ impl Bench {
         self.coordinator.groups.get("g").map_or(-1, |group| group.generation)
     }
 
+    /// Commits an offset for partition 0 of `t`, and returns the key of the response.
     pub(super) fn commit(&mut self, member_id: &str, generation: i32, offset: i64) -> u32 {
         let request = commit_request(member_id, generation, offset);
         self.request(GroupRequest::Commit(request, requester(9)))

@@ -66,6 +66,7 @@ fn check_uring(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
     };
 
     let disabled = host.number("/proc/sys/kernel/io_uring_disabled").unwrap_or(0);
+    // Seccomp mode 2 means that a filter is installed.
     let is_filtered = host.text("/proc/self/status").is_some_and(|status| {
         status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]))
     });

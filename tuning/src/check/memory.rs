@@ -71,6 +71,7 @@ pub(super) fn check_backlog(host: &Host, speed: f64, findings: &mut Vec<Finding>
     let speed = (speed as u64).max(1 << 20);
     let grade = if bytes / speed > BACKLOG_SECONDS_MAX { Grade::Advice } else { Grade::Good };
     let current = format!("{}: {} s at {}/s", bytes_text(bytes), bytes / speed, bytes_text(speed));
+    // Writeback should start after two seconds' worth of writes, and at 1 GiB at the latest.
     let change = Change::sysctl("vm.dirty_background_bytes", (2 * speed).min(1 << 30));
     findings.push(BACKLOG.finding(
         current,
@@ -79,6 +80,7 @@ pub(super) fn check_backlog(host: &Host, speed: f64, findings: &mut Vec<Finding>
     ));
 }
 
+/// Checks when writers block and when writeback starts. `total` is the memory size in bytes.
 fn check_dirty_limits(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     const LIMIT: Recommendation = Recommendation {
         name: "dirty limit",

@@ -136,6 +136,7 @@ fn check_queues(host: &Host, findings: &mut Vec<Finding>) {
         let rps_path = format!("/sys/class/net/{card}/queues/{queue}/rps_cpus");
         let is_rps_off =
             host.text(&rps_path).is_some_and(|mask| mask.chars().all(|c| "0,".contains(c)));
+        // Interfaces such as loopback and bridges have no `device` entry.
         if host.has(&format!("/sys/class/net/{card}/device")) && is_rps_off {
             unsteered.push((card, rps_path));
         }

@@ -86,6 +86,7 @@ enum Work {
     Syncs,
 }
 
+/// Runs one step on a new executor that is pinned to the last allowed CPU, and returns its figure.
 fn on_executor(path: &Path, bytes: u64, time: Duration, work: Work) -> Result<f64> {
     let cpu = millrace_uring::sys::allowed_cpus().last().copied().unwrap_or(0);
     let path = path.to_owned();

@@ -71,6 +71,7 @@ fn wake_up_us() -> std::io::Result<f64> {
         times.push(started.elapsed().as_secs_f64() * 1e6 / 2.0);
     }
 
+    // Closing the socket ends the echo thread.
     drop(near);
     let _ = echo.join();
     Ok(median(&times))

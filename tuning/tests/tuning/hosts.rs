@@ -49,6 +49,7 @@ const GOOD: &[(&str, &str)] = &[
     ("/sys/fs/cgroup/system.slice/millrace.service/memory.max", "max\n"),
 ];
 
+/// Builds a healthy host in a temporary directory, with the files in `changed` added or replaced.
 fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
     let root = tempfile::tempdir().expect("a directory");
     let host = Host::at(root.path());
@@ -198,6 +199,8 @@ fn state(host: &Host) -> BTreeMap<String, Option<String>> {
     GOOD.iter().map(|(path, _)| ((*path).to_owned(), host.choice(path))).collect()
 }
 
+/// Four faults: a low dirty limit, BBR, the bfq scheduler, and a file limit that only the unit
+/// fixes.
 const POOR: &[(&str, &str)] = &[
     ("/proc/sys/vm/dirty_bytes", "33554432\n"),
     ("/proc/sys/vm/dirty_ratio", "0\n"),
@@ -223,6 +226,7 @@ fn apply_fixes_findings_and_rolls_back_after_any_crash() {
         let names: Vec<_> = problems(&host).iter().map(|finding| finding.name).collect();
         assert_eq!(names, ["open files"], "that is for the unit");
 
+        // Undoing the later writes gives the state after a crash at that point.
         for change in &applied[done..] {
             let original = before[&change.path].as_deref().expect("it was there");
             fs::write(host.path(&change.path), original).expect("written");

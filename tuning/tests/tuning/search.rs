@@ -72,6 +72,7 @@ fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Re
 #[test]
 fn exhaustive_search_finds_the_best_combination_and_its_gain() {
     let costs = &WORKLOADS[5].1;
+    // A search without knobs returns the defaults, so `reached` is the gain over those.
     let nothing = search(&[], machine(costs, 1)).expect("nothing to measure");
     let graded = grade(&knobs(), &nothing, machine(costs, 1)).expect("all of it can be measured");
 
@@ -94,6 +95,7 @@ fn search_approaches_the_optimum_despite_noise() {
             let context = format!("{workload}, seed {seed}: {:?} costs {reached}", result.settings);
             assert!(best / reached >= 0.97, "{context}, the best {best}");
             assert!(reached <= 1.0, "{context}: the defaults are better");
+            // The budget is 18 random, 70 guided and 8 confirming measurements.
             assert!(result.measured <= 96, "{} measurements", result.measured);
         }
     }
@@ -113,6 +115,7 @@ fn search_is_not_misled_by_a_setting_that_masks_a_bad_one() {
         });
 
         let settings = result.expect("all of it can be measured").settings;
+        // The optimum is 0.85, with only the large send buffer.
         assert!(cost(&costs, &settings) < 0.88, "seed {seed}: {settings:?}");
     }
 }

@@ -45,6 +45,8 @@ fn verdicts_are_correct_despite_noise() {
 
         let verified = verify(&host, &changes, &journal, 12, measure, || runs += 1);
         let (verified, _) = verified.expect("measured");
+        // Each change has a warm-up run and a round of 12 pairs. The helpful one gets a second
+        // round, and noise may give the other two one as well.
         assert!([4, 5, 6].map(|rounds| changes.len() + rounds * 2 * 12).contains(&runs), "{runs}");
 
         let verdicts: Vec<Verdict> = verified.iter().map(|change| change.verdict).collect();
@@ -69,6 +71,7 @@ fn a_useless_change_is_not_kept_for_some_lucky_pairs() {
     let mut count = 0;
     let measure = || {
         count += 1;
+        // The luck lasts for the warm-up run and the first 12 pairs, but not for their repetition.
         let is_lucky = count <= 25 && fs::read_to_string(host.path(path))?.trim() == "8192";
         Ok(Cost { cpu: 1.0, wall: if is_lucky { 0.95 } else { 1.0 } })
     };

@@ -146,6 +146,7 @@ impl Sender<'_> {
             let next = batch.stamp.map(|stamp| next_stamp(stamp, batch).base_sequence);
             next.is_some() && next == stored.map(|stored| stored.wrapping_add(1) & i32::MAX)
         };
+        // The broker has all batches up to the one that ends at its last sequence number.
         if let Some(last) = partition.waiting.iter().position(is_last) {
             for batch in partition.waiting.drain(..=last) {
                 self.tally.add(&batch);
@@ -188,6 +189,7 @@ impl Sender<'_> {
             .iter()
             .filter_map(|partition| Some(partition.waiting.front()?.since))
             .min();
+        // An error without a Kafka code means that the connection failed.
         let is_lost = last_error.code.is_none();
 
         loop {

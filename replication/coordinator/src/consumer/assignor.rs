@@ -85,6 +85,7 @@ pub(crate) fn assign(
 
 type Targets = BTreeMap<Arc<str>, Target>;
 
+/// Splits each topic into contiguous ranges. The first members get one more if it is uneven.
 fn range(members: &Subscribers<'_>, counts: &Counts, targets: &mut Targets) {
     // Sort static members first, by instance id, so that they keep their ranges when their member
     // ids change.
@@ -377,6 +378,7 @@ mod tests {
                 targets = assign(Assignor::Uniform, &members, &counts);
                 check_coverage(&members, &counts, &targets);
 
+                // No member may hold a partition that a subscriber with two fewer could take.
                 let load = |id: &Arc<str>| targets[id].values().map(BTreeSet::len).sum::<usize>();
                 for (from, target) in &targets {
                     for topic in target.keys() {

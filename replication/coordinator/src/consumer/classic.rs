@@ -30,7 +30,8 @@ use crate::request::{Requester, refuse_join, refuse_sync};
 use crate::subscription::{self, CONSUMER, PartitionsByTopic, Subscription};
 
 impl Planner<'_> {
-    /// Plans the change for a JoinGroup request. An error holds the response to send.
+    /// Plans the change for a JoinGroup request. An error holds the response to send. `new_id` is
+    /// the member id for a sender that has none.
     pub(crate) fn join(
         &self,
         request: &JoinGroupRequest,
@@ -178,6 +179,7 @@ impl Planner<'_> {
         }
     }
 
+    /// Returns the sender of a request, which must be a classic member whose epoch is `generation`.
     fn classic_member(
         &self,
         id: &str,
@@ -318,6 +320,7 @@ pub(super) fn session_timer(member: &ConsumerMember) -> TimerUpdate {
     MemberTimer::Session.set(&member.id, non_negative_ms(timeout_ms))
 }
 
+/// Starts the deadline for rejoining. Further heartbeats do not extend it.
 fn join_timer(member: &ConsumerMember) -> TimerUpdate {
     MemberTimer::Join.set_once(&member.id, non_negative_ms(member.rebalance_timeout_ms))
 }

@@ -87,6 +87,7 @@ impl GroupCoordinator {
         }
     }
 
+    /// Plans a heartbeat that is not a leave, including the creation or upgrade of its group.
     fn plan_heartbeat(
         &mut self,
         name: &Arc<str>,
@@ -123,6 +124,7 @@ impl GroupCoordinator {
         if existing.is_some_and(|group| !group.is_classic()) {
             return Err(self.not_found(name, super::TYPE));
         }
+        // Only a joining member, which has epoch 0, may create a group.
         if member_epoch != 0 {
             return Err(no_consumer_group(name));
         }
@@ -141,6 +143,7 @@ impl GroupCoordinator {
         }
 
         let mut records = Vec::new();
+        // A classic group that has only held offsets has no state to remove.
         if existing.is_some_and(|classic| classic.generation > 0 || !classic.pending.is_empty()) {
             records.push(classic_tombstone);
         }
@@ -264,6 +267,7 @@ impl GroupCoordinator {
     // Timers and follow-up steps.
 
     /// Plans the removal of a member whose timer has expired.
+    /// The outcome is empty unless the group is a consumer group.
     pub(crate) fn consumer_removal(&self, name: &Arc<str>, id: &Arc<str>) -> Outcome {
         let removed = BTreeSet::from([Arc::clone(id)]);
         self.plan(name, |planner| removal(planner, &removed)).unwrap_or_default()

@@ -51,6 +51,7 @@ pub(crate) fn check(
         ("InstanceId", request.instance_id.as_deref()),
         ("RackId", request.rack_id.as_deref()),
     ])?;
+    // Only in version 0 may a member join without an id and get one from the coordinator.
     if request.member_id.is_empty() && (version >= 1 || epoch != 0) {
         return Err(invalid("MemberId can't be empty."));
     }
@@ -61,6 +62,7 @@ pub(crate) fn check(
         return Err(invalid("InstanceId can't be null."));
     }
 
+    // Epoch 0 joins the group, so no field can be omitted as unchanged.
     if epoch == 0 {
         if request.rebalance_timeout_ms == -1 {
             return Err(invalid("RebalanceTimeoutMs must be provided in first request."));
@@ -275,6 +277,7 @@ impl Planner<'_> {
         if new.is_empty() {
             return Ok(RegexChange::RegexMatches);
         }
+        // An expression that another member uses has been validated already.
         if self.group.regex_count(new) > 0 {
             let is_resolved = self.group.regexes.contains_key(new);
             return Ok(if is_resolved {
@@ -314,6 +317,7 @@ impl Planner<'_> {
         records: &mut Vec<ConsumerRecord>,
     ) -> i32 {
         let group = self.group;
+        // The hash need not be computed again if it was already compared for this image.
         if !must_bump && group.image_checked == Some(self.image.offset()) && !self.is_new {
             return group.epoch;
         }
@@ -395,6 +399,7 @@ impl Planner<'_> {
             return false;
         }
 
+        // The first resolution is immediate. Later ones need a change and are rate-limited.
         if group.regexes.is_empty() {
             return true;
         }
@@ -443,6 +448,7 @@ impl Planner<'_> {
         records
     }
 
+    /// Builds the response. It omits the assignment if the member still has it from `before`.
     fn response(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
@@ -579,6 +585,7 @@ fn rebalance_timer(member: &ConsumerMember) -> Option<TimerUpdate> {
     })
 }
 
+/// Whether two assignments have the same partitions, ignoring their assignment epochs.
 fn same_partitions(one: &HeldPartitions, other: &HeldPartitions) -> bool {
     one.len() == other.len()
         && one.iter().zip(other).all(|((topic, one), (topic_other, other))| {

@@ -118,6 +118,7 @@ fn translate(expression: &str) -> Option<String> {
                 push_set(&mut out, "[^\\n]");
                 after_next
             }
+            // In RE2, a brace that starts no repetition is a literal.
             '{' if repetition == 0 => {
                 out.push_str("\\{");
                 after_next
@@ -129,6 +130,7 @@ fn translate(expression: &str) -> Option<String> {
             }
         };
 
+        // A repetition operator was just copied to the end of `out`, where its counts are checked.
         let mut counts = out[out.len() - repetition..].split(|c: char| !c.is_ascii_digit());
         let is_too_large =
             |count: &str| count.parse::<u32>().is_ok_and(|count| count > REPEATS_MAX);
@@ -310,6 +312,7 @@ fn translate_group<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
 
     let is_named = text[..end].ends_with('>');
     let flags = text[..end].trim_start_matches('?').trim_end_matches([':', ')']);
+    // The `regex` crate accepts more flags than RE2 does.
     if !is_named && flags.contains(|flag| !"imsU-".contains(flag)) {
         return None;
     }

@@ -85,6 +85,7 @@ impl Reconcile<'_> {
         }
 
         let mut next = member.clone();
+        // The epoch stays the same, and the previous one is no longer accepted.
         next.enter_epoch(member.epoch);
         next.assigned = kept;
         if self.owns_any(&pending) {
@@ -137,6 +138,7 @@ impl Reconcile<'_> {
         let mut next = member.clone();
         if !revoked.is_empty() && self.owns_any(&revoked) {
             next.state = MemberState::Unrevoked;
+            // The epoch stays the same until the member has revoked the partitions.
             next.enter_epoch(member.epoch);
             next.assigned = kept;
             next.pending = revoked;

@@ -29,6 +29,7 @@ const NO_TOPIC: &str = "This server does not host this topic-partition.";
 const NO_STATE: &str = "There is no offset information to delete.";
 
 impl ShareGroup {
+    /// Plans new start offsets for the requested partitions. Unknown ones get an error at once.
     pub(super) fn alter_offsets(
         &self,
         image: &Image,
@@ -72,6 +73,7 @@ impl ShareGroup {
         self.plan_task(image, &request.group_id, vec![metadata], task)
     }
 
+    /// Plans the deletion of the requested topics' state. Those without state get an error at once.
     pub(super) fn delete_offsets(
         &self,
         image: &Image,
@@ -91,6 +93,7 @@ impl ShareGroup {
             });
         }
 
+        // A rejected topic has the zero id, which has no partitions and adds nothing to the task.
         let mut task =
             deletion(image, response.responses.iter().map(|topic| topic.topic_id).collect());
         task.reply = Some((ticket, GroupResponse::ShareOffsetsDeleted(response)));
@@ -172,6 +175,7 @@ pub(super) fn with_results(mut response: GroupResponse, task: &StateTask) -> Gro
             }
         }
     } else if let Some(error) = failed.into_values().next() {
+        // The only other request with a task is DeleteGroups, which has a single error code.
         return GroupResponse::Deleted(error);
     }
     response

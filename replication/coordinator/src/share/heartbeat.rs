@@ -3,7 +3,7 @@
 //!
 //! Only initialized partitions are assigned. A heartbeat that finds others starts their
 //! initialization, and a later heartbeat raises the group epoch for them. A heartbeat that changes
-//! nothing does not look at the other members.
+//! nothing does not visit the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,6 +46,7 @@ pub(super) fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal>
 }
 
 impl ShareGroup {
+    /// Plans the records, timers and response for a heartbeat. Epoch 0 joins the group.
     pub(super) fn heartbeat(
         &self,
         cx: &Context,
@@ -91,6 +92,7 @@ impl ShareGroup {
         let members = || stored.others(&id).chain([(&id, &member)]);
         let is_resubscribed = stored_member
             .is_none_or(|old| old.subscribed_topic_names != member.subscribed_topic_names);
+        // The topics are compared again only if the subscription or the image has changed.
         let (epoch, task) = if is_resubscribed || self.image_checked != Some(cx.image.offset()) {
             self.refresh(&cx.image, &subscriptions(members()), is_resubscribed, &mut records)
         } else {
@@ -110,6 +112,7 @@ impl ShareGroup {
             None => (&stored.targets, stored.target_epoch()),
         };
 
+        // The member takes its target at once, because nothing needs to be revoked first.
         let mut current = before.clone();
         if is_resubscribed || before.member_epoch != target_epoch {
             current.previous_member_epoch = before.member_epoch;
@@ -141,8 +144,8 @@ impl ShareGroup {
         })
     }
 
-    /// Compares the subscribed topics with the image. Returns the group epoch, and the task that
-    /// initializes the partitions without state.
+    /// Compares the subscribed topics with the image, and adds the changes to `records`. Returns
+    /// the group epoch, and the task that initializes the partitions without state.
     fn refresh(
         &self,
         image: &Image,
@@ -163,6 +166,7 @@ impl ShareGroup {
 
         let metadata_hash = topics_hash(names.iter().copied(), image);
         let mut epoch = stored.epoch();
+        // Unassigned partitions need no new epoch while an assignment is already pending.
         if is_resubscribed
             || stored
                 .metadata
@@ -184,6 +188,7 @@ impl ShareGroup {
         (epoch, task)
     }
 
+    /// Computes each member's target from the partitions whose state is initialized.
     fn assign<'a>(
         &self,
         image: &Image,

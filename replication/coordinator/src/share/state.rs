@@ -256,6 +256,7 @@ impl GroupCoordinator {
         let Some(group) = self.groups.get_mut(name) else { return };
         let Some(share) = &mut group.share else { return };
 
+        // The next heartbeat must check for partitions to assign or to initialize again.
         share.image_checked = None;
         let mut partitions = share.partitions(&self.cx.image);
         partitions.end(&task);
@@ -264,6 +265,7 @@ impl GroupCoordinator {
             .reply
             .take()
             .map(|(ticket, response)| (ticket, admin::with_results(response, &task)));
+        // A successful DeleteGroups has removed all state, so the group itself can be deleted.
         let records = if let Some((_, GroupResponse::Deleted(ErrorCode::None))) = reply {
             [group.offset_tombstones(), group.membership_tombstones()].concat()
         } else {

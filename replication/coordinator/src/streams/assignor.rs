@@ -67,6 +67,7 @@ fn claims<'a>(members: &[Candidate<'a>], tasks: &BTreeMap<Task<'a>, bool>) -> Ve
             let (subtopology, partition) = task;
             Claim { role, partition, subtopology, offset: Reverse(offset), member }
         };
+        // An assigned task counts as fully caught up, and state on disk as the weakest role.
         let held = candidate.before.keys().map(|&(role, task)| claim(role, task, i64::MAX));
         let on_disk =
             candidate.on_disk.iter().map(|&(task, offset)| claim(Role::Warmup, task, offset));
@@ -196,6 +197,7 @@ impl<'m, 'a> Plan<'m, 'a> {
         self.copies.get(&task).map_or(&[], Vec::as_slice)
     }
 
+    /// Adds a task to a member's target, and updates the indexes of loads and holders.
     fn give(&mut self, member: usize, role: Role, task: Task<'a>) {
         let old = Load { tasks: self.targets[member].len(), rank: self.ranks[member], member };
         let same_tags = self.by_tags.entry(&self.members[member].tags).or_default();

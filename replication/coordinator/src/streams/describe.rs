@@ -75,6 +75,8 @@ impl StreamsGroup {
     }
 }
 
+/// Describes a topology, with the derived partition counts of its internal topics if they are
+/// known.
 fn describe_topology(topology: &Topology, image: &Image) -> describe::Topology {
     let layout = Layout::of(topology, image).unwrap_or_default();
 

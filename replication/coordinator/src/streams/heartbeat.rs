@@ -38,6 +38,8 @@ use crate::{GroupResponse, Requester};
 const MISSING_TAGS_FROM: i16 = 1;
 
 impl StreamsGroup {
+    /// Plans the records, timers and response for a heartbeat. Epoch 0 joins, and a negative one
+    /// leaves.
     pub(super) fn heartbeat(
         &self,
         cx: &Context,
@@ -60,6 +62,7 @@ impl StreamsGroup {
             owned.as_ref().is_some_and(|owned| owned.keys().all(|task| assigned.contains_key(task)))
         };
         check_epoch(TYPE, sent_epoch, before.member_epoch, is_lost_response)?;
+        // A returning static member restarts at epoch 0 and keeps its tasks.
         if before.member_epoch == EPOCH_AWAY {
             before = before.stopped(0);
         }
@@ -122,6 +125,7 @@ impl StreamsGroup {
         let sender = self.stored.members.get_key_value(id);
 
         if let Some(instance) = &request.instance_id {
+            // The sender is tried first, which usually avoids scanning all members.
             let mut members = sender.into_iter().chain(&self.stored.members);
             let owner = members.find(|(_, member)| member.instance_id == request.instance_id);
             let owner = owner.map(|(id, _)| {
@@ -143,6 +147,7 @@ impl StreamsGroup {
 
     /// Returns the group's topology, given the one that a joining member offers.
     fn topology<'a>(&'a self, offered: Option<&'a Topology>) -> Result<&'a Topology, Refusal> {
+        // A member with an older topology may join, and its response reports that it is stale.
         if let (Some(stored), Some(offered)) = (&self.stored.topics, offered)
             && offered.epoch >= stored.epoch
             && (offered.epoch, offered.by_id()) != (stored.epoch, stored.by_id())
@@ -153,10 +158,12 @@ impl StreamsGroup {
         self.stored.topics.as_ref().or(offered).ok_or_else(|| invalid("The group has no topology."))
     }
 
+    /// Plans a leave. A static member that leaves temporarily keeps its membership and its tasks.
     fn leave(&self, ticket: Ticket, request: &Request, id: Arc<str>) -> Outcome {
         let is_final = request.member_epoch == EPOCH_LEFT;
         let mut volatile =
             if is_final { self.volatile_without(&id) } else { self.volatile.clone() };
+        // A shutdown request matters only if other members remain to receive it.
         if request.shutdown_application && self.stored.members.len() > 1 {
             volatile.shutdown_by.get_or_insert_with(|| Arc::clone(&id));
         }
@@ -205,6 +212,7 @@ impl StreamsGroup {
         let (Some(topology), Some(layout)) = (&stored.topics, &self.volatile.layout) else {
             return Vec::new();
         };
+        // A heartbeat may already have computed the assignment or started another delay.
         if stored.epoch() <= stored.target_epoch()
             || self.volatile.delayed_until > Some(cx.now.mono)
         {
@@ -236,6 +244,7 @@ struct Plan<'a> {
     layout: &'a Layout,
     settings: StreamsSettings,
     id: Arc<str>,
+    /// The id in the group's records. It differs from `id` if a static member is being replaced.
     stored_id: Arc<str>,
     member: Member,
     progress: Progress,
@@ -317,6 +326,7 @@ impl Plan<'_> {
         let stored = &group.stored;
         let delay_ms = self.settings.initial_rebalance_delay_ms;
 
+        // The first member starts the initial delay, unless one is running. `None` sorts first.
         if stored.members.is_empty() && self.volatile.delayed_until <= Some(now.mono) {
             self.volatile.delayed_until =
                 if delay_ms > 0 { Some(now.mono.plus_ms(delay_ms)) } else { None };
@@ -364,6 +374,7 @@ impl Plan<'_> {
         current
     }
 
+    /// Builds the response. It also records a shutdown request and updates the endpoint epoch.
     fn response(
         &mut self,
         before: &Current,
@@ -412,6 +423,7 @@ impl Plan<'_> {
             .get(&self.stored_id)
             .and_then(|member| member.user_endpoint.as_ref());
         let mapping_changed = endpoint != old || (tasks_changed && endpoint.is_some());
+        // A new group, which has no metadata yet, stays at the initial epoch.
         if mapping_changed && group.stored.metadata.is_some() {
             self.volatile.endpoint_epoch = self.volatile.endpoint_epoch.wrapping_add(1);
         }
@@ -483,6 +495,7 @@ struct Assignee<'a> {
     progress: Option<&'a Progress>,
 }
 
+/// Runs the assignor over all tasks of the topology, and returns each member's target.
 fn assign<'a>(
     members: impl Iterator<Item = Assignee<'a>>,
     topology: &'a Topology,

@@ -245,6 +245,7 @@ impl Current {
             return self.next(self.member_epoch, UNREVOKED, &kept, &revoked);
         }
 
+        // A task must wait while it is held in the same process, or would be active twice.
         let missing_count = missing.len();
         let mut added = missing;
         added.retain(|&(role, task), _| {

@@ -104,6 +104,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
+    /// Derives the layout. Missing or mismatched topics set `problem`; only an invalid topology
+    /// fails.
     pub(super) fn of(topology: &Topology, image: &Image) -> Result<Self, Refusal> {
         let subtopologies: Vec<&Subtopology> = topology.by_id().into_values().collect();
         let internal = subtopologies.iter().flat_map(|subtopology| subtopology.internal_topics());
@@ -188,6 +190,7 @@ impl<'a> Counts<'a> {
         i32::try_from(self.image.topic(name)?.partition_count()).ok()
     }
 
+    /// Returns a topic's actual partition count, or else the decided one, or else 0.
     fn get(&self, name: &str) -> i32 {
         self.existing(name).or_else(|| self.decided.get(name).copied()).unwrap_or(0)
     }
@@ -315,6 +318,7 @@ impl<'a> Counts<'a> {
         }
 
         for TopicInfo { name, partitions, .. } in repartitioned {
+            // A count of 0 means that the topology does not fix it.
             if *partitions != 0 && *partitions != count {
                 return Err(CountMismatch::RepartitionTopic {
                     name: name.clone(),
@@ -328,6 +332,7 @@ impl<'a> Counts<'a> {
     }
 }
 
+/// Describes an internal topic to create. A replication factor of 0 becomes -1, the default.
 fn new_topic(topic: &TopicInfo, partitions: i32) -> NewTopic {
     let configs =
         topic.topic_configs.iter().map(|config| (config.key.clone(), Some(config.value.clone())));

@@ -1,4 +1,7 @@
 //! Tests consumer groups (KIP-848) one request at a time.
+//!
+//! Results are compared as pairs of the member epoch and the assigned partitions of `t`, which are
+//! `None` if the response omits them. The first join leads to epoch 2.
 
 use millrace_net::messages::consumer_group_describe::DescribedGroup;
 use millrace_net::messages::consumer_group_heartbeat::{
@@ -19,6 +22,7 @@ pub(super) fn heartbeat_request(member: &str, epoch: i32) -> ConsumerGroupHeartb
     }
 }
 
+/// Builds the heartbeat with which a member joins `g`.
 pub(super) fn joining(member: &str, topics: &[&str]) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {
         rebalance_timeout_ms: 30_000,
@@ -28,6 +32,7 @@ pub(super) fn joining(member: &str, topics: &[&str]) -> ConsumerGroupHeartbeatRe
     }
 }
 
+/// Builds a heartbeat that reports owning these partitions of `t`.
 pub(super) fn owning(
     member: &str,
     epoch: i32,
@@ -76,6 +81,7 @@ impl Bench {
         described.clone()
     }
 
+    /// Returns the state, the group epoch and the assignment epoch of `g`.
     pub(super) fn consumer_state(&mut self) -> (String, i32, i32) {
         let group = self.described();
         (group.group_state, group.group_epoch, group.assignment_epoch)
@@ -98,6 +104,7 @@ fn with_member_a(partitions: i32) -> Bench {
     bench.set_topic("t", partitions);
     let all: Vec<i32> = (0..partitions).collect();
     assert_eq!(bench.heartbeat_ok(joining("a", &["t"])), (2, Some(all)));
+    // The assignment interval of 1 s passes, so that the next change is assigned at once.
     bench.advance_ms(2_000);
     bench
 }
@@ -143,6 +150,7 @@ fn a_target_is_made_at_most_once_per_interval() {
     assert_eq!(bench.heartbeat_ok(joining("b", &["t"])), (2, Some(vec![])), "of the target so far");
     assert_eq!(bench.consumer_state(), ("Assigning".to_owned(), 3, 2));
 
+    // The default assignment interval is 1 s.
     bench.advance_ms(999);
     assert_eq!(bench.heartbeat_ok(heartbeat_request("b", 2)), (2, None));
 
@@ -186,6 +194,7 @@ fn session_and_rebalance_timeouts_remove_members() {
     let mut bench = with_member_a(4);
     bench.heartbeat_ok(joining("b", &["t"]));
 
+    // The session timeout is 45 s, and the fixture has already let 2 s pass since `a` joined.
     bench.advance_ms(30_000);
     assert_eq!(bench.heartbeat_ok(heartbeat_request("b", 3)), (3, None));
     bench.advance_ms(12_999);
@@ -234,6 +243,7 @@ fn a_static_member_keeps_its_partitions_while_it_is_away() {
         ErrorCode::FencedInstanceId
     );
 
+    // Epoch -2 is a temporary leave.
     assert_eq!(bench.heartbeat_ok(with_instance(heartbeat_request("a", -2))), (-2, None));
     bench.advance_ms(20_000);
     assert_eq!(
@@ -248,6 +258,7 @@ fn a_static_member_keeps_its_partitions_while_it_is_away() {
 
     bench.heartbeat_ok(with_instance(heartbeat_request("b", -2)));
     bench.restart();
+    // The member does not return within its session timeout.
     bench.advance_ms(45_000);
     assert_eq!(bench.consumer_state(), ("Empty".to_owned(), 3, 3));
 }
@@ -259,6 +270,7 @@ fn grown_deleted_and_created_topics_are_reassigned() {
     assert_eq!(bench.heartbeat_ok(heartbeat_request("a", 2)), (3, Some(vec![0, 1, 2])));
 
     bench.advance_ms(2_000);
+    // A partition count of 0 deletes the topic.
     bench.set_topic("t", 0);
     assert_eq!(
         bench.heartbeat_ok(heartbeat_request("a", 3)),
@@ -307,6 +319,7 @@ fn regex_subscription_includes_existing_and_later_topics() {
         "not twice within ten seconds"
     );
     bench.advance_ms(10_000);
+    // This heartbeat triggers the resolution, and the next one gets the new topic.
     assert_eq!(bench.heartbeat_ok(heartbeat_request("a", 2)), (2, None));
     let response = bench.consumer_heartbeat(heartbeat_request("a", 2));
     let topics = response.assignment.expect("something new").topic_partitions;
@@ -338,6 +351,7 @@ fn regex_subscription_includes_existing_and_later_topics() {
 #[test]
 fn commits_are_validated_against_the_assignment_epoch() {
     let mut bench = with_member_a(4);
+    // `a` gives up partitions 2 and 3, and moves from epoch 2 to epoch 3.
     bench.heartbeat_ok(joining("b", &["t"]));
     bench.heartbeat_ok(heartbeat_request("a", 2));
     bench.heartbeat_ok(owning("a", 2, &[0, 1]));
@@ -463,6 +477,7 @@ fn offsets_of_topics_that_are_consumed_cannot_be_deleted_and_do_not_expire() {
     assert_eq!(bench.fetch(), 5, "eight days, and a is still there");
 
     bench.heartbeat_ok(heartbeat_request("a", -1));
+    // Expired offsets are removed every ten minutes.
     bench.advance_ms(600_000);
     assert_eq!(bench.fetch(), -1, "committed long ago, and nobody consumes it");
     assert_eq!(bench.coordinator.group_count(), 0, "the group went with its last offset");
@@ -471,6 +486,7 @@ fn offsets_of_topics_that_are_consumed_cannot_be_deleted_and_do_not_expire() {
 #[test]
 fn group_state_survives_a_restart() {
     let mut bench = with_member_a(4);
+    // The restart interrupts a rebalance in which `a` must give partitions 2 and 3 to `b`.
     bench.heartbeat_ok(joining("b", &["t"]));
     bench.heartbeat_ok(heartbeat_request("a", 2));
     let before = bench.described();

@@ -36,6 +36,7 @@ struct Run {
     bench: Bench,
     random: Random,
     clients: Vec<Client>,
+    /// The number of member ids that have been generated.
     names: u32,
 }
 
@@ -63,6 +64,7 @@ impl Run {
         run
     }
 
+    /// Builds a client's next heartbeat. It has all fields when joining or after a lost response.
     fn request(&self, index: usize) -> ConsumerGroupHeartbeatRequest {
         let client = &self.clients[index];
         let mut owned: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
@@ -174,6 +176,8 @@ impl Run {
         }
     }
 
+    /// Makes a client leave if it is a member: temporarily (-2) if it is static, or else for good
+    /// (-1).
     fn leave(&mut self, index: usize) {
         let client = &mut self.clients[index];
         if client.epoch == 0 {
@@ -188,6 +192,7 @@ impl Run {
         self.bench.request(GroupRequest::ConsumerHeartbeat(Box::new(request), requester(1)));
     }
 
+    /// Performs one random client action, clock advance, topic expansion, log fault or check.
     fn step(&mut self) {
         let count = u64::try_from(self.clients.len()).expect("few");
         let index = usize::try_from(self.below(count)).expect("few");
@@ -235,6 +240,7 @@ impl Run {
         }
     }
 
+    /// Checks that a coordinator that loads the log describes the group as the running one does.
     fn check_replay(&mut self) {
         let before = self.bench.described();
 
@@ -257,6 +263,7 @@ impl Run {
         self.bench.commit_held();
         self.bench.pump();
 
+        // The 150 s let the sessions of dead members expire and release their instance ids.
         for _ in 0..60 {
             for index in 0..self.clients.len() {
                 let request = self.request(index);

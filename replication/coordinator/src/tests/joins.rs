@@ -1,5 +1,8 @@
 //! Tests dynamic members of classic groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup and session
 //! expiry.
+//!
+//! Members have a session timeout of 10 s and a rebalance timeout of 60 s. The default initial
+//! delay is 3 s, and even without one the first generation begins only when the clock advances.
 
 use super::*;
 
@@ -10,6 +13,7 @@ fn a_dynamic_member_gets_its_id_before_it_joins() {
     let response = bench.joined(first).clone();
     assert_eq!(code(response.error_code), ErrorCode::MemberIdRequired);
     assert!(response.member_id.starts_with("c-"), "{}", response.member_id);
+    // The id consists of the client id `c`, a dash and a UUID.
     assert_eq!(response.member_id.len(), "c-".len() + 36);
 
     let second = bench.join(&response.member_id);
@@ -62,6 +66,7 @@ fn the_first_rebalance_waits_for_newcomers_and_no_longer_than_the_rebalance_time
 fn all_members_get_what_the_leader_assigned_once_it_is_committed() {
     let mut bench = Bench::new(GroupConfig::default());
     let entered = [bench.join_new_member(), bench.join_new_member(), bench.join_new_member()];
+    // The initial delay of 3 s runs twice, because members joined during the first one.
     bench.advance_ms(6_000);
     let leader = bench.joined(entered[0].0).leader.clone();
     let ids: Vec<String> = entered.iter().map(|(_, id)| id.clone()).collect();
@@ -92,6 +97,7 @@ fn member_omitted_by_the_leader_loses_its_assignment() {
     let members = bench.stable(1);
     let generation = bench.generation();
 
+    // The leader's rejoin starts a new generation, in which it assigns nothing.
     bench.join(&members[0]);
     let sync = bench.sync(&members[0], generation + 1, &[]);
     assert_eq!(bench.synced(sync).assignment, "");
@@ -118,6 +124,7 @@ fn recreated_group_ignores_assignments_of_the_deleted_one() {
     let mut bench = Bench::without_delay();
     bench.holds_appends = true;
     let mut syncs = Vec::new();
+    // The group reaches generation 1 twice and is deleted in between, with no append committed.
     for _ in 0..2 {
         let (ticket, id) = bench.join_new_member();
         bench.advance_ms(1);
@@ -166,6 +173,7 @@ fn members_that_miss_the_rebalance_timeout_are_removed() {
 
     let (third, _) = bench.join_new_member();
     bench.join(&members[0]);
+    // The second member keeps its session alive, but never rejoins.
     for _ in 0..12 {
         bench.advance_ms(4_999);
         bench.heartbeat(&members[1], generation);
@@ -199,6 +207,7 @@ fn a_member_that_waits_for_the_others_needs_no_heartbeats() {
     let members = bench.stable(2);
     let generation = bench.generation();
 
+    // The leader rejoins and then waits for 45 s, far beyond its session timeout.
     let first = bench.join(&members[0]);
     for _ in 0..5 {
         bench.advance_ms(9_000);
@@ -221,6 +230,7 @@ fn member_that_never_syncs_is_removed() {
     let other = if leader == a { b } else { a };
 
     bench.sync(&leader, 1, std::slice::from_ref(&leader));
+    // Both sessions stay alive until just before the rebalance timeout.
     for _ in 0..12 {
         bench.advance_ms(4_999);
         bench.heartbeat(&leader, 1);
@@ -239,6 +249,7 @@ fn pending_member_id_delays_a_rebalance_until_it_expires() {
     let members = bench.stable(1);
     let generation = bench.generation();
 
+    // This client gets a member id but never uses it, so the id expires after a session timeout.
     bench.join("");
     let rejoin = bench.join(&members[0]);
     assert!(bench.is_pending(rejoin), "the newcomer is awaited");
@@ -309,6 +320,7 @@ fn a_cooperative_member_that_gives_partitions_up_makes_a_second_rebalance() {
     let generation = bench.generation();
 
     let mut request = join_request(&members[1], None);
+    // Any change of the metadata counts, so it need not be a valid subscription.
     request.protocols = vec![protocol("range", b"\0\x01owned changed")];
     let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
     assert!(bench.is_pending(ticket));
@@ -364,6 +376,7 @@ fn a_full_group_takes_no_more_members() {
 fn invalid_requests_get_kafkas_error_codes() {
     let mut bench = Bench::without_delay();
     let mut request = join_request("", None);
+    // The default minimum is 6 s.
     request.session_timeout_ms = 5_999;
     let ticket = bench.request(GroupRequest::Join(Box::new(request.clone()), requester(9)));
     assert_eq!(code(bench.joined(ticket).error_code), ErrorCode::InvalidSessionTimeout);

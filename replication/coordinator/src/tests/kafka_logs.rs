@@ -32,6 +32,7 @@ fn loaded(text: &str, config: GroupConfig) -> Bench {
     }
     coordinator.on_loaded(bench.now());
 
+    // The fixture compares its snapshots with the compacted form of these records.
     let all = records(text);
     let is_last = |at: usize, key: &[u8]| all[at + 1..].iter().all(|(later, _)| later != key);
     let last = all.iter().enumerate().filter(|(at, (key, _))| is_last(*at, key));
@@ -113,6 +114,8 @@ fn share_and_streams_groups_are_taken_over_and_written_to_the_byte() {
         for (key, value) in records(text) {
             last.insert(key, value);
         }
+        // `key[1]` is the record type. Types from 10 up, except 16, belong to share and streams
+        // groups, and types 0 and 1 are offsets.
         let is_membership = |key: &[u8]| key[1] >= 10 && key[1] != 16;
         let is_compared = |key: &[u8]| {
             is_membership(key) || key.windows(9).any(|window| window == b"g-streams") && key[1] <= 1
@@ -137,6 +140,7 @@ fn share_and_streams_groups_are_taken_over_and_written_to_the_byte() {
 
 #[test]
 fn a_group_of_an_unknown_type_is_preserved() {
+    // The key has the unknown record type 99 and the group id `g`.
     let mut bench = loaded("0063000167 0000ff", GroupConfig::default());
     assert_eq!(bench.delete_group(), ErrorCode::NonEmptyGroup);
 

@@ -23,6 +23,7 @@ impl Bench {
         self.joined(ticket).clone()
     }
 
+    /// Sends SyncGroup without assignments, and returns the error and the member's partitions.
     fn sync_as(&mut self, member: &str, generation: i32) -> (ErrorCode, Vec<i32>) {
         let ticket = self.request(GroupRequest::Sync(SyncGroupRequest {
             group_id: "g".to_owned(),
@@ -202,6 +203,7 @@ fn classic_members_are_checked_for_epoch_session_and_protocol() {
     let mut bench = Bench::without_delay();
     bench.set_topic("t", 2);
     bench.consumer_heartbeat(joining("new", &["t"]));
+    // The assignment interval passes, so the next join moves the target from epoch 2 to 3.
     bench.advance_ms(2_000);
 
     let id = bench.join_as("", OWNS_NONE).member_id;
@@ -228,6 +230,7 @@ fn classic_members_are_checked_for_epoch_session_and_protocol() {
     let error = code(bench.joined(ticket).error_code);
     assert_eq!(error, ErrorCode::InconsistentGroupProtocol);
 
+    // The other member learns of its revocation and releases partition 1.
     bench.consumer_heartbeat(heartbeat_request("new", 2));
     bench.consumer_heartbeat(owning("new", 2, &[0]));
     assert_eq!(

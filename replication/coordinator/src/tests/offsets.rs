@@ -1,4 +1,7 @@
 //! Tests the commit, fetch, deletion and expiry of offsets.
+//!
+//! A commit with an empty member id and generation -1 comes from outside the group, and a fetch
+//! returns -1 if there is no offset. Retention is a week and is checked every 600,000 ms.
 
 use millrace_net::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
@@ -99,6 +102,7 @@ fn a_generation_of_a_group_that_does_not_exist_is_refused() {
     let ticket = bench.commit("m", 1, 5);
     assert_eq!(bench.committed(ticket), ErrorCode::GroupIdNotFound);
 
+    // Versions before 9 get another error code.
     let request = GroupRequest::Commit(commit_request("m", 1, 5), requester(8));
     let ticket = bench.request(request);
     assert_eq!(bench.committed(ticket), ErrorCode::IllegalGeneration);
@@ -111,6 +115,7 @@ fn long_metadata_is_refused_partition_by_partition() {
     let mut request = commit_request("", -1, 5);
     let mut long = request.topics[0].partitions[0].clone();
     long.partition_index = 1;
+    // The default limit is 4,096 UTF-16 code units, although each of these takes two bytes.
     long.committed_metadata = Some("é".repeat(4_097));
     request.topics[0].partitions[0].committed_metadata = Some("é".repeat(4_096));
     request.topics[0].partitions.push(long);
@@ -320,6 +325,7 @@ fn offsets_belong_to_a_topic_id() {
     let mut request = commit_request("", -1, 5);
     request.topics[0].topic_id = Uuid(1);
     bench.request(GroupRequest::Commit(request.clone(), requester(10)));
+    // Id 0 is a fetch by name.
     assert_eq!([0, 1, 2].map(|id| fetched(&mut bench, id)), [5, 5, -1]);
 
     request.topics[0].topic_id = Uuid(2);

@@ -13,6 +13,7 @@ struct Client {
     member_id: String,
     instance: Option<String>,
     generation: i32,
+    /// The ticket of the client's pending JoinGroup or SyncGroup request.
     waiting: Option<u32>,
 }
 
@@ -36,6 +37,7 @@ impl Run {
         self.random.u64() % limit
     }
 
+    /// Performs one random action, and checks that the generation has not decreased.
     fn step(&mut self) {
         let count = u64::try_from(self.clients.len()).expect("few");
         let index = usize::try_from(self.below(count)).expect("few");
@@ -139,6 +141,7 @@ impl Run {
         self.commits.retain(|(ticket, _)| !responses.contains_key(ticket));
     }
 
+    /// Reacts to a JoinGroup response as a consumer does: it joins again or sends SyncGroup.
     fn on_joined(&mut self, index: usize, response: &JoinGroupResponse) {
         self.clients[index].waiting = None;
         let error = code(response.error_code);
@@ -159,6 +162,7 @@ impl Run {
 
         let mut members = Vec::new();
         if response.leader == member && !response.skip_assignment {
+            // A static leader may change its member id within a generation.
             if client.instance.is_none() {
                 let leader = self.leaders.entry(generation).or_insert_with(|| member.clone());
                 assert_eq!(*leader, member, "two leaders of generation {generation}");
@@ -221,6 +225,7 @@ fn run(seed: u64) {
         last = offset;
     }
 
+    // Without faults and after all timeouts, every request must have its response.
     run.bench.holds_appends = false;
     run.bench.commit_held();
     run.bench.pump();

@@ -51,6 +51,7 @@ const fn initialize(state_epoch: i32, start_offset: i64) -> StateChange {
 }
 
 impl Bench {
+    /// Completes the pending share coordinator request at `index` with `error`, and returns it.
     fn complete_state_change(&mut self, index: usize, error: ErrorCode) -> StateChange {
         let (partition, change) = self.state_changes.remove(index);
         self.coordinator.on_share_state(self.now(), &Arc::from("g"), partition, error);
@@ -74,6 +75,7 @@ impl Bench {
     }
 }
 
+/// Creates `t` and a group with member `a` in epoch 2. The state's initialization is still pending.
 fn with_member(partitions: i32) -> Bench {
     let mut bench = Bench::without_delay();
     bench.set_topic("t", partitions);
@@ -88,6 +90,7 @@ fn state_is_initialized_once_and_added_partitions_start_at_zero() {
     bench.request(heartbeat("b", 0));
     assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(2, -1)]);
 
+    // The two joins led to epochs 2 and 3, and the new partition leads to epoch 4.
     bench.set_topic("t", 2);
     bench.request(heartbeat("a", 0));
     assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(4, 0)]);
@@ -129,6 +132,7 @@ fn a_deletion_waits_for_the_initialization_and_can_be_repeated() {
     let tickets = [delete(), delete(), delete()].map(|request| bench.request(request));
     assert_eq!(bench.complete_state_changes(ErrorCode::None), [initialize(2, -1)]);
 
+    // The first deletion fails, the second succeeds, and the third finds no group.
     let errors = [ErrorCode::CoordinatorNotAvailable, ErrorCode::None, ErrorCode::GroupIdNotFound];
     for error in &errors[..2] {
         assert_eq!(bench.complete_state_changes(*error), [StateChange::Delete]);
@@ -165,6 +169,7 @@ fn a_full_group_refuses_only_new_members() {
 fn a_long_queue_is_served_without_recursion() {
     let mut bench = with_member(1);
     bench.holds_appends = true;
+    // The append of this join blocks the group, so the heartbeats queue up.
     bench.request(heartbeat("b", 0));
     let tickets: Vec<u32> = (0..5_000).map(|_| bench.request(heartbeat("a", 2))).collect();
 
@@ -259,6 +264,8 @@ fn a_delayed_assignment_raises_the_epoch_once() {
     let mut bench = with_member(1);
     bench.complete_state_changes(ErrorCode::None);
 
+    // The initialized partition raises the epoch from 2 to 3. No time passes, so the assignment
+    // stays delayed, and further images must not raise the epoch again.
     for count in 1..4 {
         bench.set_topic("unrelated", count);
         bench.request(heartbeat("a", 2));

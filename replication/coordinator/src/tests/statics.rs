@@ -11,6 +11,7 @@ impl Bench {
     /// Creates a stable group of the static members `x`, which leads, and `y`.
     fn stable_statics(&mut self) -> [String; 2] {
         let tickets = [self.join_static("", "x", 9), self.join_static("", "y", 9)];
+        // The initial rebalance delay ends.
         self.advance_ms(9_000);
 
         let ids = tickets.map(|ticket| self.joined(ticket).member_id.clone());

@@ -52,6 +52,8 @@ impl Thread {
         }
     }
 
+    /// Sends a heartbeat and applies the response. After an error or a leave, the thread starts
+    /// over.
     fn heartbeat(&mut self, bench: &mut Bench) -> Response {
         let response = send(bench, self.request());
         if response.error_code != 0 || self.epoch < 0 {
@@ -75,6 +77,7 @@ impl Thread {
     }
 }
 
+/// Sends a heartbeat and returns its response. An append that the fixture holds back fails.
 fn send(bench: &mut Bench, request: Request) -> Response {
     let ticket = bench.request(StreamsRequest::Heartbeat(Box::new(request), requester(1)).into());
     bench.fail_held(ErrorCode::NotEnoughReplicas);
@@ -82,12 +85,14 @@ fn send(bench: &mut Bench, request: Request) -> Response {
     (**response).clone()
 }
 
+/// Resizes the source `t` and the changelog `c`, and so the task count. `u` keeps one partition.
 fn resize(bench: &mut Bench, partitions: i32) {
     for (name, count) in [("t", partitions), ("u", 1), ("c", partitions)] {
         bench.set_topic(name, count);
     }
 }
 
+/// Sends heartbeats for long enough to pass the initial delay of 3 s and to reconcile.
 fn settle(bench: &mut Bench, threads: &mut [Thread]) {
     for _ in 0..7 {
         bench.advance_ms(1_000);
@@ -98,6 +103,7 @@ fn settle(bench: &mut Bench, threads: &mut [Thread]) {
     assert_eq!(bench.coordinator.groups["g"].summary().state, "Stable");
 }
 
+/// Creates a stable group with four stateful tasks and `num.standby.replicas` set to 1.
 fn settled<const N: usize>(ids: [&'static str; N]) -> (Bench, [Thread; N]) {
     let mut config = GroupConfig::default();
     config.streams.standby_replicas.default = 1;
@@ -168,6 +174,7 @@ fn a_new_coordinator_continues_without_a_rebalance_and_repeats_the_endpoints() {
     assert_eq!(bench.coordinator.groups["g"].summary().state, "Stable");
 
     let records = bench.log.len();
+    // The epoch equals that of the new coordinator, which must send the endpoints nevertheless.
     thread.endpoint_epoch = 0;
     let endpoints = thread.heartbeat(&mut bench).partitions_by_user_endpoint.unwrap();
     let partitions: Vec<_> =
@@ -187,6 +194,7 @@ fn a_member_that_does_not_revoke_in_time_is_removed() {
     let (mut bench, [slow]) = settled(["a1"]);
     Thread::new("b1").heartbeat(&mut bench);
 
+    // The thread keeps reporting its old tasks, and its rebalance timeout is 20 s.
     for error in [ErrorCode::None, ErrorCode::None, ErrorCode::UnknownMemberId] {
         assert_eq!(code(send(&mut bench, slow.request()).error_code), error);
         bench.advance_ms(10_000);
@@ -202,17 +210,20 @@ fn offsets_expire_with_the_empty_group_and_transactions_are_fenced() {
     let ticket = bench.request(GroupRequest::CommitInTransaction { producer: (1, 0), request });
     assert_eq!(bench.committed(ticket), ErrorCode::IllegalGeneration);
 
+    // Even without retention, the offset stays while a member reads its topic.
     bench.coordinator.cx.config.offsets_retention_ms = 0;
     bench.coordinator.expire();
     bench.pump();
     assert_eq!(bench.fetch(), 5);
 
+    // The member's session expires, and then the offset and the group.
     bench.advance_ms(3_600_000);
     assert_eq!(bench.coordinator.group_count(), 0);
 }
 
 #[test]
 fn malformed_topologies_are_refused_and_store_nothing() {
+    // The faults are a duplicate id, no source topics, and an index beyond the two source topics.
     let faults: [fn(&mut Vec<Subtopology>); 3] = [
         |subtopologies| subtopologies.push(subtopologies[0].clone()),
         |subtopologies| subtopologies[0].source_topics.clear(),
@@ -337,6 +348,7 @@ fn the_initial_delay_applies_whenever_the_group_was_empty() {
     let status = thread.heartbeat(&mut bench).status.unwrap();
     assert_eq!(status[0].status_code, StreamsStatus::AssignmentDelayed as i8);
 
+    // The default delay is 3 s.
     for (ms, state) in [(2_999, "Assigning"), (1, "Reconciling")] {
         bench.advance_ms(ms);
         assert_eq!(bench.coordinator.groups["g"].summary().state, state);

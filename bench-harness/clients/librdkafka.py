@@ -7,7 +7,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import Consumer, Producer  # type: ignore[import-not-found]
+from confluent_kafka import Consumer, KafkaException, Producer  # type: ignore[import-not-found]
 
 # The most records that are handled between two readings of the clock.
 BURST = 500
@@ -75,6 +75,10 @@ def produce(args: argparse.Namespace, settings: dict[str, Any]) -> None:
                 sent += 1
         except BufferError:
             pass
+        except KafkaException as error:
+            # The client itself refuses a record that is too large.
+            deliveries.add(error.args[0], None)
+            sent += 1
         producer.poll(0 if sent - before == BURST else 0.001)
         if now - printed >= args.reporting_interval / 1000:
             deliveries.print_progress()

@@ -29,6 +29,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use millrace_bench::run::recording::record_trace;
 use millrace_bench::run::text::plan_line;
+use millrace_bench::run::validate;
 use millrace_load::plan::content::{Content, Sizes, check_log};
 use millrace_load::plan::fault::Fault;
 use millrace_load::plan::headers::Headers;
@@ -92,7 +93,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     arrivals: Option<String>,
     /// The measured time in seconds [default: 30 of `run`, 10 of each run of `max` and `compare`].
-    #[arg(long)]
+    #[arg(long, value_parser = time)]
     duration: Option<f64>,
     /// The maximum number of records, including the warm-up.
     #[arg(long)]
@@ -117,7 +118,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     headers: Option<Headers>,
     /// How long a batch waits for more records, in ms [default: 5].
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = time)]
     linger: Option<f64>,
     /// The maximum batch size in bytes. 0 sends one record per batch [default: 16384].
     #[arg(long, value_name = "BYTES")]
@@ -144,7 +145,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     threads: Option<usize>,
     /// Warm up until the target reaches a steady state, for at most this many seconds.
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = time)]
     until_stable: Option<f64>,
     /// Warm up a JVM on this machine until its CPU time per GB stops falling, for at most this
     /// many seconds. 0 skips this [default: 300].
@@ -170,18 +171,42 @@ pub(crate) struct WorkloadArgs {
 }
 
 impl WorkloadArgs {
+    /// Returns the files that the workload and its final `plan` read.
+    fn inputs(&self, plan: &Plan) -> Vec<PathBuf> {
+        load_inputs(self.workload.as_slice(), [plan])
+    }
+
     /// Returns the workload's plan, or the default plan. See [`load_named`] for `timing`.
-    pub(crate) fn plan(&self, timing: impl Fn(Plan) -> Plan) -> Result<Plan> {
+    pub(crate) fn plan(&self, overrides: &PlanArgs, timing: impl Fn(Plan) -> Plan) -> Result<Plan> {
         match &self.workload {
-            Some(name) => Ok(load_named(name, timing)?.plan),
+            Some(name) => Ok(load_named(name, overrides, timing)?.plan),
             None => Ok(timing(Plan::default())),
         }
     }
 }
 
+/// Returns the workload files among `names`, and the payloads and traces of `plans`.
+fn load_inputs<'a>(names: &[String], plans: impl IntoIterator<Item = &'a Plan>) -> Vec<PathBuf> {
+    let files = names.iter().filter(|name| workloads::named(name).is_none());
+    let mut inputs: Vec<_> = files.map(PathBuf::from).collect();
+    for plan in plans {
+        if let Content::File(path) | Content::Parts(path, _) = &plan.content {
+            inputs.push(path.clone());
+        }
+        if let Pace::Trace { path, .. } = &plan.pace {
+            inputs.push(path.clone());
+        }
+    }
+    inputs
+}
+
 /// Returns the workload with this name, or in this file. `timing` gives a plan the command's
-/// default warm-up and duration, which a file can override.
-pub(crate) fn load_named(name: &str, timing: impl Fn(Plan) -> Plan) -> Result<Load> {
+/// default warm-up and duration, which a file can override. The caller applies `overrides`.
+pub(crate) fn load_named(
+    name: &str,
+    overrides: &PlanArgs,
+    timing: impl Fn(Plan) -> Plan,
+) -> Result<Load> {
     if let Some(workload) = workloads::named(name) {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let load = workload.load(cpus);
@@ -194,7 +219,7 @@ pub(crate) fn load_named(name: &str, timing: impl Fn(Plan) -> Plan) -> Result<Lo
         "unknown workload {name}, and no such file; run `millrace-bench workloads` for a list"
     );
     let read = || -> Result<Load> {
-        let file = WorkloadFile::read(path)?;
+        let file = WorkloadFile::read(path, overrides)?;
         let Plan { warmup_s, duration_s, .. } = timing(file.over(Plan::default())?);
         let plan = file.over(Plan { warmup_s, duration_s, ..Plan::default() })?;
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -218,8 +243,12 @@ pub(crate) fn workloads_command(args: &WorkloadsArgs) -> Result<()> {
 
     let mut descriptions = Vec::new();
     for name in names {
-        let load = load_named(name, identity)?;
-        let mut lines = vec![load.name, load.description, plan_line(&load.plan)];
+        let load = load_named(name, &PlanArgs::default(), identity)?;
+        validate(&load.plan).with_context(|| format!("invalid workload {name}"))?;
+
+        let Plan { warmup_s, duration_s, .. } = load.plan;
+        let timing = format!("`run` measures {duration_s} s after a warm-up of {warmup_s} s");
+        let mut lines = vec![load.name, load.description, plan_line(&load.plan), timing];
         lines.retain(|line| !line.is_empty());
         descriptions.push(lines.join("\n  "));
     }
@@ -257,7 +286,7 @@ pub(crate) struct RecordArgs {
 
 pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
     ensure!((0.0..=1e9).contains(&args.last), "invalid --last: {}", args.last);
-    output::check_writable(&args.file)?;
+    output::check_outputs([&args.file], &args.target.inputs())?;
 
     let target = args.target.target()?;
     let trace =
@@ -272,7 +301,7 @@ pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WarmupArgs {
     /// The warm-up time in whole seconds [default: 5 of `run`, 2 of each run of `max`].
-    #[arg(long)]
+    #[arg(long, value_parser = time)]
     warmup: Option<f64>,
 }
 
@@ -281,6 +310,11 @@ impl WarmupArgs {
     pub(crate) fn over(self, base: Plan) -> Plan {
         Plan { warmup_s: self.warmup.map_or(base.warmup_s, f64::ceil), ..base }
     }
+}
+
+/// Parses a time in the unit of its flag.
+fn time(text: &str) -> Result<f64> {
+    text.parse().context("expected a number without a unit, such as 60 or 0.5")
 }
 
 fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
@@ -436,7 +470,7 @@ impl PlanArgs {
 
         for (flag, seconds) in [("--warmup", plan.warmup_s), ("--duration", plan.duration_s)] {
             if !(0.0..=1e7).contains(&seconds) {
-                bail!("{flag} {seconds}");
+                bail!("{flag} must be between 0 and 10,000,000 seconds, got {seconds}");
             }
         }
         Ok(plan)

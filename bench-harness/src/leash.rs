@@ -13,7 +13,10 @@ impl Leash {
     /// Starts a shell that waits for the end of its input, which closes when this process exits.
     pub(crate) fn on(broker: &Child) -> Result<Self> {
         let mut command = Command::new("sh");
-        command.args(["-c", "read -r _; kill \"$0\"", &broker.id().to_string()]).process_group(0);
+        // A paused broker handles the signal only once it continues.
+        command
+            .args(["-c", "read -r _; kill \"$0\"; kill -CONT \"$0\"", &broker.id().to_string()])
+            .process_group(0);
         Ok(Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
     }
 }

@@ -40,7 +40,7 @@ pub enum Results {
 impl Results {
     /// Reads a report.
     pub fn read(path: &Path) -> Result<Self> {
-        let json: Value = read_json(path)?;
+        let json: Value = read_json(path).context("expected a report that --json wrote")?;
         let has = |field| json.pointer(field).is_some();
 
         let results = if has("/0/sides") {

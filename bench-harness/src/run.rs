@@ -65,7 +65,7 @@ use ledger::ProducerLedger;
 use outcome::{RunStart, integrity_of};
 use protocol::{Address, without_login};
 use quota::Quota;
-use result::{Integrity, RunResult};
+use result::{Integrity, RunResult, State};
 use share::membership::Membership;
 use shared::{HEAD_START_NS, Shared, spawn_worker};
 use watch::Watch;
@@ -135,11 +135,14 @@ fn run_once(
         Ok(())
     };
 
-    let (mut result, integrity) = outcome?;
+    let (result, integrity) = outcome?;
+    let topic = topic_of(plan, started.run());
+    let mut result = started.evaluate(result, target, integrity, stop);
     if let Err(error) = deleted {
-        result.errors.insert(format!("cannot delete the temporary topic: {error:#}"), 0);
+        let explanation = format!("cannot delete the temporary topic {topic}: {error:#}");
+        result.verdicts.push(verdict::verdict("cleanup", State::Unchecked, explanation));
     }
-    Ok(started.evaluate(result, target, integrity, stop))
+    Ok(result)
 }
 
 /// Connects the producers and consumers, runs them, and collects their results.
@@ -227,7 +230,12 @@ fn run_load(
     ))
 }
 
-fn validate(plan: &Plan) -> Result<()> {
+/// Refuses a plan that cannot run on any target.
+pub fn validate(plan: &Plan) -> Result<()> {
+    if let Some(feature) = plan.client_lacks() {
+        bail!("millrace-bench does not support {feature}; use --client built-in");
+    }
+
     ensure!(plan.producers + plan.consumers > 0, "at least one producer or consumer is required");
     ensure!(
         plan.threads > 0 && plan.in_flight > 0 && plan.groups > 0,

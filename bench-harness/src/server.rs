@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -104,11 +105,31 @@ pub struct Placement {
     pub server_cpu: Option<usize>,
 }
 
+/// The process group of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ProcessGroup {
+    /// The terminal's Ctrl-C stops the server together with this program.
+    Inherited,
+    /// The server keeps serving after Ctrl-C, and a [`Leash`] stops it if this program dies.
+    Own,
+}
+
+impl ProcessGroup {
+    fn apply(self, command: &mut Command) -> &mut Command {
+        if self == Self::Own { command.process_group(0) } else { command }
+    }
+
+    fn leash(self, process: &ServerProcess) -> Result<Option<Leash>> {
+        if self == Self::Own { Leash::on(&process.child).map(Some) } else { Ok(None) }
+    }
+}
+
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
     spec: Spec,
     placement: Placement,
+    group: ProcessGroup,
     instance: Instance,
     dir: ServerDir,
     startup_time: Duration,
@@ -120,28 +141,40 @@ struct Instance {
     process: ServerProcess,
     addr: SocketAddr,
     admin: Option<SocketAddr>,
+    _leash: Option<Leash>,
 }
 
 impl Server {
     /// Starts a server in an empty directory and waits until it responds.
     pub fn start(spec: &Spec, placement: &Placement) -> Result<Self> {
+        Self::start_in(ProcessGroup::Inherited, spec, placement)
+    }
+
+    /// Like [`Self::start`], but Ctrl-C does not reach the server, so an interrupted run can finish.
+    pub fn start_detached(spec: &Spec, placement: &Placement) -> Result<Self> {
+        Self::start_in(ProcessGroup::Own, spec, placement)
+    }
+
+    fn start_in(group: ProcessGroup, spec: &Spec, placement: &Placement) -> Result<Self> {
         let dir = ServerDir::create(&placement.dir)?;
         if let Spec::Kafka { script, .. } = spec {
             format_kafka(script, &dir.data())?;
         }
 
         let started = Instant::now();
-        let mut server = Self::launch_in(dir, spec, placement, free_port()?, &[])?;
+        let mut server = Self::launch_in(dir, group, spec, placement, free_port()?, &[])?;
         server.await_response()?;
         server.startup_time = started.elapsed();
         Ok(server)
     }
 
     /// Starts any Kafka-protocol broker through a script that takes the arguments of Kafka's, but
-    /// has no separate formatting step.
+    /// has no separate formatting step. Ctrl-C does not reach the broker.
     pub fn start_script(script: &Path, set: Vec<String>, placement: &Placement) -> Result<Self> {
         let spec = Spec::Kafka { script: script.to_owned(), set };
-        let mut server = Self::launch_at(&spec, placement, free_port()?, &[])?;
+        let dir = ServerDir::create(&placement.dir)?;
+        let mut server =
+            Self::launch_in(dir, ProcessGroup::Own, &spec, placement, free_port()?, &[])?;
         server.await_response()?;
         Ok(server)
     }
@@ -160,20 +193,23 @@ impl Server {
         port: u16,
         extra_args: &[String],
     ) -> Result<Self> {
-        Self::launch_in(ServerDir::create(&placement.dir)?, spec, placement, port, extra_args)
+        let dir = ServerDir::create(&placement.dir)?;
+        Self::launch_in(dir, ProcessGroup::Inherited, spec, placement, port, extra_args)
     }
 
     fn launch_in(
         dir: ServerDir,
+        group: ProcessGroup,
         spec: &Spec,
         placement: &Placement,
         port: u16,
         extra_args: &[String],
     ) -> Result<Self> {
-        let instance = launch(spec, placement, &dir, port, extra_args)?;
+        let instance = launch(spec, placement, &dir, group, port, extra_args)?;
         Ok(Self {
             spec: spec.clone(),
             placement: placement.clone(),
+            group,
             instance,
             dir,
             startup_time: Duration::ZERO,
@@ -194,7 +230,8 @@ impl Server {
         ensure!(self.has_exited()?, "the server is still running");
 
         let started = Instant::now();
-        self.instance = launch(&self.spec, &self.placement, &self.dir, self.addr().port(), &[])?;
+        self.instance =
+            launch(&self.spec, &self.placement, &self.dir, self.group, self.addr().port(), &[])?;
         self.await_response()?;
         Ok(started.elapsed())
     }
@@ -228,11 +265,6 @@ impl Server {
         sys::suspend(child)?;
         std::thread::sleep(time);
         Ok(sys::resume(child)?)
-    }
-
-    /// Returns a guard that stops the server if this program dies.
-    pub(crate) fn leash(&self) -> Result<Leash> {
-        Leash::on(&self.instance.process.child)
     }
 
     /// Returns whether the process has exited.
@@ -295,6 +327,7 @@ fn launch(
     spec: &Spec,
     placement: &Placement,
     dir: &ServerDir,
+    group: ProcessGroup,
     port: u16,
     extra_args: &[String],
 ) -> Result<Instance> {
@@ -310,9 +343,10 @@ fn launch(
             command.args(["--files", &value_name(files), "--port", &port.to_string()]);
             command.args(extra_args).stdout(Stdio::piped()).stderr(dir.open_log()?);
 
-            let mut process = ServerProcess::spawn(&mut command, cpus)?;
+            let mut process = ServerProcess::spawn(group.apply(&mut command), cpus)?;
+            let leash = group.leash(&process)?;
             let addr = read_baseline_address(&mut process)?;
-            Ok(Instance { process, addr, admin: None })
+            Ok(Instance { process, addr, admin: None, _leash: leash })
         }
         Spec::Millrace { program, backend, shards, set } => {
             let admin = loopback(free_port()?);
@@ -323,7 +357,8 @@ fn launch(
                 command.args(["--set", pair]);
             }
 
-            Ok(Instance { process: dir.spawn(&mut command, cpus)?, addr, admin: Some(admin) })
+            let process = dir.spawn(group.apply(&mut command), cpus)?;
+            Ok(Instance { _leash: group.leash(&process)?, process, addr, admin: Some(admin) })
         }
         Spec::Kafka { script, set } => {
             let mut command = Command::new(script);
@@ -331,7 +366,8 @@ fn launch(
 
             // Kafka is not pinned, so it must not inherit the CPU of a pinned generator.
             let cpus = if cpus.is_empty() { Vec::new() } else { (0..sys::online_cpus()).collect() };
-            Ok(Instance { process: dir.spawn(&mut command, &cpus)?, addr, admin: None })
+            let process = dir.spawn(group.apply(&mut command), &cpus)?;
+            Ok(Instance { _leash: group.leash(&process)?, process, addr, admin: None })
         }
     }
 }

@@ -382,3 +382,39 @@ fn raw_limit_grows_with_the_groups_and_a_short_warmup_fails() {
     };
     assert!(limit(1) > 0.0 && limit(1_000_000) > 1_000.0);
 }
+
+#[test]
+fn a_detached_server_has_its_own_process_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let placement = Placement { dir: dir.path().to_owned(), server_cpu: None };
+    let spec = Spec::epoll_baseline(Kind::Relay, Files::Fresh);
+    let server = Server::start_detached(&spec, &placement).unwrap();
+
+    let pid = server.pid().to_string();
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    assert_eq!(stat.split(' ').nth(4), Some(pid.as_str()));
+}
+
+#[test]
+fn an_interrupted_warmup_has_no_figures() {
+    let target = Target { bootstrap: mock::start(Fault::None).to_string(), ..Target::default() };
+    let plan = Plan { warmup_s: 600.0, ..plan() };
+
+    let report = text::report(&run(&target, &plan, &AtomicBool::new(true), |_| {}).unwrap());
+    assert!(report.contains("nothing was measured") && !report.contains('%'), "{report}");
+}
+
+#[test]
+fn an_interrupted_search_reports_its_unconfirmed_rate() {
+    let target = Target { bootstrap: mock::start(Fault::None).to_string(), ..Target::default() };
+    let plan = Plan { records_max: Some(10), consumers: 0, ..plan() };
+    let options =
+        MaxOptions { bound: Bound { p99_us: 1e9 }, start: 500.0, precision: 0.5, confirm_s: 1.0 };
+    let stop = AtomicBool::new(false);
+
+    let maximum = find(&target, &plan, options, &stop, |event| {
+        stop.fetch_or(matches!(event, Event::RateTrial(_)), Ordering::Relaxed);
+    });
+    let line = text::maximum_line(&maximum.unwrap());
+    assert!(line.starts_with("interrupted: 500"), "{line}");
+}

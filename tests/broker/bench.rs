@@ -362,7 +362,7 @@ fn a_broker_killed_during_a_run_restarts_and_the_report_marks_it() {
 fn logs_leave_the_page_cache_and_each_second_goes_to_the_interval_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("latency.hlog");
-    let mut log = IntervalLog::create(&path).unwrap();
+    let mut log = IntervalLog::new(&path);
 
     let result = run_with_fault(Fault::Cold, |progress| log.record(progress));
     log.finish().unwrap();

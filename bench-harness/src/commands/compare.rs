@@ -18,10 +18,10 @@ use millrace_load::plan::{Client, Pace, Plan};
 use millrace_load::workloads;
 use millrace_load::workloads::Load;
 
-use super::output::FileArgs;
+use super::output::{FileArgs, check_outputs};
 use super::run::{progress_bar, show_second, stop_flag};
-use super::target::{Launcher, TargetKind, profile_target, security_in};
-use super::{PlanArgs, load_named};
+use super::target::{Launcher, TargetKind, profile_target, security_in, target_inputs};
+use super::{PlanArgs, load_inputs, load_named};
 use crate::{BrokerArgs, PlacementArgs, print_line};
 
 #[derive(Args, Clone, Debug)]
@@ -70,8 +70,10 @@ impl VersusArgs {
             names = workloads::ALL.iter().map(|workload| workload.name).collect();
         }
         let timing = |plan| default_timing(plan, self.plan.client);
-        let mut loads =
-            names.iter().map(|name| load_named(name, timing)).collect::<Result<Vec<_>>>()?;
+        let mut loads = names
+            .iter()
+            .map(|name| load_named(name, &self.plan, timing))
+            .collect::<Result<Vec<_>>>()?;
 
         let is_stock = self.plan.client.is_some_and(|client| client != Client::BuiltIn);
         let cpu_quota = self.cpu_quota.map(check_quota).transpose()?;
@@ -131,7 +133,9 @@ pub(crate) fn versus_command(
 
     let mut launcher = Launcher::new(placement)?;
     let files = FileArgs { html: args.html.clone(), json: placement.json.clone() };
-    files.check()?;
+    let mut inputs = load_inputs(&args.workload, loads.iter().map(|load| &load.plan));
+    inputs.extend(target_inputs(&args.target, &args.profile, args.command_config.as_deref()));
+    check_outputs(files.paths(), &inputs)?;
 
     let mut named: Vec<(String, TargetKind)> = Vec::new();
     for text in args.target.iter().flat_map(|text| split_targets(text)) {

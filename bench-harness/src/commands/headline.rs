@@ -114,7 +114,8 @@ impl HeadlineArgs {
             return Ok(Headline::new(method));
         }
 
-        let earlier: Headline = read_json(&path)?;
+        let earlier: Headline = read_json(&path)
+            .map_err(|error| error.context("--merge needs a report that `headline` wrote"))?;
         let conditions = serde_json::to_string(&earlier.method)?;
         ensure!(earlier.method == method, "--merge needs the earlier conditions: {conditions}");
         Ok(earlier)

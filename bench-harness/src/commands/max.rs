@@ -39,7 +39,8 @@ pub(crate) struct MaxArgs {
 }
 
 pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
-    let mut base = args.workload.plan(|plan| Plan { warmup_s: 2.0, duration_s: 10.0, ..plan })?;
+    let mut base =
+        args.workload.plan(&args.plan, |plan| Plan { warmup_s: 2.0, duration_s: 10.0, ..plan })?;
     if base.pace == Pace::Closed {
         base.pace = Plan::default().pace;
     }
@@ -69,14 +70,19 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
 
     let stop = stop_flag()?;
     let bar = progress_bar()?;
-    let maximum = args.target.with(&args.files, &stop, |target| {
-        find(target, &plan, options, &stop, |event| match event {
-            Event::Second(rate, progress) => {
-                show_second(&bar, &format!("{}/s", millrace_bench::units::short(rate)), progress);
-            }
-            Event::RateTrial(tried) => report(&bar, &text::tried_line(tried)),
-        })
-    });
+    let maximum =
+        args.target.with(args.files.paths(), args.workload.inputs(&plan), &stop, |target| {
+            find(target, &plan, options, &stop, |event| match event {
+                Event::Second(rate, progress) => {
+                    show_second(
+                        &bar,
+                        &format!("{}/s", millrace_bench::units::short(rate)),
+                        progress,
+                    );
+                }
+                Event::RateTrial(tried) => report(&bar, &text::tried_line(tried)),
+            })
+        });
     bar.finish_and_clear();
     let maximum = maximum?;
 

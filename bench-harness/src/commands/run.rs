@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use millrace_bench::html;
@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use super::output::FileArgs;
 use super::target::SingleTargetArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
-use crate::print_line;
+use crate::{print_line, warn};
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
@@ -61,21 +61,26 @@ pub(crate) fn show_second(bar: &ProgressBar, name: &str, progress: Progress<'_>)
 }
 
 pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
-    let plan = args.plan.over(args.warmup.over(args.workload.plan(identity)?))?;
+    let plan = args.plan.over(args.warmup.over(args.workload.plan(&args.plan, identity)?))?;
+    run::validate(&plan)?;
     let stop = stop_flag()?;
     let bar = progress_bar()?;
 
-    let create =
-        |path: &PathBuf| IntervalLog::create(path).with_context(|| path.display().to_string());
-    let mut log = args.hdr_log.as_ref().map(create).transpose()?;
+    let mut log = args.hdr_log.as_deref().map(IntervalLog::new);
+    let mut has_warned = false;
     let show = |progress: Progress<'_>| {
+        if !has_warned && progress.second.second as f64 > progress.seconds && plan.producers > 0 {
+            has_warned = true;
+            bar.suspend(|| warn("the load has ended; waiting for the target's last responses"));
+        }
         show_second(&bar, "steady", progress);
         if let Some(log) = &mut log {
             log.record(progress);
         }
     };
 
-    let result = args.target.with(&args.files, &stop, |target| {
+    let outputs = args.files.paths().chain(&args.hdr_log);
+    let result = args.target.with(outputs, args.workload.inputs(&plan), &stop, |target| {
         let warmup =
             jvm::warm_up(target, &plan, &stop, |progress| show_second(&bar, "", progress))?;
         let mut result = run::run(target, &plan, &stop, show)?;
@@ -87,8 +92,13 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
     let result = result?;
     print_line(&text::report(&result))?;
 
+    let has_failed = plan.producers > 0
+        && !result.is_interrupted
+        && result.seconds.iter().all(|second| second.counts.acknowledged == 0);
     let runs = [result];
     args.files.write(&runs, || html::page(&runs))?;
     args.files.announce()?;
-    log.map_or(Ok(()), IntervalLog::finish).context("--hdr-log")
+    log.map_or(Ok(()), IntervalLog::finish).context("--hdr-log")?;
+    ensure!(!has_failed, "no record was acknowledged");
+    Ok(())
 }

@@ -18,10 +18,10 @@ use millrace_load::workloads::Load;
 
 use super::compare::default_timing;
 use super::headline::DeploymentArgs;
-use super::output::FileArgs;
+use super::output::{FileArgs, check_outputs};
 use super::run::stop_flag;
 use super::target::{find_script, script_name, split_name};
-use super::{PlanArgs, load_named, payload_file};
+use super::{PlanArgs, load_inputs, load_named, payload_file};
 use crate::print_line;
 
 const TARGETS: &str = "millrace,kafka,pulsar,rabbitmq-stream";
@@ -91,13 +91,13 @@ fn system(text: &str) -> Result<System> {
 
 impl TableArgs {
     fn load(&self, name: &str) -> Result<Load> {
-        let load = load_named(name, |plan| default_timing(plan, None))?;
+        let payload = PlanArgs { payload_file: self.payload_file.clone(), ..PlanArgs::default() };
+        let load = load_named(name, &payload, |plan| default_timing(plan, None))?;
         let flags = PlanArgs {
             duration: self.duration.map(f64::from),
             rate: if load.plan.constant_rate().is_some() { self.rate.clone() } else { None },
-            payload_file: self.payload_file.clone(),
             jvm_warmup: self.jvm_warmup,
-            ..PlanArgs::default()
+            ..payload
         };
         let mut plan = flags.over(load.plan)?;
 
@@ -128,7 +128,8 @@ impl TableArgs {
             return Ok(Table::new(conditions));
         };
 
-        let earlier: Table = read_json(path)?;
+        let earlier: Table =
+            read_json(path).context("--merge needs a report that `table --json` wrote")?;
         let expected = serde_json::to_string(&earlier.conditions)?;
         ensure!(
             earlier.conditions == conditions,
@@ -152,11 +153,14 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
         args.replicas.iter().all(|count| [1, 3].contains(count)),
         "--replicas must be 1, 3 or 1,3"
     );
-    args.files.check()?;
 
     let loads = args.workload.iter().map(|name| args.load(name)).collect::<Result<Vec<_>>>()?;
     check_distinct(loads.iter().map(|load| &load.name))?;
     check_distinct(args.target.iter().map(|system| &system.name))?;
+
+    let mut inputs = load_inputs(&args.workload, loads.iter().map(|load| &load.plan));
+    inputs.extend(args.target.iter().filter_map(|system| system.launcher.clone()));
+    check_outputs(args.files.paths(), &inputs)?;
 
     let has_millrace = args.target.iter().any(|system| system.product == Product::Millrace);
     let deployment = args.deployment.resolve(has_millrace)?;

@@ -17,7 +17,7 @@ use millrace_bench::targets::{self, Foreign};
 use millrace_client::{Properties, profile};
 use tempfile::TempDir;
 
-use super::output::FileArgs;
+use super::output::check_outputs;
 use crate::{BrokerArgs, PlacementArgs};
 
 /// The kind of a target.
@@ -63,6 +63,15 @@ pub(super) struct TargetArgs {
 }
 
 impl TargetArgs {
+    /// Returns the files that describe the target.
+    pub(super) fn inputs(&self) -> Vec<PathBuf> {
+        target_inputs(
+            self.bootstrap.as_slice(),
+            self.profile.as_slice(),
+            self.command_config.as_deref(),
+        )
+    }
+
     pub(super) fn target(&self) -> Result<Target> {
         let config = self.command_config.as_deref();
         let mut target = match &self.profile {
@@ -72,6 +81,8 @@ impl TargetArgs {
 
         if let Some(bootstrap) = &self.bootstrap {
             target.bootstrap.clone_from(bootstrap);
+            // The profile's name stands for its own addresses.
+            target.name.clear();
         }
         if !self.name.is_empty() {
             target.name.clone_from(&self.name);
@@ -79,6 +90,19 @@ impl TargetArgs {
         target.pid = self.pid;
         Ok(target)
     }
+}
+
+/// Returns the launcher scripts, programs and properties files of targets.
+pub(super) fn target_inputs(
+    targets: &[String],
+    profiles: &[String],
+    config: Option<&Path>,
+) -> Vec<PathBuf> {
+    let programs = targets.iter().filter_map(|text| Some(text.split_once('@')?.1.into()));
+    let profiles = profiles
+        .iter()
+        .filter_map(|name| Some(profile::directory()?.join(profile::file_name(name)?)));
+    programs.chain(profiles).chain(config.map(Path::to_owned)).collect()
 }
 
 pub(super) fn security_in(config: Option<&Path>) -> Result<Security> {
@@ -114,23 +138,25 @@ pub(super) struct SingleTargetArgs {
 }
 
 impl SingleTargetArgs {
-    /// Calls `measure` with the target, if the report can be written to `files`. A temporary broker
+    /// Calls `measure` with the target, if `outputs` pass [`check_outputs`]. A temporary broker
     /// runs only for that call.
-    pub(super) fn with<T>(
+    pub(super) fn with<'a, T>(
         &self,
-        files: &FileArgs,
+        outputs: impl Iterator<Item = &'a PathBuf>,
+        mut inputs: Vec<PathBuf>,
         stop: &AtomicBool,
         measure: impl FnOnce(&Target) -> Result<T>,
     ) -> Result<T> {
         let target = self.target.target()?;
+        inputs.extend(self.target.inputs());
         if target.bootstrap.contains(':') {
-            files.check()?;
+            check_outputs(outputs, &inputs)?;
             return measure(&target);
         }
 
         let mut launcher =
             Launcher::new(&PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None })?;
-        files.check()?;
+        check_outputs(outputs, &inputs)?;
 
         let brokers = BrokerArgs {
             backends: vec!["auto".to_owned()],
@@ -182,7 +208,7 @@ impl Launcher {
                     ..target
                 });
             }
-            TargetKind::Started(spec) => Server::start(&spec, &self.placement),
+            TargetKind::Started(spec) => Server::start_detached(&spec, &self.placement),
             TargetKind::Script(script) => {
                 Server::start_script(&script, SETTINGS.map(str::to_owned).into(), &self.placement)
             }

@@ -30,7 +30,8 @@ pub(super) struct WorkloadFile {
 }
 
 impl WorkloadFile {
-    pub(super) fn read(path: &Path) -> Result<Self> {
+    /// Reads a file, to which the caller will apply `overrides`.
+    pub(super) fn read(path: &Path, overrides: &PlanArgs) -> Result<Self> {
         let text = decode(&std::fs::read(path)?).map_err(Error::msg)?;
         let settings: Mapping =
             serde_norway::from_str(&text).context("expected lines of `KEY: VALUE`")?;
@@ -42,7 +43,7 @@ impl WorkloadFile {
 
         let directory = path.parent().unwrap_or(Path::new(""));
         let flags = if settings.contains_key("partitionsPerTopic") {
-            openmessaging::flags(&text, directory)?
+            openmessaging::flags(&text, directory, overrides)?
         } else {
             flags(&settings, directory)?
         };

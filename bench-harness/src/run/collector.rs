@@ -42,8 +42,8 @@ pub(super) struct Collector {
     /// When the warm-up records ended, in ns from the start.
     settled_ns: u64,
     pub(super) errors: BTreeMap<String, u64>,
-    /// The times of each thread after the warm-up.
-    threads: BTreeMap<usize, ThreadTimes>,
+    /// The times of each thread in each second after the warm-up.
+    threads: BTreeMap<usize, BTreeMap<u64, ThreadTimes>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -131,7 +131,8 @@ impl Collector {
 
     fn merge(&mut self, bucket: Bucket) {
         if bucket.second as f64 >= self.warmup_s {
-            let times = self.threads.entry(bucket.thread).or_default();
+            let times =
+                self.threads.entry(bucket.thread).or_default().entry(bucket.second).or_default();
             times.cpu_ns += bucket.counts.cpu_ns;
             times.waited_ns += bucket.counts.waited_ns;
         }
@@ -218,9 +219,13 @@ impl Collector {
 
         // The wait for the last responses is not part of the load.
         let wall_ns = (end_s - self.warmup_s).max(1e-9) * SECOND_NS as f64;
-        let share = |ns: u64| ns as f64 / wall_ns * 100.0;
         let max_percent = |figure: fn(&ThreadTimes) -> u64| {
-            share(self.threads.values().map(figure).max().unwrap_or(0))
+            let totals = self.threads.values().map(|seconds| {
+                let loaded = seconds.iter().filter(|(second, _)| (**second as f64) < end_s);
+                loaded.map(|(_, times)| figure(times)).sum::<u64>()
+            });
+            // The last bucket may extend beyond the end of the load.
+            (totals.max().unwrap_or(0) as f64 / wall_ns * 100.0).min(100.0)
         };
 
         RunResult {
@@ -265,5 +270,25 @@ fn process(watch: &Watch, seconds: &[Second], warmup_s: f64, calls: Option<u64>)
         } else {
             None
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_after_the_load_does_not_count_against_the_generator() {
+        let plan = Plan { warmup_s: 0.0, duration_s: 2.0, ..Plan::default() };
+        let mut collector = Collector::new(&plan, 0);
+        for second in 0..60 {
+            let mut bucket = Bucket::new(0, second);
+            bucket.counts.created = u64::from(second < 2);
+            bucket.counts.waited_ns = SECOND_NS / 10;
+            collector.merge(bucket);
+        }
+        collector.close(u64::MAX, &mut |_| {});
+
+        assert!((collector.finish(&plan, None, None).generator_waited - 10.0).abs() < 0.01);
     }
 }

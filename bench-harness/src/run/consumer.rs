@@ -39,6 +39,9 @@ const DRAIN_WAIT_MS: i32 = 50;
 const LAG_NS_MAX: u64 = 2_000_000_000;
 /// How long consumers may continue after the last producer has ended.
 const DRAIN_NS_MAX: u64 = 60_000_000_000;
+/// How long all leaders may be unreachable before consumers give up the remaining records. It is
+/// longer than a failover with Kafka's default session timeout.
+const OUTAGE_NS_MAX: u64 = 15_000_000_000;
 /// The minimum time that a run without producers waits for a broker that sends no records.
 const STALL_NS_MAX: u64 = 10_000_000_000;
 /// The delay before the next fetch after an error.
@@ -67,6 +70,13 @@ struct Connection {
     /// The earliest time for the next fetch after an error, in ns.
     request_at: u64,
     session: Session,
+}
+
+/// Returns whether there are partitions to read, but none of their leaders is connected.
+fn is_disconnected(connections: &[Connection]) -> bool {
+    let mut needed =
+        connections.iter().filter(|connection| !connection.positions.is_empty()).peekable();
+    needed.peek().is_some() && needed.all(|connection| connection.link.is_none())
 }
 
 /// The fetch session of a connection.
@@ -140,6 +150,7 @@ impl Worker {
         let mut ended_at = None;
         let mut reached_end = true;
         let mut previous = start_ns;
+        let mut connected_ns = start_ns;
 
         while !self.consumers.is_empty() {
             let now = sys::mono().0;
@@ -162,6 +173,14 @@ impl Worker {
                 }
             } else {
                 ended_at = None;
+            }
+
+            // A target with an injected fault is expected to return.
+            if plan.fault.is_some() || !is_disconnected(&self.connections) {
+                connected_ns = now;
+            }
+            if is_over && !is_consume_only && now.saturating_sub(connected_ns) > OUTAGE_NS_MAX {
+                shared.stop.store(true, Ordering::Relaxed);
             }
 
             let is_stopped = shared.stop.load(Ordering::Relaxed);

@@ -15,7 +15,6 @@ use millrace_load::process::DIRECTORY_PREFIX;
 use millrace_uring::sys;
 
 use super::shared::Shared;
-use crate::leash::Leash;
 use crate::server::Server;
 
 /// A server that this program has started, shared by the monitoring and fault injection threads.
@@ -24,7 +23,6 @@ pub struct ManagedServer {
     server: Mutex<Server>,
     /// A copy of the process ID, which can be read while a restart holds the lock.
     pid: AtomicU32,
-    leash: Mutex<Option<Leash>>,
 }
 
 /// A disk is filled to within about twice this.
@@ -35,8 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 impl ManagedServer {
     /// Takes ownership of a running server.
     pub fn new(server: Server) -> Self {
-        let leash = Mutex::new(server.leash().ok());
-        Self { pid: AtomicU32::new(server.pid()), server: Mutex::new(server), leash }
+        Self { pid: AtomicU32::new(server.pid()), server: Mutex::new(server) }
     }
 
     /// Returns the process ID, or the previous one during a restart.
@@ -68,7 +65,6 @@ impl ManagedServer {
         let mut server = self.server();
         server.restart()?;
         self.pid.store(server.pid(), Ordering::Relaxed);
-        *self.leash.lock().unwrap_or_else(PoisonError::into_inner) = server.leash().ok();
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use hdrhistogram::serialization::V2DeflateSerializer;
@@ -11,12 +11,13 @@ use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
 use super::result::Progress;
 
-/// An open interval log. Publish latencies are untagged, because HdrHistogram's tools read untagged
+/// An interval log. Publish latencies are untagged, because HdrHistogram's tools read untagged
 /// lines by default.
 #[derive(Debug)]
 pub struct IntervalLog {
-    file: File,
-    has_header: bool,
+    path: PathBuf,
+    /// The file, once a second has been measured.
+    file: Option<File>,
     /// The first error, after which nothing is written.
     written: io::Result<()>,
 }
@@ -27,9 +28,9 @@ const END_TO_END: &str = "end-to-end";
 const NS_PER_MS: f64 = 1e6;
 
 impl IntervalLog {
-    /// Creates the file.
-    pub fn create(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: File::create(path)?, has_header: false, written: Ok(()) })
+    /// Prepares a log. An existing file is replaced only when the first second is written.
+    pub fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), file: None, written: Ok(()) }
     }
 
     /// Writes one second, unless it belongs to the warm-up.
@@ -44,11 +45,13 @@ impl IntervalLog {
         let mut serializer = V2DeflateSerializer::new();
         let mut builder = IntervalLogWriterBuilder::new();
         builder.with_max_value_divisor(NS_PER_MS);
-        if !self.has_header {
-            self.has_header = true;
+        let file = if let Some(file) = &mut self.file {
+            file
+        } else {
             let began = SystemTime::UNIX_EPOCH + began;
             builder.with_start_time(began).with_base_time(began);
-        }
+            self.file.insert(File::create(&self.path)?)
+        };
 
         let mut writer = builder.begin_log_with(&mut lines, &mut serializer)?;
         let start = Duration::from_secs(bucket.second);
@@ -62,7 +65,7 @@ impl IntervalLog {
         // The builder writes its divisor as a comment on every call.
         let lines = lines.split_inclusive(|byte| *byte == b'\n');
         let lines: Vec<&[u8]> = lines.filter(|line| !line.starts_with(b"#[MaxValue")).collect();
-        self.file.write_all(&lines.concat())
+        file.write_all(&lines.concat())
     }
 
     /// Finishes the log and returns any write error.

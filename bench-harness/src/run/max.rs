@@ -52,9 +52,25 @@ pub struct Maximum {
     /// The rate that the generator could not offer, if that ended the search.
     #[serde(default)]
     pub generator_limit: Option<f64>,
+    /// Whether the search was stopped before it had a result.
+    #[serde(default)]
+    pub is_interrupted: bool,
 }
 
 impl Maximum {
+    /// Returns the highest rate that passed, unless it or a lower one failed afterwards.
+    pub fn unconfirmed_rate(&self) -> Option<f64> {
+        let mut passed = Vec::new();
+        for trial in &self.tried {
+            if trial.limit.is_none() {
+                passed.push(trial.rate);
+            } else {
+                passed.retain(|rate| *rate < trial.rate);
+            }
+        }
+        passed.into_iter().reduce(f64::max)
+    }
+
     /// Returns the run that confirmed the highest rate.
     pub fn confirmation(&self) -> Option<&RateTrial> {
         self.rate?;
@@ -140,7 +156,8 @@ pub fn find(
         tried.push(RateTrial { rate, is_confirmation, limit, result });
         report(Event::RateTrial(&tried[tried.len() - 1]));
     };
-    Ok(Maximum { options, rate, tried, generator_limit })
+    let is_interrupted = !matches!(search.next(), Next::Done(_));
+    Ok(Maximum { options, rate, tried, generator_limit, is_interrupted })
 }
 
 /// Runs `plan` once, and stops early if its rate is clearly too high.

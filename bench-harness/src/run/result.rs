@@ -221,6 +221,11 @@ pub struct Integrity {
 }
 
 impl RunResult {
+    /// Returns whether the run was interrupted before its measured time began.
+    pub fn ended_in_warmup(&self) -> bool {
+        self.is_interrupted && self.steady_s <= 0.0
+    }
+
     /// Returns how many seconds the late group took to catch up, to the nearest second. Returns
     /// `None` if no group started late or it never caught up.
     pub fn caught_up_s(&self) -> Option<f64> {

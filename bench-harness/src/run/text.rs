@@ -28,7 +28,7 @@ pub fn plan_line(plan: &Plan) -> String {
         format!("{} keys, skew {}", short(plan.keys.count as f64), plan.keys.skew)
     };
     let size = match plan.sizes.bounds() {
-        None => "lines".to_owned(),
+        None => "one line".to_owned(),
         Some((min, max)) if min == max => format!("{min} B"),
         Some((min, max)) => format!("{min} to {max} B"),
     };
@@ -93,12 +93,16 @@ pub fn report(result: &RunResult) -> String {
         let mark = verdict.state.mark();
         let _written = writeln!(out, "{mark} {}: {}", verdict.check, verdict.explanation);
     }
-    if result.is_interrupted {
+    if result.is_interrupted && !result.ended_in_warmup() {
         let _written =
             writeln!(out, "The run ended early. The results cover only the completed part.");
     }
     for example in result.integrity.examples.iter().take(8) {
         let _written = writeln!(out, "          {example}");
+    }
+
+    if result.ended_in_warmup() {
+        return out + "The run ended during its warm-up, so nothing was measured.\n";
     }
 
     let _written = writeln!(out, "\n{}: {}", result.target, plan_line(&result.plan));
@@ -221,6 +225,15 @@ pub fn tried_line(tried: &RateTrial) -> String {
 
 /// Describes the result of a search in one line.
 pub fn maximum_line(maximum: &Maximum) -> String {
+    if maximum.is_interrupted {
+        return match maximum.unconfirmed_rate() {
+            Some(rate) => {
+                format!("interrupted: {} records/s passed, but is unconfirmed", short(rate))
+            }
+            None => "interrupted before a sustainable rate was found".to_owned(),
+        };
+    }
+
     let bound = time(maximum.options.bound.p99_us);
     let caveat = maximum.generator_limit.map_or(String::new(), |rate| {
         format!(

@@ -89,6 +89,9 @@ fn rate(result: &RunResult) -> Verdict {
     let refused: u64 = result.errors.values().sum();
     let errors = result.errors.iter().map(|(reason, count)| format!("{count} {reason}"));
     let errors = errors.collect::<Vec<_>>().join(", ");
+    if refused == 0 && result.ended_in_warmup() {
+        return verdict("rate", State::Unchecked, "nothing was measured".to_owned());
+    }
     if refused == 0
         && let Some(explanation) = shortfall(result)
     {
@@ -170,6 +173,10 @@ pub(crate) fn steady_mean(result: &RunResult, figure: fn(&Second) -> f64) -> Opt
 }
 
 fn generator(result: &RunResult) -> Verdict {
+    if result.ended_in_warmup() {
+        return verdict("generator", State::Unchecked, "nothing was measured".to_owned());
+    }
+
     if result.plan.pace == Pace::Closed
         && let Some(quota) = result.plan.cpu_quota
     {

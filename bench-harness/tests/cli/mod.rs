@@ -71,6 +71,7 @@ fn a_bad_output_path_fails_before_a_broker_is_started() {
 
     workspace.write("old.json", "1");
     workspace.fails("run -b script@/bin/false --json old.json --html new.html", "exited");
+    workspace.fails("run -b script@/bin/false --hdr-log old.json", "exited");
     assert_eq!(workspace.json("old.json"), 1);
     assert!(!workspace.0.path().join("new.html").exists());
 }
@@ -110,6 +111,10 @@ fn invalid_input_is_rejected_with_its_cause() {
         ("partition: 3", "--partitions"),
         ("rate: 1\nrate: 2", "duplicate"),
         ("codec: lz5", "unknown codec"),
+        ("partitions: 0", "must be above 0"),
+        ("duration: -1", "between 0 and"),
+        ("duration: 60s", "without a unit"),
+        ("client: librdkafka\ntopic: x", "use --client built-in"),
         ("rate:", "invalid rate"),
         ("payload-file: app.gz", "decompress"),
         (include_str!("../../openmessaging/drivers/sync.yaml"), "driver file"),
@@ -121,6 +126,8 @@ fn invalid_input_is_rejected_with_its_cause() {
     workspace.fails("run --profile other", "profile other does not exist");
     workspace.write("other.json", "[1]");
     workspace.fails("plot other.json", "is not a report");
+    workspace.write("run.html", "<html>");
+    workspace.fails("plot run.html", "a report that --json wrote");
 }
 
 #[test]
@@ -135,6 +142,7 @@ fn an_openmessaging_workload_is_translated() {
         "1024 B each",
         "2 producers, 1 x 2 consumers, 32 partitions",
         "starts after 21 s",
+        "after a warm-up of",
         "other is not supported",
     ] {
         assert!(text.contains(part), "{text}");
@@ -153,4 +161,42 @@ fn max_stops_when_the_generator_cannot_offer_the_rate() {
     assert!(text.unwrap().contains("the generator was the limit"));
     assert_eq!(workspace.json("max.json")["tried"].as_array().unwrap().len(), 2);
     assert!(workspace.bench("plot max.json").unwrap().contains("table.svg"));
+}
+
+#[test]
+fn an_output_replaces_no_input_and_no_other_output() {
+    let workspace = Workspace::new();
+    workspace.write("app.log", "line\n");
+    workspace.write("app.yaml", "payload-file: app.log");
+
+    for command in ["run --profile mock", "max --profile mock", "compare --profile mock", "table"] {
+        workspace.fails(&format!("{command} --json same --html ./same"), "two outputs");
+        for input in ["app.log", "app.yaml"] {
+            workspace.fails(&format!("{command} -w app.yaml --json ./{input}"), "also an input");
+        }
+    }
+    workspace.fails("run --profile mock --hdr-log millrace/profiles/mock.properties", "an input");
+}
+
+#[test]
+fn a_run_without_an_acknowledgement_fails_and_reports_its_actual_target() {
+    let workspace = Workspace::new();
+    let address = mock::start(Fault::Reject).to_string();
+    let load = "--records 5 --partitions 2 --consumers 0 --warmup 0 --json run.json";
+
+    workspace.fails(&format!("run --profile mock -b {address} {load}"), "no record was");
+    assert_eq!(workspace.json("run.json")[0]["target"], address);
+}
+
+#[test]
+fn a_missing_payload_causes_no_warning_if_it_is_overridden() {
+    let workspace = Workspace::new();
+    let workload = include_str!("../../openmessaging/workloads/fixed-rate.yaml");
+    workspace.write("omb.yaml", workload.replace("payloadFile", "old") + "\npayloadFile: missing");
+    workspace.write("app.log", "line\n");
+
+    let command = "run -b script@/bin/false -w omb.yaml";
+    workspace.fails(command, "random bytes");
+    let error = workspace.bench(&format!("{command} --payload-file app.log")).unwrap_err();
+    assert!(!error.contains("random bytes"), "{error}");
 }

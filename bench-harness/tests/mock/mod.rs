@@ -46,6 +46,8 @@ pub(crate) enum Fault {
     Reorder(u64),
     /// One bit of a value is flipped, and the batch's checksum is recomputed.
     Corrupt(u64),
+    /// Every record is rejected as too large.
+    Reject,
     /// The broker pauses.
     Stall {
         after: u64,
@@ -228,6 +230,14 @@ impl State {
     fn produce(&mut self, request: &ProduceRequest) -> ProduceResponse {
         let topic = &request.topic_data[0];
         let partitions = topic.partition_data.iter().map(|data| {
+            if self.fault == Fault::Reject {
+                let error_code = millrace_net::ErrorCode::MessageTooLarge.code();
+                return PartitionProduceResponse {
+                    index: data.index,
+                    error_code,
+                    ..Default::default()
+                };
+            }
             self.append(data.index, data.records.as_ref().unwrap());
             PartitionProduceResponse { index: data.index, ..Default::default() }
         });
@@ -244,7 +254,7 @@ impl State {
         let count = u64::try_from(view.header.record_count).unwrap();
 
         let after = match self.fault {
-            Fault::None | Fault::Stall { .. } | Fault::Slow(_) => u64::MAX,
+            Fault::None | Fault::Reject | Fault::Stall { .. } | Fault::Slow(_) => u64::MAX,
             Fault::Drop(after)
             | Fault::Duplicate(after)
             | Fault::Reorder(after)
@@ -266,6 +276,7 @@ impl State {
             | Fault::Duplicate(_)
             | Fault::Reorder(_)
             | Fault::Corrupt(_)
+            | Fault::Reject
             | Fault::Stall { .. } => {}
         }
 
@@ -277,7 +288,7 @@ impl State {
                 .map(|record| (record.timestamp, record.record.value.unwrap().to_vec()))
                 .collect();
             match self.fault {
-                Fault::None | Fault::Stall { .. } | Fault::Slow(_) => {}
+                Fault::None | Fault::Reject | Fault::Stall { .. } | Fault::Slow(_) => {}
                 Fault::Drop(_) => drop(records.remove(0)),
                 Fault::Duplicate(_) => records.push(records[0].clone()),
                 Fault::Reorder(_) => records.swap(0, 1),

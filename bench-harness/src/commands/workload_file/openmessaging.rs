@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use serde::Deserialize;
 
+use crate::commands::PlanArgs;
 use crate::warn;
 
 #[derive(Deserialize)]
@@ -38,7 +39,7 @@ enum KeyDistributor {
 }
 
 /// Returns the flags for the workload in `text`, whose file is in `directory`.
-pub(super) fn flags(text: &str, directory: &Path) -> Result<Vec<String>> {
+pub(super) fn flags(text: &str, directory: &Path, overrides: &PlanArgs) -> Result<Vec<String>> {
     let workload: Workload = serde_norway::from_str(text)?;
     for key in workload.unsupported.keys() {
         warn(&format!("{key} is not supported and is ignored"));
@@ -56,8 +57,10 @@ pub(super) fn flags(text: &str, directory: &Path) -> Result<Vec<String>> {
         format!("--groups={}", groups.max(1)),
         format!("--consumers={consumers}"),
         format!("--record-size={}", workload.message_size),
-        format!("--content={}", workload.content(directory)),
     ];
+    if overrides.payload_file.is_none() && overrides.content.is_none() {
+        flags.push(format!("--content={}", workload.content(directory)));
+    }
     flags.extend(workload.name.iter().map(|name| format!("--name={name}")));
 
     if workload.key_distributor.is_some_and(|keys| keys != KeyDistributor::NoKey) {

@@ -37,6 +37,7 @@ impl Provider {
 
     /// Returns the public key as a JSON Web Key Set.
     fn keys(&self) -> String {
+        // The key is an uncompressed point: one tag byte, then both coordinates.
         let (x, y) = self.pair.public_key().as_ref()[1..].split_at(32);
         let name = self.name;
         let x = URL_SAFE_NO_PAD.encode(x);
@@ -99,6 +100,8 @@ fn a_token_authenticates_its_subject_until_it_expires() {
     alice.metadata().unwrap();
 
     let refusal = "{\"status\":\"invalid_token\"}";
+    // The forged token has the right key id but another key. The expired one is just beyond the
+    // allowed clock skew of 30 s.
     let forged = Provider::new("a").token("alice", 60);
     for token in [&forged, &provider.token("alice", -31), "a.b.c"] {
         let (mut connection, response) = log_in(&broker, token);

@@ -139,6 +139,7 @@ fn per_shard_addresses_avoid_nearly_all_cross_shard_requests() {
     let options = ShardsOptions { counts: vec![1, 2], rounds, scale: 0.1 };
     let figures = shards(Suite::Small, &broker(&[]), &options, &placement(dir.path())).unwrap();
 
+    // This column counts the messages between shards.
     let messages_per_request = |row| cell::<f64>(&figures, row, "mail/req");
     assert_eq!(figures.rows.len(), 3, "one shard, two, two with addresses");
     assert!(
@@ -192,6 +193,7 @@ fn compaction_on_an_idle_broker_removes_most_dirty_bytes() {
     assert_reported(&Report { tables: vec![figures], ..Report::default() }, dir.path());
 }
 
+/// Runs a workload, and asserts that it had no errors and that every record was verified.
 fn load(server: &Server, plan: &Plan, on_second: impl FnMut(Progress<'_>)) -> RunResult {
     let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
     let result = run(&target, plan, &AtomicBool::new(false), on_second).expect("a run");
@@ -231,6 +233,7 @@ fn a_transactional_workload_is_committed_and_read_completely() {
         ..plan
     };
     let result = load(&server, &plan, |_| {});
+    // Each of the three producers commits every 100 ms for a second, and once more at the end.
     let maximum = 3 * 11;
     assert!((3..=maximum).contains(&result.totals.transactions), "{}", result.totals.transactions);
     server.stop().unwrap();
@@ -258,6 +261,7 @@ fn run_with_fault(fault: Fault, on_second: impl FnMut(Progress<'_>)) -> RunResul
     let stop = AtomicBool::new(false);
     let plan =
         Plan { pace, warmup_s: 0.0, duration_s: 3.0, linger_ms: 0.0, fault, ..Plan::default() };
+    // A fault can only be injected into a broker whose process the benchmark manages.
     assert!(run(&target, &plan, &stop, |_| {}).is_err(), "not to one that is known by its address");
 
     target.managed = Some(Arc::new(ManagedServer::new(server)));
@@ -323,6 +327,7 @@ fn workers_of_a_queue_receive_and_acknowledge_every_record_once() {
 
     let result = load(&server, &plan, |_| {});
     assert!(result.integrity.is_intact() && result.errors.is_empty(), "{}", text::report(&result));
+    // Each of the two groups receives all records.
     assert_eq!(result.totals.received, 6000);
 }
 
@@ -485,6 +490,7 @@ fn overload_adds_producers_with_the_load_and_is_plotted() {
     let options = OverloadOptions { producers: 2, duration, warmup: 0, rounds: 1 };
     let result = overload(&broker(&[]), options, &placement(dir.path())).expect("measured");
 
+    // The steps range from half to ten times the load of the two producers.
     let producers: Vec<usize> = result.steps.iter().map(|step| step.producers).collect();
     assert_eq!(producers, [1, 2, 4, 6, 10, 20]);
     assert!(result.capacity.runs[0].in_flight_mb > 0.6, "ten batches are in flight: {result:?}");

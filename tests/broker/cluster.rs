@@ -50,6 +50,7 @@ impl Nodes {
         nodes
     }
 
+    /// Starts another node, which joins the first one if there is one.
     fn add(&mut self) {
         let directory = tempfile::tempdir().unwrap();
         let first = self.addresses.first().map(ToString::to_string);
@@ -183,7 +184,7 @@ impl Producer {
         });
     }
 
-    /// Returns false if the batch must be retried.
+    /// Sends the next batch and counts it if it is acknowledged. Returns false if it needs a retry.
     fn send(&self, connection: &mut Connection) -> bool {
         let first = self.acknowledged();
         let stamp = ProducerStamp {
@@ -229,6 +230,7 @@ fn read_back(nodes: &[SocketAddr], topic: &str, partition: i32, acknowledged: i6
 
 /// Reads a partition from its leader, checks that each record's number is its offset, and returns the end offset.
 fn read_to_end(nodes: &[SocketAddr], topic: &str, partition: i32, mut offset: i64) -> i64 {
+    // During a change of leader, the offset reached so far is returned instead.
     let Some((leader, _)) = leader_and_isr_size(nodes, topic, partition) else { return offset };
     let mut connection = Connection::open(leader).expect("the leader is up");
     loop {

@@ -17,7 +17,7 @@ use crate::support::{
     Broker, Connection, MILLRACE, Resource, backends, batch, file_names, wait_until,
 };
 
-/// Batches of one record; eight of them make a segment.
+/// The number of batches that `fill` writes. Each has one record, and ten make a segment.
 const BATCHES: i64 = 40;
 const VALUE_BYTES: usize = 100_000;
 /// The position of the magic byte in a batch.
@@ -86,6 +86,7 @@ fn a_corrupt_value_is_served_with_a_crc_mismatch_on_each_driver() {
     for backend in backends() {
         let dir = tempfile::tempdir().unwrap();
         let (base, file) = old_segment(&fill(dir.path(), backend, "t"));
+        // This byte is within the value of the segment's first record.
         corrupt(&file, 5_000);
 
         let broker = Broker::start(dir.path(), &["--io-backend", backend]);
@@ -208,11 +209,13 @@ fn a_missing_segment_fails_log_verify_and_reads_until_the_operator_gives_it_up()
     };
     assert_eq!(verify(), Some(0));
     std::fs::remove_file(&file).unwrap();
+    // Status 4 means that data is corrupt.
     assert_eq!(verify(), Some(4));
 
     let broker = Broker::start(dir.path(), &[]);
     let mut connection = broker.connect();
     for (result, offset) in fetch_each_offset(&mut connection, "t").into_iter().zip(0..) {
+        // The missing segment had ten records.
         let expected = if (base..base + 10).contains(&offset) { CORRUPT } else { GOOD };
         assert_eq!(result, expected, "offset {offset}");
     }
@@ -220,6 +223,7 @@ fn a_missing_segment_fails_log_verify_and_reads_until_the_operator_gives_it_up()
     assert!(broker.stop());
     assert_eq!(verify(), Some(4));
 
+    // The broker has recreated the file. A `.skip` file in its place gives up the lost records.
     std::fs::rename(&file, file.with_extension("skip")).unwrap();
     assert_eq!(verify(), Some(0));
 }
@@ -241,6 +245,7 @@ fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
     let off = ["--set", "millrace.scrub.bytes.per.second=0"];
     let broker = Broker::start(dir.path(), &[&EAGER_SCRUB[..], &off].concat());
     let mut connection = broker.connect();
+    // The scrub is disabled, and reading every batch must not start it.
     fetch_each_offset(&mut connection, "t");
     assert_eq!(broker.metric("millrace_scrub_bytes_total"), 0);
 

@@ -60,6 +60,7 @@ fn running_out_of_file_descriptors_loses_nothing_on_each_driver() {
                 let response = connection.fetch("t", partition, 0).unwrap();
                 (response.error_code == 0).then_some(response.high_watermark)
             });
+            // Each partition got one more record after the descriptors were released.
             assert!(end > ROUNDS, "{backend}: partition {partition} ends at {end}");
         }
 

@@ -56,6 +56,7 @@ fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
     let started = Instant::now();
     let wait = produce(&mut connection, "t", WINDOW_BYTES + 10_000);
     let responded = started.elapsed();
+    // The excess of 10,000 bytes takes one second at this rate.
     assert!((1_000..1_100).contains(&wait), "{wait} ms");
 
     connection.metadata().unwrap();
@@ -63,7 +64,7 @@ fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
     assert!(unmuted >= millis(wait), "muted for {unmuted:?} instead of {wait} ms");
     assert!(responded + millis(wait) / 2 < unmuted, "the response took {responded:?}");
 
-    // The client is idle for the whole window. Another client's quota does not apply to it.
+    // With its own quota raised, the client is not throttled by the quota of another client.
     connection.set_quota("client-id", Some("test"), "producer_byte_rate", 1e9);
     connection.set_quota("client-id", Some("other"), "producer_byte_rate", 1.0);
     assert_eq!(produce(&mut connection, "t", WINDOW_BYTES), 0);
@@ -75,6 +76,7 @@ fn a_consumer_over_its_quota_gets_no_records_until_it_has_waited() {
     let broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
+    // These 110,000 bytes slightly exceed what one window allows.
     for _ in 0..22 {
         produce(&mut connection, "t", 5_000);
     }
@@ -121,6 +123,7 @@ fn connections_on_two_shards_share_a_quota() {
     assert_eq!(produce(&mut one, "t", WINDOW_BYTES - 2_000), 0, "within the quota");
 
     // The second connection alone stays far below the quota: 3,000 requests at 20 ms take a minute.
+    // `used` estimates its traffic, with 200 bytes of overhead for each request.
     let mut used = 0;
     wait_until("the other shard throttles too", || {
         used += 100 + 200;
@@ -236,6 +239,7 @@ fn metrics_show_the_throttled_clients_and_their_throttle_time() {
         let mut connection = broker.connect();
         connection.request(&request, 6).unwrap().throttle_time_ms
     };
+    // Twelve partitions overdraw the bucket of eleven, so the next request is throttled.
     assert_eq!(create(vec![CreatableTopic { num_partitions: 12, ..one_partition("more") }]), 0);
     let mutation_wait = create(["x", "y"].map(one_partition).to_vec());
     let mut escaped = Connection::open_as(broker.address, "a\"b\\\n").unwrap();

@@ -36,10 +36,12 @@ fn a_waiting_fetch_on_any_shard_gets_a_small_append_from_memory_on_each_driver()
 
                 let response = consumer.receive::<FetchRequest>(FETCH_VERSION).unwrap();
                 let fetched = response.responses[0].partitions[0].records.clone().unwrap();
+                // The broker sets the base offset and the leader epoch, within the first 16 bytes.
                 assert_eq!(fetched[..8], offset.to_be_bytes());
                 assert_eq!(fetched[16..], records[16..]);
             }
         }
+        // In each of the two partitions, all appends except the one of 30,000 bytes are small.
         assert_eq!(broker.metric("millrace_fetches_from_memory_total"), 6, "{backend}");
     }
 }

@@ -25,6 +25,7 @@ struct Session {
 }
 
 impl Session {
+    /// Opens a session on the first `partitions` partitions, and fetches until nothing is returned.
     fn open(broker: &Broker, partitions: i32) -> Self {
         let request = fetch_request(TOPIC, &(0..partitions).collect::<Vec<_>>(), 0, 0);
         let connection = broker.connect();
@@ -50,6 +51,7 @@ impl Session {
         self
     }
 
+    /// Sends the prepared request, and resets it to the next epoch without any changes.
     fn send(&mut self, wait_ms: i32) {
         self.request.max_wait_ms = wait_ms;
         self.connection.send(&self.request, VERSION).unwrap();
@@ -79,6 +81,7 @@ impl Session {
     /// Sends a long poll and returns once the broker has begun it.
     fn park(&mut self, broker: &Broker) {
         let before = broker.metric(READS);
+        // The seek forces a read of partition 0, which shows in the metric.
         self.seek(0, 0).send(FOREVER_MS);
         wait_until("the fetch has begun", || broker.metric(READS) > before);
     }
@@ -114,6 +117,7 @@ fn errors(partitions: &[PartitionData]) -> Vec<ErrorCode> {
     partitions.iter().filter_map(|partition| ErrorCode::from_code(partition.error_code)).collect()
 }
 
+/// Waits for this number of waiters. An idle session has one on each of its partitions.
 fn await_waiters(broker: &Broker, count: u64) {
     wait_until(&format!("{count} waiters"), || broker.metric("millrace_fetch_waiters") == count);
 }
@@ -130,6 +134,7 @@ fn a_fetch_reads_only_the_partitions_that_changed() {
         assert_eq!(broker.metric(READS), before);
 
         for partition in 0..12 {
+            // The record arrives during a long poll for even partitions, else before the fetch.
             if partition % 2 == 0 {
                 session.send(FOREVER_MS);
                 produce(&mut admin, partition);
@@ -141,6 +146,7 @@ fn a_fetch_reads_only_the_partitions_that_changed() {
             assert_eq!(session.seek(partition, 1).fetch(0), []);
         }
 
+        // Each changed partition is read once for its record and once after the seek.
         assert_eq!(broker.metric(READS), before + 2 * 12);
         await_waiters(&broker, 200);
     }
@@ -178,6 +184,7 @@ fn partitions_take_turns_when_a_response_holds_only_one() {
         produce(&mut admin, partition);
     }
 
+    // Each batch has a value of 200 bytes, so only one fits.
     session.request.max_bytes = 300;
     assert_eq!([(); 5].map(|()| served(&session.fetch(0))), [[1], [2], [4], [1], [2]]);
 }
@@ -200,6 +207,7 @@ fn an_idle_session_sees_deleted_records_and_a_recreated_topic() {
     }
 
     admin.create_topic(TOPIC, 2, &[]);
+    // The session is still at offset 1 of partition 0, which is now empty.
     assert_eq!(errors(&session.fetch(0)), [ErrorCode::OffsetOutOfRange, ErrorCode::None]);
     admin.append_with_retries(TOPIC, 1, &batch(ProducerStamp::default(), ["new"]));
     assert_eq!(served(&session.seek(0, 0).fetch(FOREVER_MS)), [1]);
@@ -237,6 +245,7 @@ fn a_throttled_fetch_keeps_its_session_and_its_records() {
     produce(&mut admin, 1);
     let mut alter_quota = |remove| {
         let entity = vec![EntityData { entity_type: "client-id".to_owned(), entity_name: None }];
+        // A window of ten seconds then allows 250 bytes, which is less than the response.
         let ops = vec![OpData { key: "consumer_byte_rate".to_owned(), value: 25.0, remove }];
         let entries = vec![EntryData { entity, ops }];
         admin.request(&AlterClientQuotasRequest { entries, validate_only: false }, 1).unwrap();
@@ -302,6 +311,7 @@ fn a_follower_gets_a_session_in_a_full_cache_and_the_evicted_one_leaves_no_waite
     let full = FetchRequest { session_epoch: 0, ..fetch_request("other", &[0, 1, 2, 3, 4], 0, 0) };
     let session_id = consumer.request(&full, VERSION).unwrap().session_id;
     assert_eq!(consumer.request(&full, VERSION).unwrap().session_id, 0);
+    // A session has one waiter for each partition: five here, and one for the follower.
     await_waiters(&leader, 5);
 
     let _follower = join(&leader, &arguments, [1, 2]);
@@ -320,6 +330,7 @@ fn an_idle_session_is_fenced_by_a_new_leader_epoch() {
     assert_eq!(session.fetch(0), []);
 
     session.send(FOREVER_MS);
+    // The second broker leads, so its stop causes an election.
     assert!(second.stop());
     assert_eq!(errors(&session.receive()), [ErrorCode::FencedLeaderEpoch]);
 }

@@ -91,7 +91,7 @@ impl Drop for Disk {
     }
 }
 
-/// A batch of numbered records that does not compress by accident.
+/// Builds a batch whose values start with consecutive numbers from `first` on.
 fn numbered_batch(first: i64) -> Bytes {
     let value = |number: i64| {
         let mut value = number.to_be_bytes().to_vec();
@@ -164,6 +164,7 @@ impl Partition {
 
 fn make_room(connection: &mut Connection, remedy: Remedy, partition: &Partition) {
     match remedy {
+        // The topic's `retention.bytes` takes effect at the next periodic check.
         Remedy::Retention => {}
         Remedy::DeleteRecords => {
             connection.delete_records(partition.topic, 0, partition.acknowledged / 2);
@@ -323,6 +324,7 @@ fn the_controller_of_two_nodes_stops_leading_on_a_full_disk_and_rejoins_with_roo
 
     let filler = disk.path().join("filler");
     std::fs::write(&filler, vec![0; (DISK_MIB as usize) << 20]).expect_err("it fills the disk");
+    // Broker 2 becomes the leader, and is the only replica in sync.
     replicas::await_state(second.address, 2, 1);
     for round in 1..20 {
         replicas::produce(second.address, &numbered_batch(round * RECORDS));

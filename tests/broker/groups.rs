@@ -237,6 +237,7 @@ fn committed_offsets_and_members_survive_a_kill_on_each_driver() {
 
         let joined =
             connection.request(&heartbeat_request("c", "member", 0), HEARTBEAT_VERSION).unwrap();
+        // As in Kafka, the first member of a group gets epoch 2.
         assert_eq!((joined.error_code, joined.member_epoch), (0, 2), "{joined:?}");
         broker.kill();
 
@@ -259,6 +260,7 @@ fn committed_offsets_and_members_survive_a_kill_on_each_driver() {
     }
 }
 
+/// Builds a JoinGroup request whose metadata is a version 0 subscription to topic `t`.
 fn join_request(group: &str, member: &str) -> JoinGroupRequest {
     JoinGroupRequest {
         group_id: group.to_owned(),
@@ -321,6 +323,7 @@ fn a_large_classic_group_and_many_groups_become_stable() {
     let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", DELAY]].concat());
     let mut connection = broker.connect();
     connection.create_topic("t", 4, &[]);
+    // This commit creates the offsets topic before the measurement.
     connection.request(&commit_request("warm", 1), COMMIT_VERSION).unwrap();
 
     let started = Instant::now();
@@ -361,6 +364,7 @@ struct Member {
 }
 
 impl Member {
+    /// Sends a heartbeat that acknowledges the last assignment.
     fn send(&mut self) {
         let mut request = heartbeat_request("large", &self.id, self.epoch);
         if self.epoch > 0 {
@@ -388,6 +392,7 @@ fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
     let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", INTERVAL]].concat());
     let mut connection = broker.connect();
     connection.create_topic("t", partitions, &[]);
+    // This commit creates the offsets topic before the measurement.
     connection.request(&commit_request("warm", 1), COMMIT_VERSION).unwrap();
 
     let started = Instant::now();

@@ -38,6 +38,7 @@ fn frame(body: &[u8]) -> Vec<u8> {
 /// A request header followed by an arbitrary body.
 fn request(key: i16, version: i16, is_flexible: bool, body: &[u8]) -> Vec<u8> {
     let mut bytes = [key.to_be_bytes(), version.to_be_bytes()].concat();
+    // The correlation id, a null client id and an empty list of tagged fields follow.
     bytes.extend(7_i32.to_be_bytes());
     bytes.extend((-1_i16).to_be_bytes());
     if is_flexible {
@@ -82,6 +83,7 @@ fn random_frames(address: SocketAddr, random: &mut Random) {
 
 /// Invalid frame lengths, and lengths that exceed the data.
 fn wrong_lengths(address: SocketAddr) {
+    // The broker's limit for a frame is 100 MiB.
     for length in [i32::MIN, -1, 0, 1, 3, 7, 9, 100 << 20, (100 << 20) + 1, i32::MAX] {
         let bytes = [&length.to_be_bytes()[..], &request(3, 1, false, &[])].concat();
         send_and_drain(address, &bytes);
@@ -163,6 +165,7 @@ fn half_open(address: SocketAddr) -> Vec<TcpStream> {
         let declared_length: i32 = if number.is_multiple_of(2) { 100 << 20 } else { 1 << 20 };
         let sent = [2, 4, 5, 64, 20_000][number % 5];
         let mut bytes = declared_length.to_be_bytes().to_vec();
+        // The header starts like that of Produce v9.
         bytes.extend([0, 0, 0, 9]);
         bytes.resize(sent, 0);
         stream.write_all(&bytes).expect("the broker reads");
@@ -276,6 +279,7 @@ fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
         let head = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
         [&head[..], &length.to_be_bytes(), &block].concat()
     };
+    // The block has eight bytes, so all other chunk lengths are invalid.
     let false_lengths = [
         (block.clone(), MESSAGE_TOO_LARGE),
         (stream(8), MESSAGE_TOO_LARGE),
@@ -312,6 +316,7 @@ fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
     let mut stream = TcpStream::connect(broker.address).unwrap();
     stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
 
+    // This is a Metadata request of 20 MiB that declares millions of empty topic names.
     let mut body = vec![0; 20 << 20];
     body[..4].copy_from_slice(&(8_i32 << 20).to_be_bytes());
     let bytes = frame(&request(3, 1, false, &body));

@@ -86,7 +86,7 @@ impl Producer {
         }
     }
 
-    /// Asserts that the partition holds all acknowledged records.
+    /// Asserts that the partition holds all acknowledged records, and advances `check_from`.
     fn check(&mut self, address: SocketAddr) {
         let end = read_back(address, self, self.check_from);
         let Self { topic, partition, acknowledged, .. } = *self;
@@ -139,6 +139,7 @@ fn keep_moving(address: SocketAddr, dirs: &Dirs) -> std::io::Result<()> {
     let mut connection = Connection::open(address)?;
     loop {
         let described = connection.request(&DescribeLogDirsRequest { topics: None }, 5)?;
+        // The directories are listed as `a` and `b`, so each is paired with the other one.
         for (dir, other) in described.results.iter().zip(["b", "a"]) {
             for topic in &dir.topics {
                 let current = topic.partitions.iter().filter(|partition| !partition.is_future_key);
@@ -192,6 +193,7 @@ fn kill_repeatedly_under_load(backend: &str, has_moves: bool) {
             producer.check(address);
         }
 
+        // Logs only buffer writes on a file system that guarantees preallocated space.
         let awaits_buffering =
             round % 2 == 1 && millrace_uring::keeps_reservations(&dirs.path("a"));
         let delay = Duration::from_millis(20 + random.u64() % 180);

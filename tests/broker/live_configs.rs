@@ -2,6 +2,7 @@
 //! take effect without a restart or be known to have no effect. Changes to static configs are rejected.
 //!
 //! [`EFFECTS`] has one row per config. A test fails if a config that is marked as used has no row.
+//! A check runs on a new topic, and `Case::change` applies the value from its row.
 
 use std::path::{Path, PathBuf};
 
@@ -303,6 +304,7 @@ fn compression_level(case: &mut Case<'_>) {
     assert!(sizes[0] < text.len() / 2 && sizes[0] != sizes[1], "{sizes:?}");
 }
 
+/// Lowers `delete.retention.ms` to 0. A tombstone that was compacted earlier keeps its horizon.
 fn delete_retention(case: &mut Case<'_>) {
     let put = |case: &mut Case<'_>, key: &str, value: Option<&[u8]>| {
         case.batches += 1;
@@ -328,6 +330,7 @@ fn delete_retention(case: &mut Case<'_>) {
     });
 }
 
+/// Lowers `file.delete.delay.ms` to 0 on a topic with one segment for each batch.
 fn file_delete_delay(case: &mut Case<'_>) {
     case.fill(10, 10_000, 10);
     case.connection.delete_records(case.topic, 0, 4);
@@ -340,6 +343,7 @@ fn file_delete_delay(case: &mut Case<'_>) {
     });
 }
 
+/// Checks a change that makes the broker sync after about every batch.
 fn syncs_often(case: &mut Case<'_>) {
     let before = case.syncs();
     case.fill(20, 1, 10);
@@ -354,6 +358,7 @@ fn syncs_often(case: &mut Case<'_>) {
     assert!(case.batches < 20 + 20 * 20, "{} batches for 20 syncs", case.batches);
 }
 
+/// After the change, each batch gets an index entry, and the index has room for only ten.
 fn index_fills(case: &mut Case<'_>) {
     case.fill(40, 1, 10);
     assert_eq!(case.segments(), 1);
@@ -363,6 +368,7 @@ fn index_fills(case: &mut Case<'_>) {
     assert!(case.segments() > 1, "an index that is full ends a segment");
 }
 
+/// Checks a change that lets the cleaner compact a log that it had to skip before.
 fn compacts(case: &mut Case<'_>) {
     // The batches are recent enough for a compaction lag, and each fills a segment.
     let first = now_ms() - 1_000;
@@ -383,6 +389,7 @@ fn compacts(case: &mut Case<'_>) {
     wait_until("older records of the key are gone", || case.record_count() <= 2);
 }
 
+/// Lowers `max.message.bytes` to 2,000.
 fn max_message_bytes(case: &mut Case<'_>) {
     let large = || single_record(TIMESTAMP, None, Some(&[7; 3000]));
     assert_eq!(case.produce(large()).error_code, 0);
@@ -390,6 +397,7 @@ fn max_message_bytes(case: &mut Case<'_>) {
     assert_eq!(case.produce(large()).error_code, MESSAGE_TOO_LARGE);
 }
 
+/// Lowers `max.decompressed.message.bytes` to 2,000.
 fn max_decompressed_message_bytes(case: &mut Case<'_>) {
     let large = || {
         let mut builder =
@@ -403,6 +411,7 @@ fn max_decompressed_message_bytes(case: &mut Case<'_>) {
     assert_eq!(case.produce(large()).error_code, INVALID_RECORD);
 }
 
+/// Lowers the limit for future timestamps from one hour to one second.
 fn timestamp_after_max(case: &mut Case<'_>) {
     let ahead = || single_record(now_ms() + 1_800_000, None, Some(b"v"));
     assert_eq!(case.produce(ahead()).error_code, 0);
@@ -410,6 +419,7 @@ fn timestamp_after_max(case: &mut Case<'_>) {
     assert_eq!(case.produce(ahead()).error_code, INVALID_TIMESTAMP);
 }
 
+/// Limits the age of timestamps to one second. `TIMESTAMP` is years old.
 fn timestamp_before_max(case: &mut Case<'_>) {
     assert_eq!(case.produce(single_record(TIMESTAMP, None, Some(b"v"))).error_code, 0);
     case.change();
@@ -428,6 +438,7 @@ fn timestamp_type(case: &mut Case<'_>) {
     assert!(after.error_code == 0 && after.log_append_time_ms > TIMESTAMP, "{after:?}");
 }
 
+/// Limits validation to the batch header, so that a wrong record length goes unnoticed.
 fn validation(case: &mut Case<'_>) {
     let bad = || {
         let mut bytes = single_record(TIMESTAMP, None, Some(b"value")).to_vec();
@@ -450,6 +461,7 @@ fn retention(case: &mut Case<'_>) {
     wait_until("old segments are deleted", || !case.has_first_record());
 }
 
+/// Lowers `segment.bytes` to 1 MiB.
 fn segment_bytes(case: &mut Case<'_>) {
     case.fill(5, 1, 300_000);
     assert_eq!(case.segments(), 1);
@@ -459,6 +471,7 @@ fn segment_bytes(case: &mut Case<'_>) {
     assert!(case.segments() > 1);
 }
 
+/// The batches are a tenth of `segment.ms` apart. The change adds jitter, which rolls earlier.
 fn segment_jitter(case: &mut Case<'_>) {
     case.fill(300, 50_000_000, 10);
     let before = case.segments();
@@ -469,6 +482,7 @@ fn segment_jitter(case: &mut Case<'_>) {
     assert!(after > before + 5, "{after} segments where there were {before} without");
 }
 
+/// Lowers `segment.ms` to one second, with batches that are ten seconds apart.
 fn segment_ms(case: &mut Case<'_>) {
     case.fill(3, 10_000, 10);
     assert_eq!(case.segments(), 1);

@@ -1,4 +1,6 @@
 //! Several log dirs: reordered, missing, copied, moved, or from different brokers.
+//!
+//! `fill` creates a topic with six partitions, and `ends` fetches each of them from offset 0.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -57,7 +59,7 @@ impl Dirs {
         stderr
     }
 
-    /// Every file in a directory except the lock.
+    /// Returns the paths of all files and directories below the root, except lock files.
     pub(crate) fn tree(&self) -> BTreeSet<PathBuf> {
         fn walk(directory: &Path, paths: &mut BTreeSet<PathBuf>) {
             for entry in std::fs::read_dir(directory).unwrap().flatten() {
@@ -141,6 +143,7 @@ fn log_dirs_are_found_in_any_order_and_with_a_new_one() {
         fill(&mut broker.connect(), "u");
         assert_eq!(dirs.partitions_in("new", "u").len(), 4, "the emptiest log dir gets the most");
         assert!(broker.stop());
+        // No start has mistaken a partition for a stray.
         assert!(dirs.tree().iter().all(|path| !path.to_string_lossy().ends_with("-stray")));
     }
 }
@@ -160,6 +163,7 @@ fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
         shut_down(broker, cleanly);
 
         std::fs::rename(dirs.path("b"), dirs.path("away")).unwrap();
+        // An unmounted disk is still listed in `log.dirs`, and a removed one is not.
         let names: &[&str] = if is_unmounted { &["a", "b"] } else { &["a"] };
         // The second start knows only what the first one has stored.
         for topic in ["u", "v"] {

@@ -142,6 +142,7 @@ fn json_lines_have_fields_and_repeats_are_suppressed() {
 
     wait_until("a repeated line is suppressed", || {
         let mut stream = TcpStream::connect(broker.address).unwrap();
+        // The negative frame length makes the broker log a warning and close the connection.
         stream.write_all(&[0xff; 8]).unwrap();
         let _closed = stream.read(&mut [0]);
         broker.metric("millrace_log_lines_suppressed_total") > 0

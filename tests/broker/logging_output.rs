@@ -45,6 +45,7 @@ impl VerboseBroker {
 #[test]
 fn no_line_is_lost_when_a_non_blocking_output_is_full() {
     let (mut broker, lines) = VerboseBroker::start();
+    // The log is not read yet, so these lines fill the socket's buffer.
     for _ in 0..3_000 {
         broker.connection.metadata().unwrap();
     }

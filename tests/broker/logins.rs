@@ -110,6 +110,7 @@ fn before_a_login_nothing_else_is_served() {
     let open = || broker.connect();
     assert!(open().metadata().is_err());
 
+    // Only one ApiVersions request is allowed before the login.
     let mut twice = open();
     twice.request(&ApiVersionsRequest::default(), 0).unwrap();
     assert!(twice.request(&ApiVersionsRequest::default(), 0).is_err());
@@ -117,6 +118,7 @@ fn before_a_login_nothing_else_is_served() {
     let mut other = open();
     let response = other.request(&SaslHandshakeRequest { mechanism: "GSSAPI".to_owned() }, 1);
     let response = response.unwrap();
+    // The response lists the three enabled mechanisms.
     assert_eq!((response.error_code, response.mechanisms.len()), (UNSUPPORTED_MECHANISM, 3));
     assert!(other.metadata().is_err());
 
@@ -159,6 +161,7 @@ fn an_expiring_session_is_reauthenticated_or_closed() {
 
     let started = Instant::now();
     let mut silent = admin(&broker);
+    // The loop outlasts two session lifetimes, and renews each session before it ends.
     while started.elapsed() < Duration::from_millis(3200) {
         renewed.metadata().expect("the connection is still served");
         std::thread::sleep(Duration::from_millis(1100));
@@ -183,6 +186,7 @@ fn a_length_declared_before_login_allocates_little_memory() {
         connection
     };
 
+    // This is the largest frame that is accepted before a login.
     let held: Vec<_> = (0..200).map(|_| declare_length(524_288)).collect();
     for length in [524_289, 100 << 20, i32::MAX] {
         let mut stream = declare_length(length).socket().try_clone().unwrap();

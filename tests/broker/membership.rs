@@ -1,5 +1,7 @@
 //! Every combination of roles, stored state and settings either keeps a node in its cluster or
 //! refuses to start. `docs/CLUSTER.md` has the same table.
+//!
+//! In `check_table`, each row has one outcome for each entry of `NAMINGS`.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -79,6 +81,7 @@ impl Cluster {
         (self.host, 9_380 + id).into()
     }
 
+    /// Formats a node's directory as `kafka-storage format` of this release would.
     fn format(&self, id: u16, release: Release, voters: &[u16]) {
         let voter = |id: &u16| Voter {
             id: BrokerId((*id).into()),
@@ -340,6 +343,7 @@ fn a_single_node_grows_through_its_controller_listener() {
     first.connect().create_topic("t", 1, &[]);
     first.produce("t");
 
+    // Endpoint type 2 selects the controllers.
     let request = DescribeClusterRequest { endpoint_type: 2, ..Default::default() };
     let mut admin = Connection::open(cluster.controller_address(1)).unwrap();
     let described = admin.request(&request, 1).unwrap();

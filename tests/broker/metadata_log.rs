@@ -25,7 +25,7 @@ use crate::support::{
 pub(crate) const CLUSTER_ID: &str = "bWlsbHJhY2Utb3JhY2xlMQ";
 const LOG: &str = "__cluster_metadata-0/00000000000000000000.log";
 
-/// The records as one batch.
+/// Encodes the records as one batch, for metadata version 30.
 fn encoded(spec: BatchSpec, records: &[Record]) -> Bytes {
     let mut builder = BatchBuilder::new(spec);
     for record in records {

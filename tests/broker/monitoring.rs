@@ -87,6 +87,7 @@ fn the_series_limit_keeps_the_largest_topics_and_does_not_apply_to_the_page() {
         page["total"] == 3 && page["rows"][0]["topic"] == "c" && page["rows"][1].is_null(),
         "{page}"
     );
+    // `%42` is an upper-case B: the search decodes its text and ignores case.
     assert_eq!(json(&broker, "/cluster/topics?search=%42")["rows"][0]["topic"], "b");
     assert_eq!(
         json(&broker, "/cluster/replicas?topic=b&partition=0")["rows"][0]["log_end_offset"],

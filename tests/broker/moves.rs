@@ -1,4 +1,6 @@
 //! Moves between log directories, cordoned log directories, and `millrace cluster drain --log-dir`.
+//!
+//! A `Node` has the log directories `a`, `b` and `c`. `with_topic` puts ten records into `a`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -84,10 +86,12 @@ impl Node {
         NAMES.into_iter().flat_map(subdirectories).filter(|name| !name.contains("/__")).collect()
     }
 
+    /// Waits until this is the only directory of a user topic, so that no copy is left.
     fn await_only(&self, directory: &str) {
         wait_until(directory, || self.directories() == [directory]);
     }
 
+    /// Waits until a move from an earlier log directory has created its copy in `dir`.
     fn await_copy_in(&self, dir: &str) {
         wait_until("one copy exists", || match &self.directories()[..] {
             [_, copy] => copy.starts_with(dir) && copy.ends_with("-future"),
@@ -95,6 +99,7 @@ impl Node {
         });
     }
 
+    /// Returns the high watermark of partition 0, which must contain offset 5.
     fn high_watermark(&mut self, topic: &str) -> i64 {
         self.client.fetch(topic, 0, 5).unwrap().high_watermark
     }
@@ -150,6 +155,7 @@ fn a_throttled_move_is_described_redirected_cancelled_and_finished() {
         node.await_copy_in(dir);
     }
 
+    // A move to the current directory cancels the one in progress.
     assert_eq!(node.move_to("a", "t"), ErrorCode::None);
     node.await_only("a/t-0");
 
@@ -194,6 +200,7 @@ fn deleting_a_topic_removes_its_copy() {
 #[test]
 fn a_failed_move_resumes_compaction_and_can_be_repeated() {
     let mut node = Node::start(Dirs::new(), &["--set", "log.cleaner.backoff.ms=20"]);
+    // The request fails, but the broker remembers the directory for the new partition.
     node.move_to("a", "t");
     let configs =
         [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
@@ -213,6 +220,7 @@ fn a_failed_move_resumes_compaction_and_can_be_repeated() {
     await_compaction(&mut node);
     node.await_only("a/t-0");
 
+    // A subdirectory cannot be copied, so the move fails.
     let obstacle = node.dirs.path("a/t-0/subdirectory");
     std::fs::create_dir(&obstacle).unwrap();
     node.move_to("b", "t");
@@ -308,6 +316,7 @@ fn the_metadata_resolves_a_move_that_kafka_left_unfinished() {
 #[test]
 fn cordoned_directories_take_no_replicas() {
     let file = |cordoned| format!("log.dirs=a,b\ncordoned.log.dirs={cordoned}");
+    // A configuration is valid only if it cordons one of its own log directories.
     assert_eq!(
         ["b", "typo"].map(|cordoned| millrace::decoders::server_properties(&file(cordoned))),
         [true, false]
@@ -336,11 +345,13 @@ fn drain_empties_a_log_directory_that_can_then_be_removed() {
     let mut node = Node::with_topic("t");
     node.move_to("c", "t");
     node.await_only("c/t-0");
+    // Each of the three directories then has four partitions.
     node.client.create_topic("many", 11, &[]);
 
     assert!(
         String::from_utf8_lossy(&node.drain("d", &[]).stderr).contains("its log directories are")
     );
+    // Without `--execute`, the command changes nothing.
     assert!(node.drain("c", &[]).status.success());
     assert!(!node.describe()[2].is_cordoned);
 
@@ -414,6 +425,7 @@ fn a_copy_drops_what_the_replica_truncates_during_the_move() {
     first.broker.wait_for_log("quorum voters: 1, 2, 3");
     wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
 
+    // The broker remembers the directory for the partition that is created next.
     mover.move_to("a", replicas::TOPIC);
     replicas::create(address, &[2, 3]);
     first.throttle(Some("10000"));

@@ -1,4 +1,6 @@
 //! Overload slows producers down and does nothing else, and memory stays within its budgets.
+//!
+//! Each node is sized for 128 MiB. `docs/OVERLOAD.md` gives each budget's part of that.
 
 use std::io::Write as _;
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -63,6 +65,7 @@ impl Node {
         stream
     }
 
+    /// Returns how often the node has applied backpressure because of this resource.
     fn backpressure(&self, resource: &str) -> u64 {
         self.broker.sample(&format!("millrace_backpressure_total{{resource=\"{resource}\"}}"))
     }
@@ -85,6 +88,7 @@ impl Node {
     }
 }
 
+/// Starts a cluster whose first node leads a replicated partition with one record.
 fn three_nodes() -> [Node; 3] {
     let first = Node::start(&["--shards", "2"]);
     let join = ["--join", &first.broker.address.to_string()];
@@ -153,6 +157,7 @@ fn a_default_request_quota_throttles_no_node() {
         }],
         ops: vec![OpData { key: "request_percentage".to_owned(), value, remove: false }],
     };
+    // The test's own connections have the client id `test`, which stays unthrottled.
     let entries = vec![entry(Some("test"), 1e6), entry(None, 0.001)];
     leader
         .connect()
@@ -165,7 +170,7 @@ fn a_default_request_quota_throttles_no_node() {
         replicas::produce(leader.broker.address, &plain(1));
     }
 
-    // Only the greeting that identifies a node can be throttled.
+    // Only the first request, with which a node identifies itself, can be throttled.
     let throttled = leader.broker.metric("millrace_requests_throttled_total");
     assert!(throttled < 25, "{throttled} requests were throttled");
 }
@@ -179,6 +184,7 @@ fn partly_received_batches_stay_within_the_budget_and_are_all_acknowledged() {
 
     let streams: Vec<_> = (0..200).map(|_| node.send_only(head)).collect();
     wait_until("the budget is used up", || node.backpressure("request_memory") > 0);
+    // Incomplete requests may hold half of the 16 MiB for requests.
     assert_eq!(node.reserved("slow_requests"), 8 * MIB);
     std::thread::scope(|scope| {
         for mut stream in &streams {
@@ -224,6 +230,7 @@ fn stalled_consumers_hold_little_socket_memory() {
 
     let frame = request_frame(&fetch_request(TOPIC, &[0], 0, 0), FETCH_VERSION, 0, None);
     let stalled: Vec<_> = (0..200).map(|_| node.send_only(&frame)).collect();
+    // Peeking waits until each response has begun, without reading it.
     for stream in &stalled {
         stream.peek(&mut [0]).unwrap();
     }
@@ -240,6 +247,7 @@ fn equal_metadata_requests_share_a_response_until_the_image_changes() {
     let all_topics = MetadataRequest { topics: None, ..MetadataRequest::default() };
     let frames = request_frame(&all_topics, 8, 0, None).repeat(10);
     let unread: Vec<_> = (0..300).map(|_| node.send_only(&frames)).collect();
+    // Peeking waits until each connection has a response, without reading it.
     for stream in &unread {
         stream.peek(&mut [0]).unwrap();
     }
@@ -264,6 +272,7 @@ fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients(
     let _unread: Vec<_> = (0..100).map(|_| node.send_only(&frames)).collect();
 
     wait_until("the budget is used up", || node.backpressure("response_memory") > 0);
+    // The budget is 4 MiB.
     assert!((1..5 * MIB).contains(&node.reserved("admin_responses")));
     assert_eq!(node.reserved("responses"), 0);
     assert_eq!(node.connect().metadata().unwrap().topics.len(), 1);
@@ -278,6 +287,7 @@ fn many_large_administrative_requests_need_little_more_memory_than_one() {
     let groups = (0..40_000).map(|number| format!("{number}")).collect();
     let request = DescribeGroupsRequest { groups, include_authorized_operations: false };
     let describe = || assert_eq!(node.connect().request(&request, 0).unwrap().groups.len(), 40_000);
+    // The peak of a single request is the baseline.
     describe();
 
     let before = node.broker.peak_bytes();
@@ -297,6 +307,7 @@ fn shards_do_not_decode_very_large_fetches_at_the_same_time() {
     let request = fetch_request(TOPIC, &partitions, 0, 0);
     let fetch =
         || assert_eq!(node.connect().request(&request, FETCH_VERSION).unwrap().error_code, 0);
+    // The peak of a single request is the baseline.
     fetch();
 
     let before = node.broker.peak_bytes();
@@ -327,6 +338,7 @@ fn large_group_members_are_bounded_and_leave_room_for_others() {
     };
     node.await_coordinators();
 
+    // A member counts as three times its metadata, and large ones may use 6 MiB, so two fit.
     let members: Vec<_> = (0..20).map(|group| join(group, "", 900_000)).collect();
     let errors: Vec<_> = members.iter().map(|member| member.error_code).collect();
     assert_eq!(errors[..2], [0, 0]);
@@ -364,6 +376,7 @@ fn a_fetch_whose_state_does_not_fit_neither_waits_nor_gets_a_session() {
 
     request.max_wait_ms = 0;
     request.topics[0].partitions.truncate(1);
+    // A small fetch still gets a session.
     assert_ne!(node.connect().request(&request, FETCH_VERSION).unwrap().session_id, 0);
 }
 
@@ -375,6 +388,7 @@ fn the_sessions_of_consumers_that_have_ended_release_their_memory() {
     let gets_session = || node.connect().request(&request, FETCH_VERSION).unwrap().session_id != 0;
     wait_until("the budget is used up", || !gets_session());
 
+    // Idle sessions are closed while more than a quarter of the 8 MiB is in use.
     wait_until("the sessions are closed", || node.reserved("fetches") <= 2 * MIB);
     assert!(gets_session());
 }
@@ -386,6 +400,7 @@ fn a_compacted_topic_refuses_a_batch_that_compaction_could_not_rewrite() {
     connection.create_topic(TOPIC, 1, &[("cleanup.policy", "compact")]);
 
     let now = now_ms();
+    // A batch of a compacted topic may decompress to an eighth of the memory, which is 16 MiB.
     let errors = [15, 17].map(|mebibytes| {
         connection.produce(TOPIC, 0, compressible(now..now + mebibytes)).unwrap().error_code
     });
@@ -399,6 +414,7 @@ fn a_light_request_overtakes_expensive_ones() {
     let frames =
         request_frame(&produce(compressible(now..now + 3)), PRODUCE_VERSION, 0, None).repeat(20);
     let mut connections: Vec<_> = (0..21).map(|_| node.connect()).collect();
+    // A first request ensures that the broker has accepted every connection.
     for connection in &mut connections {
         connection.request(&ApiVersionsRequest::default(), 0).unwrap();
     }
@@ -412,6 +428,7 @@ fn a_light_request_overtakes_expensive_ones() {
     light.send(&produce(plain(1)), PRODUCE_VERSION).unwrap();
     node.broker.signal("CONT");
 
+    // Each expensive batch takes three offsets.
     let earlier_batches = acknowledged(&mut light) / 3;
     assert!(earlier_batches < 100, "it waited for {earlier_batches} of 400 batches");
 }
@@ -421,6 +438,7 @@ fn batches_that_are_validated_later_keep_their_order_and_can_be_searched() {
     let node = Node::with_topic("2", 1);
     let now = now_ms();
     let mut connection = node.connect();
+    // Batches of 30 records of 1 MiB each are too large for a shard and go to the worker thread.
     for records in [compressible(now..now + 30), plain(1), compressible(now..now + 30), plain(1)] {
         connection.send(&produce(records), PRODUCE_VERSION).unwrap();
     }
@@ -436,6 +454,7 @@ fn batches_that_are_validated_later_keep_their_order_and_can_be_searched() {
     let growth = node.broker.peak_bytes().saturating_sub(before);
     assert!(growth < 60 * MIB, "the lookups added {growth} bytes");
 
+    // The limit for decompression is a quarter of the memory, which is 32 MiB.
     let too_large = connection.produce(TOPIC, 0, compressible(now..now + 33)).unwrap();
     assert_eq!(too_large.error_code, ErrorCode::MessageTooLarge.code());
 }
@@ -449,6 +468,7 @@ fn waiting_requests_without_acks_are_stored_after_their_producer_has_closed() {
     let stream = node.send_only(&request_frame(&request, PRODUCE_VERSION, 0, None).repeat(20));
     stream.shutdown(Shutdown::Write).unwrap();
 
+    // Each of the 20 batches has five records.
     wait_until("all batches are stored", || node.high_watermark() == 100);
     assert_eq!(stream.peek(&mut [0]).unwrap(), 0, "the broker closes the connection afterwards");
 }

@@ -40,6 +40,7 @@ fn an_error_that_quotes_the_longest_string_is_returned() {
     ];
     let request = CreateTopicsRequest { topics, ..Default::default() };
 
+    // Version 4 has 16-bit string lengths, and version 7 has compact strings.
     for version in [4, 7] {
         let results = call(&broker, &request, version).unwrap().topics;
         assert_eq!(results[0].error_code, ErrorCode::InvalidTopicException.code());
@@ -83,6 +84,7 @@ fn a_request_that_would_multiply_its_size_loses_only_its_connection() {
     let elect = ElectLeadersRequest { topic_partitions: Some(vec![topic]), ..Default::default() };
     assert!(call(&broker, &elect, 2).is_err());
 
+    // The limit is 100 protocols.
     let protocols = vec![JoinGroupRequestProtocol::default(); 101];
     assert!(call(&broker, &JoinGroupRequest { protocols, ..Default::default() }, 0).is_err());
 
@@ -90,6 +92,7 @@ fn a_request_that_would_multiply_its_size_loses_only_its_connection() {
         ListGroupsRequest { states_filter: vec![String::new(); 20_000], ..Default::default() };
     assert!(call(&broker, &list, 4).is_err());
 
+    // An item may occur twice, and a request may have 100 further repetitions.
     let describe_group = |count| call(&broker, &describe_configs(Resource::Group("g"), count), 4);
     assert!(describe_group(103).is_err());
     assert_eq!(describe_group(102).unwrap().results.len(), 102);

@@ -29,7 +29,7 @@ struct StartupTimes {
     fetch: Duration,
 }
 
-/// Starts a broker and sends ApiVersions, Metadata and a fetch from the middle of partition 0.
+/// Starts a broker and times ApiVersions, Metadata and a fetch from `offset` of partition 0.
 fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, StartupTimes) {
     let started = Instant::now();
     let broker = Broker::start(dir, &[]);

@@ -1,5 +1,7 @@
 //! With one address per shard, clients see each shard as a broker, and the responses of all shards must be
 //! consistent.
+//!
+//! A shard's broker id is the node id plus 10,000 times the shard's index.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,8 @@
 //! The data path of share groups on a running broker. `tests/oracle` compares its responses with
 //! Kafka's, and the simulator covers failover.
+//!
+//! `produce` takes a partition, a record count and a value size. `Worker::fetch` returns the first
+//! offset, the last offset and the delivery count of each acquired range.
 
 use std::ops::Range;
 use std::path::Path;
@@ -43,7 +46,8 @@ pub(crate) fn initialization(
     }
 }
 
-/// Creates the topic and initializes the group's state in it.
+/// Creates the topic, initializes the group's state in it and returns the topic's id. With a
+/// `start_offset` of -1, `share.auto.offset.reset` decides where the group starts.
 pub(crate) fn create_queue(admin: &mut Connection, partitions: i32, start_offset: i64) -> Uuid {
     admin.create_topic(TOPIC, partitions, &[("segment.bytes", "1048576")]);
     initialize(admin, TOPIC, partitions, start_offset)
@@ -129,6 +133,7 @@ impl Worker {
         self.receive()
     }
 
+    /// Acknowledges offsets of partition 0, and asserts that the broker confirms all of them.
     fn ack(&mut self, offsets: Range<i64>, kind: Acknowledgement) {
         self.session.acknowledge((self.topic, 0), offsets.start..=offsets.end - 1, kind);
         let response =
@@ -164,9 +169,11 @@ fn a_record_wakes_one_of_many_waiting_workers() {
     for worker in &mut workers {
         worker.session.max_records = 1;
         worker.session.is_record_limit = true;
+        // The first fetch opens the session, and the second one waits for a record.
         worker.poll();
         worker.send();
     }
+    // All workers share one waiter on the log.
     assert_eq!(broker.metric("millrace_fetch_waiters"), 1);
 
     for _ in 0..WORKERS / 3 {
@@ -191,6 +198,7 @@ fn a_record_wakes_one_of_many_waiting_workers() {
 fn confirmed_acknowledgements_and_the_latest_offset_survive_kills_and_pruning() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &[]);
+    // Without a start offset, the group begins at the end of the log and skips these two records.
     let topic = create_queue(&mut admin, 1, -1);
     produce(&mut admin, 0, 2, 10);
 
@@ -214,6 +222,7 @@ fn confirmed_acknowledgements_and_the_latest_offset_survive_kills_and_pruning() 
 
     broker.kill();
     let (broker, _) = start(dir.path(), &[]);
+    // Only acknowledgements are stored, so only the released records have a higher count.
     assert_eq!(Worker::new(&broker, "a", topic, 1).fetch(), [(2, 2, 1), (5, 5, 1), (6, 7, 2)]);
 }
 
@@ -282,6 +291,7 @@ fn the_group_follows_deleted_records_and_a_deleted_topic_ends_its_fetches() {
     let [mut one, mut other] = ["a", "b"].map(|id| Worker::new(&broker, id, topic, 1));
     assert_eq!(one.fetch(), [(0, 99, 1)]);
 
+    // The first worker holds all 100 locks, so this fetch waits until the log start moves.
     other.send();
     admin.delete_records(TOPIC, 0, 150);
     assert_eq!(ranges(&other.receive()), [(150, 199, 1)]);
@@ -304,6 +314,7 @@ fn a_session_serves_any_connection_and_ends_with_the_one_that_opened_it() {
 
     let [mut one, mut other, mut third] =
         ["a", "b", "c"].map(|id| Worker::new(&broker, id, topic, 1));
+    // These fetches take both sessions, and the first one acquires all six records.
     one.fetch();
     other.poll();
     third.session.max_wait_ms = 1;
@@ -315,11 +326,13 @@ fn a_session_serves_any_connection_and_ends_with_the_one_that_opened_it() {
         one.ack(offset..offset + 1, Accept);
     }
 
+    // Closing the session's first connection releases its two unacknowledged records.
     drop(earlier);
     assert_eq!(other.fetch(), [(4, 5, 2)]);
     assert_eq!(one.poll().errors, [ErrorCode::ShareSessionNotFound]);
     assert_eq!(third.poll().errors, []);
 
+    // A waiting fetch must not prevent a clean stop.
     other.send();
     assert!(broker.stop());
 }
@@ -328,6 +341,7 @@ fn a_session_serves_any_connection_and_ends_with_the_one_that_opened_it() {
 fn a_state_that_is_ahead_of_the_log_does_not_hide_new_records() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, mut admin) = start(dir.path(), &[]);
+    // The group's start offset is 50, but the log ends at 2.
     let topic = create_queue(&mut admin, 1, 50);
     produce(&mut admin, 0, 2, 10);
 
@@ -372,6 +386,7 @@ fn the_lag_metric_counts_unfinished_records() {
     let (broker, mut admin) = start(dir.path(), &["millrace.group.metrics.interval.ms=100"]);
     let topic = create_queue(&mut admin, 1, 0);
 
+    // The lookup creates the offsets topic, and the reset creates the group.
     let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
     admin.request(&find, 0).unwrap();
     let partitions = vec![AlterShareGroupOffsetsRequestPartition::default()];
@@ -467,6 +482,7 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
     worker.ack(1..3, Reject);
     worker.ack(3..4, Release);
     assert_eq!(worker.fetch(), [(3, 3, 2)]);
+    // Closing the session releases offset 3 again, which reaches the delivery limit.
     drop(worker);
 
     wait_until("the dead letters are written", || {
@@ -536,6 +552,8 @@ fn a_dead_letter_copies_a_remote_record_and_omits_one_that_is_too_large() {
     wait_until("the dead letters are written", || {
         broker.metric("millrace_share_dead_letters_total") == 3
     });
+    // Each line has the value, if copied, and then the topic, partition, offset, group, delivery
+    // count and cause.
     let expected = ["x jobs 0 0", "jobs 0 1", "xxx jobs 0 2"]
         .map(|prefix| format!("{prefix} workers 1 Offset rejected by client."));
     assert_eq!(dead_letters(&mut admin), expected);

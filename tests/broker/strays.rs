@@ -126,6 +126,7 @@ fn a_partition_directory_that_was_moved_is_served_through_a_link_or_offline_but_
     connection.append("t", 0, record());
     assert!(broker.stop());
 
+    // This returns the error code and the offset of a write. An empty text matches any log line.
     let restart_and_write = |logged: &str| {
         let broker = Broker::start(dir.path(), &[]);
         let mut connection = broker.connect();

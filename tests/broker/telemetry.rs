@@ -51,7 +51,7 @@ impl Fixture {
         self.client.request(&GetTelemetrySubscriptionsRequest { client_instance_id }, 0).unwrap()
     }
 
-    /// Returns the first push of a new client instance.
+    /// Registers a new client instance and builds its first push, without sending it.
     fn first_push(&mut self, codec: Codec, data: &[u8]) -> PushTelemetryRequest {
         let subscription = self.get_subscription(Uuid::ZERO);
         PushTelemetryRequest {
@@ -67,6 +67,7 @@ impl Fixture {
         ErrorCode::from_code(self.client.request(request, 0).unwrap().error_code).unwrap()
     }
 
+    /// Pushes `data` as a new client instance, which the push interval cannot throttle.
     fn push_new(&mut self, codec: Codec, data: &[u8]) -> ErrorCode {
         let request = self.first_push(codec, data);
         self.push(&request)
@@ -110,6 +111,7 @@ fn metric(name: &str, kind: u8, data: &[u8]) -> Vec<u8> {
 
 /// Encodes `MetricsData` with one monotonic sum that has grown by 2.5.
 fn delta(name: &str, attributes: &[(&str, &str)]) -> Vec<u8> {
+    // In a data point, field 4 is the value and field 7 an attribute.
     let mut point = fixed(4, 2.5_f64.to_bits());
     for (key, value) in attributes {
         point.extend(attribute(7, key, value));
@@ -120,6 +122,7 @@ fn delta(name: &str, attributes: &[(&str, &str)]) -> Vec<u8> {
 
 /// Encodes a histogram, an exponential histogram and a summary of six values that add up to 7.5.
 fn distributions() -> Vec<u8> {
+    // Fields 4 and 5 are the count and the sum. The field of the attributes depends on the type.
     let point = |attributes_field, rest: &[Vec<u8>]| {
         let totals = [fixed(4, 6), fixed(5, 7.5_f64.to_bits())];
         field(1, [totals.concat(), attribute(attributes_field, "a", "b"), rest.concat()].concat())
@@ -154,6 +157,7 @@ fn a_client_gets_the_union_of_the_subscriptions_that_match_it() {
 
     fixture.subscribe("all", "b,a", "3600000", "");
     fixture.subscribe("apps", "c,b", "200000", r"client_id=app-\d+,client_source_address=127\..*");
+    // These two do not apply: a pattern must match the whole value, and all selectors must match.
     fixture.subscribe("prefix", "d", "100", "client_id=app");
     fixture.subscribe("half", "e", "100", "client_id=app-1,client_software_name=other");
     assert!(fixture.is_advertised());
@@ -163,6 +167,7 @@ fn a_client_gets_the_union_of_the_subscriptions_that_match_it() {
         (200_000, "a,b,c".to_owned())
     );
     assert_ne!(matched.subscription_id, unmatched.subscription_id);
+    // A repeated request within the push interval is throttled.
     assert_eq!(
         fixture.get_subscription(Uuid(7)).error_code,
         ErrorCode::ThrottlingQuotaExceeded.code()
@@ -198,6 +203,7 @@ fn pushes_get_kafkas_errors() {
     let data = delta("m", &[]);
     let valid = fixture.first_push(Codec::None, &data);
 
+    // Kafka reserves the UUID 1.
     let reserved = PushTelemetryRequest { client_instance_id: Uuid(1), ..valid.clone() };
     assert_eq!(fixture.push(&reserved), ErrorCode::InvalidRequest);
 
@@ -215,6 +221,7 @@ fn pushes_get_kafkas_errors() {
 
     assert_eq!(fixture.push(&valid), ErrorCode::None);
     assert_eq!(fixture.push(&valid), ErrorCode::ThrottlingQuotaExceeded);
+    // A terminating push is exempt from the interval, but no push may follow it.
     assert_eq!(
         fixture.push(&PushTelemetryRequest { terminating: true, ..valid.clone() }),
         ErrorCode::None
@@ -238,6 +245,7 @@ fn every_codec_is_decompressed_up_to_the_limit() {
         assert_eq!(fixture.push_new(codec, &[]), ErrorCode::None, "{codec:?}");
         assert_eq!(fixture.push_new(codec, &vec![0; (1 << 20) + 1]), ErrorCode::TelemetryTooLarge);
     }
+    // Each codec has added the series of one client instance.
     assert_eq!(fixture.series().len(), 5);
 }
 
@@ -247,6 +255,7 @@ fn deltas_are_summed_and_the_text_of_clients_is_escaped() {
     fixture.subscribe("all", "*", "300000", "");
 
     let attributes = [("user", "admin"), ("a.b", "first"), ("a-b", "\\\"}\n"), ("__name__", "é")];
+    // The delta of 2.5 is pushed twice. Only a terminating push may follow within the interval.
     let push = fixture.first_push(Codec::None, &delta("x.y{\n", &attributes));
     fixture.push(&push);
     let id = push.client_instance_id;
@@ -264,6 +273,7 @@ fn deltas_are_summed_and_the_text_of_clients_is_escaped() {
 #[test]
 fn series_beyond_the_limits_are_dropped_and_counted() {
     let mut fixture = Fixture::start("app");
+    // The first name exceeds the limit of 1,024 bytes for a series, so it is always dropped.
     let mut data = delta(&"m".repeat(1_025), &[]);
     data.extend((0..2_100).flat_map(|index| delta(&format!("m{index}"), &[])));
     assert_eq!(fixture.push_new(Codec::None, &data), ErrorCode::None);
@@ -273,6 +283,8 @@ fn series_beyond_the_limits_are_dropped_and_counted() {
     fixture
         .client
         .set_configs(Resource::AllBrokers, &[("millrace.telemetry.series.max", Some("2500"))]);
+    // One client may have 2,000 series, so 101 of its 2,101 points are dropped. The second client
+    // gets the remaining 500 series and loses 1,601 points.
     for expected in [(2_000, 101), (2_500, 1_702)] {
         assert_eq!(fixture.push_new(Codec::None, &data), ErrorCode::None);
         assert_eq!(
@@ -290,6 +302,8 @@ fn histograms_and_summaries_become_series() {
     let mut fixture = Fixture::start("app");
     fixture.subscribe("all", "*", "300000", "");
 
+    // Each metric has six values with a sum of 7.5, and is pushed twice. The histograms are deltas
+    // and add up, whereas the summary is replaced.
     let push = fixture.first_push(Codec::None, &distributions());
     fixture.push(&push);
     fixture.push(&PushTelemetryRequest { terminating: true, ..push });

@@ -300,10 +300,12 @@ fn large_fetches_arrive_intact_and_use_sendfile_with_kernel_tls_on_each_driver()
             let uses_kernel_tls = has_kernel_tls && is_aes;
             assert_eq!(sent() > before, uses_kernel_tls, "{backend}, {version}, {suites:?}");
 
+            // TLS 1.2 has no key updates. With kernel TLS, an update needs the kernel's support.
             let is_renewed = client.0.conn.refresh_traffic_keys().is_ok();
             let stays_open = !(is_renewed && uses_kernel_tls) || kernel_renews_keys();
             assert_eq!(fetch(&mut client).is_ok(), stays_open, "{backend}, {version}, {suites:?}");
             if stays_open {
+                // An oversized frame length makes the broker close the connection.
                 client.0.write_all(&i32::MAX.to_be_bytes()).unwrap();
                 assert_eq!(client.0.read(&mut [0]).expect("the broker sends close_notify"), 0);
             }

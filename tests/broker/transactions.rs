@@ -1,5 +1,8 @@
 //! Transactions in both protocol versions. Transactions that Apache Kafka left open are completed, so that
 //! `read_committed` consumers can proceed.
+//!
+//! The last argument of `write` and `end` is the API version. The old protocol uses Produce 11 and
+//! EndTxn 4, and the new one (KIP-890) uses Produce 12 and EndTxn 5.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -69,7 +72,7 @@ impl Connection {
         Producer { id: response.producer_id, epoch: response.producer_epoch, sequence: 0 }
     }
 
-    /// Writes a transactional record and returns the error, if any.
+    /// Writes a transactional record and returns the error code. The sequence is not advanced.
     fn write(&mut self, producer: &mut Producer, partition: i32, value: &str, version: i16) -> i16 {
         let mut builder = BatchBuilder::new(BatchSpec {
             flags: BatchFlags { transactional: true, ..BatchFlags::default() },
@@ -310,6 +313,7 @@ fn a_later_batch_is_not_accepted_in_place_of_a_rejected_first_one() {
 
     let mut first = connection.init_producer();
     let mut second = Producer { sequence: 1, ..first };
+    // The partition has not been added to the transaction yet.
     assert_eq!(connection.write(&mut first, 0, "a", 11), ErrorCode::TransactionAbortable.code());
 
     connection.add_partitions(first, &[0]);
@@ -350,6 +354,7 @@ fn aborted_records_stay_hidden_when_a_start_finishes_a_compaction() {
     assert_eq!(connection.committed(0), ["kept"]);
     assert!(broker.stop());
 
+    // A `.swap` file is what a crash leaves of a compaction that was about to replace the segment.
     let first = dir.path().join("t-0/00000000000000000000.log");
     std::fs::copy(&first, first.with_extension("log.swap")).unwrap();
 
@@ -505,6 +510,7 @@ fn decided_kafka_transactions_complete_and_unknown_ones_abort_after_their_timeou
         let mut response = connection.request(&request, FETCH_VERSION).unwrap();
         response.responses.remove(0).partitions.remove(0)
     };
+    // The log then has three records and two markers.
     wait_until("both transactions have ended", || {
         let read = read();
         read.error_code == 0 && read.last_stable_offset == 5

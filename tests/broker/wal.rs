@@ -96,6 +96,7 @@ fn lost_writes_are_replayed_after_a_change_of_shards_settings_and_path_on_each_d
             assert_eq!(&read(&mut connection, partition), log, "{backend}, {partition}");
             produce(&mut connection, partition, "more");
         }
+        // Each of the two shards restores one batch for each of its three partitions.
         broker.wait_for_log("restored 3 batches from the write-ahead log");
         assert!(wals(&moved).is_empty());
     }
@@ -110,10 +111,12 @@ fn no_wal_exists_without_synced_topics_or_after_a_clean_stop() {
     assert!(wals(dir.path()).is_empty());
 
     connection.set_configs(Resource::Topic("t"), &[("flush.messages", Some("1"))]);
+    // Each batch has 50 kB, so about 20 of them fill the write-ahead log of 1 MiB.
     wait_until("the write-ahead log has wrapped three times", || {
         produce(&mut connection, 0, &"x".repeat(500));
         wal_writes(&broker) > 60
     });
+    // The file has not grown beyond its capacity and its two header pages.
     assert_eq!(fs::metadata(&wals(dir.path())[0]).unwrap().len(), (1 << 20) + 8192);
 
     assert!(broker.stop());
@@ -128,6 +131,7 @@ fn a_failed_replay_affects_only_its_log_and_completes_later() {
     let file = segment(dir.path(), 0);
     let hidden = dir.path().join("hidden");
     fs::rename(&file, &hidden).unwrap();
+    // A directory in the segment's place makes the replay of partition 0 fail.
     fs::create_dir(&file).unwrap();
 
     let (broker, mut connection) = start(dir.path(), &[]);
@@ -151,6 +155,7 @@ fn replay_does_not_overwrite_what_another_program_wrote_after_the_crash() {
     lose_power(dir.path(), 1, &[]);
     let wal = wals(dir.path()).remove(0);
     let hidden = dir.path().join("hidden");
+    // Without the write-ahead log, the next broker acts like a program that does not know it.
     fs::rename(&wal, &hidden).unwrap();
 
     let (broker, mut connection) = start(dir.path(), &[]);
@@ -200,6 +205,7 @@ fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
     let logs = lose_power(dir.path(), 1, &[]);
     let wal = wals(dir.path()).remove(0);
     let intact = fs::read(&wal).unwrap();
+    // This overwrites both header pages.
     fs::write(&wal, [&[0xff; 8192], &intact[8192..]].concat()).unwrap();
 
     let mut command = Command::new(MILLRACE);

@@ -10,7 +10,7 @@ use crate::support::{Broker, Connection, Resource, single_record, wait_until};
 const KEYS: usize = 5;
 const BATCHES: usize = 200;
 
-/// Records of the same keys in segments of one batch each.
+/// Creates a compacted topic and overwrites the same few keys, with one segment for each batch.
 fn fill(connection: &mut Connection, topic: &str) {
     connection.create_topic(topic, 1, &[("cleanup.policy", "compact"), ("segment.ms", "1")]);
     let ratio = ("min.cleanable.dirty.ratio", Some("0"));

@@ -172,6 +172,7 @@ fn with_a_password_only_health_checks_are_open() {
         {
             assert!(get(path, wrong).contains("WWW-Authenticate: Basic"), "{path}, {wrong}");
         }
+        // The Basic credentials are "me:a:b". The user name is ignored.
         for right in ["Bearer a:b", "basic bWU6YTpi"] {
             let reply = get(path, right);
             assert!(reply.starts_with("HTTP/1.1 200") && !reply.contains("a:b"), "{path}, {right}");

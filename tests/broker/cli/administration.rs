@@ -14,6 +14,7 @@ fn quotas_features_and_settings_are_changed_and_listed() {
     assert_eq!(column(&broker.query("quota list"), "ip"), json!(["<default>"]));
 
     broker.query("feature set share.version=0 --downgrade --execute");
+    // The reported level is the one before the change.
     assert_eq!(broker.query("feature set share.version=1 --execute")[0]["level"], 0);
     assert_eq!(broker.query("feature set share.version=1")[0]["level"], 1);
 
@@ -52,6 +53,7 @@ fn trim_deletes_exactly_the_records_before_a_position() {
     let broker = CliBroker::start();
     broker.ok(&["produce", "t"], b"0\n1\n2\n3\n");
 
+    // The trims accumulate. A negative position counts back from the end.
     for (before, remaining) in
         [("2000-01-01", "0123"), ("1", "123"), ("0", "123"), ("-2", "23"), ("end", "")]
     {

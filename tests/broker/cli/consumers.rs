@@ -67,6 +67,7 @@ fn a_group_commits_only_what_was_printed() {
     assert_eq!(consume(&broker, "t tu -g g -n 1"), "1");
     assert_eq!(consume(&broker, "t -g g --until 3"), "23");
 
+    // With its output closed, the consumer prints nothing and so must commit nothing.
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut closed = Command::new(MILLRACE);
@@ -124,6 +125,7 @@ fn a_blocked_output_keeps_the_session_and_a_signal_loses_nothing() {
 
     let mut member = Member::start(&broker);
     let mut printed = String::new();
+    // A larger buffer would swallow output that follows the first line.
     BufReader::with_capacity(1, member.stdout()).read_line(&mut printed).unwrap();
 
     // The pipe stays full for longer than the session timeout.
@@ -145,6 +147,7 @@ fn an_offline_partition_does_not_hold_up_the_others() {
         first.query(&format!("partition move t:{index} --to {node} --execute"));
         first.ok(&["produce", "t", "-p", index], index.as_bytes());
     }
+    // This creates the group and commits offset 0 for both partitions.
     assert_eq!(consume(&first, "t -g g --from 0 --until 0"), "");
 
     third.end("TERM");

@@ -16,6 +16,7 @@ fn every_health_check_passes_on_a_single_node() {
     }
 
     broker.end("TERM");
+    // Status 3 means unreachable, and 2 an invalid argument: the address lacks a host.
     for (admin, status) in [(broker.admin.as_str(), 3), ("9095", 2)] {
         assert_eq!(run(&["health", "--admin", admin], b"").status.code(), Some(status));
     }
@@ -51,6 +52,7 @@ fn the_key_and_a_password_may_be_in_files_of_their_own() {
         "security.protocol=SASL_SSL\nssl.truststore.location={dir}/ca.pem\n\
          sasl.mechanism=PLAIN\nsasl.username=app"
     );
+    // The byte order mark and the line ending must not become part of the password.
     let password = format!("\u{feff}{PASSWORD}\r\n");
     for (name, content) in
         [("tls.key", &*key), ("tls.crt", chain.trim()), ("app", &password), ("client", &client)]
@@ -73,6 +75,7 @@ fn the_key_and_a_password_may_be_in_files_of_their_own() {
     ]);
 
     let config = format!("--command-config={dir}/client");
+    // Status 1 means that the login was refused, and 2 that the input is invalid.
     for (property, status) in [
         (format!("sasl.password={PASSWORD}"), 0),
         (format!("sasl.password.file={dir}/app"), 0),

@@ -86,6 +86,7 @@ fn every_command_has_valid_examples_json_and_the_documented_exit_statuses() {
         if !has("profile") {
             continue;
         }
+        // Status 3 means that no broker is reachable, and 2 that the input is invalid.
         for (flags, status) in [(["-b", &closing], 3), (["--profile", "missing"], 2)] {
             let mut program = Command::new(MILLRACE);
             program.env_clear().env("HOME", directory.path()).current_dir(directory.path());
@@ -113,6 +114,7 @@ fn bad_input_is_explained_and_changes_nothing() {
     };
     let before = state();
 
+    // Status 1 means that the operation was refused, and 2 that the command line is invalid.
     for (line, status, part) in [
         ("topic trim t --before 2 --execute", 1, "partition 1 ends at offset 0"),
         ("topic trim t:0,2 --before end --execute", 1, "has no partition 2"),
@@ -152,6 +154,7 @@ fn bad_input_is_explained_and_changes_nothing() {
         broker.fails(line, status, part);
     }
 
+    // These succeed without a change: two are dry runs, and one names a time before all records.
     for harmless in [
         "topic trim t --before end",
         "topic trim t --before @-1 --execute",

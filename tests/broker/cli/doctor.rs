@@ -7,6 +7,7 @@ use std::process::Command;
 use super::broker::{CliBroker, run, spawn, text};
 use crate::support::{ANY_PORT, wait_until, with_settings};
 
+/// Waits until `millrace doctor` reports all of these checks as failed.
 fn await_findings(broker: &CliBroker, checks: &[&str]) {
     wait_until(&format!("{checks:?}"), || {
         let findings = broker.findings("--timeout 1");
@@ -23,6 +24,7 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
 
     third.end("KILL");
     await_findings(&first, &["broker-down", "under-replicated"]);
+    // Status 5 means that a problem was found, and 3 that no broker is reachable.
     first.fails("doctor", 5, "broker-down");
 
     second.end("KILL");
@@ -50,6 +52,7 @@ fn doctor_finds_a_wrong_advertised_address() {
     other.query("topic create t -p 2");
     assert_eq!(other.findings(&format!("--admin {}", other.admin)), [""; 0]);
 
+    // One broker advertises another cluster's address, and one an address that never responds.
     let silent = TcpListener::bind(ANY_PORT).unwrap();
     for address in [&other.listen, &silent.local_addr().unwrap().to_string()] {
         await_findings(
@@ -59,6 +62,7 @@ fn doctor_finds_a_wrong_advertised_address() {
     }
 }
 
+/// Every secret contains the word PLANTED, so one search of the bundle finds any leak.
 #[test]
 fn a_bundle_has_no_planted_secret() {
     let directory = tempfile::tempdir().unwrap();

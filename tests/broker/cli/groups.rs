@@ -213,6 +213,7 @@ fn reset(broker: &CliBroker, arguments: &[&str]) -> Vec<(i64, Option<i64>, i64)>
     rows.as_array().unwrap().iter().map(row).collect()
 }
 
+/// Returns the first committed offset of the group `readers`.
 fn committed(broker: &CliBroker) -> serde_json::Value {
     broker.json(&["group", "describe", "readers"])[0]["offsets"][0]["committed"].clone()
 }

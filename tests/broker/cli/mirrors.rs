@@ -1,5 +1,8 @@
 //! `millrace mirror` between two brokers. The simulator's `--mirror` mode covers failovers, and
 //! `tests/interop/python/cutover.py` has Apache Kafka as the source.
+//!
+//! `source_with_records` has the records a, b and c in partition 0 of topic `t`, and none in
+//! partition 1. `await_ends` takes the end offset of each mirrored partition.
 
 mod losses;
 mod proxy;
@@ -78,6 +81,7 @@ fn await_status(copy: &CliBroker, condition: impl Fn(&Value) -> bool) -> Value {
     }
 }
 
+/// Waits until `mirror status` contains this text anywhere, and returns the status.
 fn await_error(copy: &CliBroker, part: &str) -> Value {
     await_status(copy, |status| status.to_string().contains(part))
 }
@@ -175,6 +179,7 @@ fn bad_input_changes_nothing() {
     stopped.end("KILL");
 
     let create = |options: &str| format!("mirror create --from {} {options}", source.listen);
+    // Status 1 means refused, 2 invalid input, and 3 unreachable.
     for (line, status, part) in [
         (create(""), 2, "--topics"),
         (create("--topics *"), 2, "not a regular expression"),
@@ -235,12 +240,14 @@ fn a_forced_promotion_aborts_open_transactions_and_forgets_the_sources_producers
     source_producer.send("open");
 
     follow(&copy, &source.listen, "");
+    // Partition 1 has the three transactional records and two markers.
     await_ends(&copy, &[4, 5]);
 
     // A transaction of this cluster that names a mirrored partition ends without a marker there.
     local_producer.begin();
     local_producer.end(false);
 
+    // The open transaction prevents a regular promotion.
     fails(&copy, "mirror promote --timeout 1", 1, "cancelled");
     assert_eq!(await_status(&copy, |_| true)["state"], "mirroring");
 
@@ -291,6 +298,7 @@ fn group_offsets_stay_within_the_copy_and_spare_this_clusters_consumers() {
     follow(&copy, &source.listen, "--groups ahead,rewound,moved,active");
     await_ends(&copy, &[3, 0]);
 
+    // The copy's consumers own two groups: one has committed there, and one has a member.
     commit(&copy, "moved", "t", 1);
     let _member = join(&copy, "active");
     let groups = ["other", "moved", "active", "rewound", "ahead"];
@@ -303,6 +311,7 @@ fn group_offsets_stay_within_the_copy_and_spare_this_clusters_consumers() {
 
     commit(&source, "rewound", "t", 0);
     ok(&copy, "mirror promote");
+    // `other` is not selected, and the offset of `ahead` is limited to the end of the log.
     assert_eq!(
         groups.map(|group| committed(&copy, group)),
         [None, Some(1), None, Some(0), Some(3)]
@@ -322,6 +331,7 @@ fn deleted_records_are_counted_and_a_recreated_topic_stops() {
     source.connect().delete_records("t", 0, 5);
     ok(&copy, "mirror resume");
     await_ends(&copy, &[6, 0]);
+    // The source deleted offsets 3 and 4 before they were copied.
     assert_eq!(copy.metric("millrace_mirror_skipped_records_total"), Some(2.0));
 
     source.connect().delete_topic("t");
@@ -403,6 +413,7 @@ fn a_tiered_topic_is_copied_from_one_store_into_another() {
     source.connect().create_topic("t", 1, &settings);
     write(&source, "t", &["x".repeat(600_000).as_str(); 4]);
     source.connect().delete_records("t", 0, 1);
+    // Each batch fills a segment, whose local file is removed after its upload.
     let is_remote =
         |broker: &CliBroker| !broker.data.path().join("t-0/00000000000000000001.log").exists();
     wait_until("the source has tiered", || is_remote(&source));

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::broker::{CliBroker, column, spawn, text};
 use crate::support::wait_until;
 
+/// Waits until a field of the first partition of topic `t` has this value.
 fn await_field(broker: &CliBroker, field: &str, expected: &Value) {
     wait_until(&format!("{field} is {expected}"), || {
         broker.query("partition list t")[0][field] == *expected
@@ -19,6 +20,7 @@ fn a_throttled_move_is_listed_and_cancelled() {
     first.query("topic create t --replication-factor 1");
     first.query("partition move t:0 --to 1 --execute");
     first.ok(&["produce", "t"], ("x".repeat(999) + "\n").repeat(4_000).as_bytes());
+    // Cancelling the move must restore this earlier rate.
     first.query("config set --broker 1 leader.replication.throttled.rate=77");
     let settings = || {
         ["config describe --broker 1", "config describe --topic t"].map(|line| first.query(line))
@@ -81,6 +83,7 @@ fn replicas_and_leaders_change_on_request() {
     await_field(&first, "leader", &json!(2));
     assert_eq!(first.query("partition elect --all"), json!([]));
 
+    // Node 3 leaves the ISR and returns while node 2 is down, so only an unclean election is left.
     third.end("TERM");
     await_field(&first, "isr", &json!([2]));
     second.end("TERM");

@@ -20,6 +20,7 @@ impl Home {
 
         let printed = [text(&output.stdout), text(&output.stderr)].concat();
         assert_eq!(output.status.code(), Some(status), "{line}: {printed}");
+        // No command may print the test's password.
         assert!(!printed.contains("hunter2"), "{printed}");
         printed
     }
@@ -37,6 +38,7 @@ fn a_profile_logs_in_only_to_its_own_cluster() {
     ]);
 
     let write = |name: &str, bytes: &[u8]| std::fs::write(home.0.path().join(name), bytes).unwrap();
+    // The files are as Windows saves them. The value of the misspelled key must stay secret too.
     let client = format!(
         "\u{feff}bootstrap.servers={}\r\nsecurity.protocol=SASL_PLAINTEXT\r\nsasl.mechanism=PLAIN\r\n\
          sasl.username=a\r\nsasl.pasword=hunter2\r\n",

@@ -53,6 +53,7 @@ fn keys_choose_partitions_and_all_record_fields_are_shown() {
     let partition = with_key("b")[0]["partition"].to_string();
     let format = ["consume", "t", "-p", &partition, "--format", "{key}:{value};", "--max", "1"];
     let first = broker.ok(&format, b"");
+    // Any of the earlier records may share the partition of key `b`.
     assert!(["b:2;", "a:1;", ":no key;"].contains(&first.as_str()), "{first}");
 }
 
@@ -118,6 +119,7 @@ fn log_files_are_dumped_and_corruption_is_located() {
     let mut bytes = fs::read(&file).unwrap();
     let second: Value = serde_json::from_str(batches.lines().nth(1).unwrap()).unwrap();
     let position = usize::try_from(second["position"].as_u64().unwrap()).unwrap();
+    // The copy gets three faults: a flipped bit, a short last batch and a wrong index entry.
     bytes[position + 100] ^= 1;
     bytes.truncate(bytes.len() - 1);
     fs::write(&corrupt, bytes).unwrap();

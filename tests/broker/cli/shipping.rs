@@ -88,6 +88,7 @@ fn a_null_marker_stands_for_null() {
 fn input_without_lines_creates_no_topic() {
     let broker = CliBroker::start();
     let directory = broker.data.path();
+    // The first file starts like gzip data, and the second is UTF-16.
     std::fs::write(directory.join("packed"), b"\x1f\x8b\x08\0\n").unwrap();
     std::fs::write(directory.join("wide"), b"\xff\xfea\0\n\0").unwrap();
     std::fs::write(directory.join("empty"), b"").unwrap();
@@ -155,6 +156,7 @@ fn every_line_is_stored_once_and_in_order_however_often_the_broker_dies() {
         // The broker dies with batches in flight, some of them stored but not acknowledged.
         let signal = if restarts % 3 == 2 { "TERM" } else { "KILL" };
         let before = stored(&broker);
+        // The send fails once the writer has finished.
         let _ = resume.send(());
         while stored(&broker) < (before + 2_000).min(lines) {}
         broker.end(signal);
@@ -228,6 +230,7 @@ impl MutingProxy {
 
 #[test]
 fn unacknowledged_batches_of_a_stopped_broker_are_not_stored_twice() {
+    // The proxy goes silent after 40 responses, when the upload is in progress.
     let proxy = MutingProxy::start(40);
     let mut broker = CliBroker::start_with(&["--shards", "1", "--advertise", &proxy.address]);
     proxy.broker_address.lock().unwrap().clone_from(&broker.listen);
@@ -313,6 +316,7 @@ fn a_closed_output_pipe_is_not_an_error() {
 
     let mut consume = spawn(&["consume", "t", "--bootstrap", &broker.listen]);
     let mut first = [0; 5];
+    // The pipe is closed at the end of this statement, while most of the output is unwritten.
     consume.stdout.take().unwrap().read_exact(&mut first).unwrap();
 
     let output = consume.wait_with_output().unwrap();
@@ -333,6 +337,7 @@ fn an_address_comes_from_the_environment_and_in_several_forms() {
     };
     let closing = &start_closing_server().to_string();
 
+    // Status 3 means that no broker is reachable, and 2 that the address is invalid.
     assert_eq!(list(&[], &broker.listen), Some(0));
     assert_eq!(list(&[], closing), Some(3));
     let several = format!("{closing}, PLAINTEXT://{}", broker.listen);

@@ -100,6 +100,7 @@ fn a_missing_disk_hides_only_its_own_partitions() {
     let available = if one.join("t-0").exists() { "zero\n" } else { "one\n" };
 
     broker.end("TERM");
+    // An empty directory remains, like the mount point of a missing disk.
     std::fs::rename(&two, disks.path().join("away")).unwrap();
     std::fs::create_dir(&two).unwrap();
     broker.start_again();
@@ -138,6 +139,7 @@ fn topic_and_broker_configs_are_set_and_reset() {
 #[test]
 fn an_error_names_the_cause_the_location_and_the_remedy() {
     let broker = CliBroker::start();
+    // Status 1 means that the operation failed, and 2 that the command line is invalid.
     let cases: [(&[&str], i32, &[&str]); 6] = [
         (&["topic", "describe", "none"], 1, &["topic none", "UNKNOWN_TOPIC", "topic create"]),
         (&["topic", "create", "bad name"], 1, &["bad name", "INVALID_TOPIC", "1 to 249"]),

@@ -84,6 +84,7 @@ impl Producer {
         self.stamp.base_sequence += 1;
     }
 
+    /// Sends EndTxn once and returns its error code.
     pub(super) fn try_end(&mut self, committed: bool) -> i16 {
         let end = EndTxnRequest {
             transactional_id: self.id.clone(),
@@ -177,12 +178,14 @@ fn doctor_distinguishes_a_hanging_transaction_from_a_long_one() {
         "--set=transaction.partition.verification.enable=false",
     ]);
     broker.query("topic create t -p 2");
+    // Without `begin`, the coordinator never learns of this transaction, so it hangs.
     Producer::new(&broker, "forgotten").send("hanging");
     let mut slow = Producer::new(&broker, "slow");
     slow.begin();
     slow.send("open");
     broker.ok(&["produce", "t", "-p", "1"], b"blocked\n");
 
+    // The check passes because both transactions are younger than the default age.
     broker.query("doctor");
     let findings = broker.findings("--transaction-age 0");
     assert!(

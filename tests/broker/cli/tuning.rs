@@ -23,6 +23,7 @@ fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
         ],
         b"",
     );
+    // The probe cannot run on a machine without io_uring.
     if !probe.status.success() {
         let error = text(&probe.stderr);
         assert!(error.contains("direct I/O requires io_uring"), "{error}");

@@ -28,7 +28,7 @@ fn await_isr_size(connection: &mut Connection, size: usize) {
     });
 }
 
-/// Restarts the last two nodes in turn while `clients` connections press on every node. The second
+/// Restarts the last two nodes in turn while every node has `clients` idle connections. The second
 /// restart needs the vote of the node that was restarted first.
 fn restart_under_limit(mut nodes: Nodes, settings: &[(&str, Option<&str>)], clients: u32) {
     nodes.await_voters(3);

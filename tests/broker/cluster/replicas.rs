@@ -1,4 +1,6 @@
 //! Followers that know more than their leader, and followers that are throttled.
+//!
+//! Broker ids start at 1, and indexes into `Nodes` at 0. A state is a leader id and an ISR size.
 
 use std::path::Path;
 

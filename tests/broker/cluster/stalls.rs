@@ -1,4 +1,6 @@
 //! A node whose file system is frozen. The test needs the right to mount one.
+//!
+//! A partition's state is its leader's id and the size of its ISR.
 
 use std::process::{Child, Command, Stdio};
 

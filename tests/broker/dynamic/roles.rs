@@ -1,4 +1,4 @@
-//! Requests whose result depends on the role of the node: two brokers beside a separate controller.
+//! Requests whose result depends on the role of the node: two brokers and a separate controller.
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
@@ -57,6 +57,7 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
         response.topics[0].partitions.iter().all(|partition| partition.error_code == 0)
     });
 
+    // The controller listener serves the metadata log to an observer.
     let mut fetch = fetch_request("__cluster_metadata", &[0], 0, 0);
     fetch.replica_id = 99;
     let mut admin = Connection::open(quorum).unwrap();

@@ -55,7 +55,7 @@ fn responds<R: Request + Default>(connect: &dyn Fn() -> Connection, version: i16
     connect().request(&R::default(), version).is_ok()
 }
 
-/// Asserts what the connections of `connect` are offered and served.
+/// Asserts that connections from `connect` get the inter-node APIs exactly if `is_node` is true.
 #[track_caller]
 fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
     let versions = connect().request(&ApiVersionsRequest::default(), 0).unwrap();

@@ -76,6 +76,7 @@ fn internal_topics_are_created_with_the_permissions_of_the_streams_member() {
     let mut user = open(broker.address, "some");
     admin.create_topic("t", 1, &[]);
 
+    // One broker cannot meet this replication factor, so even an authorized creation fails.
     let changelog =
         streams::TopicInfo { name: "c".to_owned(), replication_factor: 9, ..Default::default() };
     let subtopology = streams::Subtopology {

@@ -6,6 +6,7 @@ use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use super::{CLUSTER_DENIED, allow, open, start};
 use crate::support::Connection;
 
+/// Requests the node's report, which is a Millrace extension of ApiVersions.
 fn request(connection: &mut Connection) -> (i16, NodeReport) {
     let request = ApiVersionsRequest {
         client_software_name: "test".to_owned(),
@@ -20,6 +21,7 @@ fn request(connection: &mut Connection) -> (i16, NodeReport) {
 #[test]
 fn a_report_needs_a_login_and_cluster_action() {
     let dir = tempfile::tempdir().unwrap();
+    // Even as a super user, a client that has not logged in must be denied.
     let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
     let mut admin = open(broker.address, "admin");
     let mut user = open(broker.address, "some");

@@ -25,6 +25,7 @@ pub(crate) fn create(address: SocketAddr, replicas: &[i32]) {
 
     let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
     wait_until("the topic exists", || {
+        // The request fails until all brokers have registered, so the metadata decides.
         let _ =
             Connection::open(address).and_then(|mut connection| connection.request(&request, 5));
         state(address).is_some()

@@ -70,6 +70,7 @@ pub(crate) fn messages() -> Vec<Vec<u8>> {
     seeds
 }
 
+/// Prefixes a body with its API's index in the catalogue and its version above the API's minimum.
 fn message_seed(api: usize, version: i16, body: &[u8]) -> Vec<u8> {
     let mut seed = vec![
         u8::try_from(api).expect("the number is small"),
@@ -104,6 +105,7 @@ pub(crate) fn compressed_records() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for (number, codec) in (0_u8..).zip(CODECS) {
         for body in &plain {
+            // The first two bytes are the record count, which is not compressed.
             let compressed = millrace_engine::compression::compress(codec, &body[2..], None);
             let mut seed = vec![number];
             seed.extend(compressed.expect("a small body can be encoded"));
@@ -153,6 +155,7 @@ pub(crate) fn metadata_snapshots() -> Vec<Vec<u8>> {
 
     let flags = millrace_engine::BatchFlags { control: true, ..Default::default() };
     let mut footer = BatchBuilder::new(BatchSpec { flags, ..BatchSpec::default() });
+    // The key marks a control record of type 4, a snapshot footer.
     footer.append(1000, Some(&[0, 0, 0, 4]), Some(&[0, 0, 0]), &[]);
     let footer = footer.build().expect("a small batch can be encoded");
 
@@ -183,6 +186,7 @@ pub(crate) fn group_records() -> Vec<Vec<u8>> {
 /// Returns a group snapshot of the offsets topic records. The target fills in the checksum.
 pub(crate) fn group_snapshots() -> Vec<Vec<u8>> {
     let mut batch = group_records().pop().expect("a batch of all records");
+    // The trailer has 64 bytes: the magic, version 1, and zeros for the other fields.
     batch.extend(b"MILLRGRP\0\0\0\x01");
     batch.extend([0; 52]);
     vec![batch]
@@ -272,7 +276,7 @@ pub(crate) fn log_files() -> Vec<Vec<u8>> {
     ];
 
     let mut seeds = copied(&texts);
-    // A producer snapshot: version 1, a checksum that the mutations rarely hit, one producer.
+    // This is a producer snapshot of version 1 with a zero checksum and no producers.
     seeds.push(vec![0, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
     seeds.push(ShardCheckpoint::default().encode());
     seeds.push(millrace_engine::wal::format::encode(&[].into()).to_vec());

@@ -64,6 +64,7 @@ pub(crate) fn header(data: &[u8]) {
 /// same input as the generated struct, and its ranges must lie within the input.
 pub(crate) fn produce(data: &[u8]) {
     let [_, version, body @ ..] = data else { return };
+    // The supported versions are 3 to 13.
     let version = 3 + i16::from(*version % 11);
 
     let entry = CATALOGUE.iter().find(|entry| entry.key == millrace_net::ApiKey::Produce);
@@ -90,6 +91,7 @@ pub(crate) fn produce(data: &[u8]) {
 /// generated struct.
 pub(crate) fn fetch(data: &[u8]) {
     let [_, version, body @ ..] = data else { return };
+    // The supported versions are 4 to 18.
     let version = 4 + i16::from(*version % 15);
 
     let generated = FetchRequest::decode(&mut Reader::new(body), version);
@@ -248,6 +250,7 @@ pub(crate) fn keystore(data: &[u8]) {
     if is_jks && let Some(hash_start) = data.len().checked_sub(HASH_BYTES) {
         let mut hash = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
         "changeit".encode_utf16().for_each(|unit| hash.update(&unit.to_be_bytes()));
+        // The JKS format prescribes this fixed text.
         hash.update(b"Mighty Aphrodite");
         hash.update(&data[..hash_start]);
         repaired[hash_start..].copy_from_slice(hash.finish().as_ref());
@@ -284,6 +287,7 @@ pub(crate) fn sasl(data: &[u8]) {
         .map_or((data, &[][..]), |end| (&data[..end], &data[end + 1..]));
 
     if let Ok(login) = plain::Login::read(first) {
+        // No user exists, so no login may succeed.
         assert!(login.check(None).is_err());
     }
     if let Some(bearer) = Bearer::read(first) {

@@ -50,6 +50,7 @@ pub fn encode_all(descriptions: &Value) -> Result<Vec<u8>> {
     Ok(out)
 }
 
+/// Appends the batch that one JSON object describes.
 fn encode(out: &mut Vec<u8>, batch: &Value) -> Result<()> {
     let int = |name: &str, default: i64| batch[name].as_i64().unwrap_or(default);
     let records = batch["records"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -122,6 +123,7 @@ fn put_blob(out: &mut Vec<u8>, blob: &Value) {
     }
 }
 
+/// Appends a record. `index` is its offset delta, unless the description has an `offset`.
 fn put_record(out: &mut Vec<u8>, record: &Value, index: i64) {
     let (key, value) = match record {
         Value::Array(pair) => (&pair[0], &pair[1]),
@@ -169,6 +171,7 @@ pub fn decode_all(bytes: &[u8]) -> Result<Value> {
     Ok(Value::Array(batches))
 }
 
+/// Decodes one complete batch. Long payloads are summarized, and the broker's clock is masked.
 fn decode(bytes: &[u8]) -> Result<Value> {
     let mut input = Input { bytes, position: 0 };
     let base_offset = input.int(8, true)?;

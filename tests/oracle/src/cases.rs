@@ -1,4 +1,7 @@
 //! All test cases, organized in groups. Each group has one file in the corpus.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 mod admin;
 mod compaction;

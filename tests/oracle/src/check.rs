@@ -86,6 +86,7 @@ struct Pending {
 }
 
 impl Pending {
+    /// Reads `pending.txt`. A run with a filter skips nothing, so its result is empty.
     fn read(filter: &str) -> Self {
         if !filter.is_empty() {
             return Self::default();

@@ -55,6 +55,7 @@ pub fn put_uvarint(out: &mut Vec<u8>, mut value: u64) {
     out.push((value & 0x7f) as u8);
 }
 
+/// Appends a struct: its regular fields in order, and then the tagged fields that `value` sets.
 fn put_fields(
     out: &mut Vec<u8>,
     fields: &[Field],
@@ -275,6 +276,7 @@ impl<'a> Input<'a> {
         Ok(usize::try_from(length).ok())
     }
 
+    /// Reads a struct. An unknown tagged field is kept as hex, so that it shows as a difference.
     fn fields(&mut self, fields: &[Field], version: i16, flexible: bool) -> Result<Value> {
         let mut object = Map::new();
         for field in fields.iter().filter(|field| field.versions.contains(version)) {
@@ -310,6 +312,7 @@ impl<'a> Input<'a> {
     }
 
     fn field(&mut self, field: &Field, version: i16, flexible: bool) -> Result<Value> {
+        // A nullable struct starts with a byte that is negative for null.
         if field.kind == Kind::Struct && field.nullable.contains(version) && self.int(1, true)? < 0
         {
             return Ok(Value::Null);

@@ -60,7 +60,7 @@ const RULES: &[(&str, &str, Rule)] = &[
 const UNORDERED: &[(&str, &str)] = &[
     ("Topics", "*"),
     ("Responses", "Produce"),
-    // Kafka answers topics that it does not know last.
+    // Kafka lists unknown topics last.
     ("Responses", "Fetch"),
     ("Responses", "DeleteTopics"),
     ("Responses", "AlterConfigs"),
@@ -192,10 +192,13 @@ fn normalize_list(api: &str, name: &str, list: &mut Vec<Value>, options: MaskOpt
         list.retain(|batch| batch.get("partial").is_none());
     }
     if name == "Configs" {
+        // The oracle sets this value itself when it starts Millrace.
         list.retain(|config| config["Name"] != crate::broker::RETENTION_DELAY);
     }
 
     if options.only_own {
+        // A list without any entry of this case may hold something else, such as partitions. It
+        // loses only the entries that clearly belong to another case.
         if list.iter().any(is_own) {
             list.retain(is_own);
         } else {
@@ -235,6 +238,8 @@ fn rule_of(api: &str, name: &str) -> Option<&'static Rule> {
         .map(|(_, _, rule)| rule)
 }
 
+/// Replaces `value` with a placeholder if the rule covers it. The range for `Clock` lies between
+/// the past and the far-future timestamps that the cases write.
 fn apply(rule: &Rule, value: &mut Value) {
     let number = value.as_i64().unwrap_or(0);
     let replacement = match rule {

@@ -197,6 +197,7 @@ impl Script {
     pub fn receive(mut self, number: usize, captures: &[(&str, &str)]) -> Self {
         self.steps.push(Step::Receive(number));
 
+        // The player takes the captures from the request, so they are added to the matching send.
         let sent = self.steps.iter_mut().rev().find_map(|step| match step {
             Step::Send(to, call) if *to == number => Some(call),
             _ => None,
@@ -232,7 +233,7 @@ impl Script {
         script.capture(suffix, "/Topics/0/TopicId").wait_for_topic(suffix, partitions - 1)
     }
 
-    /// Waits until the partitions of the topic `%T-{suffix}` up to `last` answer requests.
+    /// Waits until the partitions of the topic `%T-{suffix}` up to `last` serve requests.
     ///
     /// Kafka shows a topic in its metadata before its log is there, partition by partition.
     pub fn wait_for_topic(self, suffix: &str, last: i32) -> Self {
@@ -344,6 +345,7 @@ impl<'a> Player<'a> {
 
         let outcome = self.run_steps(&script.steps);
         if let Some(step) = script.teardown() {
+            // The topics are deleted even after a failure, and the cleanup cannot fail the case.
             let _ = self.run_call(&step);
         }
         outcome.with_context(|| script.name.clone())
@@ -556,8 +558,9 @@ impl<'a> Player<'a> {
         }
 
         let response = self.layouts.response(api)?;
-        // ApiVersions answers with the oldest header whatever the version is (KIP-511).
+        // An ApiVersions response has the oldest header in every version (KIP-511).
         let flexible = response.flexible.contains(version) && api != "ApiVersions";
+        // The header is the correlation ID and, if flexible, an empty list of tagged fields.
         let header_bytes = if flexible { 5 } else { 4 };
         let Some((header, body)) = frame.split_at_checked(header_bytes) else {
             bail!("a reply of {} bytes", frame.len());
@@ -568,7 +571,7 @@ impl<'a> Player<'a> {
 
         Ok(match codec::decode(response, version, body) {
             Ok(tree) => tree,
-            // An unsupported version of ApiVersions is answered in version 0.
+            // The response to an unsupported version of ApiVersions has version 0.
             Err(_) if api == "ApiVersions" => codec::decode(response, 0, body)?,
             Err(error) => json!({
                 "undecodable": format!("{error:#}"), "bytes": codec::to_hex(body),

@@ -1,4 +1,6 @@
 //! What commands report before they lose records, and how groups and producers continue afterwards.
+//!
+//! `source_with_records` has the batches a, b and c in partition 0 of topic `t`.
 
 use super::*;
 use crate::cli::broker::run;
@@ -24,6 +26,7 @@ fn groups_of_a_shortened_log_get_the_records_that_were_written_before_they_retur
     broker.end("TERM");
     let segment = broker.data.path().join("t-0/00000000000000000000.log");
     let batches = std::fs::read(&segment).unwrap();
+    // Only the first of the three batches survives.
     std::fs::write(segment, &batches[..batches.len() / 3]).unwrap();
     broker.start_again();
     write(&broker, "t", &["d", "e", "f", "g"]);
@@ -127,6 +130,7 @@ fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
     let mut copy = start(
         "--set producer.id.expiration.ms=1 --set producer.id.expiration.check.interval.ms=50",
     );
+    // The source's producer uses an id that the copy has also assigned.
     let id = ProducerId(copy.connect().producer_id());
     let stamp = ProducerStamp { id, epoch: 0, base_sequence: 0 };
     source.connect().produce("t", 0, batch(stamp, ["d"])).unwrap();
@@ -138,6 +142,7 @@ fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
     ok(&copy, "config set --broker all producer.id.expiration.ms=2000000000");
 
     copy.end("KILL");
+    // Without these files, the producer state is rebuilt from the log.
     for directory in [copy.data.path().to_owned(), copy.data.path().join("t-0")] {
         for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
             if path
@@ -151,6 +156,7 @@ fn expired_producers_of_the_source_stay_forgotten_when_the_state_is_rebuilt() {
 
     copy.start_again();
     copy.connect().produce("t", 0, batch(stamp, ["e"])).unwrap();
+    // The promotion's marker has offset 4, and `e` is not dropped as a duplicate of `d`.
     assert_eq!(ok(&copy, "consume t --format {offset}{value}"), "0a1b2c3d5e");
 }
 

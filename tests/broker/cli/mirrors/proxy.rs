@@ -1,4 +1,6 @@
 //! Sources that behave unlike a current broker, made by a proxy that edits responses.
+//!
+//! Each source starts with the batches a, b and c in the first of two partitions of topic `t`.
 
 use std::io::{Result, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -21,6 +23,7 @@ const VERSIONS: [(ApiKey, i16); 5] = [
     (ApiKey::DescribeConfigs, 2),
 ];
 
+/// Decodes a response frame, applies `edit` and encodes it again.
 fn edited<R: Request>(frame: &[u8], version: i16, edit: impl Fn(&mut R::Response)) -> Vec<u8> {
     let (id, mut response) = read_response::<R>(&frame[4..], version).unwrap();
     edit(&mut response);
@@ -103,6 +106,7 @@ fn without_topic_ids_the_last_batch_reveals_a_recreated_topic() {
 #[test]
 fn the_lag_is_unknown_while_a_connected_source_does_not_respond() {
     let (source, copy) = behind_proxy(|data| {
+        // The proxy hangs as soon as the source has a fourth record.
         if data.high_watermark > 3 {
             loop {
                 std::thread::park();
@@ -133,6 +137,7 @@ fn a_corrupt_batch_is_not_copied() {
 #[test]
 fn a_gap_at_the_end_of_a_compacted_log_is_no_lag_and_its_offsets_are_not_reused() {
     let (source, copy) = behind_proxy(|data| data.high_watermark += 7);
+    // Both partitions appear to lack seven offsets.
     await_status(&copy, |status| status["lag"] == 14);
 
     source.connect().set_configs(Resource::Topic("t"), &[("cleanup.policy", Some("compact"))]);

@@ -73,6 +73,7 @@ fn a_mirror_that_is_restored_inside_a_transaction_continues() {
 
     follow(&copy, &source.listen, "");
     await_ends(&copy, &[3, 3]);
+    // The second transaction is open from offset 1 on, so only offset 0 is stable.
     ok(&copy, "topic alter t --set remote.storage.enable=true");
     await_upload(store.path(), 1, 1);
     copy.end("KILL");
@@ -92,6 +93,7 @@ fn a_source_whose_batches_have_newer_epochs_than_its_leader_is_mirrored() {
 
     let segment = source.data.path().join("t-0/00000000000000000000.log");
     let mut batches = std::fs::read(&segment).unwrap();
+    // This raises the leader epoch of the last of the three equally large batches.
     let last = batches.len() / 3 * 2;
     batches[last + EPOCH_AT..][..4].copy_from_slice(&7_i32.to_be_bytes());
     std::fs::write(segment, batches).unwrap();

@@ -66,6 +66,7 @@ fn secured_source(dir: &Path) -> Broker {
 /// Returns the concatenated contents of all files below a directory.
 fn content_below(dir: &Path) -> String {
     let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    // A path is a file or a directory, so one of the two reads fails and adds nothing.
     let read = |path: &Path| {
         String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
     };

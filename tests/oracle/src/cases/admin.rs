@@ -1,5 +1,8 @@
 //! Cases for the remaining admin APIs on one unsecured node: reassignments, elections, the quorum,
 //! credentials, ACLs and transaction listings.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -84,6 +87,7 @@ fn unregister_broker() -> Script {
 }
 
 fn unregister_controller() -> Script {
+    // Node 1 is the only controller, and the other IDs are unknown.
     let requests = [1, 7, -1, i32::MAX].map(|id| json!({ "ControllerId": id }));
     Script::new("admin/unregister-controller-v0").call_each("UnregisterController", 0, requests)
 }
@@ -124,6 +128,7 @@ fn features(version: i16) -> Script {
         bodies.push(json!({ "timeoutMs": 10_000, "FeatureUpdates": updates }));
     };
 
+    // Each update is a feature, a level and a type: 1 upgrade, 2 safe and 3 forced downgrade.
     add_request(&[]);
     add_request(&[("metadata.version", 30, 1)]);
     for level in [31, 29, 7, 6, 0, -1] {
@@ -146,6 +151,7 @@ fn features(version: i16) -> Script {
 
 fn elect(version: i16) -> Script {
     let mut script = Script::new(format!("admin/elect-v{version}")).topic("a", 2, &[]);
+    // Type 0 is a preferred election, 1 an unclean one, and 7 is invalid.
     let election_types: &[i8] = if version == 0 { &[0] } else { &[0, 1, 7] };
     for election_type in election_types {
         let topics = json!([
@@ -181,6 +187,7 @@ fn resources(version: i16) -> Script {
         return script.call("ListConfigResources", 0, json!({}));
     }
 
+    // The types are broker (4), broker logger (8) and client metrics (16). The others are invalid.
     for kinds in [json!([4]), json!([8]), json!([16]), json!([4, 8]), json!([99]), json!([4, 0])] {
         script = script.call("ListConfigResources", version, json!({ "ResourceTypes": kinds }));
     }
@@ -192,6 +199,7 @@ fn list_transactions(version: i16) -> Script {
     let script = Script::new(format!("admin/list-transactions-v{version}"))
         .call("ListTransactions", version, request(json!([])))
         .call("ListTransactions", version, request(json!(["Ongoing", "Nonsense", "ongoing"])));
+    // Version 2 added the pattern filter.
     if version < 2 {
         return script;
     }
@@ -216,6 +224,7 @@ fn list_transactions_by_pattern() -> Script {
 }
 
 fn acls(version: i16) -> Script {
+    // In a filter, 1 means "any". The creation allows Read on a literal topic name.
     let filter = json!({
         "ResourceTypeFilter": 1, "ResourceNameFilter": null, "PatternTypeFilter": 1,
         "PrincipalFilter": null, "HostFilter": null, "Operation": 1, "PermissionType": 1,

@@ -1,5 +1,8 @@
 //! Cases that produce the same keyed records to both brokers, force compaction, and compare the
 //! fetched batches.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -64,6 +67,7 @@ fn latest_values() -> Script {
 
     let first_base_offset = "/Responses/0/Partitions/0/Records/0/base_offset";
     let first_record_count = "/Responses/0/Partitions/0/Records/0/count";
+    // Compaction is complete when only `c` is left of the first batch.
     script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), first_record_count, json!(1));
     script = script.call("Fetch", 12, fetch(12, 0, 0, &json!({})));
     for offset in [1, 3, 4, 6, 8, 11, 12] {

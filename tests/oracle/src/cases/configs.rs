@@ -1,4 +1,7 @@
 //! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, DescribeLogDirs, reassignments.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 

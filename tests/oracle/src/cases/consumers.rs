@@ -1,5 +1,11 @@
 //! Sequences of the consumer protocol (KIP-848): two members, fencing, static members, regular
 //! expressions, groups that change their protocol.
+//!
+//! A group's first member gets epoch 2. Epoch -1 leaves, and -2 is a static member's temporary
+//! leave. After `INTERVAL`, the coordinator may compute a new assignment.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use std::time::Duration;
 
@@ -43,7 +49,7 @@ fn heartbeat_owning(member: &str, epoch: i32, partitions: &Value) -> Value {
     body
 }
 
-/// Creates a group in which `MEMBER` owns partition 0 in epoch 2, and `OTHER` joined after it.
+/// Creates a group in which `MEMBER` owns all partitions in epoch 2, and `OTHER` joined after it.
 fn two_member_group(name: &str, partitions: i32) -> Script {
     with_coordinator(format!("consumergroups/{name}"))
         .topic("a", partitions, &[])
@@ -307,6 +313,7 @@ fn classic_group(name: &str) -> Script {
 
 /// Like `classic_group`, with the assignor's user data after the assigned partitions.
 fn classic_with(name: &str, user_data: &str) -> Script {
+    // This is a version 1 assignment of the partitions 0 and 1.
     let assignment = format!("000100000001$hex16:%T-a$000000020000000000000001{user_data}");
     with_coordinator(format!("consumergroups/{name}"))
         .topic("a", 2, &[])

@@ -1,4 +1,7 @@
 //! ApiVersions, Metadata, DescribeCluster, DescribeTopicPartitions, and broken frames.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -70,7 +73,7 @@ fn api_versions(scripts: &mut Vec<Script>) {
         );
     }
 
-    // A version beyond every known one is answered in version 0 with error 35 and the ranges.
+    // An unknown version gets UNSUPPORTED_VERSION and the supported ranges, in version 0.
     let mut request = header(18, 99);
     request.extend_from_slice(&[0, 2, b'x', 2, b'y', 0]);
     scripts.push(
@@ -192,6 +195,7 @@ fn cluster(scripts: &mut Vec<Script>) {
         );
 
         if version >= 1 {
+            // Type 1 selects the brokers and 2 the controllers. The others are invalid.
             for endpoint in [0, 1, 2, 7] {
                 script =
                     script.call("DescribeCluster", version, json!({ "EndpointType": endpoint }));
@@ -276,6 +280,7 @@ fn framed(payload: &[u8]) -> Vec<u8> {
 /// Sends malformed frames. It records whether the broker responds or disconnects, and that it keeps
 /// serving.
 fn frames(scripts: &mut Vec<Script>) {
+    // API key 3 is Metadata, whose body starts with the number of topics.
     let mut truncated = header(3, 9);
     truncated.extend_from_slice(&[0, 200]);
     let mut trailing_bytes = header(3, 1);
@@ -306,6 +311,7 @@ fn frames(scripts: &mut Vec<Script>) {
         );
     }
 
+    // Kafka 4 has removed these Produce versions. The body has acks=1, a timeout and no topics.
     for version in [0_i16, 1, 2] {
         let mut bytes = header(0, version);
         bytes.extend_from_slice(&[0, 1, 0, 0, 0, 100, 0, 0, 0, 0]);

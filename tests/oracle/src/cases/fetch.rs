@@ -1,4 +1,9 @@
 //! Fetch: versions, offsets, limits, epochs, ids, sessions.
+//!
+//! `filled` writes five batches of one record to partition 0, and none to partition 1.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -100,6 +105,7 @@ fn limits(scripts: &mut Vec<Script>) {
     let partition_limit = |bytes: i32| json!({ "PartitionMaxBytes": bytes });
     for version in 4..=18 {
         let mut script = filled(format!("fetch/limits-v{version}"));
+        // The first two batches have 71 bytes each, so most limits are near a batch boundary.
         for bytes in [0, 1, 71, 72, 100, 143, 144, 200, 1000, -1] {
             script = script.call("Fetch", version, fetch(version, 0, 0, &partition_limit(bytes)));
         }
@@ -115,7 +121,7 @@ fn limits(scripts: &mut Vec<Script>) {
         let mut below_min_bytes = fetch(version, 0, 0, &json!({}));
         below_min_bytes["MaxWaitMs"] = json!(100);
         below_min_bytes["MinBytes"] = json!(1_000_000);
-        // An offset that is out of range is answered at once, whatever the wait.
+        // An offset that is out of range gets an immediate response, whatever the wait.
         let mut out_of_range = fetch(version, 0, 99, &json!({}));
         out_of_range["MaxWaitMs"] = json!(14_000);
         out_of_range["MinBytes"] = json!(1_000_000);

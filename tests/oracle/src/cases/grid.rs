@@ -1,5 +1,8 @@
 //! The remaining edge cases of each API in every version: repeated names, empty lists, and unknown
 //! names and numbers.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -260,6 +263,7 @@ fn quota_filters(version: i16) -> Script {
     for strict in [false, true] {
         let request = |components: Value| json!({ "Components": components, "Strict": strict });
         for kind in kinds {
+            // The match types are 0 (by name), 1 (default) and 2 (any).
             for (match_type, name) in [(0, Some("%T-none")), (0, Some("")), (1, None), (2, None)] {
                 let components = json!([component(kind, match_type, name)]);
                 script = script.call(api, version, request(components));
@@ -373,6 +377,7 @@ fn features(version: i16) -> Script {
     };
 
     let mut script = Script::new(format!("admin/features-validated-v{version}"));
+    // The kinds are 1 (upgrade), 2 (safe downgrade) and 3 (forced downgrade). 0 is invalid.
     for (name, level, kind) in [
         ("group.version", 1, 1),
         ("group.version", 0, 1),
@@ -415,6 +420,7 @@ fn acl_kinds(version: i16) -> Script {
     };
 
     let mut script = Script::new(format!("admin/acl-kinds-v{version}"));
+    // In each of these codes, 0 means "unknown" and 1 means "any".
     for (kind, pattern, operation, permission) in
         [(0, 1, 1, 1), (99, 1, 1, 1), (2, 0, 1, 1), (2, 3, 0, 1), (2, 3, 3, 0), (2, 3, 3, 3)]
     {

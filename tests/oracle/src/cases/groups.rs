@@ -1,4 +1,7 @@
 //! Consumer groups: coordinators, the classic protocol, offsets, the consumer protocol (KIP-848).
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -20,6 +23,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     consumer_protocol_fencing(scripts);
 }
 
+/// Builds a FindCoordinator request. `kind` is 0 (group), 1 (transaction) or 2 (share).
 fn find(version: i16, key: &str, kind: i8) -> Value {
     match version {
         0 => json!({ "Key": key }),
@@ -210,7 +214,9 @@ fn two_members(scripts: &mut Vec<Script>) {
             script = script.send(2, "JoinGroup", version, join(version, "", None));
         }
 
+        // Before version 4, the member ID arrives only when the join completes.
         let captures: &[(&str, &str)] = if version >= 4 { &[] } else { &[("n", "/MemberId")] };
+        // Error 27 is REBALANCE_IN_PROGRESS, which shows that the second join has arrived.
         scripts.push(
             script
                 .until("Heartbeat", 4, heartbeat(1, "$m"), "/ErrorCode", json!(27))
@@ -329,6 +335,7 @@ fn bad_members(scripts: &mut Vec<Script>) {
     );
 }
 
+/// Builds an OffsetCommit request. It uses the topic's `id` from version 10 on, and else its name.
 pub(super) fn commit(
     version: i16,
     topic: &str,
@@ -370,6 +377,7 @@ fn commits(scripts: &mut Vec<Script>) {
         let commit_as_non_member =
             |partitions: Value| commit(version, "%T-a", "$a", -1, "", &partitions);
 
+        // Partition 9 does not exist, and metadata may have at most 4,096 bytes.
         let script = with_coordinator(format!("commits/v{version}"))
             .topic("a", 3, &[])
             .call(api, version, commit_as_non_member(offsets.clone()))
@@ -563,6 +571,7 @@ fn consumer_protocol(scripts: &mut Vec<Script>) {
     }
 }
 
+/// Covers joins with one unusual field each, a contested instance ID, and a classic group.
 fn consumer_protocol_fencing(scripts: &mut Vec<Script>) {
     let changed = |name: &str, value: Value| {
         let mut body = consumer_join(MEMBER, &json!(["%T-a"]));

@@ -4,6 +4,9 @@
 //! One large request puts the limited client into a debt that outlasts any run, so no result
 //! depends on timing. A throttled connection is muted, so each of its requests uses a new
 //! connection.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use std::time::Duration;
 
@@ -131,6 +134,7 @@ fn deletions(version: i16) -> Script {
         .topic("small", 1, &[]);
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(PROPAGATION_DELAY);
 
+    // Deleting 40 partitions puts the client into debt.
     let script = call_limited(script, api, version, body("%T-large"));
     let script = if version == 6 {
         let by_id =
@@ -163,6 +167,7 @@ fn more_partitions(version: i16) -> Script {
         .topic("b", 1, &[]);
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(PROPAGATION_DELAY);
 
+    // Validating 40 new partitions puts the client into debt.
     let script = call_limited(script, api, version, body(&[("%T-a", 41)], true));
     let script = call_limited(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], false));
     let script = call_limited(script, api, version, body(&[("%T-a", 0)], false));

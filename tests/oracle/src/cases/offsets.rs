@@ -1,4 +1,9 @@
 //! ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
+//!
+//! `filled` writes six records to partition 0, at 0, 10, 100, 110, 50 and 60 ms after `TIMESTAMP`.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -45,6 +50,7 @@ fn list(scripts: &mut Vec<Script>) {
     let api = "ListOffsets";
     for version in 1..=11 {
         let mut script = filled(format!("listoffsets/v{version}"));
+        // The values -1 to -6 are special queries, such as latest, earliest and maximum timestamp.
         for timestamp in [
             -1,
             -2,
@@ -212,6 +218,7 @@ fn delete(scripts: &mut Vec<Script>) {
             1,
             &[("cleanup.policy", "compact")],
         );
+        // Offset 7 is beyond the end, -2 is invalid, and -1 stands for the high watermark.
         for offset in [0, 2, 1, 3, 7, -2, -1] {
             script = script.call(api, version, request("%T-a", 0, offset));
         }

@@ -1,4 +1,9 @@
 //! Produce and InitProducerId: batches good and bad, idempotence, codecs, timestamps, acks.
+//!
+//! `produce` takes the version, the partition, the value of `Acks` and the batches.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use std::time::Duration;
 
@@ -328,6 +333,7 @@ fn codecs(scripts: &mut Vec<Script>) {
             for timestamp_type in ["CreateTime", "LogAppendTime"] {
                 let compressed =
                     json!([{ "payload": payload, "count": 3, "attributes": attributes }]);
+                // Produce 3, 7 and 13 pair with Fetch 7, 10 (the first with zstd) and 18.
                 let fetch_version = if version == 13 { 18 } else { version.max(4) + 3 };
                 scripts.push(
                     Script::new(format!("produce/codec-{attributes}-{timestamp_type}-v{version}"))
@@ -623,9 +629,10 @@ fn producer_ids(scripts: &mut Vec<Script>) {
     );
 }
 
-/// Replies come in the order of the requests, also when a later one could be answered first.
+/// Responses keep the order of the requests, even if a later one is ready first.
 fn order(scripts: &mut Vec<Script>) {
     let records = json!([batch(&["x"])]);
+    // Offset 3 is the end of the log after the first three writes, so this fetch waits.
     let mut waiting = fetch(12, 0, 3, &json!({}));
     waiting["MaxWaitMs"] = json!(300);
     waiting["MinBytes"] = json!(1);

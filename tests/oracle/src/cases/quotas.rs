@@ -1,4 +1,9 @@
 //! Cases for AlterClientQuotas and DescribeClientQuotas. Each removes the quotas that it set.
+//!
+//! A filter component's match type is 0 (by name), 1 (default) or 2 (any).
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -204,6 +209,7 @@ fn filters(version: i16) -> Script {
         script = describe(script, version, &components, true);
     }
 
+    // These filters are invalid.
     for components in [
         vec![user(0, None)],
         vec![user(1, user_name)],

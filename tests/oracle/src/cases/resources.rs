@@ -1,4 +1,7 @@
 //! Cases for the configuration of brokers, groups and client metrics. Each removes what it set.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -101,6 +104,7 @@ fn all_brokers() -> Script {
     unset(script, BROKER, "", &["log.cleanup.policy"])
 }
 
+/// Covers AlterConfigs, which removes all of a broker's dynamic settings that it does not list.
 fn replaced() -> Script {
     let replace = |script: Script, configs: Value| {
         let resource = json!({ "ResourceType": BROKER, "ResourceName": "1", "Configs": configs });
@@ -140,6 +144,7 @@ fn broker_refusals() -> Script {
 
     script = set(script, BROKER, "77", "log.retention.ms", "1000");
     script = set(script, BROKER, "x", "log.retention.ms", "1000");
+    // Operation 9 does not exist.
     alter(script, BROKER, "1", &[config_change("log.retention.ms", 9, json!("1"))])
 }
 
@@ -169,6 +174,7 @@ fn groups() -> Script {
 
 fn group_values() -> Script {
     let mut script = Script::new("resources/group-values");
+    // Most numbers are at or just beyond the bounds that the broker's defaults allow.
     for (name, value) in [
         ("consumer.session.timeout.ms", "44999"),
         ("consumer.session.timeout.ms", "60001"),

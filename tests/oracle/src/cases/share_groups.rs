@@ -1,4 +1,7 @@
 //! Share groups at the group coordinator: membership, offsets, and requests of other group types.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -60,6 +63,7 @@ fn joined(name: &str) -> Script {
         .call(HEARTBEAT, 1, member_heartbeat("m", 2))
 }
 
+/// Covers current, stale and unknown members. Member `m` starts in epoch 3, and epoch -1 leaves.
 fn members() -> Script {
     joined("members")
         .call(HEARTBEAT, 1, member_heartbeat("m", 3))

@@ -1,5 +1,11 @@
 //! Cases for the data path of share groups: sessions, acquisition, acknowledgements and the share
 //! coordinator. Leaders do not check membership, so the cases initialize the state themselves.
+//!
+//! `ShareScript::new` takes the API version, the start offset and the record count of each batch.
+//! The first argument of `fetch`, `poll` and `ack` is the index of the member.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use std::ops::RangeInclusive;
 
@@ -90,6 +96,7 @@ impl ShareScript {
         Self { script: step(self.script), ..self }
     }
 
+    /// Sets one of the group's configs and waits until it applies.
     fn configure(self, name: &str, value: &str) -> Self {
         let resource = json!({ "ResourceType": 32, "ResourceName": GROUP });
         let set = with(resource.clone(), &json!({ "Configs": [{ "Name": name, "Value": value }] }));
@@ -147,6 +154,7 @@ fn sessions(version: i16) -> Script {
     };
 
     let mut shares = ShareScript::new("sessions", version, 0, &[3]);
+    // No session exists yet. Epoch 0 would open one, and -1 would close it.
     for session_epoch in [1, -1, 0] {
         shares = shares.poll(0, accept_in_epoch(session_epoch)).request(
             "ShareAcknowledge",
@@ -230,6 +238,7 @@ fn malformed(version: i16) -> Script {
 }
 
 fn limits() -> Script {
+    // Mode 1 makes `MaxRecords` a strict limit, even within a batch.
     let strict = |records: i32| json!({ "MaxRecords": records, "ShareAcquireMode": 1 });
     ShareScript::new("limits", 2, 0, &[3; 10])
         .fetch_with(0, json!({ "MaxRecords": 1 }))
@@ -248,6 +257,7 @@ fn limits() -> Script {
 
 /// Releases records repeatedly, until all have reached the delivery limit.
 fn poison() -> Script {
+    // These are the ranges that the fetches acquire. They shrink as records near the limit.
     let ranges = [(0, 3), (0, 3), (0, 3), (0, 1), (0, 0), (1, 1), (2, 3), (2, 2), (3, 3)];
     let mut shares = ShareScript::new("poison", 2, 0, &[4]);
     for (first, last) in ranges {
@@ -256,6 +266,7 @@ fn poison() -> Script {
     shares.poll(0, json!({})).script
 }
 
+/// Covers the limit on record locks: while offset 0 is unfinished, no new records are acquired.
 fn window() -> Script {
     ShareScript::new("window", 2, 0, &[2, 97, 2, 2])
         .configure("share.partition.max.record.locks", "100")
@@ -287,6 +298,7 @@ fn renewal() -> Script {
 fn start_offsets() -> Script {
     let delete = json!({ "TimeoutMs": 30_000,
         "Topics": [{ "Name": "%T-a", "Partitions": [{ "Offset": 7 }] }] });
+    // The stored state has offsets 2 and 3 as acknowledged (state 2).
     let batches =
         json!([{ "FirstOffset": 2, "LastOffset": 3, "DeliveryState": 2, "DeliveryCount": 1 }]);
     let stored =
@@ -302,6 +314,7 @@ fn start_offsets() -> Script {
 }
 
 fn state() -> Script {
+    // The delivery states are 0 (available), 2 (acknowledged) and 4 (archived).
     let batch = |offsets: RangeInclusive<i64>, state: i8, deliveries: i16| {
         json!({ "FirstOffset": offsets.start(), "LastOffset": offsets.end(),
             "DeliveryState": state, "DeliveryCount": deliveries })

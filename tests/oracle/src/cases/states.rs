@@ -4,6 +4,9 @@
 //! ```text
 //! no group ─▶ CompletingRebalance ─▶ PreparingRebalance ─▶ Stable ─▶ Empty ─▶ deleted
 //! ```
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -118,6 +121,7 @@ fn lifecycle(version: i16) -> Script {
     let script = probe_state(script, version, 1);
 
     // PreparingRebalance: a second member joins, and the group waits for the first.
+    // Error 27, REBALANCE_IN_PROGRESS, shows that the second join has arrived.
     let script = script
         .send(2, "JoinGroup", version, subscribed_join(version, ""))
         .receive(2, &[("n", "/MemberId")])

@@ -1,4 +1,10 @@
 //! Streams groups (KIP-1071): topologies, internal topics, tasks, endpoints and commits.
+//!
+//! A group's first member gets epoch 2. Epoch -1 leaves, and -2 is a static member's temporary
+//! leave. A join sends a topology of epoch 1, whose only task is partition 0 of subtopology "0".
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -164,6 +170,7 @@ fn invalid() -> Script {
         .call(DESCRIBE, 1, json!({ "GroupIds": ["", "%T-g"] }))
 }
 
+/// Covers missing topics and conflicting partition counts. Only the last topology is valid.
 fn topologies() -> Script {
     let copartitioned = json!([{ "SourceTopics": [0], "RepartitionSourceTopics": [0] }]);
     let topologies = [
@@ -189,6 +196,7 @@ fn topologies() -> Script {
     script.wait_for_topic("r", 2).call(HEARTBEAT, 1, with(join_request("m"), &topologies[4]))
 }
 
+/// Covers a group during its initial rebalance delay, with a missing topic and a missing tag.
 fn delayed() -> Script {
     let settings = [
         ("streams.initial.rebalance.delay.ms", "600000"),

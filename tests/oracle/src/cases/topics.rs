@@ -1,4 +1,7 @@
 //! CreateTopics, DeleteTopics, CreatePartitions.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use serde_json::{Value, json};
 
@@ -45,6 +48,7 @@ fn create(scripts: &mut Vec<Script>) {
             .call(api, version, validate)
             .call(api, version, create_body(&json!([])));
 
+        // From version 4 on, -1 selects the broker's default.
         if version >= 4 {
             script = script.call(api, version, create_body(&json!([topic("%T-e", -1, -1)])));
         } else {

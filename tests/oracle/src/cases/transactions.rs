@@ -1,5 +1,11 @@
 //! Cases for both transaction protocols: each request's response in each state, and what consumers
 //! read.
+//!
+//! `write` takes the protocol, the partition, the producer epoch, the sequence and the values.
+//! `with_producer` starts the producer `$pid` in epoch 0.
+//!
+//! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
+//! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
 use std::time::Duration;
 
@@ -395,6 +401,7 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
         Protocol::V2 => script,
     };
 
+    // The waits outlast errors 14 (COORDINATOR_LOAD_IN_PROGRESS) and 88 (UNSTABLE_OFFSET_COMMIT).
     let next_epoch = protocol.epoch_after(0, 1);
     let find = json!({ "KeyType": 0, "CoordinatorKeys": ["%T-group"] });
     let mut script = with_producer("offsets", protocol)

@@ -42,6 +42,7 @@ const ECHOES: u64 = 5_000;
 
 /// Measures all canaries, which takes about a second.
 pub fn measure(placement: &Placement) -> Result<Canaries> {
+    // One ns per byte equals one second per GB.
     let per_gb = |ns: u64, bytes: usize| ns as f64 / bytes as f64;
     let mut memory: Vec<u8> = Vec::new();
     let fresh_memory = timed(|| {
@@ -93,6 +94,7 @@ fn touch(memory: &mut [u8], value: u8) {
     }
 }
 
+/// Writes `BYTES` bytes from the start of the file, and returns the CPU time in ns.
 fn write_all(file: &File, chunk: &[u8]) -> Result<u64> {
     let before = cpu_ns();
     for position in (0..BYTES).step_by(WRITE_BYTES) {

@@ -80,6 +80,7 @@ impl Cgroup {
             member.write("cgroup.procs", &pid.to_string())?;
             for child in tree_of(pid).into_iter().skip(1) {
                 let moved = member.write("cgroup.procs", &child.to_string());
+                // The failure to move a child that has exited meanwhile is ignored.
                 if Path::new(&format!("/proc/{child}")).exists() {
                     moved?;
                 }
@@ -192,6 +193,7 @@ impl Drop for Member {
         // A process that is exiting cannot be moved, and keeps the group busy until it is gone.
         for _ in 0..500 {
             let Ok(processes) = self.read("cgroup.procs") else { return };
+            // Only an empty group can be removed, so its processes join this program's group.
             for pid in processes.lines() {
                 let _moved = fs::write(self.hierarchy.own.join("cgroup.procs"), pid);
             }

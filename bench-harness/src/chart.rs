@@ -173,6 +173,7 @@ impl Ranged for Span {
     }
 
     fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        // Light points are the minor grid lines, which are not drawn.
         if hint.weight().allow_light_points() { Vec::new() } else { self.ticks.clone() }
     }
 
@@ -284,6 +285,7 @@ mod tests {
     #[test]
     fn ticks_are_round_and_inside() {
         assert_eq!(Scale::Linear.ticks(0.0, 9.5, 5), [0.0, 2.0, 4.0, 6.0, 8.0]);
+        // The bounds are positions: powers of ten for `Log`, and numbers of nines for `Nines`.
         assert_eq!(Scale::Log.ticks(1.0, 4.0, 5), [10.0, 100.0, 1000.0, 10_000.0]);
         assert_eq!(Scale::Log.ticks(0.0, 0.5, 5), [1.0, 2.0]);
         assert_eq!(Scale::Nines.ticks(0.0, 2.5, 5), [0.0, 90.0, 99.0]);

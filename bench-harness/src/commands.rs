@@ -220,6 +220,7 @@ pub(crate) fn load_named(
     );
     let read = || -> Result<Load> {
         let file = WorkloadFile::read(path, overrides)?;
+        // The default timing can depend on the file's settings, so the file is applied twice.
         let Plan { warmup_s, duration_s, .. } = timing(file.over(Plan::default())?);
         let plan = file.over(Plan { warmup_s, duration_s, ..Plan::default() })?;
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -375,6 +376,7 @@ fn arrivals(text: &str) -> Result<Arrivals> {
 }
 
 impl PlanArgs {
+    /// Sets the plan's record sizes, timing and pace from the trace at `path`.
     fn play_back(&self, path: &Path, plan: &mut Plan) -> Result<()> {
         let trace = Trace::read(path)?;
         let speed = self.speed.unwrap_or(1.0);

@@ -144,6 +144,7 @@ impl ArmResult {
 /// The limit on the bytes that are written and freed before a run.
 const WARM_BYTES_MAX: usize = 2 << 30;
 
+/// One of the compared servers, with its results so far.
 struct Arm {
     server: Server,
     samples: Vec<Sample>,
@@ -218,6 +219,7 @@ fn arm_result(arm: &Arm, arms: &[Arm]) -> Result<ArmResult> {
     })
 }
 
+/// Prepares and measures one run on an arm's server. `round` makes the topic's name unique.
 fn run_once(arm: &mut Arm, workload: &Workload, round: usize) -> Result<Sample> {
     let is_broker = !arm.server.spec().is_baseline();
     match workload {

@@ -128,6 +128,7 @@ impl Session<'_> {
         // A JVM compiles a method after a number of calls, which smaller batches reach sooner.
         let frequent = Plan { linger_ms: 1.0, ..open.clone() };
 
+        // Each stage reserves time for the runs after it. The warm-up also leaves two runs spare.
         row.warmup_s = runner.warm_up([&closed, &frequent], row.nodes, time_for(quotas + 3))?;
         runner.repeat(&open, None, time_for(quotas + 1), &mut row.fixed_rate)?;
         for (index, quota) in method.quotas.iter().enumerate() {
@@ -192,8 +193,9 @@ impl Runner<'_> {
     fn warm_up(&mut self, plans: [&Plan; 2], nodes: u8, reserve_s: f64) -> Result<f64> {
         let started = Instant::now();
         let mut retries = 1..self.session.attempts;
-        // On a small machine, the compilers would otherwise wait behind dozens of busy threads.
+        // On a small machine, the compilers would otherwise compete with dozens of busy threads.
         self.cluster.set_compiler_nice(-10)?;
+        // This reading starts the interval that the next one covers.
         self.cluster.usage()?;
 
         for plan in plans.into_iter().cycle() {

@@ -96,6 +96,7 @@ impl Deployment {
 
     fn copy(&self, program: &Path, host: &RemoteHost, name: &str) -> Result<()> {
         let file = File::open(program).with_context(|| program.display().to_string())?;
+        // The rename replaces the program atomically, even while it is running.
         let line = format!(
             "mkdir -p {PROGRAMS} && cd {PROGRAMS} && cat >part$$ && chmod +x part$$ && mv part$$ {name}"
         );
@@ -106,6 +107,7 @@ impl Deployment {
         Ok(())
     }
 
+    /// Returns the command that runs the shell command `line` on `host`.
     fn remote(&self, host: &RemoteHost, line: &str) -> Command {
         let mut command = Command::new("sh");
         command.args([

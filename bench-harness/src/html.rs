@@ -170,6 +170,7 @@ fn verdict_item(verdict: &Verdict, summary: &str, lines: &[String]) -> String {
     out
 }
 
+/// Returns the main figures of a run, each in its own box.
 fn tiles(result: &RunResult) -> String {
     let per_s = |count: u64| count as f64 / result.steady_s.max(1e-9);
     let counts = &result.totals;
@@ -187,6 +188,7 @@ fn tiles(result: &RunResult) -> String {
         tile("end-to-end p99", time(result.end_to_end.p99));
     }
 
+    // A run without producers reports what it has consumed.
     let (records, volume) = if counts.acknowledged > 0 {
         (counts.acknowledged, counts.acknowledged_bytes)
     } else {

@@ -609,6 +609,7 @@ fn compare(args: &CompareArgs) -> Result<()> {
     let mut report = new_report();
     let placement = args.placement.placement()?;
     print_line(&report.machine)?;
+    // The canaries measure the machine's own speed, before the suites and again after them.
     canary::warm_up(&placement.dir, 2 << 30)?;
     report.canaries.push(canary::measure(&placement)?);
 
@@ -623,6 +624,7 @@ fn compare(args: &CompareArgs) -> Result<()> {
         let result = suites::run(suite, &options)?;
         print_line(&report::suite_table(&result))?;
         report.suites.push(result);
+        // The report is saved after each suite, so that a later error does not lose it.
         finish(&report, &args.placement)?;
     }
 

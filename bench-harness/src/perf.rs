@@ -171,6 +171,7 @@ pub fn apply_properties(
             "linger.ms" => plan.linger_ms = number()?,
             "compression.type" => plan.codec.clone_from(value),
             "max.in.flight.requests.per.connection" => plan.in_flight = number()? as usize,
+            // The caller uses these and the security properties, so they do not count as ignored.
             "bootstrap.servers" | "transactional.id" => {}
             name if name.starts_with("security.")
                 || name.starts_with("ssl.")

@@ -34,6 +34,7 @@ pub fn cpu_s_per_gb(result: &RunResult, placement: &Placement) -> Result<Option<
     let batch_bytes = usize::try_from(counts.batch_bytes / counts.batches)?.max(BATCH_BYTES_MIN);
     let reads = if result.plan.consumers > 0 { result.plan.groups } else { 0 };
     let cost_per_gb = write_cost(batch_bytes, placement)? + reads as f64 * read_cost(placement)?;
+    // The baselines' cost is per GB of batches, which is converted to one of keys and values.
     Ok(Some(cost_per_gb * counts.batch_bytes as f64 / counts.acknowledged_bytes as f64))
 }
 

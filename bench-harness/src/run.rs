@@ -94,6 +94,7 @@ pub fn run(
     Ok(result)
 }
 
+/// Runs `plan` once, from the creation of its topic to the verdicts.
 fn run_once(
     target: &Target,
     plan: &Plan,
@@ -185,6 +186,7 @@ fn run_load(
             consumers.push(consumer::Worker::new(shared, thread, buckets)?);
         }
     }
+    // The collector ends when all senders are gone, so only the workers may hold one.
     drop(buckets);
 
     let mut watch = target.watch(&target.bootstrap);
@@ -192,6 +194,7 @@ fn run_load(
     let quota = Quota::apply(target, plan)?;
     shared.producing.store(producers.len() as u64, Ordering::Release);
     let start_ns = sys::mono().0 + if is_join_measured { 0 } else { HEAD_START_NS };
+    // The members leave their groups when this is dropped, at the end of the run.
     let _members = members.map_or_else(|| Members::start(shared), Ok)?;
 
     let mut threads = Threads::default();

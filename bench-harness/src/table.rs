@@ -135,6 +135,7 @@ impl Session<'_> {
         let mut cluster =
             Cluster::connect(&self.deployment_of(system), system.product, nodes.into())?;
         let target = cluster.start(self.stop)?;
+        // A JVM is recognized by the CPU time of its compiler threads.
         let is_jvm = compiler_share(&cluster.usage()?) > 0.0;
         Ok(RunningCluster { cluster, target, is_jvm })
     }
@@ -179,7 +180,7 @@ impl Session<'_> {
             return self.attempt(running, &row.plan, "warm-up").map(drop);
         }
 
-        // On a small machine, the compilers would otherwise wait behind dozens of busy threads.
+        // On a small machine, the compilers would otherwise compete with dozens of busy threads.
         running.cluster.set_compiler_nice(-10)?;
         let started = Instant::now();
         self.precompile(running, &row.plan)?;
@@ -190,6 +191,7 @@ impl Session<'_> {
                 let attempt = self.attempt(running, &row.plan, "warm-up")?;
                 if attempt.mb_per_s > 0.0 {
                     let compiler_share = compiler_share(&attempt.nodes);
+                    // An attempt's cost excludes compilation, whereas a trial's includes it.
                     let cost = attempt.cpu_s_per_gb() / (1.0 - compiler_share);
                     return Ok(Trial { cost, compiler_share });
                 }
@@ -221,6 +223,7 @@ impl Session<'_> {
         };
 
         let started = Instant::now();
+        // This reading starts the interval that the next one covers.
         running.cluster.usage()?;
         while started.elapsed().as_secs_f64() < plan.jvm_warmup_s * PRECOMPILE_SHARE {
             let result = run(&running.target, &frequent, self.stop, |_| {});

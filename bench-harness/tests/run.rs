@@ -271,6 +271,7 @@ fn run_without_producers_reads_existing_records_up_to_its_limit() {
 
     let limited = Plan { records_max: Some(10), partition_fetch_bytes: 16_384, ..consume_only };
     let result = run(&target, &limited, &stop, |_| {}).unwrap();
+    // The limit is checked only after a whole fetch response, so more records may arrive.
     assert!((10..2_000).contains(&result.totals.received), "an answer more at most");
 
     let sent = Records {
@@ -358,6 +359,7 @@ fn the_relay_baseline_delivers_every_record_at_the_tail_and_from_its_files() {
     let target = Target { bootstrap: server.addr().to_string(), ..Target::default() };
 
     let pace = Pace::constant(4_000.0);
+    // The late group reads from the files, because its records have left the relay's memory.
     let paced = Plan { pace, duration_s: 1.0, late: 0.7, ..plan() };
     for plan in [paced, plan()] {
         let plan =
@@ -370,6 +372,7 @@ fn the_relay_baseline_delivers_every_record_at_the_tail_and_from_its_files() {
 
 #[test]
 fn raw_limit_grows_with_the_groups_and_a_short_warmup_fails() {
+    // A limit of 1 s allows only one warm-up trial, but three must agree.
     let result =
         run_on_mock(&Plan { records_max: Some(500), until_stable_s: 1.0, ..plan() }, Fault::None);
     assert_eq!(state(&result, "warm-up"), State::Failed, "one trial agrees with no other");
@@ -380,6 +383,7 @@ fn raw_limit_grows_with_the_groups_and_a_short_warmup_fails() {
         let result = RunResult { plan: Plan { groups, ..plan() }, ..result.clone() };
         raw::cpu_s_per_gb(&result, &placement).unwrap().unwrap()
     };
+    // The raw limit counts the cost of reading once for each group.
     assert!(limit(1) > 0.0 && limit(1_000_000) > 1_000.0);
 }
 
@@ -392,6 +396,7 @@ fn a_detached_server_has_its_own_process_group() {
 
     let pid = server.pid().to_string();
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    // The fifth field is the process group, whose ID is that of its leader.
     assert_eq!(stat.split(' ').nth(4), Some(pid.as_str()));
 }
 

@@ -165,6 +165,7 @@ fn latency_is_reported_for_every_server_and_rate_and_survives_json() {
     write_json(&report, &path).unwrap();
     let restored: Report = read_json(&path).unwrap();
     assert_eq!(restored.tables[0].rows, report.tables[0].rows);
+    // Each rate has one plot.
     assert_eq!(plot::draw(&restored, dir.path()).unwrap().len(), 2);
 }
 

@@ -155,6 +155,7 @@ impl Client {
 
     /// Changes the configuration of a topic or a running broker.
     pub fn set_configs(&mut self, resource: ConfigOf<'_>, configs: &[(&str, &str)]) -> Result<()> {
+        // These are the protocol's resource types TOPIC and BROKER. Operation 0 is SET.
         let (resource_type, name) = match resource {
             ConfigOf::Topic(name) => (2, name),
             ConfigOf::Broker(id) => (4, id),

@@ -96,6 +96,7 @@ fn field(text: &str, name: &str) -> u64 {
 
 /// Returns the ID and the CPU time in ns of each JIT compiler thread of a HotSpot JVM.
 pub fn compiler_threads(pid: u32) -> impl Iterator<Item = (u64, u64)> {
+    // The kernel truncates a name such as "C2 CompilerThread0" to 15 bytes.
     threads_named(pid, " CompilerThre").filter_map(|thread| {
         Some((thread.file_name()?.to_str()?.parse().ok()?, thread_cpu_ns(&thread).ok()?))
     })
@@ -111,6 +112,7 @@ pub fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = PathBuf> {
 
 /// Returns the CPU time of the thread with this /proc directory. It lags by up to a scheduler tick.
 pub fn thread_cpu_ns(thread: &Path) -> Result<u64> {
+    // The empty name selects the file's first number, which is the time on a CPU.
     Ok(field(&std::fs::read_to_string(thread.join("schedstat"))?, ""))
 }
 

@@ -247,7 +247,8 @@ impl Plan {
         }
     }
 
-    /// Returns whether the load comes from stock clients.
+    /// Returns whether the load comes from stock clients, which are Kafka's Java tools and
+    /// librdkafka.
     pub fn has_stock_clients(&self) -> bool {
         self.client != Client::BuiltIn
     }

@@ -7,6 +7,7 @@ pub struct Rng(u64);
 impl Rng {
     /// Creates a generator. The same seed gives the same bytes.
     pub const fn new(seed: u64) -> Self {
+        // Xorshift never leaves a state of zero.
         Self(seed | 1)
     }
 

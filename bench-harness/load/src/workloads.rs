@@ -60,7 +60,8 @@ fn configs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Returns an unthrottled load of 200-byte messages with one producer, consumer and partition.
+/// Returns the unthrottled load of the Kafka paper (NetDB 2011): 200-byte messages with one
+/// producer, consumer and partition.
 fn paper(batch_bytes: usize) -> Plan {
     Plan {
         partitions: 1,

@@ -6,7 +6,8 @@ use std::ops::Range;
 
 /// The initial size of the buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// A read stops after a frame above this size and the next length, so that little must be moved.
+/// A read stops after a frame above this size and the next frame's length field, so that
+/// `Inbox::compact` has little to move.
 const EXACT_BYTES: usize = 16 * 1024;
 /// A frame's length field.
 const LENGTH_BYTES: usize = 4;

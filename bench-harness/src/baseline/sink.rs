@@ -91,6 +91,7 @@ fn canned_response(request: &[u8]) -> Result<Vec<u8>> {
 /// Checks the CRC-32C of every batch in a Produce request, as a broker has to.
 fn check_batches(frame: &[u8]) -> Result<()> {
     let mut reader = Reader::new(frame);
+    // The frame's length is skipped.
     reader.i32()?;
     let header = RequestHeader::decode(&mut reader)?;
     let view = ProduceRequestView::decode(&mut reader, header.version)?;

@@ -64,6 +64,7 @@ struct Envelope {
 /// The position of the correlation ID in a response.
 const RESPONSE_CORRELATION: std::ops::Range<usize> = 4..8;
 
+/// Builds the envelope of a response to the Fetch request in `frame`.
 fn envelope(frame: &[u8], fetch_bytes: u32) -> Result<Envelope> {
     let mut reader = Reader::new(&frame[4..]);
     let header = RequestHeader::decode(&mut reader).context("invalid request header")?;
@@ -213,6 +214,7 @@ pub(super) fn run_epoll(listener: &TcpListener, options: &SourceOptions) -> Resu
         ready.clear();
         ready.extend(poller.wait(None)?);
         for event in &ready {
+            // Number 0 is the listener.
             if event.data == 0 {
                 if let Ok((stream, _)) = listener.accept() {
                     stream.set_nonblocking(true)?;

@@ -78,6 +78,7 @@ impl Store {
         self.file.sync_data()
     }
 
+    /// Continues at the start of the recycled file, or of a new segment that displaces the oldest.
     fn roll(&mut self) -> io::Result<()> {
         self.position = 0;
         if matches!(self.files, Files::Recycled | Files::Nowhere) {

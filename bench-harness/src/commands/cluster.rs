@@ -37,7 +37,7 @@ pub(crate) struct FailoverArgs {
     placement: PlacementArgs,
 }
 
-/// Measures `tee` and the brokers.
+/// Measures the brokers and the `tee` baseline, which only forwards requests to its replicas.
 pub(crate) fn replicas_command(args: &ReplicasArgs) -> Result<()> {
     let mut specs = vec![Spec::epoll_baseline(Kind::Tee, Files::Fresh)];
     specs.extend(args.brokers.specs()?);

@@ -64,6 +64,7 @@ impl VersusArgs {
         !self.target.is_empty() || !self.profile.is_empty()
     }
 
+    /// Returns the selected workloads with the flags applied, or a default one if there are none.
     fn loads(&self) -> Result<Vec<Load>> {
         let mut names: Vec<&str> = self.workload.iter().map(String::as_str).collect();
         if names.contains(&"all") {
@@ -140,6 +141,7 @@ pub(crate) fn versus_command(
     let mut named: Vec<(String, TargetKind)> = Vec::new();
     for text in args.target.iter().flat_map(|text| split_targets(text)) {
         let (name, kind) = launcher.parse(text, brokers)?;
+        // A repeated name is numbered, as in "kafka (2)".
         let same = named.iter().filter(|(other, _)| other.split(" (").next() == Some(&name));
         let name = match same.count() {
             0 => name,
@@ -198,6 +200,7 @@ fn compare_all(
             show_second(&bar, &name, running.progress);
         })?;
 
+        // Baseline servers give the minimum CPU cost of the first target's traffic.
         let raw_cost = match comparison.sides.first().and_then(Side::typical) {
             Some(typical) if !stop.load(Ordering::Relaxed) => raw::cpu_s_per_gb(typical, placement),
             _ => Ok(None),

@@ -80,6 +80,7 @@ fn example(command: &str, arguments: &str) -> String {
     format!("  millrace-bench {command} {arguments}").trim_end().to_owned()
 }
 
+/// Adds the examples, and moves the specialized commands to a list that only `--help` shows.
 pub(crate) fn arrange(program: Command) -> Command {
     let mut specialized = Vec::new();
     let program = program.mut_subcommands(|command| {

@@ -41,6 +41,7 @@ pub(crate) struct MaxArgs {
 pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     let mut base =
         args.workload.plan(&args.plan, |plan| Plan { warmup_s: 2.0, duration_s: 10.0, ..plan })?;
+    // The search needs a starting rate, which an unthrottled workload does not have.
     if base.pace == Pace::Closed {
         base.pace = Plan::default().pace;
     }

@@ -113,6 +113,7 @@ impl ProducerPerfArgs {
             Pace::Open(vec![Step { rate: self.throughput, seconds: f64::INFINITY }])
         };
 
+        // The record count ends the run, so the duration is effectively unlimited.
         let mut plan = Plan {
             topic: Some(self.topic.clone()),
             partitions: -1,
@@ -228,6 +229,7 @@ pub(crate) struct ConsumerPerfArgs {
 
 pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
     let properties = args.server.properties()?;
+    // The record count or the timeout ends the run, so the duration is effectively unlimited.
     let plan = Plan {
         topic: Some(args.topic.clone()),
         producers: 0,
@@ -243,6 +245,7 @@ pub(crate) fn consumer_command(args: &ConsumerPerfArgs) -> Result<()> {
     };
 
     let started = SystemTime::now();
+    // An invalid date format fails here, before the run.
     perf::date(started, &args.date_format)?;
     if !args.hide_header {
         print_line(&perf::read_header(args.show_detailed_stats))?;

@@ -71,6 +71,7 @@ pub(crate) struct TableArgs {
     install_only: bool,
 }
 
+/// Parses `[NAME=]TARGET`. A script counts as Kafka with a different launcher.
 fn system(text: &str) -> Result<System> {
     let (name, target) = split_name(text);
     let mut system = if let Some(path) = target.strip_prefix("script@") {

@@ -149,6 +149,7 @@ impl SingleTargetArgs {
     ) -> Result<T> {
         let target = self.target.target()?;
         inputs.extend(self.target.inputs());
+        // An address names a running broker, so nothing is started.
         if target.bootstrap.contains(':') {
             check_outputs(outputs, &inputs)?;
             return measure(&target);
@@ -229,6 +230,7 @@ impl Launcher {
                 if !program.is_empty() {
                     brokers.millrace = vec![program.into()];
                 }
+                // The user's settings come last, so that they override these.
                 brokers.set.splice(..0, SETTINGS.map(str::to_owned));
                 // Only suites compare several drivers or shard counts. A target uses the first.
                 let first = brokers.specs()?.into_iter().next();
@@ -269,6 +271,7 @@ impl Launcher {
 
 /// Splits `[NAME=]TARGET`. The name is empty if there is none.
 pub(super) fn split_name(text: &str) -> (&str, &str) {
+    // An equals sign within a URL does not end a name.
     text.split_once('=').filter(|(name, _)| !name.contains("://")).unwrap_or(("", text))
 }
 

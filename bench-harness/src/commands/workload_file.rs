@@ -42,6 +42,7 @@ impl WorkloadFile {
         );
 
         let directory = path.parent().unwrap_or(Path::new(""));
+        // Only an OpenMessaging workload has this key.
         let flags = if settings.contains_key("partitionsPerTopic") {
             openmessaging::flags(&text, directory, overrides)?
         } else {

@@ -86,6 +86,7 @@ impl Attempt {
         Ok(Self::new(&result, quota, readings.remove(1)?, memory))
     }
 
+    /// Derives the figures of a run, and adapts its general checks to the quota and the cluster.
     fn new(result: &RunResult, quota: Option<f64>, nodes: Vec<Usage>, memory: u64) -> Self {
         let seconds = steady_seconds(result);
         let written = || seconds.iter().map(|second| second.counts.acknowledged_bytes as f64);
@@ -262,6 +263,7 @@ mod tests {
     use super::*;
     use crate::cgroup::CpuUsage;
 
+    /// Returns the usage of a node that stored 1,000 bytes in 10 s, which is 100 quota periods.
     fn node(cpu_s: f64, throttled_periods: u64) -> Usage {
         let cpu = CpuUsage { cpu_s, periods: throttled_periods, throttled_periods };
         Usage { seconds: 10.0, cpu, stored: 1000, ..Usage::default() }
@@ -269,6 +271,7 @@ mod tests {
 
     #[test]
     fn a_quota_is_the_bottleneck_only_if_it_is_both_used_up_and_enforced() {
+        // The quota allows 2.5 CPU-seconds in the 10 s of a node's usage.
         let passes = |nodes: &[Usage]| quota_check(nodes, 0.25).state == State::Passed;
         assert!(passes(&[node(2.5, 100)]));
         assert!(passes(&[node(2.4, 40), node(2.3, 30), node(1.0, 0)]));

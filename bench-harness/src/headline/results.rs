@@ -253,6 +253,7 @@ mod tests {
     fn only_valid_figures_are_shown_and_retries_are_disclosed() {
         let mut row = Row { version: "<1>".to_owned(), ..Row::new(Product::Kafka, 3) };
         row.fixed_rate.push(attempt(1234.0, "noise", State::Unchecked));
+        // Capacity has no attempt, and the noise check applies to the p99 but not to CPU or memory.
         assert_eq!(COLUMNS.map(|column| row.figure(&column).is_some()), [false, false, true, true]);
 
         row.fixed_rate.push(attempt(5678.0, "noise", State::Passed));

@@ -123,6 +123,7 @@ impl Agent {
                 let output = node.install_command(&self.dir)?.stderr(Stdio::inherit()).output()?;
                 let text = String::from_utf8_lossy(&output.stdout);
                 ensure!(output.status.success(), "cannot install the broker\n{text}");
+                // The version is the first word with a dot in the last line.
                 let mut words = text.lines().last().unwrap_or_default().split_whitespace();
                 json!(words.find(|word| word.contains('.')).unwrap_or_default())
             }
@@ -166,6 +167,7 @@ impl Drop for Agent {
         let _released = self.cgroup.set_quota(None);
         drop(process);
 
+        // The node's descendants can outlive it, so the group is emptied, for at most 10 s.
         for _ in 0..200 {
             let processes = self.cgroup.processes().unwrap_or_default();
             if processes.is_empty() {
@@ -217,6 +219,7 @@ impl Counters {
     }
 }
 
+/// Returns the size of each file below `directory`, by inode.
 fn file_sizes(directory: &Path, size: fn(&Metadata) -> u64) -> BTreeMap<u64, u64> {
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

@@ -77,12 +77,15 @@ impl Cluster {
         let exists = |file: &str| Request::Exists(file.to_owned());
 
         for index in 0..count {
+            // Pulsar's other nodes start only once the first node's script creates this file.
             if product == Product::Pulsar && index == 1 {
                 wait(stop, || self.agents[0].call(&exists("joinable")))?;
             }
             self.agents[index].call::<()>(&Request::Start(Node { index, ..self.first.clone() }))?;
         }
 
+        // The "ready" file matters only for Pulsar and RabbitMQ, but the request also fails if a
+        // node has exited.
         wait(stop, || {
             let ready: Vec<bool> = self.call_all(&exists("ready"))?;
             Ok(match product.protocol() {

@@ -29,7 +29,7 @@ pub(super) struct OpenBatch {
     bytes: Vec<u8>,
     /// The scheduled time of each record, in ns.
     pub(super) due_times: Vec<u64>,
-    /// The first record's number in its lane.
+    /// The first record's sequence number among its producer's records for this partition.
     pub(super) first_number: u64,
     /// The total size of the keys and values.
     pub(super) payload_bytes: u64,
@@ -57,7 +57,7 @@ impl OpenBatch {
         self.bytes.len()
     }
 
-    /// Returns whether another record of this size fits into `bytes_max`.
+    /// Returns whether a record of this size fits into `bytes_max`. An empty batch takes any.
     pub(super) fn has_room(&self, key_and_value_bytes: usize, bytes_max: usize) -> bool {
         self.due_times.is_empty()
             || self.bytes.len() + key_and_value_bytes + RECORD_OVERHEAD_MAX <= bytes_max
@@ -208,6 +208,7 @@ pub(super) fn produce_pieces(
         }
     }
 
+    // These tagged fields end the topic and the request.
     if flexible {
         writer.no_tagged_fields();
         writer.no_tagged_fields();
@@ -246,6 +247,7 @@ mod tests {
             let open = millrace_engine::OpenBatch::open(&view, 1 << 20).unwrap();
             let records: Vec<_> = open.records().map(Result::unwrap).collect();
 
+            // The first value is the 5-byte stamp and the 300 bytes that `batch` appends.
             assert_eq!(records[0].record.key, Some(&b"key"[..]));
             assert_eq!(records[0].record.value.map(<[u8]>::len), Some(305));
             assert_eq!((records[1].timestamp, records[1].record.key), (1_000_200, None));

@@ -150,6 +150,7 @@ impl Broker {
         let result = response.topics.first().context("the response has no result")?;
         check_created(name, result.error_code, result.error_message.as_deref())?;
 
+        // One request creates at most `PARTITIONS_MAX` partitions, so the rest are added in steps.
         let mut count = PARTITIONS_MAX;
         while count < partitions {
             count = count.saturating_add(PARTITIONS_MAX).min(partitions);

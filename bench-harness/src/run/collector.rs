@@ -82,6 +82,7 @@ impl Collector {
     }
 
     /// Receives buckets until all threads have ended, and samples the machine once per second.
+    /// When the caller's `stop` is set, this sets `ends_load` for the threads.
     pub(super) fn follow(
         &mut self,
         buckets: &Receiver<Bucket>,
@@ -123,6 +124,7 @@ impl Collector {
             }
         }
 
+        // The last second is partial, and still needs a sample at its end.
         let busy = Machine::read().map_or(0.0, |last| last.busy_percent_since(machine));
         let sample = Sample { used: watch.map(Watch::read), busy, ..Sample::default() };
         self.samples.entry(second).or_insert(sample);
@@ -193,6 +195,8 @@ impl Collector {
         }
     }
 
+    /// Returns the measurements. The caller adds the target, the host and the checks.
+    /// `calls` is the number of the target's system calls, if they were counted.
     pub(super) fn finish(
         self,
         plan: &Plan,
@@ -281,6 +285,7 @@ mod tests {
     fn waiting_after_the_load_does_not_count_against_the_generator() {
         let plan = Plan { warmup_s: 0.0, duration_s: 2.0, ..Plan::default() };
         let mut collector = Collector::new(&plan, 0);
+        // The thread waits for 10 % of each second, but creates records only in the first two.
         for second in 0..60 {
             let mut bucket = Bucket::new(0, second);
             bucket.counts.created = u64::from(second < 2);

@@ -162,6 +162,8 @@ impl Worker {
             }
             self.recorder.advance(now);
 
+            // Once the producers have ended and the log ends are reached, missing records get
+            // `timeout` to appear.
             let is_over = shared.producing.load(Ordering::Acquire) == 0;
             if is_over && self.is_at_end() {
                 let since = *ended_at.get_or_insert(now);
@@ -269,6 +271,7 @@ impl Worker {
             let Some(new) = new.filter(|assignment| !assignment.partitions.is_empty()) else {
                 continue;
             };
+            // Assignments from before the start of the load do not count as rebalances.
             self.recorder.bucket.counts.assignments += u64::from(self.start_ns > 0);
             for &(partition, next) in &new.partitions {
                 let index = self.connection(consumer, self.map.leaders[partition as usize])?;
@@ -278,12 +281,15 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends a fetch on every connection that is ready for one.
+    /// Sends a fetch on every connection that is ready for one. `is_over` is whether the last
+    /// producer has ended.
     fn request(&mut self, now: u64, is_over: bool) -> Result<()> {
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             let Some(link) = &mut connection.link else { continue };
 
+            // A late group waits for its share of the run. Without producers, nothing may be read
+            // before the measurement starts.
             let plan = &self.shared.plan;
             let is_late =
                 plan.producers > 0 && plan.is_late(self.consumers[connection.consumer].group);
@@ -348,6 +354,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Sends a connection's queued bytes, and handles the responses that have arrived.
     fn serve(&mut self, index: usize) -> Result<()> {
         loop {
             let Some(link) = &mut self.connections[index].link else { return Ok(()) };
@@ -418,6 +425,7 @@ impl Worker {
         }
     }
 
+    /// Verifies one partition's records from a response, and advances its position.
     fn on_records(&mut self, index: usize, data: &PartitionData, now: u64) -> Result<()> {
         let bytes = data.records.as_deref().unwrap_or_default();
         let connection = &mut self.connections[index];
@@ -481,6 +489,7 @@ impl Worker {
                 positions.extract_if(.., |position| leader(position) != *broker).collect();
             for position in moved {
                 let to = self.connection(self.connections[from].consumer, leader(&position))?;
+                // Both fetch sessions now list the wrong partitions, so they are discarded.
                 self.reconnect(from)?;
                 self.reconnect(to)?;
                 let positions = &mut self.connections[to].positions;
@@ -501,6 +510,7 @@ impl Worker {
 
         let index = self.connections.len();
         let mut connection = Connection { consumer, broker, ..Connection::default() };
+        // Connecting may block only before the load starts.
         if self.start_ns == 0 {
             let link = Link::open(&self.map.brokers[broker], &self.shared.security)?;
             connection.link.insert(link).watch(&self.poller, index as u64)?;

@@ -90,6 +90,7 @@ pub(super) fn run(
         });
 
         tracker.close();
+        // Dropping the runtime ends all connections, which `streams::remove` requires.
         drop(first);
         if address.protocol == Protocol::Streams {
             let removed = with_timeout(streams::remove(&address, &tracker.partitions));
@@ -99,6 +100,7 @@ pub(super) fn run(
     })?;
 
     let mut collector = None;
+    // No start time arrives if the clients' setup fails. The join below returns that error.
     if let Ok(start_ns) = start.recv() {
         spawn_worker("producers", plan, move || batcher.run(start_ns))?;
         let collector = collector.insert(Collector::new(plan, start_ns));
@@ -128,6 +130,8 @@ async fn serve<C: Client>(
     outcome.and(with_timeout(client.close(&tracker.partitions)).await)
 }
 
+/// Starts a writer for each producer and partition, and the readers, and waits for the run's end.
+/// `ready` receives the start time, and returns `false` if the run is abandoned.
 async fn run_load<C: Client>(
     client: &C,
     tracker: &Arc<Tracker>,

@@ -79,6 +79,7 @@ impl Drop for Members {
             std::thread::sleep(POLL_INTERVAL);
         }
 
+        // Only temporary groups are deleted.
         if !self.threads.is_empty() && self.shared.plan.group_id.is_none() {
             for group in &self.shared.groups {
                 // A group that cannot be deleted expires with its offsets.

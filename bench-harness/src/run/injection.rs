@@ -137,6 +137,7 @@ pub(super) fn inject(
         }
     }
 
+    // Only a kill and a full disk reach this point, where the recovery is timed.
     let has_exited = managed()?.server().has_exited()?;
     if has_exited {
         if fault != Fault::Kill {

@@ -45,6 +45,7 @@ pub fn warm_up(
     if plan.jvm_warmup_s <= 0.0 || plan.topic.is_some() || target.lacks(plan).is_some() {
         return Ok(None);
     }
+    // A process is recognized as a JVM by its compiler threads.
     let jvm = target.watch(&target.bootstrap).filter(|watch| compiler_ns(watch.pid()) > 0);
     let Some(mut jvm) = jvm else { return Ok(None) };
 
@@ -80,7 +81,7 @@ pub(crate) fn repeat_until_warm(
         costs.push(trial.cost);
         shares.push(trial.compiler_share);
 
-        // The compilers work in bursts, so one quiet trial says little.
+        // The compilers work in bursts, so their share is averaged over the latest trials.
         let latest = &shares[shares.len().saturating_sub(LEVEL_TRIALS)..];
         let compiler_share = latest.iter().sum::<f64>() / latest.len() as f64;
 
@@ -120,6 +121,7 @@ mod tests {
 
     #[test]
     fn a_slow_decline_is_still_a_decline_but_noise_is_not() {
+        // The last three costs need an earlier one, and must not fall below 97 % of the lowest.
         assert!(!has_stopped_falling(&[30.0, 30.0, 30.0]));
         assert!(!has_stopped_falling(&[90.0, 30.0, 29.5, 29.0, 28.5]));
         assert!(has_stopped_falling(&[90.0, 30.0, 38.0, 29.5, 33.0]));
@@ -127,6 +129,7 @@ mod tests {
 
     #[test]
     fn the_warm_up_waits_for_the_compilers_and_fails_without_enough_time() {
+        // The compilers' share is averaged over three trials, so it is first low in the ninth.
         for (limit_s, expected) in [(f64::INFINITY, (State::Passed, 9)), (0.0, (State::Failed, 1))]
         {
             let mut trials = 0;

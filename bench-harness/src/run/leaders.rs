@@ -90,7 +90,7 @@ impl Leaders {
         }
     }
 
-    /// Reports that the broker with index `broker` is unreachable.
+    /// Triggers a refresh if the unreachable broker with index `broker` leads a partition.
     pub fn on_unreachable(&self, broker: usize) {
         if self.map().leaders.contains(&broker) {
             self.request_refresh();
@@ -199,6 +199,7 @@ mod tests {
         leaders.cache.update(&first);
         assert_eq!(leaders.newer_than(&old), None);
 
+        // The third partition was added after the start, so its leader "d" is ignored.
         leaders.cache.update(&topic(&[Some("c"), None, Some("d")]));
         let new = leaders.newer_than(&old).expect("one has moved");
         assert_eq!((new.brokers.join(" "), &new.leaders[..]), ("a b c".to_owned(), &[2, 1][..]));

@@ -255,6 +255,7 @@ mod tests {
 
     #[test]
     fn records_after_an_early_stop_are_unread_and_not_lost() {
+        // Record 2 is lost. Records 5 to 9 are unread, except for the unacknowledged record 8.
         let Missing { lost, unread, .. } =
             written(10, &[(8, 9)]).missing(&read(&[0, 1, 3, 4]), false);
         assert_eq!((lost, unread), (1, 4));

@@ -73,6 +73,7 @@ impl Maximum {
 
     /// Returns the run that confirmed the highest rate.
     pub fn confirmation(&self) -> Option<&RateTrial> {
+        // A search without a result has no confirmation.
         self.rate?;
         self.tried.iter().rev().find(|trial| trial.is_confirmation && trial.limit.is_none())
     }
@@ -137,6 +138,7 @@ pub fn find(
         }
         result.add_warmup(warmup.clone());
 
+        // A narrow miss may be noise. It is not recorded, so the search repeats the rate once.
         let limit = options.bound.limit_of(&result);
         let is_close =
             result.publish.p99 < RETRY_FACTOR * options.bound.p99_us && !result.is_interrupted;

@@ -339,6 +339,7 @@ impl Worker {
         let key = key.map(|_| key_bytes.as_slice());
 
         let bytes = key_bytes.len() + stamp_bytes + content.len();
+        // The batch's estimate of a record's overhead already has one byte for the header count.
         let index = self.lane_with_room(producer, key, bytes + shared.headers.len() - 1);
         let now_ms = wall_ms();
         let lane = self.lanes[index].as_mut().expect("a lane with room is there");
@@ -370,6 +371,7 @@ impl Worker {
         self.records_left -= 1;
         self.recorder.bucket.counts.created += 1;
         self.created += 1;
+        // The warm-up records end here, and later ones count toward the steady-state latency.
         if self.created == self.warmup_records {
             self.settled_from = due + 1;
             self.recorder.bucket.settled_ns = due.saturating_sub(self.start_ns);
@@ -401,7 +403,7 @@ impl Worker {
     }
 
     /// Returns the time up to which the records have been created. If batches lingered by the clock,
-    /// a thread that is behind would send them nearly empty, and fall further behind.
+    /// a lagging thread would send them nearly empty, and lag even more.
     fn schedule_time(&self, now: u64) -> u64 {
         if self.is_blocked {
             return now;
@@ -452,6 +454,7 @@ impl Worker {
                 return Ok(());
             }
             link.flush(&self.poller, index as u64)?;
+            // With acks=0, written requests are complete, which frees their slots for more.
             if self.shared.plan.acks != 0 || !link.is_idle() {
                 return Ok(());
             }
@@ -499,6 +502,7 @@ impl Worker {
                 ready.push_back(lane_index);
             }
 
+            // The sticky partition also changes when its batch is sent before it is full.
             let may_rotate = is_open && !self.shared.plan.pins_producers;
             if may_rotate && i32::try_from(state.partition) == Ok(lane.partition) {
                 state.partition = (state.partition + 1) % self.shared.from.len();
@@ -518,6 +522,7 @@ impl Worker {
 
             lane.in_flight += 1;
             bytes += batch.encoded.len();
+            // Only a transactional batch can be retried, so only it keeps its bytes.
             let encoded = match &state.transaction {
                 Some(_) => batch.encoded.clone(),
                 None => std::mem::take(&mut batch.encoded),
@@ -558,6 +563,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Sends a connection's queued bytes, and handles the responses that have arrived.
     fn serve(&mut self, index: usize, is_readable: bool) -> Result<()> {
         let token = index as u64;
         let Some(link) = &mut self.connections[index].link else { return Ok(()) };
@@ -613,7 +619,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Records that a batch is no longer in flight.
+    /// Records that a batch is no longer in flight, which may let its lane's retries be sent.
     fn end_flight(&mut self, lane: usize) {
         let connection = self.connection_of(lane);
         if let Some(state) = &mut self.lanes[lane] {
@@ -677,6 +683,7 @@ impl Worker {
         self.add_to_ledger(batch);
     }
 
+    /// Returns a lane's partition, and its producer's number among those of all threads.
     fn ledger_key(&self, lane: usize) -> (i32, u32) {
         let partitions = self.shared.from.len();
         let producer = self.first_producer + lane / partitions;

@@ -30,6 +30,7 @@ impl Quota {
 
     /// Removes the quota. For a JVM, it checks that little of the quota went into compiling.
     pub(super) fn finish(self) -> Option<Verdict> {
+        // A target without compiler time is not a JVM.
         if self.compiler_ns == 0 {
             return None;
         }

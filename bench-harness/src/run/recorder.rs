@@ -186,6 +186,7 @@ impl Recorder {
         self.start_ns + (self.bucket.second + 1) * SECOND_NS
     }
 
+    /// Sends the current bucket to the collector, and starts the one for `second`.
     fn send(&mut self, second: u64) {
         let used = thread_times();
         self.bucket.counts.cpu_ns += used.cpu_ns.saturating_sub(self.used.cpu_ns);

@@ -223,6 +223,7 @@ mod tests {
     use super::*;
 
     /// Searches a target that passes probes up to `probed` and confirmations up to `kept`.
+    /// Returns the resulting rate and the number of runs.
     fn search(start: f64, probed: f64, kept: f64) -> (Option<f64>, usize) {
         let mut search = Search::new(start, 0.05);
         for tries in 0..100 {
@@ -259,6 +260,7 @@ mod tests {
         search.record(true);
         search.cap();
         assert_eq!(search.next(), Next::Confirm(100.0));
+        // The first capped confirmation halves the rate, and the second ends the search.
         search.cap();
         assert_eq!(search.next(), Next::Confirm(50.0));
         search.cap();

@@ -80,6 +80,7 @@ impl Worker {
     pub(super) fn run(mut self, start_ns: u64) -> Result<bool> {
         self.recorder.begin(start_ns);
         let result = self.consume().context("a share consumer failed");
+        // An error also stops the other threads.
         self.shared.stop.fetch_or(result.is_err(), Ordering::Relaxed);
         self.recorder.finish();
         result
@@ -112,6 +113,7 @@ impl Worker {
                     .bucket
                     .errors
                     .insert("acknowledgement not confirmed".to_owned(), missing);
+                // The run was not interrupted, so records that never arrived count as lost.
                 return Ok(true);
             }
 
@@ -162,6 +164,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Verifies the acquired records, and queues their acknowledgements for the next fetch.
     fn accept(&mut self, index: usize, outcome: &ShareOutcome) {
         let Connection { group, ref mut session, .. } = self.connections[index];
         let now = sys::mono().0;

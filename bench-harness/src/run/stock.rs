@@ -77,6 +77,7 @@ pub(super) fn run_load(
     let mut result = collector.finish(plan, watch.as_ref(), calls.and_then(SyscallCounter::finish));
     result.verdicts.extend(quota.and_then(Quota::finish));
 
+    // A producer at a fixed rate prints its latency only when it has finished its schedule.
     let started = Instant::now();
     let is_waiting = || started.elapsed() < DRAIN_TIMEOUT && !stop.load(Ordering::Relaxed);
     while plan.constant_rate().is_some()
@@ -101,6 +102,7 @@ pub(super) fn run_load(
     }
 
     let acknowledged = records(&producers);
+    // The count is final only if every producer has printed its summary without errors.
     let is_exact = slowest.is_some() && result.errors.is_empty();
     drop(producers);
     result.publish = slowest.unwrap_or_default();
@@ -122,6 +124,7 @@ fn await_clients(
 ) -> Result<()> {
     let started = Instant::now();
     loop {
+        // After the timeout, the first client supplies the messages for the error.
         let is_late = started.elapsed() > 2 * JOIN_TIMEOUT;
         let failed = clients
             .iter()

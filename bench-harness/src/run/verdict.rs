@@ -85,6 +85,7 @@ fn integrity(result: &RunResult) -> Verdict {
     verdict("integrity", state, format!("{}{caveat}, {of_total}", reported.join(", ")))
 }
 
+/// Checks that the target acknowledged the scheduled records, without errors or a backlog.
 fn rate(result: &RunResult) -> Verdict {
     let refused: u64 = result.errors.values().sum();
     let errors = result.errors.iter().map(|(reason, count)| format!("{count} {reason}"));
@@ -172,6 +173,7 @@ pub(crate) fn steady_mean(result: &RunResult, figure: fn(&Second) -> f64) -> Opt
         .then(|| seconds.iter().copied().map(figure).sum::<f64>() / seconds.len() as f64)
 }
 
+/// Checks that the load generator was not the bottleneck and did not distort the latency.
 fn generator(result: &RunResult) -> Verdict {
     if result.ended_in_warmup() {
         return verdict("generator", State::Unchecked, "nothing was measured".to_owned());
@@ -232,6 +234,8 @@ pub(crate) fn throughput_noise(result: &RunResult) -> Verdict {
     compare_halves(result, false)
 }
 
+/// Checks that both halves of the measured time have a similar throughput. `with_latency` adds
+/// their median latency and the CPU steal.
 fn compare_halves(result: &RunResult, with_latency: bool) -> Verdict {
     let steady = steady_seconds(result);
     let steal = steady_mean(result, |second| second.steal).unwrap_or(0.0);

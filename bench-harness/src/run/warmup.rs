@@ -75,6 +75,7 @@ mod tests {
 
     #[test]
     fn a_target_that_still_gets_cheaper_is_not_stable() {
+        // The last three costs must be within 15 % of each other.
         assert!(!is_stable(&[1.0, 1.0]));
         assert!(!is_stable(&[9.0, 1.3, 1.2, 1.1]));
         assert!(is_stable(&[9.0, 1.3, 1.2, 1.1, 1.15]));

@@ -73,12 +73,14 @@ pub fn backfill(
         let server = Server::start(spec, placement)?;
         cgroup.add(server.pid())?;
 
+        // A fetch has about 1 MB, so the backlog is three times the memory limit.
         let fetches = 3 * memory_mb;
         let backlog = fill(&server, "backlog", fetches)?;
         let cached = fill(&server, "cached", CACHED_FETCHES)?;
         Client::connect(server.addr())?.create_topic("tail", 1, &[])?;
         sys::sync_filesystem(File::open(&placement.dir)?.as_fd())?;
 
+        // At 1 MB/s, each byte takes one µs.
         let pause = Duration::from_micros(backlog.fetch_bytes.into()) / read_mb;
         let mut alone = Vec::new();
         let mut from_disk = Vec::new();
@@ -175,6 +177,7 @@ pub(super) fn measure(
     let batch = BatchShape { records_max: 1, ..BACKLOG };
     let shape = ProduceShape { topic: "tail".to_owned(), partitions: 1, batch, acks: 1 };
     let mut plan = ProducePlan::new(&shape)?;
+    // Each run lasts 100 ms, after which the consumer is checked.
     let requests = rate.div_ceil(10).into();
     let pace = Pace::Open(rate.into());
     let run = RunOptions { connections: 4, depth: 64, requests, pace };

@@ -188,9 +188,11 @@ fn row(
     let mut client = Client::connect(server.addr())?;
     create_tail(&mut client, options)?;
     let load = ProducerLoad { rate_mb, acks };
+    // This run is the warm-up.
     produce(server, options, load)?;
 
     let mut measured = Measured::default();
+    // One compaction may end before there are enough pairs, so the topic is filled again.
     for _ in 0..FILLS_MAX {
         if measured.pairs.len() >= options.pairs {
             break;
@@ -325,6 +327,7 @@ fn curve(
     Ok(LatencyResult { achieved_per_s, ..latency_result(server, rate, runs)? })
 }
 
+/// Creates the producer's topic, whose short retention bounds its use of the disk.
 fn create_tail(client: &mut Client, options: &CompactionOptions) -> Result<()> {
     let configs = [
         ("segment.bytes", (128_u64 << 20).to_string()),
@@ -571,6 +574,7 @@ pub fn compaction_quiet(
         let mut client = Client::connect(server.addr())?;
         create_tail(&mut client, options)?;
         let rate_mb = options.rates_mb.first().copied().unwrap_or(20.0);
+        // These records show whether the compaction evicts another topic from the page cache.
         produce(&server, options, ProducerLoad { rate_mb, acks: 1 })?;
         fill(&mut client, options)?;
 

@@ -44,6 +44,7 @@ fn measure(mut trio: Trio, count: usize, distance: i32) -> Result<[String; 4]> {
     let names: Vec<String> = (0..count).map(|number| format!("bench-{number}")).collect();
 
     let started = Instant::now();
+    // The second replica alternates between the two other nodes.
     for (chunk, successor) in names.chunks(TOPICS_PER_REQUEST).zip([0, 1].iter().cycle()) {
         trio.create(chunk, &[vec![victim, (victim + successor) % 3 + 1]])?;
     }

@@ -91,6 +91,7 @@ pub fn group_load(
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
+/// Waits for a coordinator. The first request creates the offsets topic.
 fn find_coordinator(client: &mut Client) -> Result<()> {
     let started = Instant::now();
     let request =
@@ -112,6 +113,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
     let mut sent = Vec::new();
     while number < options.commits {
         while sent.len() < DEPTH && number < options.commits {
+            // The groups take turns, and each turn of a group covers its next partitions.
             let first = number / per_request / options.groups * per_request;
             let offsets = (first..first + per_request).map(|index| OffsetCommitRequestPartition {
                 partition_index: i32::try_from(index % partitions).unwrap_or(0),

@@ -205,7 +205,7 @@ fn produce(client: &mut Client, options: &MirrorOptions) -> Result<usize> {
     Ok(bytes)
 }
 
-/// Bounds the disk space. The mirror follows the source's log start offset.
+/// Deletes all records, to bound the disk space. The mirror follows the source's log start offset.
 fn delete_records(client: &mut Client) -> Result<()> {
     let partitions = (0..PARTITIONS)
         .map(|partition_index| DeleteRecordsPartition { partition_index, offset: -1 });

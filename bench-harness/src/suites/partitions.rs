@@ -53,6 +53,7 @@ pub fn partitions(
     let server = Server::start(spec, placement)?;
     let mut single = target(&server, "bench-one-", 1, options)?;
     let run = run_options(options)?;
+    // This run is the warm-up, so that the broker's fixed buffers are part of `empty`.
     produce(&server, &mut single, run)?;
     let empty = meter::memory(server.pid())?.anonymous;
 

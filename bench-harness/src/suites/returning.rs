@@ -143,6 +143,7 @@ pub(super) fn with_tls(spec: &Spec, directory: &Path, protocol: &str) -> Result<
     Ok((spec, security))
 }
 
+/// Connects the measured client once the broker has started, creates its topic and warms it up.
 fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
     let started = Instant::now();
     let mut broker = loop {
@@ -195,8 +196,8 @@ fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sampl
     Ok(Sample { connect_ms: (during.len() * GAP_NS) as f64 / 1e6, during, alone, cpu_ms })
 }
 
-/// Writes small records until `is_over` accepts their count. Returns their latencies from the
-/// scheduled time, in ns.
+/// Writes at least `RECORDS_MIN` small records, until `is_over` accepts their count. Returns their
+/// latencies from the scheduled time, in ns.
 fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<Histogram<u64>> {
     let (batch, _) =
         build_batch(BatchShape { batch_bytes: 0, record_bytes: 100, records_max: 1 }, 1);
@@ -210,6 +211,7 @@ fn write_until(broker: &mut Broker, is_over: impl Fn(u64) -> bool) -> Result<His
         ..ProduceRequest::default()
     };
 
+    // The empty poller serves only as a precise timer.
     let mut clock = Poller::new(1)?;
     let mut latencies = histogram();
     let began = sys::mono().0;

@@ -71,6 +71,7 @@ fn consumers(
     compare(options, &["consumer"], [&[server.pid()]; 2], |arm, is_busy| {
         let request = &mut requests[arm];
         request.max_wait_ms = if is_busy { 10_000 } else { WAIT_MS.into() };
+        // An incremental fetch lists only the partition that has advanced.
         if request.session_epoch > 0 {
             request.topics = if is_busy { listing(1, end) } else { Vec::new() };
         }
@@ -105,6 +106,7 @@ fn followers(
 
     let start = |count: u16| -> Result<(Trio, Client)> {
         let trio = Trio::start(&spec, placement)?;
+        // Node 2 leads every partition and node 3 follows. They have the indices 1 and 2.
         trio.create(&[TOPIC.to_owned()], &vec![vec![2, 3]; count.into()])?;
         let mut producer = Client::connect(trio.nodes[1].addr())?;
         wait_for("replication", || Ok(produce(&mut producer)? > 0))?;
@@ -178,6 +180,7 @@ fn compare(
     Ok(rows)
 }
 
+/// Lists the first `count` partitions of the topic for a Fetch request.
 fn listing(count: u16, fetch_offset: i64) -> Vec<FetchTopic> {
     let partitions = (0..count.into()).map(|partition| FetchPartition {
         partition,

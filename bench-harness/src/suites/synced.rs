@@ -143,6 +143,8 @@ pub fn synced(
     Ok((Figures { title, columns: columns.map(str::to_owned).to_vec(), rows }, curves))
 }
 
+/// Returns the cases in the order in which they run. Those with the same number of partitions
+/// share a topic, which the first of them creates.
 fn cases(options: SyncedOptions) -> Vec<Case> {
     let many = options.partitions;
     let requests = u64::from(options.rate) * u64::from(options.seconds);

@@ -210,6 +210,7 @@ impl Bench {
         Ok((rate, meter::read(self.server.pid())?.cpu_ns.saturating_sub(before) as f64 / bytes))
     }
 
+    /// Grows a partition in the store, and measures memory, idle requests and a new replica.
     fn large_partition(&self) -> Result<Vec<Figure>> {
         let TierOptions { backlog_mb, partition_mb, .. } = self.options;
         let metrics_after = |pause| {
@@ -234,6 +235,7 @@ impl Bench {
         let memory = growth(&small, &large, "millrace_tier_manifest_bytes")?
             / growth(&small, &large, "millrace_tier_segments")?;
 
+        // Uploads are effectively paused, so that the new replica has a local tail to copy.
         self.limit_uploads(1)?;
         append(&self.server, TOPIC, TAIL_MB.min(backlog_mb))?;
         Ok(vec![

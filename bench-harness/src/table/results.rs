@@ -272,6 +272,7 @@ mod tests {
 
     #[test]
     fn a_figure_needs_enough_runs_that_pass_the_checks_which_concern_it() {
+        // A failed "backlog" check voids every figure, and "generator" only the latency.
         let attempts = vec![
             attempt(100.0, &[]),
             attempt(900.0, &["backlog"]),

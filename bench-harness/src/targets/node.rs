@@ -99,6 +99,7 @@ impl Node {
         let first = self.peers[0];
         let is_cluster = self.peers.len() > 1;
 
+        // tools.sh provides the programs that are listed before `--`, and then runs the rest.
         let mut command = Command::new(write_script(root.join("tools.sh"), TOOLS)?);
         command.envs(self.environment.iter().cloned());
         command.env("BENCH_ADDRESS", ip.to_string()).env("BENCH_NODE", id.to_string());

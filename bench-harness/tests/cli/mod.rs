@@ -52,6 +52,7 @@ fn specialized_commands_appear_only_in_the_long_help() {
     let workspace = Workspace::new();
     assert!(!workspace.bench("-h").unwrap().contains("failover"));
     assert!(workspace.bench("--help").unwrap().contains("failover"));
+    // A specialized command also accepts the main commands' flag names.
     workspace.bench("latency --runs 1 --duration 1 -h").unwrap();
 }
 
@@ -69,6 +70,7 @@ fn a_bad_output_path_fails_before_a_broker_is_started() {
     }
     workspace.fails("run -b millrace@none --html .", "it is a directory");
 
+    // A run that fails must neither change an existing output nor leave a new one.
     workspace.write("old.json", "1");
     workspace.fails("run -b script@/bin/false --json old.json --html new.html", "exited");
     workspace.fails("run -b script@/bin/false --hdr-log old.json", "exited");
@@ -137,6 +139,8 @@ fn an_openmessaging_workload_is_translated() {
     let workload = workload.replace("topics: 1", "topics: 2\nother: 1").replace("GB: 0", "GB: 1");
     workspace.write("omb.yaml", workload);
 
+    // The file has 16 partitions per topic, and 50,000 records of 1,024 B per second, which need
+    // 21 s for the backlog of 1 GiB.
     let text = workspace.bench("workloads omb.yaml").unwrap();
     for part in [
         "1024 B each",
@@ -159,6 +163,7 @@ fn max_stops_when_the_generator_cannot_offer_the_rate() {
     let text = workspace.bench(&format!("max --profile mock {load} --p99 0.1 --json max.json"));
 
     assert!(text.unwrap().contains("the generator was the limit"));
+    // The rate is tested twice before the generator counts as the limit.
     assert_eq!(workspace.json("max.json")["tried"].as_array().unwrap().len(), 2);
     assert!(workspace.bench("plot max.json").unwrap().contains("table.svg"));
 }
@@ -192,6 +197,7 @@ fn a_run_without_an_acknowledgement_fails_and_reports_its_actual_target() {
 fn a_missing_payload_causes_no_warning_if_it_is_overridden() {
     let workspace = Workspace::new();
     let workload = include_str!("../../openmessaging/workloads/fixed-rate.yaml");
+    // Any existing key is renamed, because a duplicate key is an error.
     workspace.write("omb.yaml", workload.replace("payloadFile", "old") + "\npayloadFile: missing");
     workspace.write("app.log", "line\n");
 

@@ -42,6 +42,7 @@ pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
     let room = shape.batch_bytes.saturating_sub(HEADER_BYTES);
     while (count as usize) < shape.records_max {
         let record = encode_record(count, shape.record_bytes, &mut rng);
+        // If there may be no room for a record after this one, this one takes all that is left.
         if shape.batch_bytes > 0 && records.len() + 2 * record.len() + 16 > room {
             let value = fit(count, room - records.len());
             records.raw(&encode_record(count, value, &mut rng));
@@ -146,6 +147,7 @@ pub fn stamp_batch(batch: &mut [u8], stamp: Option<ProducerStamp>) {
     seal(batch);
 }
 
+/// Sets the batch's CRC.
 fn seal(batch: &mut [u8]) {
     let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[CRC_FROM..]);
     let crc = u32::try_from(crc).expect("a CRC-32 has 32 bits");
@@ -182,6 +184,8 @@ mod tests {
     fn batch_without_a_requested_size_is_not_padded() {
         let shape = BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 };
         let (batch, count) = build_batch(shape, 7);
+        // The terms are the header, then the record's length, attributes, timestamp delta, offset
+        // delta, key length, value length, value and header count.
         assert_eq!((batch.len(), count), (61 + 2 + 1 + 1 + 1 + 1 + 2 + 200 + 1, 1));
     }
 }

@@ -185,6 +185,7 @@ fn poll(addr: SocketAddr, partition: i32) -> Result<Exchange> {
     })
 }
 
+/// Forms `count` groups with one member each, and returns the heartbeat of each member.
 fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
     // All joins are sent first, because each new group waits for further members.
     let mut joining = Vec::new();

@@ -215,6 +215,7 @@ impl<P: Plan> Connected<P> {
 }
 
 impl<P: Plan> Engine<'_, P> {
+    /// Sends requests and handles responses until `end`. `start` is the monotonic time in ns.
     fn run(&mut self, start: u64, end: End) -> Result<()> {
         if !matches!(self.options.pace, Pace::Open(_)) {
             let sharing = if self.options.pace == Pace::Shared { self.links.len() } else { 1 };
@@ -260,7 +261,8 @@ impl<P: Plan> Engine<'_, P> {
         }
     }
 
-    /// Issues the requests that are due, and returns the ns until the next one.
+    /// Issues the requests that are due, and returns the ns until the next one. If none is
+    /// scheduled, it returns one second, which only bounds the wait for responses.
     fn issue_due(&mut self, start: u64) -> Result<u64> {
         let Pace::Open(rate) = self.options.pace else { return Ok(1_000_000_000) };
         loop {
@@ -315,6 +317,7 @@ impl<P: Plan> Engine<'_, P> {
         if link.in_flight.len() > before { self.send(index) } else { Ok(()) }
     }
 
+    /// Sends a link's queued requests, and polls for writability only while its socket is full.
     fn send(&mut self, index: usize) -> Result<()> {
         let link = &mut self.links[index];
         let is_blocked = !self.plan.send(&mut link.plan, &link.stream)?;
@@ -331,6 +334,7 @@ impl<P: Plan> Engine<'_, P> {
         Ok(())
     }
 
+    /// Reads until responses are complete, records their latency and refills the link's slots.
     fn on_readable(&mut self, index: usize, now: u64) -> Result<()> {
         loop {
             let link = &mut self.links[index];

@@ -71,6 +71,7 @@ pub struct FetchPlan {
 pub struct FetchConnection {
     request: Vec<u8>,
     offset_at: usize,
+    /// The index of the batch at which the next fetch starts.
     batch: u32,
     /// The number of unsent bytes of the current request.
     unsent: usize,
@@ -125,7 +126,7 @@ impl FetchPlan {
         request_frame(&request, VERSION, 1, Some("bench"))
     }
 
-    /// Parses the head of a response, which gives its size and its number of batches.
+    /// Parses the head of a response, counts its record bytes and advances the fetch position.
     fn on_head(&mut self, connection: &mut FetchConnection) -> Result<()> {
         let head = &connection.head;
         let frame_bytes = 4 + usize::try_from(field_i32(head, 0)?).context("length")?;
@@ -134,6 +135,7 @@ impl FetchPlan {
         ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
 
         let mut records = millrace_wire::Reader::new(&head[error_at + LENGTH_AFTER_ERROR..]);
+        // A compact length is encoded as the length plus one.
         let records = records.uvarint()?.saturating_sub(1);
         ensure!(
             records.is_multiple_of(self.shape.batch_bytes),
@@ -212,6 +214,7 @@ impl Plan for FetchPlan {
         connection: &mut FetchConnection,
         mut stream: &TcpStream,
     ) -> Result<Option<usize>> {
+        // A response is read in two parts: a head of fixed size, which is parsed, and the rest.
         let received = if connection.rest == 0 {
             let have = connection.head.len();
             let want = self.head_bytes;

@@ -113,17 +113,19 @@ impl ProducePlan {
         self.batch_bytes
     }
 
-    /// Corrupts the last byte of every batch, so that its CRC is wrong. Tests use this.
+    /// Corrupts a byte near the end of every batch, so that its CRC is wrong. Tests use this.
     pub fn damage(&mut self) {
         for Ring { blob, file, ends } in &mut self.rings {
             for end in ends {
                 // A frame ends with the tags of its partition, topic and request, after the records.
                 blob[*end - 6] ^= 1;
             }
+            // The memory file still holds the intact frames.
             *file = None;
         }
     }
 
+    /// Checks a response's error code and its correlation ID, which is the index of its frame.
     fn check(&self, connection: &ProduceConnection, response: &[u8]) -> Result<()> {
         let correlation_id = field_i32(response, 4)?;
         let due = i32::try_from(connection.due).context("frames")?;
@@ -233,6 +235,7 @@ impl Plan for ProducePlan {
                 Err(error) => return Err(error),
             }
 
+            // The frames that are now completely sent leave the queue.
             let mut frame = first;
             while connection.queued > 0 && connection.sent >= ends[frame] {
                 connection.queued -= 1;

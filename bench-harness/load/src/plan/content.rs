@@ -226,7 +226,7 @@ impl Pool {
         self.slice(size.saturating_sub(stamp_bytes), next)
     }
 
-    /// Returns `length` bytes from the start of the next line.
+    /// Returns `length` bytes from the start of the next line, and skips the lines that they cover.
     pub fn slice(&self, length: usize, NextLine(line): &mut NextLine) -> &[u8] {
         if self.starts[*line] + length > self.bytes.len() {
             *line = 0;
@@ -278,6 +278,7 @@ fn read_log(path: &Path) -> Result<Vec<u8>> {
     let mut text = Vec::new();
     std::fs::File::open(path)?.take(LOG_BYTES_MAX as u64).read_to_end(&mut text)?;
 
+    // The limit may have ended the read within a line.
     if text.len() == LOG_BYTES_MAX
         && let Some(last_break) = text.iter().rposition(|byte| *byte == b'\n')
     {
@@ -382,8 +383,6 @@ fn time_of_day(time_us: u64) -> TimeOfDay {
     }
 }
 
-// Writing to a string does not fail.
-
 fn access_line(line: &mut String, time_us: u64, rng: &mut Rng) {
     let TimeOfDay { hour, minute, second, .. } = time_of_day(time_us);
     let host = rng.below(250);
@@ -439,6 +438,7 @@ fn json_line(line: &mut String, time_us: u64, rng: &mut Rng) {
 
 fn json_access_line(line: &mut String, time_us: u64, rng: &mut Rng) {
     json_line(line, time_us, rng);
+    // The object is reopened for two more fields.
     line.truncate(line.len() - "}\n".len());
 
     let host = rng.below(250);
@@ -462,6 +462,7 @@ mod tests {
         let next = &mut NextLine::default();
         let mix = pool(&Content::Json, "200:80,1000:15,50000:5");
         let mut seen = std::collections::BTreeMap::new();
+        // A stamp takes 28 bytes of each record.
         for _ in 0..20_000 {
             *seen.entry(mix.draw(28, &mut rng, next).len() + 28).or_insert(0) += 1;
         }
@@ -489,6 +490,7 @@ mod tests {
     fn slices_repeat_only_after_the_whole_pool() {
         let pool = pool(&Content::Random, "1000");
         let next = &mut NextLine::default();
+        // Random content has lines of 256 bytes, so each slice advances by 1,024 bytes.
         let pieces: Vec<&[u8]> = (0..=POOL_BYTES / 1024).map(|_| pool.slice(1000, next)).collect();
         let different: std::collections::BTreeSet<_> = pieces.iter().collect();
         assert_eq!(different.len(), POOL_BYTES / 1024);

@@ -45,6 +45,7 @@ impl Keys {
     #[allow(clippy::cast_possible_truncation, reason = "below the number of keys")]
     fn quantile(&self, share: f64) -> u64 {
         let count = self.count as f64 + 1.0;
+        // The general formula would divide by zero at an exponent of 1.
         let rank = if (self.skew - 1.0).abs() < 1e-9 {
             count.powf(share)
         } else {

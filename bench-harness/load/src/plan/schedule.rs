@@ -78,6 +78,7 @@ impl Schedule {
             playback: None,
         };
 
+        // The workers' first records are staggered, except in bursts, which they send together.
         match arrivals {
             Arrivals::Constant => schedule.advance(worker as f64),
             Arrivals::Poisson => {

@@ -30,6 +30,7 @@ struct Waiting {
 }
 
 impl Session {
+    /// Applies a Fetch request to the session, and parks it until it has records or times out.
     pub(super) fn request(
         &mut self,
         header: &RequestHeader<'_>,
@@ -74,6 +75,7 @@ impl Session {
     /// Sends a version 7 response to the waiting fetch.
     pub(super) fn respond(&mut self, topic: &Topic, mut stream: &TcpStream) -> Result<()> {
         let Some(waiting) = self.waiting.take() else { return Ok(()) };
+        // Epochs 0 and -1 mark a full fetch, whose response lists every partition.
         if waiting.session_epoch <= 0 {
             self.dirty.extend(self.positions.keys());
         }

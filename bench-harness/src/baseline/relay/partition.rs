@@ -65,6 +65,7 @@ impl Topic {
         let delta = batch.get(LAST_OFFSET_DELTA).context("the batch is truncated")?;
         let offset = log.end_offset;
         let position = log.tail_start + log.tail.len();
+        // Nothing is queued for this partition yet, so its buffer holds only written bytes.
         if position == log.written {
             self.dirty.push(index);
             if log.tail.len() >= TAIL_BYTES {
@@ -74,6 +75,7 @@ impl Topic {
         }
 
         log.batches.push((offset, position));
+        // The assigned offset replaces the batch's base offset.
         log.tail.extend_from_slice(&offset.to_be_bytes());
         log.tail.extend_from_slice(&batch[8..]);
         log.end_offset += i64::from(i32::from_be_bytes(delta.try_into()?)) + 1;
@@ -96,6 +98,7 @@ impl Partition {
     /// Returns the file range from the batch that starts at `offset`. It has at least one batch if
     /// there is any, and may end within a later one.
     pub(super) fn range(&self, offset: i64, bytes_max: usize) -> Range<usize> {
+        // A consumer at the tail requests the last batch, which needs no search.
         let first = match self.batches.last() {
             Some((last, _)) if *last == offset => self.batches.len() - 1,
             Some(_) | None => self.batches.partition_point(|(base, _)| *base < offset),

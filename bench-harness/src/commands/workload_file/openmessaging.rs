@@ -97,6 +97,7 @@ impl Workload {
         let mut duration_s = self.test_duration_minutes * 60.0;
         let mut flags = vec![format!("--warmup={warmup_s}")];
 
+        // The consumers start late, once the backlog has built up. That time extends the run.
         if self.backlog_gb > 0.0 {
             let bytes_per_s = self.producer_rate * f64::from(self.message_size);
             ensure!(

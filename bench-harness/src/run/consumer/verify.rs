@@ -24,6 +24,7 @@ pub(in crate::run) struct Fetched {
     pub(in crate::run) now: u64,
 }
 
+/// Enters a batch's records in the group's ledger, and records their count and latency.
 pub(in crate::run) fn verify_batch(
     shared: &Shared,
     Consumed { consumer_ledger, verified, .. }: &mut Consumed,
@@ -53,6 +54,7 @@ pub(in crate::run) fn verify_batch(
         if !(from..=last).contains(&record.offset.0) {
             continue;
         }
+        // A partition's new owner repeats the records since the last commit.
         if record.offset.0 < *verified {
             counts.redelivered += 1;
             continue;
@@ -60,6 +62,7 @@ pub(in crate::run) fn verify_batch(
 
         let key = record.record.key.unwrap_or_default();
         let value = record.record.value.unwrap_or_default();
+        // This run has not produced the records, so there is no stamp to verify.
         if shared.plan.producers == 0 {
             new_records += 1;
             counts.received += 1;
@@ -88,6 +91,7 @@ pub(in crate::run) fn verify_batch(
                         .expect("a histogram that grows takes all");
                 }
             }
+            // An invalid stamp is corruption only if the record must be from this run.
             Err(_) if shared.is_own_topic || value.starts_with(&shared.run.to_be_bytes()) => {
                 consumer_ledger.record_corrupted(partition, record.offset.0);
             }

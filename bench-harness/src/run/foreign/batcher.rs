@@ -94,6 +94,7 @@ impl Batcher {
         };
 
         let end_ns = start_ns + nanos(plan.load_s());
+        // This is when the broker last stopped blocking. Any later delay is the generator's.
         let mut free_since = 0;
         self.recorder.begin(start_ns);
 
@@ -169,6 +170,7 @@ impl Batcher {
         let value = [&stamp[..plan.stamp_bytes()], content].concat();
 
         lane.bytes += value.len();
+        // The batch is full if another record of this size would not fit.
         let is_full = lane.bytes + value.len() > plan.batch_bytes;
         lane.values.push(value);
         lane.due_times.push(due);
@@ -181,6 +183,7 @@ impl Batcher {
         self.end_lingering(due);
     }
 
+    /// Sends the batches whose linger has expired, unless they were already sent when full.
     fn end_lingering(&mut self, now: u64) {
         while let Some(linger) = self.lingering.pop_front_if(|linger| linger.deadline <= now) {
             if self.lanes[linger.lane].number == linger.first_number {
@@ -189,6 +192,7 @@ impl Batcher {
         }
     }
 
+    /// Passes a lane's batch to its writer, and moves its producer to the next sticky partition.
     fn send(&mut self, index: usize) {
         let partitions = self.tracker.partitions.len();
         let Lane { number, values, due_times, .. } = std::mem::take(&mut self.lanes[index]);

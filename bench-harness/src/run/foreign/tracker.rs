@@ -83,6 +83,7 @@ impl Tracker {
         }
     }
 
+    /// Pauses or resumes the batcher according to the records that all groups have yet to read.
     fn update_backlog(&self, state: &TrackerState) {
         let Some(limit) = self.plan.unread_max else { return };
         let is_reached =
@@ -101,6 +102,7 @@ impl Tracker {
     }
 
     /// Returns whether all records were created, acknowledged and consumed, or the run has timed out.
+    /// It also advances the recorder, so that seconds without traffic are reported.
     pub(super) fn is_over(&self) -> bool {
         let is_load_complete = self.is_load_complete.load(Ordering::Acquire);
         let now = sys::mono().0;
@@ -222,6 +224,7 @@ impl Inbox {
     pub(super) fn receive(&mut self, value: &[u8]) {
         let now = sys::mono().0;
         let state = &mut *self.tracker.state();
+        // Records that arrive after the end of the run are ignored.
         let Some(recorder) = &mut state.recorder else { return };
         self.offset += 1;
         state.active_ns = now;

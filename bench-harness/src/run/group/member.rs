@@ -68,6 +68,8 @@ impl<'a> Member<'a> {
         }
     }
 
+    /// Joins the group, or sends a heartbeat and any commit that is due. During the `rebalance`
+    /// fault, the first consumer leaves instead.
     fn step(&mut self) -> Result<()> {
         if self.consumer == 0 && self.group.is_first_absent.load(Ordering::Relaxed) {
             // Fetching continues during the commit, so the next owner may repeat a few records.
@@ -155,6 +157,7 @@ impl<'a> Member<'a> {
         let shared = self.shared;
         let group = self.group;
         partitions.sort_unstable();
+        // These commits were acknowledged earlier, so a lower offset shows that one was lost.
         let acknowledged: Vec<i64> =
             partitions.iter().map(|index| group.partition(*index).committed).collect();
 
@@ -208,6 +211,7 @@ impl<'a> Member<'a> {
         if let Some(assignment) = self.group.assignment(self.consumer) {
             self.commit(&assignment)?;
         }
+        // An empty assignment stops the fetches, whereas `None` would count as rebalance time.
         self.group.assign(self.consumer, Some(Assignment::default()));
         if self.protocol.is_known() {
             self.call(GroupMember::leave)?;

@@ -98,6 +98,7 @@ impl Group {
         lock(&self.partitions[index as usize])
     }
 
+    /// Returns whether all consumers have an assignment, and of the same generation.
     pub(super) fn is_stable(&self) -> bool {
         let generation_of = |consumer| Some(self.assignment(consumer)?.generation);
         (0..self.assignments.len())
@@ -140,6 +141,7 @@ mod tests {
     #[test]
     fn only_a_lost_commit_makes_repeated_records_count_as_duplicates() {
         let mut consumed = Consumed { verified: 90, ..Consumed::default() };
+        // The arguments are the new owner's start offset and the last acknowledged commit.
         consumed.resume(50, 50);
         assert_eq!(consumed.verified, 90);
         consumed.resume(20, 50);

@@ -7,6 +7,7 @@ use super::Worker;
 use super::lane::Connection;
 
 impl Worker {
+    /// Returns the index of the connection from a lane's producer to its partition's leader.
     pub(super) fn connection_of(&self, lane: usize) -> usize {
         let partitions = self.map.leaders.len();
         self.map.leaders[lane % partitions] * self.producers.len() + lane / partitions

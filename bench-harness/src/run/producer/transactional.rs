@@ -35,6 +35,7 @@ impl Worker {
                 || (code == ErrorCode::OutOfOrderSequenceNumber.code() && !lane.retries.is_empty()))
     }
 
+    /// Queues a rejected batch again, in the order of its lane's records.
     pub(super) fn queue_retry(&mut self, batch: SentBatch) {
         let index = batch.lane;
         let connection = self.connection_of(batch.lane);
@@ -70,6 +71,7 @@ impl Worker {
                 transaction.flush();
             }
 
+            // The open batches of a full transaction are sent without waiting for their linger.
             for index in producer * partitions..(producer + 1) * partitions {
                 let connection = self.connection_of(index);
                 if is_full
@@ -89,6 +91,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Handles a coordinator's response, and counts the batches of the transaction that it ends.
     pub(super) fn serve_coordinator(&mut self, producer: usize) -> Result<()> {
         let token = COORDINATOR_TOKENS + producer as u64;
         let Some(transaction) = &mut self.producers[producer].transaction else { return Ok(()) };

@@ -72,6 +72,7 @@ impl Membership {
         })?;
 
         let membership = Self { topic_id, member_ids, heartbeats: Some((sender, thread)) };
+        // The error is returned only now, so that dropping `membership` cleans up the group.
         joined.context("not all consumers could join; see the broker's group.share.max.size")?;
         Ok(membership)
     }

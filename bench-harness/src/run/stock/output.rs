@@ -21,6 +21,8 @@ pub(super) struct Output {
 }
 
 impl Output {
+    /// Parses a line: a producer's summary or progress, a consumer's ten columns, or a message.
+    /// The indented lines of a stack trace are skipped.
     pub(super) fn add(&mut self, line: &str) {
         let fields: Vec<&str> = line.trim_end_matches('.').split(", ").collect();
         let count = |suffix| fields[0].strip_suffix(suffix)?.parse::<u64>().ok();

@@ -54,6 +54,7 @@ impl Profiled {
         let mut spec = spec.clone();
         let Spec::Millrace { program, .. } = &mut spec else { bail!("budgets need Millrace") };
 
+        // The launcher script replaces the program, and finds the broker in its own directory.
         let target = program.canonicalize();
         let target = target.with_context(|| format!("cannot find {}", program.display()))?;
         symlink(target, dir.path().join("millrace"))?;
@@ -141,6 +142,7 @@ fn add(totals: Totals, profile: &str) -> Result<Totals> {
         } else if let Some(name) = line.strip_prefix("cfn=") {
             callee = name;
         } else if let Some(calls) = line.strip_prefix("calls=") {
+            // A call from one allocator function to another is the same allocation.
             if allocates(callee) && !allocates(function) {
                 allocations += calls.split(' ').next().unwrap_or_default().parse::<u64>()?;
             }
@@ -184,6 +186,7 @@ mod tests {
 
         let totals = add(Totals { instructions: 1000, ..Totals::default() }, profile).unwrap();
 
+        // The functions' own instructions are 100, 60 and 9, and only `turn`'s calls allocate.
         assert_eq!(totals, Totals { instructions: 1169, allocations: 3, system_calls: 2 });
         assert!(add(Totals::default(), "version: 1\nevents: Dr\n").is_err());
     }

@@ -125,6 +125,7 @@ impl Traffic {
         }
     }
 
+    /// Checks that a response starts with the last produced record, and advances the session.
     fn on_fetched(&mut self, response: &FetchResponse) -> Result<()> {
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let records = partitions.find_map(|partition| partition.records.as_ref()?.first_chunk());

@@ -147,6 +147,7 @@ mod tests {
             capacity: step(1.0, 180.0),
             steps: vec![step(0.5, 90.0), step(2.0, 200.0), step(10.0, 150.0)],
         };
+        // The peak is 200 MB/s, and the lowest throughput above a load of 1 is 150 MB/s.
         assert!(result.summary().ends_with("75 % of the peak. The generator was not the limit."));
 
         result.capacity.runs[0].generator_busy = 0.97;

@@ -13,11 +13,9 @@ use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::amplification::is_repetitive;
+use crate::shard::api::handlers::transactions::BATCH_FROM;
 use crate::shard::api::handlers::transactions::code_of;
 use crate::shard::network::ReplyTo;
-
-/// The first version that batches several transactions in one request.
-const BATCH_FROM: i16 = 4;
 
 impl Handler<'_> {
     /// Sends each transaction to its coordinator. If one partition does not exist, none is added.

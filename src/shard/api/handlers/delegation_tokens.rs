@@ -4,7 +4,8 @@
 //! A token is a secret that represents an authenticated principal. Token requests are therefore
 //! rejected over PLAINTEXT, over SSL without a client certificate, and from clients that
 //! authenticated with a token. The broker checks this before forwarding, because the controller
-//! cannot see how the client authenticated; the controller checks everything else.
+//! cannot see how the client authenticated; the controller checks everything else. It also rejects
+//! a request that was forwarded without authentication, which could name any principal.
 
 use bytes::Bytes;
 use millrace_authorizer::{Operation, ResourceKind};

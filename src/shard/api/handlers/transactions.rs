@@ -17,6 +17,8 @@ use crate::shard::network::ReplyTo;
 
 /// The first version of EndTxn that bumps the producer epoch at the end of every transaction.
 const BUMPS_EPOCH_FROM: i16 = 5;
+/// The first version of AddPartitionsToTxn that only brokers send, with several transactions.
+pub(super) const BATCH_FROM: i16 = 4;
 
 impl Handler<'_> {
     /// Sends each request to its transaction coordinator, and passes the results to `then` in
@@ -28,11 +30,14 @@ impl Handler<'_> {
         requests: impl IntoIterator<Item = TxnRequest>,
         then: impl Then<Vec<TxnResponse>>,
     ) {
+        // Such a request was authorized with ClusterAction, which covers every transactional id.
+        let is_from_broker = to.api == ApiKey::AddPartitionsToTxn && to.version >= BATCH_FROM;
+
         let mut gather = Gather::default();
         for request in requests {
             let id = request.transactional_id().unwrap_or_default();
             let refused = |error| OwnerResponse::Transaction(Box::new(request.refuse(error)));
-            if !self.network.may_access_transaction(to.client, &request) {
+            if !is_from_broker && !self.network.may_access_transaction(to.client, &request) {
                 gather.add_result(refused(ErrorCode::TransactionalIdAuthorizationFailed));
             } else if let Some(partition) = transaction_coordinator_of(self.cx, id) {
                 gather.add(partition, OwnerRequest::Transaction(Box::new(request)));

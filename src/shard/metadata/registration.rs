@@ -188,8 +188,9 @@ impl MetadataMut<'_> {
     /// Reports a failed log directory in the next heartbeat, so that its leaderships move. As in
     /// Kafka, the process exits when the last directory fails.
     pub(crate) fn report_lost_dir(&mut self, id: Uuid) {
-        let Some(member) = &mut self.state.member else { return };
-        member.lost_dirs.push(id);
+        if let Some(member) = &mut self.state.member {
+            member.lost_dirs.push(id);
+        }
         if self.cx.online_log_dirs().next().is_none() {
             self.cx.fail_all("all log directories are offline".to_owned());
         }

@@ -97,9 +97,11 @@ impl Supervisor<'_> {
     }
 
     /// Starts writing a temporary file that is then renamed to `path`. If the job is already in
-    /// flight, the new content is dropped.
+    /// flight, the new content is dropped, and the next interval writes the file.
     pub(super) fn begin_checkpoint_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
-        if !self.lifecycle.writes.jobs.contains(&job) {
+        if self.lifecycle.writes.jobs.contains(&job) {
+            self.lifecycle.offset_files.invalidate();
+        } else {
             self.spawn_write(job, |io| replace_file(io, path, content));
         }
     }
@@ -130,6 +132,7 @@ impl Supervisor<'_> {
             if result.is_err() {
                 // A failed write, as on a full disk, is abandoned. The old file stays in place.
                 self.lifecycle.truncations.on_write_failed();
+                self.lifecycle.offset_files.invalidate();
             }
         }
     }

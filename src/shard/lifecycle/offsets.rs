@@ -106,6 +106,14 @@ pub(super) struct OffsetFiles {
     contents: Vec<[Bytes; OFFSET_FILES.len()]>,
 }
 
+impl OffsetFiles {
+    /// Has every file written again when it is next due, because a write did not happen.
+    pub(super) fn invalidate(&mut self) {
+        self.is_current.fill(false);
+        self.contents.fill(Default::default());
+    }
+}
+
 impl Supervisor<'_> {
     /// Starts the periodic writing of the files on shard 0.
     pub(super) fn begin_offset_files(&mut self) {

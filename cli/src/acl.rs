@@ -91,7 +91,9 @@ pub struct Remove {
     /// The user name.
     user: String,
     /// Remove all of the user's ACL entries.
-    #[arg(long, conflicts_with_all = ["operation", "topic", "cluster"])]
+    #[arg(long, conflicts_with_all = [
+        "produce", "consume", "group", "transactional_id", "admin", "operation", "topic", "cluster", "host",
+    ])]
     all: bool,
     /// Remove deny entries instead of allow entries. With --all, remove only the deny entries.
     #[arg(long)]

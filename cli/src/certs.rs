@@ -48,6 +48,15 @@ impl Certs {
 
 impl Make {
     fn run(self) -> Result<(), CliError> {
+        for name in &self.clients {
+            if name.is_empty() || name.contains('/') || ["broker", "ca"].contains(&name.as_str()) {
+                return Err(CliError::usage(format!(
+                    "'{name}' is not a valid client name: it must not be empty, contain '/', or be \
+                 'broker' or 'ca'"
+                )));
+            }
+        }
+
         let now = WallMs(crate::now_ms());
         let refused =
             |error: String| CliError::refused(format!("cannot create the certificate: {error}"));
@@ -66,12 +75,6 @@ impl Make {
         self.write("broker.p12", &signed.pkcs12)?;
 
         for name in &self.clients {
-            if name.is_empty() || name.contains('/') || ["broker", "ca"].contains(&name.as_str()) {
-                return Err(CliError::usage(format!(
-                    "'{name}' is not a valid client name: it must not be empty, contain '/', or be \
-                 'broker' or 'ca'"
-                )));
-            }
             let signed = authority.sign(name, &[], Purpose::Client, &self.password);
             let signed = signed.map_err(refused)?;
             self.write(&format!("{name}.pem"), signed.pem.as_bytes())?;

@@ -142,6 +142,7 @@ fn bad_input_is_explained_and_changes_nothing() {
         ("acl deny a --operation Read,Write --group g", 2, "does not apply"),
         ("acl deny a --topic t --consume u", 2, "cannot be used with"),
         ("acl remove a --all --operation Read --topic t", 2, "cannot be used with"),
+        ("acl remove a --all --produce t", 2, "cannot be used with"),
         ("feature set share.version=0 --execute", 1, "--downgrade"),
         ("feature set share.version=0 group.version=99 --downgrade --execute", 1, "group.version"),
         ("feature set shares=1 --execute", 1, "no feature shares"),

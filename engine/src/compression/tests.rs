@@ -55,7 +55,7 @@ fn raw_snappy_and_concatenated_streams_are_read() {
 fn frames_of_the_reference_tools_are_read() {
     let plain = b"millrace millrace millrace\n";
     assert_eq!(decompress(Codec::Gzip, GOLDEN_GZIP, 100).as_deref(), Ok(&plain[..]));
-    for frame in [GOLDEN_LZ4, GOLDEN_LZ4_LINKED] {
+    for frame in [GOLDEN_LZ4, GOLDEN_LZ4_UNCHECKED] {
         assert_eq!(decompress(Codec::Lz4, frame, 100).as_deref(), Ok(&plain[..]));
     }
     assert_eq!(decompress(Codec::Zstd, GOLDEN_ZSTD, 100).as_deref(), Ok(&plain[..]));
@@ -63,7 +63,7 @@ fn frames_of_the_reference_tools_are_read() {
 
 #[test]
 fn a_producer_may_not_send_lz4_frames_that_java_consumers_cannot_read() {
-    for frame in [GOLDEN_LZ4, GOLDEN_LZ4_LINKED] {
+    for frame in [GOLDEN_LZ4, GOLDEN_LZ4_UNCHECKED] {
         assert!(decompress_produced(Codec::Lz4, frame, 100).is_ok());
         for length in 0..frame.len() {
             assert!(
@@ -90,7 +90,7 @@ fn an_lz4_match_at_offset_zero_reveals_nothing_of_an_earlier_batch() {
     let literals = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
     // The block has 17 bytes: the literal `a`, a match of 8 bytes at offset 0, and 12 literals.
     let block_start = [17, 0, 0, 0, 0x14, b'a', 0, 0, 0xc0];
-    let frame = [&GOLDEN_LZ4_LINKED[..7], &block_start, &literals, &[0; 4]].concat();
+    let frame = [&GOLDEN_LZ4_UNCHECKED[..7], &block_start, &literals, &[0; 4]].concat();
     let expected = Ok([&b"a"[..], &[0; 8], &literals].concat());
     assert_eq!(with_decompressed(Codec::Lz4, &frame, 100, <[u8]>::to_vec), expected);
     assert_eq!(decompress(Codec::Lz4, &frame, 100), expected);
@@ -108,8 +108,7 @@ const GOLDEN_LZ4: &[u8] = &[
     0x72, 0x61, 0x63, 0x65, 0x20, 0x09, 0x00, 0x50, 0x72, 0x61, 0x63, 0x65, 0x0a, 0x00, 0x00, 0x00,
     0x00, 0x1f, 0x0f, 0xc4, 0x5e,
 ];
-/// Despite the name, the flags (0x60) declare independent blocks. There is no content checksum.
-const GOLDEN_LZ4_LINKED: &[u8] = &[
+const GOLDEN_LZ4_UNCHECKED: &[u8] = &[
     0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82, 0x12, 0x00, 0x00, 0x00, 0x99, 0x6d, 0x69, 0x6c, 0x6c,
     0x72, 0x61, 0x63, 0x65, 0x20, 0x09, 0x00, 0x50, 0x72, 0x61, 0x63, 0x65, 0x0a, 0x00, 0x00, 0x00,
     0x00,

@@ -305,12 +305,14 @@ pub(crate) fn cold_ranges_are_fetched(backend: Backend) {
     assert_eq!(rig.done(token), Ok(()));
 
     for length in [2_000_000, 5_000_000] {
-        rig.ops.push(Op::DropCache { file: file.clone(), position: 0, length: 0 });
+        rig.ops.push(Op::DropCache { file: file.clone(), position: 0, length: 2_000_000 });
+        wait_for_background(&mut rig);
         let token = rig.token();
         rig.ops.push(Op::Prefetch { token, file: file.clone(), position: 0, length });
         assert_eq!(rig.done(token), Ok(()), "beyond the end counts as fetched");
 
-        rig.ops.push(Op::DropCache { file: file.clone(), position: 0, length: 0 });
+        rig.ops.push(Op::DropCache { file: file.clone(), position: 0, length: 2_000_000 });
+        wait_for_background(&mut rig);
         assert_eq!(rig.read(&file, 0, 2_000_000), Ok(content.clone()));
     }
 }

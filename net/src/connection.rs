@@ -331,6 +331,10 @@ impl Connection {
             Some(length) if length > BULK_BYTES_MIN => {
                 self.announce(Bytes::new(), length, pool, ops);
             }
+            Some(0) => {
+                frames.push(Bytes::new());
+                self.rearm(ops);
+            }
             _ => {
                 if !next_prefix.is_empty() {
                     let mut partial = pool.take(PREFIX_BYTES);

@@ -175,16 +175,30 @@ fn unescaped(line: usize, rest: &mut std::str::Chars<'_>) -> Result<char, TextEr
         'r' => Ok('\r'),
         'f' => Ok('\u{c}'),
         'u' => {
-            let mut code = 0;
-            for _ in 0..4 {
-                let digit = rest.next().and_then(|digit| digit.to_digit(16));
-                code = code * 16 + digit.ok_or(TextError { line, reason })?;
+            let mut units = vec![code_unit(rest).ok_or(TextError { line, reason })?];
+            // Java writes a character above U+FFFF as a pair of surrogates.
+            if (0xD800..0xDC00).contains(&units[0])
+                && let Some(second) = rest.as_str().strip_prefix("\\u")
+            {
+                *rest = second.chars();
+                units.extend(code_unit(rest));
             }
-            char::from_u32(code)
+
+            let character = char::decode_utf16(units).next().and_then(Result::ok);
+            character
                 .ok_or(TextError { line, reason: "an escape sequence is not a valid character" })
         }
         other => Ok(other),
     }
+}
+
+/// Reads the four hexadecimal digits of a UTF-16 code unit.
+fn code_unit(rest: &mut std::str::Chars<'_>) -> Option<u16> {
+    let mut unit = 0;
+    for _ in 0..4 {
+        unit = unit * 16 + rest.next()?.to_digit(16)?;
+    }
+    u16::try_from(unit).ok()
 }
 
 /// Escapes a value in the same way as Java's `Properties`.
@@ -339,7 +353,7 @@ mod tests {
     proptest! {
         #[test]
         fn meta_properties_round_trip(
-            cluster_id in "[ -~\\t\\n\\r\u{c}é水]{0,20}",
+            cluster_id in "[ -~\\t\\n\\r\u{c}é水𝄞]{0,20}",
             node_id in any::<i32>(),
             directory_id in proptest::option::of(any::<u128>().prop_map(Uuid)),
         ) {

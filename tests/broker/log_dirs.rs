@@ -450,3 +450,16 @@ fn a_copy_of_a_killed_brokers_directory_keeps_the_durable_records() {
     let bytes = std::fs::read(dirs.path("copied/meta.properties")).unwrap();
     assert!(read_meta_properties(&bytes).unwrap().directory_id.is_some());
 }
+
+#[test]
+fn single_node_exits_when_its_last_log_dir_disappears() {
+    let dirs = Dirs::new();
+    let metadata_dir = format!("metadata.log.dir={}", dirs.path("metadata").display());
+    let mut broker = dirs.start_with(&["a"], &["--set", &metadata_dir]);
+    fill(&mut broker.connect(), "t");
+
+    std::fs::rename(dirs.path("a"), dirs.path("unmounted")).unwrap();
+
+    broker.wait_for_log("all log directories are offline");
+    assert!(!broker.wait().success());
+}

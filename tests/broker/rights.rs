@@ -15,7 +15,7 @@ use millrace_authorizer::{Operation, Permission, ResourceKind};
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use millrace_net::messages::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
 use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
@@ -414,4 +414,25 @@ fn acls_survive_a_restart_and_apply_from_the_first_request() {
     let broker = start(dir.path(), &["allow.everyone.if.no.acl.found=true"]);
     assert_eq!(open(broker.address, "some").fetch("t", 0, 0).unwrap().error_code, TOPIC_DENIED);
     assert_eq!(open(broker.address, "admin").fetch("t", 0, 0).unwrap().error_code, 0);
+}
+
+#[test]
+fn broker_needs_only_cluster_action_to_add_partitions_to_a_transaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &[]);
+    let mut admin = open(broker.address, "admin");
+    admin.create_topic("t", 1, &[]);
+    let transaction = AddPartitionsToTxnTransaction {
+        transactional_id: "id".to_owned(),
+        topics: vec![AddPartitionsToTxnTopic { name: "t".to_owned(), partitions: vec![0] }],
+        ..Default::default()
+    };
+    let request =
+        AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
+
+    let mut peer = open(broker.address, "some");
+    assert_eq!(peer.request(&request, 4).unwrap().error_code, CLUSTER_DENIED);
+
+    allow(&mut admin, Operation::ClusterAction, ResourceKind::Cluster, "kafka-cluster");
+    assert_eq!(peer.request(&request, 4).unwrap(), admin.request(&request, 4).unwrap());
 }

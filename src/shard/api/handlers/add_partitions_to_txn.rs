@@ -13,8 +13,7 @@ use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::amplification::is_repetitive;
-use crate::shard::api::handlers::transactions::BATCH_FROM;
-use crate::shard::api::handlers::transactions::code_of;
+use crate::shard::api::handlers::transactions::{BATCH_FROM, code_of};
 use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {

@@ -272,7 +272,7 @@ impl Worker {
 
             let (due, shape) = match &mut self.schedule {
                 Some(schedule) => {
-                    let Some(due) = schedule.due_ns() else { return Ok(now) };
+                    let Some(due) = schedule.due_ns() else { return Ok(end_ns) };
                     let due = self.start_ns + due;
                     if due > now || due >= end_ns {
                         return Ok(due);

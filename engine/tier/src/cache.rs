@@ -409,11 +409,13 @@ impl Item {
         self.is_finished = end == chunk.end;
         let mut aborted = Vec::new();
         if request.skips_aborted {
+            // A marker before the first batch may be lost. A consumer that never sees it would also
+            // skip the producer's next transaction.
             aborted.extend(
                 index
                     .aborted
                     .iter()
-                    .filter(|txn| txn.first_offset < end && txn.last_offset >= request.offset),
+                    .filter(|txn| txn.first_offset < end && txn.last_offset >= base_offset),
             );
         }
 

@@ -116,6 +116,8 @@ impl ShardSlot {
         completions: &mut Vec<Completion<MessageBatch>>,
         ops: &mut Vec<Op<MessageBatch>>,
     ) -> Option<Mono> {
+        // An observation may end the shard, which then needs this turn to notify the others.
+        let was_running = !self.shard.is_finished();
         let version = self.observations.version();
         if version != self.reported_version {
             self.reported_version = version;
@@ -123,7 +125,7 @@ impl ShardSlot {
         }
 
         let shard = &mut self.shard;
-        if !shard.is_finished() {
+        if was_running {
             ops.release_spare();
             timed_step(shard, now, completions, ops);
         }

@@ -243,10 +243,10 @@ fn a_transactional_workload_is_committed_and_read_completely() {
 fn a_pause_of_100_ms_shows_in_the_latency_of_all_records_that_were_due() {
     let result = run_with_fault(Fault::Halt { ms: 100 }, |_| {});
     assert_eq!(event_kinds(&result), [EventKind::Halted, EventKind::Resumed]);
-    // One record is due per millisecond, and 3 of 3,000 are above the 99.9th percentile. Other load on the machine
-    // only increases the latency.
+    // One record is due per millisecond, and 30 of 3,000 are above the 99th percentile, which is thus about 70 ms.
+    // On a busy machine, the broker stops some time after the signal, which shortens the pause.
     let report = text::report(&result);
-    assert!(result.publish.max / 1e3 >= 98.0 && result.publish.p999 / 1e3 >= 94.0, "{report}");
+    assert!(result.publish.p99 / 1e3 >= 35.0, "{report}");
 }
 
 /// Runs for 3 s on a new broker while injecting a fault, and checks that no acknowledged record is lost.

@@ -32,7 +32,7 @@ use crate::cluster::script::Script as _;
 use crate::consumer::{EARLIEST, LATEST, MAX_TIMESTAMP};
 
 /// The ids of the transactional producers. Producer 0 is only idempotent.
-const TRANSACTIONAL: [i64; 2] = [1, 2];
+pub(super) const TRANSACTIONAL: [i64; 2] = [1, 2];
 
 impl Run {
     /// Sends a request on a new connection. Returns `None` if the node dies first.

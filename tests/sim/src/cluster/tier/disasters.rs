@@ -5,6 +5,7 @@ use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_replication::controller::tier::Deletion;
 use millrace_tier::restore::{self, Options};
 
+use super::client::TRANSACTIONAL;
 use super::model::latest_values;
 use super::{COMPACTED, Checked, PerTopic, Run, TIERED};
 use crate::cluster::SECOND;
@@ -62,7 +63,9 @@ impl Run {
             ));
         }
 
-        self.model.truncate(tiered);
+        // A leader that continues at the tier's end first writes a marker for each open transaction.
+        let may_have_new_markers = tiered - least.tiered <= TRANSACTIONAL.len() as i64;
+        self.model.truncate(if may_have_new_markers { least.tiered } else { tiered });
         self.model.keyed.retain(|(offset, _, _)| *offset < compacted);
         self.catch_up()
     }

@@ -3,7 +3,7 @@
 //! An unthrottled compaction reads more than 1 GB/s and doubles the p99 latency of concurrent
 //! produce requests. Unless `log.cleaner.io.max.bytes.per.second` is set, a busy shard therefore
 //! limits compaction to [`BUSY_RATE`], and an idle shard does not limit it. See
-//! docs/PERFORMANCE.md for the measurements.
+//! decision 11 for the measurements.
 //!
 //! A throttled compaction could fall behind the producers. The limit doubles whenever a compaction
 //! starts with a larger backlog than the previous one, and halves otherwise.

@@ -7,6 +7,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
 # write_continuously DIRECTORY: appends up to 100 MiB/s to a file for as long as the file `pressure` exists.
+# shellcheck disable=SC2329 # A shell with a lower priority calls it.
 write_continuously() {
     local writes=0
     while [ -e "$1/pressure" ]; do

@@ -7,9 +7,12 @@
 //!
 //! An event about one partition has a `partition` field. Values that differ between repeats of
 //! the same event, such as a client's address, belong in other fields, because the rate limit
-//! compares only the partition and the message.
+//! compares only the partition and the message. An event that can happen to thousands of partitions
+//! or groups at once also has an `event` field, and is then summarized (`bursts.rs`).
 
+mod bursts;
 mod levels;
+mod recent;
 mod record;
 mod repeats;
 pub mod target;
@@ -23,7 +26,9 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use writer::Writer;
 
+pub use bursts::{BURST_LINES_MAX, Tally};
 pub use levels::{LogLevel, LogLevels};
+pub use recent::RecentEvent;
 pub use record::{Format, Record};
 
 /// The `millrace.logging.*` settings.
@@ -109,6 +114,11 @@ pub fn fatal(message: &str) {
 /// The levels of the process log, or levels without effect if the log is not installed.
 pub fn levels() -> Arc<LogLevels> {
     LOG.get().map(|log| Arc::clone(&log.levels)).unwrap_or_default()
+}
+
+/// The latest lines at `INFO` and above, newest first. This takes a lock, so shards must not call it.
+pub fn recent_events() -> Vec<RecentEvent> {
+    LOG.get().map(|log| log.writer.recent_events()).unwrap_or_default()
 }
 
 /// The number of lines that were dropped because the queue was full or a write failed.

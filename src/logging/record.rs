@@ -43,6 +43,11 @@ impl Record {
         Self { level, target, partition: None, message, fields: Vec::new() }
     }
 
+    /// The value of a field, if it is text.
+    pub(super) fn text(&self, field: &str) -> Option<&str> {
+        self.fields.iter().find(|(name, _)| *name == field)?.1.as_str()
+    }
+
     /// The approximate number of bytes that the record occupies.
     pub(super) fn size(&self) -> usize {
         let field =

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use tracing::Level;
 
+use super::bursts::Bursts;
 use super::record::Record;
+use super::target;
 
 /// The number of distinct messages that are counted in one window. Further ones are not limited.
 const MESSAGES_MAX: usize = 1024;
@@ -15,6 +17,7 @@ pub(super) struct Repeats {
     /// The number of equal lines that pass in one window; 0 means no limit.
     limit: u64,
     counts: BTreeMap<LineKey, u64>,
+    bursts: Bursts,
 }
 
 /// The parts of a record that are equal in its repeats.
@@ -28,14 +31,17 @@ struct LineKey {
 
 impl Repeats {
     pub(super) fn new(limit: u32) -> Self {
-        Self { limit: limit.into(), counts: BTreeMap::new() }
+        Self { limit: limit.into(), counts: BTreeMap::new(), bursts: Bursts::default() }
     }
 
     /// Counts a line and returns whether to write it. `DEBUG` and `TRACE` lines always pass,
-    /// because the operator enabled them to see every event.
+    /// because the operator enabled them to see every event. So do the lines of the audit log.
     pub(super) fn admit(&mut self, record: &Record) -> bool {
-        if self.limit == 0 || record.level > Level::INFO {
+        if self.limit == 0 || record.level > Level::INFO || record.target == target::AUDIT {
             return true;
+        }
+        if let Some(is_admitted) = self.bursts.admit(record) {
+            return is_admitted;
         }
 
         let key = LineKey {
@@ -54,7 +60,7 @@ impl Repeats {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.counts.is_empty()
+        self.counts.is_empty() && self.bursts.is_empty()
     }
 
     /// Starts a new window. Returns one summary for each message that exceeded the limit.
@@ -66,7 +72,7 @@ impl Repeats {
             fields: vec![("suppressed", (count - self.limit).into())],
             ..Record::new(key.level, key.target, key.message)
         });
-        summaries.collect()
+        summaries.chain(self.bursts.end_window()).collect()
     }
 }
 

@@ -5,6 +5,8 @@
 
 /// The admin HTTP port.
 pub const ADMIN: &str = "millrace.admin";
+/// Administrative changes, with their users and addresses. No rate limit applies.
+pub const AUDIT: &str = "millrace.audit";
 /// Denied requests, and changes to ACLs and credentials.
 pub const AUTHORIZER: &str = "millrace.authorizer";
 /// Log compaction.
@@ -36,8 +38,9 @@ pub const STORAGE: &str = "millrace.storage";
 pub(super) const FATAL: &str = "millrace";
 
 /// The targets whose level can be set.
-pub const ALL: [&str; 14] = [
+pub const ALL: [&str; 15] = [
     ADMIN,
+    AUDIT,
     AUTHORIZER,
     CLEANER,
     CLUSTER,

@@ -10,12 +10,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tracing::Level;
 
+use super::recent::{RecentEvent, RecentEvents};
 use super::record::{Format, Record};
 use super::repeats::Repeats;
 use super::{LoggingConfig, target};
 
 /// New lines are dropped while the queue holds this many bytes.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
+/// The same limit for the audit log. It is higher, so that other lines cannot displace a change.
+const AUDIT_QUEUE_BYTES_MAX: usize = 2 * QUEUE_BYTES_MAX;
 /// The window of the rate limit.
 const WINDOW: Duration = Duration::from_secs(10);
 /// The pause before a write to a full non-blocking output is repeated.
@@ -43,6 +46,7 @@ pub(super) struct Writer {
     queued_bytes: AtomicUsize,
     dropped: AtomicU64,
     suppressed: AtomicU64,
+    recent: Mutex<RecentEvents>,
 }
 
 impl Writer {
@@ -56,6 +60,7 @@ impl Writer {
             queued_bytes: AtomicUsize::new(0),
             dropped: AtomicU64::new(0),
             suppressed: AtomicU64::new(0),
+            recent: Mutex::default(),
         }
     }
 
@@ -75,7 +80,9 @@ impl Writer {
     pub(super) fn submit(&self, record: Record) {
         let Some(queue) = self.queue.get() else { return self.write(&record, &timestamp()) };
 
-        let is_full = self.queued_bytes.load(Ordering::Relaxed) >= QUEUE_BYTES_MAX;
+        let bytes_max =
+            if record.target == target::AUDIT { AUDIT_QUEUE_BYTES_MAX } else { QUEUE_BYTES_MAX };
+        let is_full = self.queued_bytes.load(Ordering::Relaxed) >= bytes_max;
         if is_full && record.target != target::FATAL {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
@@ -102,6 +109,10 @@ impl Writer {
 
     pub(super) fn suppressed(&self) -> u64 {
         self.suppressed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn recent_events(&self) -> Vec<RecentEvent> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner).newest_first()
     }
 
     fn run(&self, messages: &Receiver<Message>) {
@@ -161,6 +172,8 @@ impl Writer {
     }
 
     fn write(&self, record: &Record, timestamp: &str) {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner).push(record, timestamp);
+
         let mut line = record.line(self.format, timestamp);
         let mut output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
         if self.is_torn.load(Ordering::Relaxed) {
@@ -227,13 +240,14 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_output_drops_and_counts_lines_but_keeps_the_fatal_one() {
+    fn a_blocked_output_drops_and_counts_lines_but_keeps_audit_lines_and_the_fatal_one() {
         let (writer, output) = started(0);
         let blocked = output.0.lock().unwrap();
 
         for _ in 0..1000 {
             writer.submit(Record::new(Level::INFO, target::SERVER, "x".repeat(8000)));
         }
+        writer.submit(Record::new(Level::INFO, target::AUDIT, "changed".to_owned()));
         writer.submit(Record::new(Level::ERROR, target::FATAL, "stopped".to_owned()));
         let dropped = writer.dropped();
         // The queue of 4 MiB holds about half of the 8 MB.
@@ -243,9 +257,10 @@ mod tests {
         writer.flush();
 
         let lines = output.lines();
-        let [written @ .., report, last] = &lines[..] else { panic!("{lines:?}") };
+        let [written @ .., audit, report, last] = &lines[..] else { panic!("{lines:?}") };
         assert_eq!(written.len() as u64 + dropped, 1000);
         assert!(report.ends_with(&format!("too slowly dropped={dropped}")), "{report}");
+        assert_eq!(audit, "INFO  millrace.audit: changed");
         assert_eq!(last, "ERROR millrace: stopped");
         assert_eq!(writer.queued_bytes.load(Ordering::Relaxed), 0);
     }
@@ -275,5 +290,6 @@ mod tests {
         writer.flush();
         assert_eq!(output.lines(), ["WARN  t: again", "WARN  t: again suppressed=2"]);
         assert_eq!(writer.suppressed(), 2);
+        assert_eq!(writer.recent_events()[0].to_json()["fields"]["suppressed"], 2);
     }
 }

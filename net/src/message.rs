@@ -17,6 +17,9 @@ pub trait Message: Sized {
 
     /// Appends the message in `version`. An unsupported version causes a panic.
     fn encode(&self, writer: &mut Writer, version: i16);
+
+    /// Calls `visit` with each error code that the message has in this version, including zeros.
+    fn for_each_error_code(&self, _version: i16, _visit: impl FnMut(i16)) {}
 }
 
 /// A request message, linked to its response type.

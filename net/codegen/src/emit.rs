@@ -607,8 +607,9 @@ impl Message for {name} {{
     fn encode(&self, writer: &mut Writer, version: i16) {{
         self.encode(writer, version);
     }}
-}}
+{error_codes}}}
 ",
+        error_codes = error_code_visitor(schema, item),
         name = item.name,
         api = schema.name
     );
@@ -620,4 +621,56 @@ impl Message for {name} {{
             item.name, schema.name
         );
     }
+}
+
+/// Returns the method `for_each_error_code`, or nothing if the message has no error code.
+fn error_code_visitor(schema: &Schema, item: &Struct) -> String {
+    let lines = visit_error_codes(schema, item, "self");
+    if lines.is_empty() {
+        return String::new();
+    }
+
+    let body = lines.join(&format!("\n{BODY_INDENT}"));
+    let version = if body.contains("if ") { "version" } else { "_version" };
+    format!(
+        "
+    fn for_each_error_code(&self, {version}: i16, mut visit: impl FnMut(i16)) {{
+        {body}
+    }}
+"
+    )
+}
+
+/// Returns the statements that pass each error code in `value` to `visit`.
+fn visit_error_codes(schema: &Schema, item: &Struct, value: &str) -> Vec<String> {
+    let block = |head: String, body: Vec<String>| -> Vec<String> {
+        if body.is_empty() {
+            return body;
+        }
+        let body = body.iter().map(|line| format!("    {line}"));
+        [format!("{head} {{")].into_iter().chain(body).chain(["}".to_owned()]).collect()
+    };
+
+    let mut lines = Vec::new();
+    for field in &item.fields {
+        let name = format!("{value}.{}", ident(field));
+        let visits = match field.kind.structure().and_then(|name| schema.find(name)) {
+            // All structs with an error code are in arrays, or the generated code does not compile.
+            Some(inner) => {
+                let head = match field.nullable_versions {
+                    Some(_) => format!("for item in {name}.iter().flatten()"),
+                    None => format!("for item in &{name}"),
+                };
+                block(head, visit_error_codes(schema, inner, "item"))
+            }
+            None if field.is_error_code() => vec![format!("visit({name});")],
+            None => continue,
+        };
+
+        lines.extend(match condition(field.versions, item.versions) {
+            Some(test) => block(format!("if {test}"), visits),
+            None => visits,
+        });
+    }
+    lines
 }

@@ -104,6 +104,12 @@ impl Field {
     pub fn is_message(&self) -> bool {
         self.name.ends_with("error_message") || self.name == "status_detail"
     }
+
+    /// Whether the field reports that a request or one of its items has failed.
+    pub fn is_error_code(&self) -> bool {
+        // This one only explains why the settings of a created topic are not listed.
+        self.name.ends_with("error_code") && self.name != "topic_config_error_code"
+    }
 }
 
 /// A struct, or the body of a message.

@@ -462,4 +462,26 @@ impl Message for AddPartitionsToTxnResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        if version >= 4 {
+            visit(self.error_code);
+        }
+        if version >= 4 {
+            for item in &self.results_by_transaction {
+                for item in &item.topic_results {
+                    for item in &item.results_by_partition {
+                        visit(item.partition_error_code);
+                    }
+                }
+            }
+        }
+        if version <= 3 {
+            for item in &self.results_by_topic_v3_and_below {
+                for item in &item.results_by_partition {
+                    visit(item.partition_error_code);
+                }
+            }
+        }
+    }
 }

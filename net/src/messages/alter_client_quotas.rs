@@ -362,4 +362,10 @@ impl Message for AlterClientQuotasResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.entries {
+            visit(item.error_code);
+        }
+    }
 }

@@ -295,4 +295,10 @@ impl Message for AlterUserScramCredentialsResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.results {
+            visit(item.error_code);
+        }
+    }
 }

@@ -393,4 +393,15 @@ impl Message for AssignReplicasToDirsResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        visit(self.error_code);
+        for item in &self.directories {
+            for item in &item.topics {
+                for item in &item.partitions {
+                    visit(item.error_code);
+                }
+            }
+        }
+    }
 }

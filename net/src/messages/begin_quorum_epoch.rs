@@ -491,4 +491,13 @@ impl Message for BeginQuorumEpochResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        visit(self.error_code);
+        for item in &self.topics {
+            for item in &item.partitions {
+                visit(item.error_code);
+            }
+        }
+    }
 }

@@ -364,4 +364,13 @@ impl Message for DeleteAclsResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.filter_results {
+            visit(item.error_code);
+            for item in &item.matching_acls {
+                visit(item.error_code);
+            }
+        }
+    }
 }

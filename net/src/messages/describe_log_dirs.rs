@@ -396,4 +396,13 @@ impl Message for DescribeLogDirsResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        if version >= 3 {
+            visit(self.error_code);
+        }
+        for item in &self.results {
+            visit(item.error_code);
+        }
+    }
 }

@@ -339,4 +339,12 @@ impl Message for DescribeProducersResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.topics {
+            for item in &item.partitions {
+                visit(item.error_code);
+            }
+        }
+    }
 }

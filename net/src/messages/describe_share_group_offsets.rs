@@ -386,4 +386,15 @@ impl Message for DescribeShareGroupOffsetsResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.groups {
+            for item in &item.topics {
+                for item in &item.partitions {
+                    visit(item.error_code);
+                }
+            }
+            visit(item.error_code);
+        }
+    }
 }

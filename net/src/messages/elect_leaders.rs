@@ -329,4 +329,15 @@ impl Message for ElectLeadersResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        if version >= 1 {
+            visit(self.error_code);
+        }
+        for item in &self.replica_election_results {
+            for item in &item.partition_result {
+                visit(item.error_code);
+            }
+        }
+    }
 }

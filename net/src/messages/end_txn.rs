@@ -200,4 +200,8 @@ impl Message for EndTxnResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        visit(self.error_code);
+    }
 }

@@ -906,4 +906,15 @@ impl Message for FetchResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        if version >= 7 {
+            visit(self.error_code);
+        }
+        for item in &self.responses {
+            for item in &item.partitions {
+                visit(item.error_code);
+            }
+        }
+    }
 }

@@ -304,4 +304,15 @@ impl Message for FindCoordinatorResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        if version <= 3 {
+            visit(self.error_code);
+        }
+        if version >= 4 {
+            for item in &self.coordinators {
+                visit(item.error_code);
+            }
+        }
+    }
 }

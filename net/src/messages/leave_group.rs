@@ -300,4 +300,13 @@ impl Message for LeaveGroupResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        visit(self.error_code);
+        if version >= 3 {
+            for item in &self.members {
+                visit(item.error_code);
+            }
+        }
+    }
 }

@@ -504,4 +504,16 @@ impl Message for MetadataResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.topics {
+            visit(item.error_code);
+            for item in &item.partitions {
+                visit(item.error_code);
+            }
+        }
+        if version == 13 {
+            visit(self.error_code);
+        }
+    }
 }

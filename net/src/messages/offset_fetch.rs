@@ -633,4 +633,27 @@ impl Message for OffsetFetchResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, version: i16, mut visit: impl FnMut(i16)) {
+        if version <= 7 {
+            for item in &self.topics {
+                for item in &item.partitions {
+                    visit(item.error_code);
+                }
+            }
+        }
+        if (2..=7).contains(&version) {
+            visit(self.error_code);
+        }
+        if version >= 8 {
+            for item in &self.groups {
+                for item in &item.topics {
+                    for item in &item.partitions {
+                        visit(item.error_code);
+                    }
+                }
+                visit(item.error_code);
+            }
+        }
+    }
 }

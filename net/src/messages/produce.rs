@@ -578,4 +578,12 @@ impl Message for ProduceResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.responses {
+            for item in &item.partition_responses {
+                visit(item.error_code);
+            }
+        }
+    }
 }

@@ -492,4 +492,13 @@ impl Message for ShareAcknowledgeResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        visit(self.error_code);
+        for item in &self.responses {
+            for item in &item.partitions {
+                visit(item.error_code);
+            }
+        }
+    }
 }

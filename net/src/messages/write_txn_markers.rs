@@ -366,4 +366,14 @@ impl Message for WriteTxnMarkersResponse {
     fn encode(&self, writer: &mut Writer, version: i16) {
         self.encode(writer, version);
     }
+
+    fn for_each_error_code(&self, _version: i16, mut visit: impl FnMut(i16)) {
+        for item in &self.markers {
+            for item in &item.topics {
+                for item in &item.partitions {
+                    visit(item.error_code);
+                }
+            }
+        }
+    }
 }

@@ -22,7 +22,7 @@ use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest};
 use millrace_net::{ApiKey, Connection, Message, Request};
 use millrace_replication::BrokerId;
 use millrace_wire::Reader;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::config::membership::host_and_port;
 use crate::logging::target;
@@ -115,6 +115,9 @@ enum Stage {
     Ready,
 }
 
+/// For this time after a shard opens its first channel, other nodes may still be starting.
+const STARTUP_GRACE_MS: u64 = 15_000;
+
 /// An in-flight request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InFlightRequest {
@@ -164,6 +167,8 @@ pub(crate) struct Channels {
     /// The causes of failure that were logged for each address since a connection to it last
     /// worked.
     pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
+    /// The end of [`STARTUP_GRACE_MS`], once a channel has been opened.
+    grace_end: Option<Mono>,
     seq: u32,
     /// The total of [`Channel::fetched_responses`].
     fetched_responses: usize,
@@ -220,6 +225,7 @@ impl Channels {
 impl Network {
     /// Opens a channel, which keeps reconnecting until it is closed.
     pub(crate) fn open_channel(&mut self, cx: &Context, channel: Channel) {
+        self.peers.grace_end.get_or_insert(cx.now.mono.plus_ms(STARTUP_GRACE_MS));
         if self.peers.links.contains_key(&channel) {
             return;
         }
@@ -270,16 +276,34 @@ impl Network {
         match link.stage {
             Stage::Backoff => self.report(channel, PeerEvent::NeedsRoute),
             Stage::Connecting => {
-                self.log_failure(channel, "the connection attempt timed out");
+                self.log_unreachable(cx, channel, "the connection attempt timed out");
                 self.fail_channel(cx, channel);
             }
             Stage::Greeting => {
-                self.log_failure(channel, "the node accepts connections but does not reply");
+                self.log_unreachable(
+                    cx,
+                    channel,
+                    "the node accepts connections but does not reply",
+                );
                 self.fail_channel(cx, channel);
             }
             Stage::Ready if link.sent.is_empty() && link.security.renews_at.is_none() => {}
             // A request has timed out, or the SASL session must be renewed by reconnecting.
             Stage::Ready => self.fail_channel(cx, channel),
+        }
+    }
+
+    /// Like [`Self::log_failure`], but does not warn about a node that may still be starting. If it
+    /// stays unreachable, a later attempt does.
+    fn log_unreachable(&mut self, cx: &Context, channel: Channel, cause: &str) {
+        let is_early = self.peers.grace_end.is_some_and(|end| cx.now.mono < end);
+        if !is_early || matches!(channel, Channel::Source(..)) {
+            return self.log_failure(channel, cause);
+        }
+
+        if let Some(link) = self.peers.links.get_mut(&channel) {
+            link.cause = Some(cause.to_owned());
+            debug!(target: target::NETWORK, "cannot connect yet to {}", self.failure(channel));
         }
     }
 
@@ -323,7 +347,7 @@ impl Network {
         let (channel, socket) = match (channel, result) {
             (Some(channel), Ok(socket)) => (channel, socket),
             (Some(channel), Err(error)) => {
-                self.log_failure(channel, &error.to_string());
+                self.log_unreachable(cx, channel, &error.to_string());
                 return self.fail_channel(cx, channel);
             }
             // The attempt has timed out, or the channel has been closed.

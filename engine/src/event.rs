@@ -74,7 +74,7 @@ pub enum LogEvent {
     /// [`Log::committed_offset`] moved.
     CommittedAdvanced,
     /// [`Log::log_start_offset`] moved.
-    LogStartAdvanced,
+    LogStartAdvanced(DeletedRecords),
     /// The disk is full. Appends are rejected until `SpaceAvailable`.
     DiskFull,
     /// Disk space is available, and appends are accepted again.
@@ -114,6 +114,36 @@ pub enum LogEvent {
     },
     /// [`Log::delete`] has finished, and the log has no operations in flight.
     Deleted,
+}
+
+/// The records that a log has dropped from its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeletedRecords {
+    /// The previous log start offset.
+    pub from: Offset,
+    /// The new log start offset. It equals `from` if a removed tier had no records of its own.
+    pub to: Offset,
+    /// The reason for the deletion.
+    pub cause: DeletionCause,
+}
+
+/// Why the log start offset has advanced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeletionCause {
+    /// The records are older than `retention.ms`.
+    RetentionTime,
+    /// The log is larger than `retention.bytes`.
+    RetentionSize,
+    /// The owner has called [`Log::advance_log_start`], as it does for DeleteRecords.
+    Requested,
+    /// The leader has deleted the records.
+    Leader,
+    /// The retention of a tiered log has expired the records.
+    TierRetention,
+    /// The log's copy in the object store starts later.
+    Store,
+    /// The records were only in a tier that has been disabled.
+    TierRemoved,
 }
 
 /// Why a batch was not appended.

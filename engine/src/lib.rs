@@ -58,7 +58,7 @@ pub use compression::Codec;
 pub use compression::CompressionError;
 pub use config::{Durability, LogConfig, LogSpec, TierConfig};
 pub use control::{ControlType, end_txn_batch, end_txn_of};
-pub use event::{AppendError, LogEvent};
+pub use event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 pub use idle::{OpenPurpose, Shedding};
 pub use ids::{LeaderEpoch, Offset, ProducerId};
 pub use leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};

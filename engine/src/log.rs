@@ -45,7 +45,7 @@ use millrace_io::{IoError, Mono, Now, Op, OpenMode};
 use crate::append::queue::Appender;
 use crate::compaction::{Compaction, CompactionOffsets};
 use crate::config::{Durability, LogConfig, LogSpec};
-use crate::event::{AppendError, LogEvent};
+use crate::event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 use crate::in_flight::{InFlightOps, Pending, is_exhausted};
 use crate::leader_epoch::LeaderEpochs;
 use crate::log::offsets::Offsets;
@@ -189,14 +189,21 @@ impl Log {
         self.sync.take_duration_ns()
     }
 
+    /// Advances the log start offset and reports it. The caller deletes the segments.
+    pub(crate) fn move_log_start(&mut self, offset: Offset, cause: DeletionCause) {
+        let from = self.offsets.log_start();
+        self.offsets.advance_log_start(offset);
+        let to = self.offsets.log_start();
+        self.events.push(LogEvent::LogStartAdvanced(DeletedRecords { from, to, cause }));
+    }
+
     /// Replaces the configuration. It applies from the next append and the next retention check.
     pub fn update_config(&mut self, config: Arc<LogConfig>) {
         let is_tier_removed =
             self.spec.config.tier.is_some_and(|old| config.tier.is_none_or(|new| new.id != old.id));
         // Without the tier, the records below the local start can no longer be read.
         if is_tier_removed && self.is_running() {
-            self.offsets.advance_log_start(self.local_start_offset());
-            self.events.push(LogEvent::LogStartAdvanced);
+            self.move_log_start(self.local_start_offset(), DeletionCause::TierRemoved);
         }
 
         self.appender.on_config(&config);

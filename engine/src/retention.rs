@@ -13,7 +13,7 @@ use millrace_io::{IoError, IoErrorKind, Now, Op};
 
 use crate::Offset;
 use crate::append::queue::Storage;
-use crate::event::{AppendError, LogEvent};
+use crate::event::{AppendError, DeletionCause, LogEvent};
 use crate::in_flight::Pending;
 use crate::log::snapshots::SnapshotRetry;
 use crate::log::{Log, Phase};
@@ -43,6 +43,17 @@ impl Log {
         offset: Offset,
         ops: &mut Vec<Op<M>>,
     ) -> Result<Offset, LogStartError> {
+        self.delete_records(now, offset, DeletionCause::Requested, ops)
+    }
+
+    /// Like [`Self::advance_log_start`], but reports another cause.
+    pub fn delete_records<M>(
+        &mut self,
+        now: Now,
+        offset: Offset,
+        cause: DeletionCause,
+        ops: &mut Vec<Op<M>>,
+    ) -> Result<Offset, LogStartError> {
         if !matches!(self.phase, Phase::Running) {
             return Err(LogStartError::NotReady);
         }
@@ -52,8 +63,7 @@ impl Log {
 
         self.last_activity = now.mono;
         if offset > self.offsets.log_start() {
-            self.offsets.advance_log_start(offset);
-            self.events.push(LogEvent::LogStartAdvanced);
+            self.move_log_start(offset, cause);
             self.delete_below_log_start(ops);
         }
         self.check_invariants();
@@ -106,8 +116,12 @@ impl Log {
 
         let end = self.segment_end(count - 1);
         if end > self.offsets.log_start() {
-            self.offsets.advance_log_start(end);
-            self.events.push(LogEvent::LogStartAdvanced);
+            let cause = if expired >= count {
+                DeletionCause::RetentionTime
+            } else {
+                DeletionCause::RetentionSize
+            };
+            self.move_log_start(end, cause);
         }
         self.delete_oldest_segments(count, ops);
         self.check_invariants();

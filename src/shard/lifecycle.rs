@@ -53,7 +53,9 @@ use millrace_engine::{LeaderEpoch, ShardCheckpoint};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_replication::{Image, ImageDelta};
+use tracing::debug;
 
+use crate::logging::target;
 use crate::shard::context::{
     Context, LogOffsets, MessageBatch, PartitionId, Phase, StartupState, TokenOwner,
 };
@@ -220,6 +222,7 @@ impl Supervisor<'_> {
                 self.cx.cluster_id = cluster_id;
                 self.cx.metadata_epoch = metadata_epoch;
                 self.cx.phase = Phase::Opening;
+                debug!(target: target::SERVER, shard = self.cx.id.0, "the shard opens its partitions");
                 self.plan_renewal(&on_disk);
                 self.apply_first_image(image, on_disk);
             }
@@ -414,6 +417,7 @@ impl Supervisor<'_> {
         }
 
         self.cx.phase = Phase::Serving;
+        debug!(target: target::SERVER, shard = self.cx.id.0, "the shard serves clients");
         self.replicas.start(self.cx, self.network);
         self.cx.counters.active_controller.set(self.metadata.has_controller().into());
         self.replicas.tally_topics(self.cx);

@@ -6,6 +6,7 @@ pub(crate) mod controller;
 mod controller_role;
 mod forward;
 mod health;
+pub(crate) mod history;
 mod identity;
 mod local_controller;
 mod member;

@@ -9,6 +9,7 @@ mod damage;
 mod deferred;
 mod deletions;
 mod following;
+mod history;
 mod image_changes;
 mod leading;
 mod losses;

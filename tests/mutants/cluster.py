@@ -78,10 +78,10 @@ MUTANTS = [
            "&& follower.fetched_ms > 0\n", "&& (@ || follower.fetched_ms > 0)\n",
            test=("millrace_replication", "a_follower_that_the_controller_removed")),
     Mutant("KAFKA-13173", "several brokers are fenced by one decision", "src/shard/metadata/controller/brokers.rs",
-           "            controller::fence_broker(&brokers.state, stale)\n",
+           "(controller::fence_broker(&brokers.state, stale),",
            "let mut rest = brokers.heartbeats.clone(); rest.touch(stale, 0, ms(now));"
            " let all = [stale].into_iter().chain(rest.stale(ms(now)).filter(|_| @));"
-           " all.flat_map(|id| controller::fence_broker(&brokers.state, id)).collect()", NODES),
+           " (all.flat_map(|id| controller::fence_broker(&brokers.state, id)).collect::<Vec<_>>(),", NODES),
     Mutant("KAFKA-13959", "a broker is never far enough to be let in", f"{CONTROLLER}/heartbeats.rs",
            "request.applied_offset >= broker.epoch;",
            "request.applied_offset >= if @ { next_offset } else { broker.epoch };",

@@ -32,7 +32,7 @@ fn retention_by_time_removes_sealed_segments_and_finally_the_active_one() {
     rig.enforce_retention();
     let start = rig.log.log_start_offset();
     assert!(start > Offset(0) && start <= Offset(40), "{start}");
-    assert!(rig.has_event(|event| matches!(event, LogEvent::LogStartAdvanced)));
+    assert!(rig.has_event(|event| matches!(event, LogEvent::LogStartAdvanced(_))));
     assert_eq!(rig.read_plan(0, 1), ReadOutcome::OutOfRange);
     let rest: Vec<i64> = (start.0 / 2..40).map(|index| index * 2).collect();
     assert_eq!(rig.read_all(start.0, 4096), rest);

@@ -392,7 +392,7 @@ impl MetadataLog {
                 }
                 LogEvent::Appended { .. }
                 | LogEvent::TimestampReady { .. }
-                | LogEvent::LogStartAdvanced
+                | LogEvent::LogStartAdvanced(_)
                 | LogEvent::Compaction(_)
                 | LogEvent::DiskFull
                 | LogEvent::SpaceAvailable

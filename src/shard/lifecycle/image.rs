@@ -12,6 +12,7 @@ use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::StartupState;
 use crate::shard::lifecycle::Supervisor;
+use crate::shard::metadata::history;
 
 impl Supervisor<'_> {
     /// Switches to multi-broker operation when the image first contains another broker.
@@ -61,6 +62,10 @@ impl Supervisor<'_> {
     }
 
     pub(super) fn apply_image(&mut self, image: Arc<Image>, delta: &ImageDelta) {
+        if self.cx.id == ShardId(0) {
+            history::log_image(self.cx, &image, delta);
+        }
+
         self.cx.set_image(image);
         self.cx.topics.invalidate(delta);
         self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);

@@ -139,7 +139,7 @@ impl Supervisor<'_> {
                 | LogEvent::AppendFailed { .. }
                 | LogEvent::TimestampReady { .. }
                 | LogEvent::CommittedAdvanced
-                | LogEvent::LogStartAdvanced
+                | LogEvent::LogStartAdvanced(_)
                 | LogEvent::Compaction(_)
                 | LogEvent::DiskFull
                 | LogEvent::SpaceAvailable

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use millrace_engine::partition_metadata::{CLEAN_SHUTDOWN_FILE, write_clean_shutdown};
 use millrace_io::{Completion, Op, ShardId};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::logging::target;
 use crate::shard::context::{LogOffsets, MessageBatch, Phase, checkpoint_name};
@@ -42,6 +42,7 @@ impl Supervisor<'_> {
 
         let was_serving = self.cx.phase == Phase::Serving;
         self.cx.phase = Phase::Draining;
+        debug!(target: target::SERVER, shard = self.cx.id.0, "the shard completes its last requests");
         self.cx.counters.serving.set(0);
         if !was_serving {
             // This shard has served nothing, and recovery finds all that it wrote. Shards that
@@ -72,6 +73,7 @@ impl Supervisor<'_> {
             && !self.replicas.moves().is_moving()
         {
             self.cx.phase = Phase::Closing;
+            debug!(target: target::SERVER, shard = self.cx.id.0, "the shard closes its logs");
             self.replicas.close_logs(self.cx);
         } else if initial_phase == Phase::Closing && self.replicas.close_more(self.cx) {
             return true;

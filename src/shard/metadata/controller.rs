@@ -37,14 +37,17 @@ use millrace_replication::controller::{
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
 use millrace_wire::Uuid;
+use tracing::debug;
 
 use crate::config::{View, setting};
+use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Charge, MessageBatch, PartitionId, TokenOwner,
 };
 use crate::shard::metadata::controller::brokers::Brokers;
 use crate::shard::metadata::controller::lead::Lead;
+use crate::shard::metadata::history::{Cause, History};
 
 pub(crate) use millrace_quorum::snapshot::{self, replay};
 
@@ -181,6 +184,8 @@ pub(crate) struct Controller {
     mirrors: millrace_mirror::Controller,
     reserved_names: millrace_mirror::ReservedNames,
     change: Change,
+    /// What the change in flight does to brokers and partitions. It is logged once it is committed.
+    uncommitted: History,
     random: Random,
     /// The random id under which this controller's changes appear in the cluster's history.
     history_id: u64,
@@ -213,6 +218,7 @@ impl Controller {
             mirrors: millrace_mirror::Controller::default(),
             reserved_names: millrace_mirror::ReservedNames::default(),
             change: Change::None,
+            uncommitted: History::default(),
             random: Random::new(seed),
             history_id: Random::new(!seed).u64(),
             actions: Vec::new(),
@@ -375,6 +381,8 @@ impl Controller {
         }
         entries.records.extend(assigned);
 
+        let cause = Cause::of_registration(&self.image, self.own_id(), own.previous_epoch);
+        self.explain(&entries.records, cause);
         self.append(now, ops, Requester::Registration, entries);
     }
 
@@ -440,6 +448,7 @@ impl Controller {
     /// Decides the next queued request. It is refused if a field of its records is too long.
     fn decide_next(&mut self, now: Now) -> Option<(Entries, PendingResponse)> {
         let QueuedRequest { ticket, request, charge } = self.queue.pop_front()?;
+        let cause = Cause::of_request(&self.image, &request);
         let mut wait_ms = 0;
         let (entries, response) = self
             .decide(now, request, charge.as_ref(), &mut wait_ms)
@@ -448,6 +457,7 @@ impl Controller {
                 Ok((entries, response))
             })
             .unwrap_or_else(|refusal| (Entries::default(), AdminResponse::Refused(refusal)));
+        self.explain(&entries.records, cause);
 
         if wait_ms > 0
             && let Some(charge) = charge
@@ -455,6 +465,11 @@ impl Controller {
             self.buckets.record_throttle((charge.user.name(), &charge.client_id), wait_ms);
         }
         Some((entries, PendingResponse { ticket, response, wait_ms }))
+    }
+
+    /// Records the cause of records that are about to be appended, for the log.
+    fn explain(&mut self, records: &[Record], cause: Cause) {
+        self.uncommitted.add_records(&self.image, records, cause);
     }
 
     /// Changes the controller mutation quotas.
@@ -615,6 +630,7 @@ impl Controller {
     /// Ends a change whose records could not be appended.
     fn fail(&mut self, requester: Requester) {
         self.change = Change::None;
+        self.uncommitted = History::default();
         match requester {
             Requester::Clients(responses) => {
                 for PendingResponse { ticket, .. } in responses {
@@ -735,7 +751,7 @@ impl Controller {
             }
             LogEvent::Ready(_)
             | LogEvent::TimestampReady { .. }
-            | LogEvent::LogStartAdvanced
+            | LogEvent::LogStartAdvanced(_)
             | LogEvent::Compaction(_)
             | LogEvent::DiskFull
             | LogEvent::Wrote { .. }
@@ -787,6 +803,9 @@ impl Controller {
             draft.finish()
         };
 
+        debug!(target: target::CONTROLLER, offset = image.offset(), "committed a metadata change");
+        std::mem::take(&mut self.uncommitted).log();
+
         self.image = Arc::clone(&image);
         let is_own_log = self.lead.is_none();
         if is_own_log {
@@ -816,6 +835,7 @@ impl Controller {
                     // In a cluster, a broker registers as fenced, so a second change unfences it.
                     let unfenced = self.unfence_own_broker(now);
                     if !unfenced.is_empty() {
+                        self.explain(&unfenced, Cause::Ready(self.own_id()));
                         return self.append(now, ops, Requester::Registration, unfenced.into());
                     }
                     self.unregistered = None;

@@ -25,7 +25,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{can_cordon, supported_features};
 use millrace_wire::Uuid;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::config::{View, setting};
 use crate::logging::target;
@@ -332,6 +332,8 @@ impl MetadataMut<'_> {
 
     /// Applies a heartbeat response. The next heartbeat is early while a state change is awaited.
     fn on_heartbeat(&mut self, is_fenced: bool, should_shut_down: bool) {
+        debug!(target: target::CLUSTER, is_fenced, should_shut_down, "the controller has accepted a heartbeat");
+
         let regular_ms = heartbeat_ms(self.cx);
         let Some(member) = &mut self.state.member else { return };
         member.last_error = None;

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use millrace_engine::{CompactionEvent, CompactionLimits, CompactionReport, MapRules};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
-use tracing::{error, warn};
+use tracing::{debug, error, warn};
 
 use crate::config::setting;
 use crate::logging::target;
@@ -299,6 +299,7 @@ impl CompactionsMut<'_> {
 
         cx.counters.compaction_dirty_percent_max.set(ppm_max / 10_000);
         cx.counters.compaction_dirty_bytes.set(dirty_bytes);
+        debug!(target: target::CLEANER, dirty_bytes, found = best.is_some(), "searched for a log to compact");
         best.map(|(_, id, slot)| (id, slot))
     }
 
@@ -353,6 +354,7 @@ impl CompactionsMut<'_> {
         }
 
         if let Some(partition) = self.partitions.at(slot) {
+            partition.log_compaction(&report);
             cx.send(
                 ShardId(0),
                 ReplicaMessage::Cleaned(CleanerKey::of(partition), report.cleaned_to),

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_engine::{
-    BatchIter, BatchView, LeaderEpoch, Log, Offset, ProducerRules, TimestampPlan, ValidatedBatch,
+    BatchIter, BatchView, DeletionCause, LeaderEpoch, Log, Offset, ProducerRules, TimestampPlan,
+    ValidatedBatch,
 };
 use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::slab::{Key, Slab};
@@ -496,6 +497,7 @@ impl Replicas {
         if !is_permitted {
             *state = State::BackingOff(backoff_deadline(cx));
         } else if let Some(partition) = self.partitions.touch_id(id) {
+            partition.log_truncation(divergence.offset);
             let log = &partition.log;
             if log.spec().config.tier.is_some() && divergence.offset < log.local_start_offset().0 {
                 // No local record remains, so the replica is created again and starts from the tier.
@@ -515,7 +517,12 @@ impl Replicas {
             && Offset(log_start) <= partition.log.high_watermark()
         {
             // A start offset above the high watermark is applied after a later response.
-            let _ = partition.log.advance_log_start(cx.now, Offset(log_start), &mut cx.ops);
+            let _ = partition.log.delete_records(
+                cx.now,
+                Offset(log_start),
+                DeletionCause::Leader,
+                &mut cx.ops,
+            );
         }
     }
 
@@ -567,6 +574,7 @@ impl Replicas {
                     self.follow_log_start(cx, id, log_start.0);
                 } else if *state == State::Seeking(OffsetSpec::Earliest) && offset > end {
                     *state = State::Truncating;
+                    partition.log_restart(offset.0, "the leader");
                     partition.begin_truncation();
                     partition.log.restart_at(offset, &mut cx.ops);
                     self.assign_to_tier(cx, id);

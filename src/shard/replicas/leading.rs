@@ -15,7 +15,9 @@ use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::image::Partition;
 use millrace_replication::isr::{FollowerFetch, Leading};
 use millrace_replication::{BrokerId, Image};
+use tracing::debug;
 
+use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
     Acks, Appended, Context, FetchMessage, IsrDecision, OwnerRequest, OwnerResponse, PartitionId,
@@ -215,6 +217,15 @@ impl Replicas {
             return;
         }
         let Some(replica) = &mut partition.replica else { return };
+
+        debug!(
+            target: target::REPLICATION,
+            partition = %format_args!("{}-{}", topic.name, id.index),
+            leader = metadata.leader.0,
+            leader_epoch = metadata.leader_epoch,
+            in_sync = metadata.isr.len(),
+            "updating the replica's role"
+        );
 
         replica.min_isr = min_isr;
         self.reports.request_full_check();

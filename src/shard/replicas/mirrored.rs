@@ -69,6 +69,7 @@ impl Replicas {
     /// Empties a mirrored log and continues it at `offset`, which lies beyond its end.
     pub(crate) fn restart_mirrored(&mut self, cx: &mut Context, id: PartitionId, offset: i64) {
         let Some(partition) = self.partitions.touch_id(id) else { return };
+        partition.log_restart(offset, "the mirror's source");
         partition.begin_truncation();
         partition.log.restart_at(Offset(offset), &mut cx.ops);
 

@@ -456,6 +456,9 @@ impl Replicas {
 
     /// Removes a partition. Requests no longer find it, and its files are deleted asynchronously.
     pub(super) fn delete_partition(&mut self, cx: &mut Context, id: PartitionId) {
+        if let Some(partition) = self.partitions.get(id) {
+            partition.log_removal(cx);
+        }
         self.remove_partition(cx, id, Log::delete);
     }
 

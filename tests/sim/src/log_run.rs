@@ -634,7 +634,7 @@ impl LogRun {
                 LogEvent::Closed => self.is_closed = true,
                 LogEvent::TimestampReady { .. }
                 | LogEvent::CommittedAdvanced
-                | LogEvent::LogStartAdvanced
+                | LogEvent::LogStartAdvanced(_)
                 | LogEvent::Compaction(_)
                 | LogEvent::DiskFull
                 | LogEvent::SpaceAvailable

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use millrace_engine::{Backlog, LeaderEpoch, Log, Offset};
+use millrace_engine::{Backlog, DeletionCause, LeaderEpoch, Log, Offset};
 use millrace_io::{Mono, Op};
 
 use super::{Outcome, Partition, Role, audit, damaged_end, history};
@@ -204,7 +204,12 @@ impl Partition {
                 // The start moves before objects go, so that no reader finds them missing. A new
                 // leader's high watermark may lag, and a later call then succeeds.
                 if start > log.log_start_offset() {
-                    let _ = log.advance_log_start(env.now, start, ops);
+                    let cause = if start > current.start {
+                        DeletionCause::TierRetention
+                    } else {
+                        DeletionCause::Store
+                    };
+                    let _ = log.delete_records(env.now, start, cause, ops);
                 }
 
                 if !self.maintain(env, log, &current, start) {

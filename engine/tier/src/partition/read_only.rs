@@ -1,6 +1,6 @@
 //! A leader that must not write to the store. It still serves the records that are there.
 
-use millrace_engine::Log;
+use millrace_engine::{DeletionCause, Log};
 use millrace_io::Op;
 
 use super::{Partition, RELOAD_MS};
@@ -27,7 +27,7 @@ impl Partition {
         {
             let start = manifest.start.min(log.local_start_offset());
             if start > log.log_start_offset() {
-                let _ = log.advance_log_start(env.now, start, ops);
+                let _ = log.delete_records(env.now, start, DeletionCause::Store, ops);
             }
         }
 

@@ -229,7 +229,7 @@ impl Starting {
                 | LogEvent::AppendFailed { .. }
                 | LogEvent::TimestampReady { .. }
                 | LogEvent::CommittedAdvanced
-                | LogEvent::LogStartAdvanced
+                | LogEvent::LogStartAdvanced(_)
                 | LogEvent::DiskFull
                 | LogEvent::SpaceAvailable
                 | LogEvent::Wrote { .. }

@@ -24,6 +24,7 @@ use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId};
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Ops, Planned, Requester, items,
 };
+use crate::shard::metadata::history::Cause;
 
 /// The controller's state for a cluster of several brokers. Times are monotonic, in ms.
 #[derive(Debug)]
@@ -217,6 +218,7 @@ impl Controller {
         // If another change is in flight, the next report repeats this.
         let records = controller::plan_handover(&brokers.state, own_id);
         if !records.is_empty() && matches!(self.change, Change::None) {
+            self.explain(&records, Cause::Sick(own_id));
             self.append(now, ops, Requester::Controller, records.into());
         }
         is_unreachable
@@ -279,21 +281,22 @@ impl Controller {
             brokers.heartbeats.touch(own_id, self.image.offset(), ms(now));
         }
 
-        let records = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
+        let (records, cause) = if let Some(stale) = brokers.heartbeats.stale(ms(now)) {
             warn!(
                 target: target::CONTROLLER,
                 "fencing broker {stale} because its heartbeats have stopped"
             );
-            controller::fence_broker(&brokers.state, stale)
+            (controller::fence_broker(&brokers.state, stale), Cause::Silent(stale))
         } else if std::mem::take(&mut brokers.leave_is_due) {
-            self.leave(now)
+            (self.leave(now), Cause::ShuttingDown(own_id))
         } else {
-            self.plan_periodic_tasks(now)
+            self.plan_periodic_tasks(now).unwrap_or((Vec::new(), Cause::Unknown))
         };
 
         if records.is_empty() {
             return false;
         }
+        self.explain(&records, cause);
         self.append(now, ops, Requester::Controller, records.into());
         !matches!(self.change, Change::None)
     }
@@ -316,31 +319,37 @@ impl Controller {
     }
 
     /// Returns the records of the first periodic task that is due.
-    fn plan_periodic_tasks(&mut self, now: Now) -> Vec<Record> {
-        let Some(brokers) = &mut self.brokers else { return Vec::new() };
+    fn plan_periodic_tasks(&mut self, now: Now) -> Option<(Vec<Record>, Cause)> {
+        let brokers = self.brokers.as_mut()?;
         let recovery = controller::plan_recovery(&mut brokers.state, ms(now), brokers.session_ms);
         if !recovery.is_empty() {
-            return recovery;
+            return Some((recovery, Cause::ReplicaReport));
         }
 
         let view = View::of(&self.setup.statics);
         if brokers.unclean_ms <= ms(now) {
             brokers.unclean_ms = ms(now) + unclean_wait_ms(&view);
-            return controller::plan_unclean_elections(&brokers.state);
+            return Some((controller::plan_unclean_elections(&brokers.state), Cause::Leaderless));
         }
         if brokers.balance_ms <= ms(now) {
             brokers.balance_ms = ms(now) + balance_wait_ms(&view);
             if view.flag(setting!("auto.leader.rebalance.enable")) {
-                return controller::plan_leader_balance(&brokers.state);
+                return Some((
+                    controller::plan_leader_balance(&brokers.state),
+                    Cause::PreferredLeader,
+                ));
             }
         }
         // A controller that is no broker does not have the brokers' settings for these topics.
         if brokers.internal_topics_ms <= ms(now) && self.setup.has_broker() {
             brokers.internal_topics_ms = ms(now) + INTERNAL_TOPICS_MS;
             let view = View { cluster: self.image.cluster_config(), ..view };
-            return super::internal_topics::plan(&brokers.state, &view);
+            return Some((
+                super::internal_topics::plan(&brokers.state, &view),
+                Cause::InternalTopic,
+            ));
         }
-        Vec::new()
+        None
     }
 
     /// Records the cordoned log directories of this node's broker, which sends no heartbeats.

@@ -152,7 +152,8 @@ impl Replicas {
             }
             LogEvent::Void => self.wals.void(partition),
             LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
-            LogEvent::LogStartAdvanced => {
+            LogEvent::LogStartAdvanced(deleted) => {
+                partition.log_deleted_records(deleted);
                 let id = partition.id;
                 self.followers.activate(id);
                 self.assign_to_tier(cx, id);
@@ -203,6 +204,7 @@ impl Replicas {
             partition.readiness = Readiness::Ready;
         }
 
+        partition.log_opened();
         let opening = partition.opening.take();
         let id = partition.id;
         self.moves.on_rewritten(id, report.log_end);

@@ -14,6 +14,7 @@
 mod clients;
 mod connections;
 mod console;
+mod errors;
 mod groups;
 mod health;
 mod http;

@@ -6,6 +6,7 @@
 pub mod backpressure;
 pub mod cluster;
 pub mod counters;
+pub mod errors;
 pub mod group_lag;
 pub mod latency;
 pub mod published;

@@ -39,7 +39,10 @@ pub use brokers::{
     elect_missing_leaders, register_broker,
 };
 pub use cluster_state::{ClusterState, ReplicaRules};
-pub use configs::{AlterConfig, AlterOp, AlterResource, alter_configs, incremental_alter_configs};
+pub use configs::{
+    AlterConfig, AlterOp, AlterResource, alter_configs, incremental_alter_configs,
+    replaceable_settings,
+};
 pub use controllers::{CONTROLLERS_SINCE, register_controller, unregister_controller};
 pub use directories::{ReplicaDirectory, assign_directories, assign_replicas, can_cordon, cordon};
 pub use elect_leaders::{ElectionDecision, ElectionType, elect_leaders};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use millrace_sasl::Secret;
 use millrace_uring::sys::Poller;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::http::{HEAD_BYTES_MAX, Head, Reply};
 use crate::logging::target;
@@ -238,6 +238,10 @@ fn overloaded() -> Reply {
 }
 
 fn response(head: &Head, responder: &Responder) -> Reply {
+    // A query may hold anything that a user has typed.
+    let path = head.path().ok().and_then(|path| path.split('?').next());
+    debug!(target: target::ADMIN, path, "received a request");
+
     match head.path() {
         Ok(path) if matches!(head, Head::Bodyless(_)) => responder(path).without_body(),
         Ok(path) => responder(path),

@@ -4,6 +4,7 @@
 
 use std::fmt::Write;
 
+use super::errors::error_families;
 use super::groups::group_families;
 use super::metrics::{
     COUNTER, DEPRECATED, Family, broker_families, driver_families, latency_family,
@@ -66,6 +67,7 @@ To find throttled clients, use `rate(millrace_quota_throttle_seconds_total[5m]) 
 fn metrics_md() -> String {
     let mut out = HEAD.to_owned();
     table(&mut out, "Broker", &broker_families());
+    table(&mut out, "Errors and rebalances", &error_families());
     table(&mut out, "Backpressure and memory", &overload_families());
     let replacements = DEPRECATED.map(|(_, name, help)| Family::new(name, COUNTER, help));
     table(&mut out, "Replacements for deprecated names", &replacements);

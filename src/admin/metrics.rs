@@ -133,6 +133,7 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
     write_api_latencies(&mut out, &shards);
     write_stage_latencies(&mut out, &shards);
     sources.percentiles.write(&mut out, &shards, millrace_uring::sys::mono());
+    super::errors::write(&mut out, &shards);
     super::overload::write(&mut out, sources);
     super::resources::write(&mut out, sources);
     super::groups::write(&mut out, &super::lag::of_own_groups(sources));

@@ -5,10 +5,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use millrace_coordinator::GroupType;
 use millrace_net::ApiKey;
 
 use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
+use crate::metrics::errors::ErrorCounts;
 use crate::metrics::group_lag::GroupLags;
 use crate::metrics::latency::{ApiLatency, StageLatency};
 use crate::metrics::published::Published;
@@ -79,7 +81,7 @@ impl Stage {
 }
 
 /// An exclusive upper bound on API keys.
-const API_KEYS: usize = 96;
+pub(super) const API_KEYS: usize = 96;
 
 /// How a metric changes and how it is aggregated over shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +115,10 @@ macro_rules! counters {
             stages: [StageLatency; STAGES.len()],
             /// How often each [`Resource`] has slowed a client down.
             pub backpressure: [Counter; Resource::ALL.len()],
+            /// The error codes in responses.
+            pub errors: ErrorCounts,
+            /// The rebalances of each [`GroupType`].
+            pub rebalances: [Counter; GroupType::ALL.len()],
             /// The slowest recent requests.
             pub slowest: Slowest,
             /// The lag of the groups that this shard coordinates.
@@ -136,6 +142,8 @@ macro_rules! counters {
                     apis: std::array::from_fn(|_| ApiLatency::default()),
                     stages: std::array::from_fn(|_| StageLatency::default()),
                     backpressure: Default::default(),
+                    errors: ErrorCounts::default(),
+                    rebalances: Default::default(),
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
                     quota_use: Published::default(),

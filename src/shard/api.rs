@@ -1,6 +1,7 @@
 //! The Kafka APIs: the dispatch table, the request handlers, and the requests that are waiting for
 //! other components.
 
+mod audit;
 mod dispatch;
 mod handlers;
 mod requests;
@@ -18,6 +19,7 @@ use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
 
+use crate::shard::api::audit::AuditedRequests;
 use crate::shard::api::handlers::fetch::Fetches;
 use crate::shard::api::handlers::node_report::NodeReports;
 use crate::shard::api::handlers::produce::Spares;
@@ -48,6 +50,7 @@ pub(crate) struct Api {
     uncreated: Uncreated,
     pushes: Pushes,
     reports: NodeReports,
+    audited: AuditedRequests,
 }
 
 impl Api {
@@ -64,6 +67,7 @@ impl Api {
             uncreated: Uncreated::default(),
             pushes: Pushes::default(),
             reports: NodeReports::default(),
+            audited: AuditedRequests::new(),
         }
     }
 

@@ -6,6 +6,7 @@
 //! `millrace-transactions`.
 
 mod group_config;
+mod group_events;
 mod group_loading;
 mod group_memory;
 mod group_snapshot;

@@ -83,9 +83,12 @@ fn a_level_from_the_environment_is_applied_or_reported() {
 /// KAFKA-18831 and KAFKA-13625. The loggers are taken from the manual, which must name real ones.
 #[test]
 fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
-    let manual = include_str!("../../docs/MONITORING.md");
-    let list = manual.split_once("`millrace.` followed by").unwrap().1.split('.').next().unwrap();
-    let names: Vec<_> = list.split('`').skip(1).step_by(2).collect();
+    let manual = include_str!("../../docs/LOGGING.md");
+    let table = manual.split_once("## Loggers").unwrap().1.split("\n## ").next().unwrap();
+    let names: Vec<_> = table
+        .lines()
+        .filter_map(|row| row.strip_prefix("| `millrace.")?.split('`').next())
+        .collect();
 
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);

@@ -14,6 +14,7 @@ use millrace_wire::field::STRING_BYTES_MAX;
 use super::config::GroupConfig;
 use super::consumer::pattern::RegexJob;
 use super::continuation::Continuation;
+use super::event::GroupEvent;
 use super::member::MemberNumber;
 use super::membership::MemberTimer;
 use super::record::GroupRecord;
@@ -55,6 +56,8 @@ pub enum Output {
         /// The change to make.
         change: StateChange,
     },
+    /// Log and count an event.
+    Event(Box<GroupEvent>),
     /// Send the response to a request.
     Reply {
         /// The ticket that was passed in with the request.

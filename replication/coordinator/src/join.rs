@@ -12,6 +12,7 @@ use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use super::config::NEW_MEMBER_JOIN_TIMEOUT_MS;
 use super::context::Context;
 use super::continuation::Continuation;
+use super::event::Cause;
 use super::group::{Group, GroupState};
 use super::member::{Member, MemberNumber};
 use super::request::{GroupResponse, Requester, refuse_join};
@@ -37,8 +38,8 @@ impl Group {
         if !self.has_room_for(cx, &request.member_id) {
             // An existing member loses its place if the group has filled up before it rejoined.
             if let Some(number) = self.number_of(&request.member_id) {
-                self.remove(cx, number);
-                self.on_members_removed(cx);
+                let trigger = self.evict(cx, number, Cause::GroupFull);
+                self.on_members_removed(cx, trigger);
             }
             refuse(cx, "", ErrorCode::GroupMaxSizeReached);
         } else if !self.supports(&request.protocol_type, &request.protocols) {
@@ -113,7 +114,10 @@ impl Group {
         let number = self.insert(member);
         self.begin_session(cx, number, NEW_MEMBER_JOIN_TIMEOUT_MS);
         self.await_join(cx, number, ticket);
-        self.maybe_prepare_rebalance(cx);
+        self.maybe_prepare_rebalance(
+            cx,
+            self.trigger(Cause::Joined, number, request.reason.as_deref()),
+        );
     }
 
     /// Handles a known member that rejoins because of a rebalance, changed protocols or a lost
@@ -139,9 +143,10 @@ impl Group {
             return;
         }
 
+        let cause = if is_unchanged { Cause::LeaderRejoined } else { Cause::MemberChanged };
         self.update(number, |member| member.set_protocols_of(request));
         self.await_join(cx, number, ticket);
-        self.maybe_prepare_rebalance(cx);
+        self.maybe_prepare_rebalance(cx, self.trigger(cause, number, request.reason.as_deref()));
     }
 
     /// Handles a static member that returns under a new member id, and fences the old id.
@@ -170,7 +175,10 @@ impl Group {
         let keeps_protocol = self.select_protocol() == self.protocol_name;
         if self.state() != GroupState::Stable || !keeps_protocol {
             self.await_join(cx, number, ticket);
-            self.maybe_prepare_rebalance(cx);
+            self.maybe_prepare_rebalance(
+                cx,
+                self.trigger(Cause::Replaced, number, request.reason.as_deref()),
+            );
             return;
         }
 

@@ -31,6 +31,8 @@ mod consumer;
 mod context;
 mod continuation;
 mod describe;
+mod epochs;
+mod event;
 mod foreign;
 mod group;
 mod group_types;
@@ -79,6 +81,7 @@ pub use consumer::assignor::Assignor;
 pub use consumer::is_valid_pattern;
 pub use consumer::pattern::{Pattern, RegexJob, RegexMatches, resolve};
 pub use context::{AppendId, Output};
+pub use event::{Cause, EventKind, GroupEvent, GroupType, MemberInfo, Trigger};
 pub use memory::Growth;
 pub use offsets::COPIED_EPOCH;
 pub use record::{ConsumerRecord, GroupRecord, GroupValue, MemberValue, OffsetKey, OffsetValue};
@@ -302,7 +305,7 @@ impl GroupCoordinator {
             group.renew_all_sessions(&mut self.cx);
             // A downgraded group has unowned partitions, and the size limit may have been lowered.
             if group.is_loaded_unassigned || group.members.len() > self.cx.config.size_max {
-                group.maybe_prepare_rebalance(&mut self.cx);
+                group.maybe_prepare_rebalance(&mut self.cx, Cause::Loaded.into());
             }
         }
 
@@ -904,6 +907,9 @@ impl GroupCoordinator {
                 && group.queue.is_idle()
                 && records.len() == group.offsets.len();
 
+            if !records.is_empty() {
+                group.emit(&mut self.cx, EventKind::OffsetsExpired(records.len()));
+            }
             if is_expired && !group.is_classic() {
                 self.delete_non_classic(&name, None);
             } else if is_expired {

@@ -206,6 +206,10 @@ impl GroupCoordinator {
         records: &[GroupRecord],
         outcome: Outcome,
     ) {
+        if let Some(group) = self.groups.get(name) {
+            group.explain_change(&mut self.cx, records, &outcome);
+        }
+
         // `apply_committed` has already applied the offset records.
         for record in records.iter().filter(|record| !matches!(record, GroupRecord::Offset(..))) {
             self.apply(record);

@@ -13,15 +13,17 @@ use millrace_net::messages::join_group::{JoinGroupResponse, JoinGroupResponseMem
 
 use super::context::{AppendId, Context, non_negative_ms};
 use super::continuation::Continuation;
+use super::event::{Cause, EventKind, Trigger};
 use super::group::{Group, GroupState, InitialDelay};
 use super::member::{Member, MemberNumber};
 use super::request::{GroupResponse, refuse_sync};
 
 impl Group {
     /// Starts a rebalance, or completes the current join phase if all members have joined.
-    pub(super) fn maybe_prepare_rebalance(&mut self, cx: &mut Context) {
+    pub(super) fn maybe_prepare_rebalance(&mut self, cx: &mut Context, trigger: Trigger) {
         match self.state() {
             GroupState::Empty | GroupState::CompletingRebalance | GroupState::Stable => {
+                self.emit(cx, EventKind::Rebalance(trigger));
                 self.prepare_rebalance(cx);
             }
             GroupState::PreparingRebalance => self.maybe_complete_join(cx),
@@ -100,7 +102,7 @@ impl Group {
             .map(|(number, _)| *number)
             .collect();
         for number in missing {
-            self.remove(cx, number);
+            self.evict(cx, number, Cause::JoinTimeout);
         }
 
         if !self.members.is_empty() && !self.elect_leader() {
@@ -226,13 +228,13 @@ impl Group {
         match self.state() {
             GroupState::Empty | GroupState::PreparingRebalance => {}
             GroupState::CompletingRebalance | GroupState::Stable => {
-                if missing.is_empty() {
-                    return;
-                }
+                let mut trigger = None;
                 for number in missing {
-                    self.remove(cx, number);
+                    trigger = Some(self.evict(cx, number, Cause::SyncTimeout));
                 }
-                self.maybe_prepare_rebalance(cx);
+                if let Some(trigger) = trigger {
+                    self.maybe_prepare_rebalance(cx, trigger);
+                }
             }
         }
     }
@@ -250,8 +252,8 @@ impl Group {
             return;
         }
 
-        self.remove(cx, number);
-        self.on_members_removed(cx);
+        let trigger = self.evict(cx, number, Cause::SessionTimeout);
+        self.on_members_removed(cx, trigger);
     }
 
     /// Expires a member id that was issued but never used to join.
@@ -261,13 +263,26 @@ impl Group {
         }
     }
 
+    /// Removes a member that has not asked to leave, and reports it.
+    pub(super) fn evict(
+        &mut self,
+        cx: &mut Context,
+        number: MemberNumber,
+        cause: Cause,
+    ) -> Trigger {
+        let trigger = self.trigger(cause, number, None);
+        self.remove(cx, number);
+        self.emit(cx, EventKind::MemberRemoved(trigger.clone()));
+        trigger
+    }
+
     /// Starts or advances a rebalance after members were removed.
-    pub(super) fn on_members_removed(&mut self, cx: &mut Context) {
+    pub(super) fn on_members_removed(&mut self, cx: &mut Context, trigger: Trigger) {
         match self.state() {
             GroupState::Empty => {}
             GroupState::PreparingRebalance => self.maybe_complete_join(cx),
             GroupState::CompletingRebalance | GroupState::Stable => {
-                self.maybe_prepare_rebalance(cx);
+                self.maybe_prepare_rebalance(cx, trigger);
             }
         }
     }

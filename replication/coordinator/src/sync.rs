@@ -14,6 +14,7 @@ use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use super::context::{AppendId, Context};
 use super::continuation::Continuation;
+use super::event::{Cause, EventKind, Trigger};
 use super::group::{Group, GroupState};
 use super::member::MemberNumber;
 use super::request::{GroupResponse, refuse_sync};
@@ -108,6 +109,7 @@ impl Group {
             member.assignment = assignments.remove(number).unwrap_or_default();
         }
         self.enter(GroupState::Stable, cx.now.wall);
+        self.emit(cx, EventKind::Stable);
 
         let numbers: Vec<MemberNumber> = self.members.keys().copied().collect();
         for number in numbers {
@@ -135,7 +137,7 @@ impl Group {
     ) {
         if self.awaits(append) {
             self.refuse_syncs(cx, error);
-            self.maybe_prepare_rebalance(cx);
+            self.maybe_prepare_rebalance(cx, Cause::AssignmentLost.into());
         }
     }
 
@@ -181,25 +183,34 @@ impl Group {
         cx: &mut Context,
         request: &LeaveGroupRequest,
     ) -> LeaveGroupResponse {
-        let members = request.members.iter().map(|member| MemberResponse {
-            member_id: member.member_id.clone(),
-            group_instance_id: member.group_instance_id.clone(),
-            error_code: self.leave_one(cx, member).code(),
-        });
-        let members: Vec<MemberResponse> = members.collect();
+        let mut trigger = None;
+        let mut members = Vec::new();
+        for member in &request.members {
+            let result = self.leave_one(cx, member);
+            members.push(MemberResponse {
+                member_id: member.member_id.clone(),
+                group_instance_id: member.group_instance_id.clone(),
+                error_code: result.as_ref().err().map_or(0, |error| error.code()),
+            });
+            trigger = trigger.or(result.ok());
+        }
 
         // A leave request for an unknown member must not trigger a rebalance.
-        if members.iter().any(|member| member.error_code == ErrorCode::None.code()) {
-            self.on_members_removed(cx);
+        if let Some(trigger) = trigger {
+            self.on_members_removed(cx, trigger);
         }
         LeaveGroupResponse { members, ..LeaveGroupResponse::default() }
     }
 
     /// Removes one member or pending member id. The caller starts the rebalance.
-    fn leave_one(&mut self, cx: &mut Context, member: &MemberIdentity) -> ErrorCode {
+    fn leave_one(
+        &mut self,
+        cx: &mut Context,
+        member: &MemberIdentity,
+    ) -> Result<Trigger, ErrorCode> {
         let instance = member.group_instance_id.as_deref();
         if self.forget_pending(cx, &member.member_id) {
-            return ErrorCode::None;
+            return Ok(Cause::Left.into());
         }
 
         // An administrator may remove a static member by its instance id alone.
@@ -208,13 +219,10 @@ impl Group {
                 self.number_of_instance(instance).ok_or(ErrorCode::UnknownMemberId)
             }
             _ => self.check_member(&member.member_id, instance),
-        };
-        match number {
-            Ok(number) => {
-                self.remove(cx, number);
-                ErrorCode::None
-            }
-            Err(error) => error,
-        }
+        }?;
+
+        let trigger = self.trigger(Cause::Left, number, member.reason.as_deref());
+        self.remove(cx, number);
+        Ok(trigger)
     }
 }

@@ -2,6 +2,7 @@
 
 mod consumers;
 mod consumers_random;
+mod events;
 mod joins;
 mod kafka_logs;
 mod migration;
@@ -49,6 +50,8 @@ pub(super) struct Bench {
     pub responses: BTreeMap<u32, GroupResponse>,
     /// The requests to share coordinators that have no response yet.
     state_changes: Vec<((Uuid, i32), StateChange)>,
+    /// The events that no test has taken yet.
+    events: Vec<GroupEvent>,
     next_ticket: u32,
     /// The number of processes so far. Each has its own seed, as real ones do.
     starts: u64,
@@ -72,6 +75,7 @@ impl Bench {
             holds_appends: false,
             responses: BTreeMap::new(),
             state_changes: Vec::new(),
+            events: Vec::new(),
             next_ticket: 0,
             starts: 1,
             config,
@@ -127,6 +131,7 @@ impl Bench {
                     Output::ShareState { partition, change, .. } => {
                         self.state_changes.push((partition, change));
                     }
+                    Output::Event(event) => self.events.push(*event),
                     Output::Reply { ticket, response } => {
                         let before = self.responses.insert(ticket.item, response);
                         assert_eq!(before, None, "request {} got two responses", ticket.item);

@@ -91,19 +91,23 @@ pub fn alter_configs(
         let current = context.image.config(&request.resource).unwrap_or(&empty);
         let mut changes = request.changes.clone();
 
-        // Settings that the broker or a mirror manages survive although the request omits them.
-        let is_managed = |name: &str| {
-            name.starts_with(tier::MANAGED)
-                || name.starts_with(crate::loss::SETTING)
-                || mirror::check_change(current, name).is_err()
-        };
-        for name in current.keys().filter(|name| !is_managed(name)) {
+        for name in replaceable_settings(current) {
             if changes.iter().all(|change| change.name != *name) {
                 changes.push(AlterConfig { name: name.clone(), op: AlterOp::Delete, value: None });
             }
         }
 
         plan_overrides(context, &request.resource, current, &changes).map(|(_, records)| records)
+    })
+}
+
+/// Returns the overrides that AlterConfigs deletes if it omits them. Those that the broker or a
+/// mirror manages survive.
+pub fn replaceable_settings(current: &Overrides) -> impl Iterator<Item = &String> {
+    current.keys().filter(|name| {
+        !name.starts_with(tier::MANAGED)
+            && !name.starts_with(crate::loss::SETTING)
+            && mirror::check_change(current, name).is_ok()
     })
 }
 

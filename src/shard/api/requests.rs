@@ -8,6 +8,7 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Chunk, Mono, ShardId};
 
+use crate::shard::api::audit::is_audited;
 use crate::shard::api::handlers::produce::deferred::VALIDATION_TIMER;
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
@@ -89,7 +90,10 @@ impl Handler<'_> {
     }
 
     /// Completes a request with a response.
-    pub(super) fn reply(&mut self, to: &ReplyTo, response: &impl millrace_net::Message) {
+    pub(super) fn reply<M: millrace_net::Message>(&mut self, to: &ReplyTo, response: &M) {
+        if const { is_audited(M::KEY) } {
+            self.end_audit(to, |writer, version| response.encode(writer, version));
+        }
         self.network.reply(self.cx, to, response);
     }
 
@@ -160,10 +164,12 @@ impl Handler<'_> {
     pub(super) fn forward(&mut self, request: &Request) {
         let Some(client) = self.network.client(request.to.client) else {
             // The client has disconnected while the request waited for startup or certificates.
+            self.cancel_audit(&request.to);
             return self.network.finish_request(request.to.client, request.to.frame_bytes);
         };
         let principal = client.principal.clone();
         let peer = client.peer.ip();
+        self.begin_audit(request);
 
         let key = self.park(&request.to, Pending::Forwarded(Box::new(request.to)));
         let ticket = self.cx.ticket(key, 0);
@@ -174,6 +180,8 @@ impl Handler<'_> {
     /// Relays the controller's response to the client. `None` means that no controller responded.
     fn finish_forwarded(&mut self, ticket: Ticket, response: Option<Bytes>) {
         let Some(Pending::Forwarded(to)) = self.api.requests.remove(ticket.request) else { return };
+        self.end_forwarded_audit(&to, response.as_deref());
+
         if let Some(response) = response {
             let length = i32::try_from(response.len()).unwrap_or(0).to_be_bytes();
             let prefix = Chunk::Bytes(Bytes::copy_from_slice(&length));

@@ -94,8 +94,11 @@ impl Handler<'_> {
             move |handler, to, encoded, item| {
                 // After an encoding error, the remaining items are skipped at the minimum cost.
                 let Ok(body) = encoded else { return 1 };
+                let response = describe(handler, to, item);
+                handler.cx.counters.errors.add_all(&response, to.version);
+
                 let mut single = Writer::new();
-                describe(handler, to, item).encode(&mut single, to.version);
+                response.encode(&mut single, to.version);
                 match single.finish() {
                     Ok(single) => body.raw(&single[head_bytes..single.len() - tail_bytes]),
                     Err(error) => *encoded = Err(error),

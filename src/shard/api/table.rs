@@ -7,6 +7,7 @@ use millrace_net::ApiKey;
 use millrace_wire::WireError;
 
 use crate::shard::api::Handler;
+use crate::shard::api::audit::is_audited;
 use crate::shard::network::{Need, ReplyTo, Request};
 
 /// An error means that the request is malformed, and closes its connection.
@@ -76,7 +77,15 @@ macro_rules! table {
         pub(super) const fn row(key: ApiKey) -> Option<&'static Row> {
             match key {
                 $(ApiKey::$key => Some(&Row {
-                    handler: |handler, request| $call(handler, request, Handler::$handler),
+                    handler: |handler, request| {
+                        if const { is_audited(ApiKey::$key) } {
+                            handler.begin_audit(request);
+                            $call(handler, request, Handler::$handler)
+                                .inspect_err(|_| handler.cancel_audit(&request.to))
+                        } else {
+                            $call(handler, request, Handler::$handler)
+                        }
+                    },
                     need: Need::$need $(($(Operation::$operation),+))?,
                     routing: Routing::$routing,
                     when: When::$when,
@@ -207,6 +216,24 @@ mod tests {
             .collect();
 
         assert_eq!(documented, served);
+    }
+
+    #[test]
+    fn every_administrative_api_is_audited_and_documented() {
+        let verbs =
+            ["Alter", "Create", "Delete", "Elect", "Expire", "Remove", "Renew", "Unregister"];
+        let document = include_str!("../../../docs/LOGGING.md");
+
+        for &key in HANDLED {
+            let row = row(key).unwrap();
+            let name = key.name();
+            let is_read = name.starts_with("Describe") || name.starts_with("List");
+            let is_for_nodes = matches!(row.need, Need::Cluster(Operation::ClusterAction));
+            let is_change = row.is_forwarded() || verbs.iter().any(|verb| name.contains(verb));
+
+            assert!(is_audited(key) || !is_change || is_read || is_for_nodes, "{name}");
+            assert!(!is_audited(key) || document.contains(name), "{name}");
+        }
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::shard::coordinators::group_loading::remove_snapshot;
 use crate::shard::coordinators::group_snapshot::Snapshots;
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, Progress, StateMachine};
-use crate::shard::coordinators::{Coordinators, CoordinatorsMut, Pending};
+use crate::shard::coordinators::{Coordinators, CoordinatorsMut, Pending, group_events};
 use crate::shard::network::led_here;
 use crate::shard::replicas::{Partition, Replicas};
 
@@ -233,6 +233,7 @@ impl CoordinatorsMut<'_> {
                 Output::ShareState { group, partition: (topic, index), change } => {
                     self.change_share_state(instance, group, PartitionId { topic, index }, change);
                 }
+                Output::Event(event) => group_events::record(self.cx, &event),
                 Output::Reply { ticket, response } => {
                     self.cx.respond(ticket, OwnerResponse::Group(Box::new(response)));
                 }

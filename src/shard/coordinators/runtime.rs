@@ -15,7 +15,7 @@ use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Completion, Mono, Now, Op};
 use millrace_net::ErrorCode;
 use millrace_wire::WireError;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::logging::target;
 use crate::metrics::counters::Counters;
@@ -141,6 +141,7 @@ impl<M: StateMachine> Runtime<M> {
     /// Adds a state machine that is not loaded. The partition must not have one.
     pub(super) fn host(&mut self, id: PartitionId, coordinator: M) {
         debug_assert!(!self.hosted.contains_key(&id), "{id:?} already has a state machine");
+        debug!(target: target::COORDINATOR, partition = %format_args!("{}-{}", M::TOPIC, id.index), "starting a coordinator");
 
         self.sequence += 1;
         let snapshots = M::Snapshots::default();

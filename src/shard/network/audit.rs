@@ -1,4 +1,5 @@
-//! The audit log: rejected connections, failed logins, denied operations and security changes.
+//! The security lines of the log: rejected connections, failed logins, denied operations and changes
+//! of access. The audit log of all administrative changes, which has no limit, is in `api/audit.rs`.
 //!
 //! Each shard logs a limited number of lines per second and then reports how many it suppressed, so
 //! that password guessing or a retrying client cannot fill the disk. Denials and changes have

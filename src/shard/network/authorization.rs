@@ -20,7 +20,7 @@ use millrace_io::slab::Key;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::{ImageDelta, Principal};
 use millrace_transactions::TxnRequest;
-use tracing::info;
+use tracing::{debug, info};
 
 use crate::logging::target;
 use crate::shard::context::Context;
@@ -91,6 +91,7 @@ impl Network {
     pub(crate) fn update_authorizer(&mut self, cx: &Context) {
         let Some(config) = &cx.setup.authorizer else { return };
         let authorizer = Authorizer::new(config.clone(), cx.image.acls());
+        debug!(target: target::AUTHORIZER, acls = cx.image.acls().count(), "loaded the ACLs");
         self.authorization =
             Some(Box::new(Authorization { authorizer, denied: RefCell::default() }));
     }
@@ -99,6 +100,13 @@ impl Network {
     pub(crate) fn apply_acl_changes(&mut self, delta: &ImageDelta) {
         if let Some(authorization) = &mut self.authorization {
             authorization.authorizer.apply(delta);
+            for (change, entries) in
+                [("added", &delta.created_acls), ("removed", &delta.deleted_acls)]
+            {
+                for entry in entries {
+                    debug!(target: target::AUTHORIZER, change, "applied an ACL: {}", Authorizer::describe(entry));
+                }
+            }
         }
     }
 

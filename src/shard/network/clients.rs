@@ -8,7 +8,7 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{CloseReason, Op, PooledBuffer, SocketId};
 use millrace_net::{Connection, FrameError, ReplySlot};
 use millrace_replication::BrokerId;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::logging::target;
 use crate::metrics::counters::Stage;
@@ -52,6 +52,7 @@ impl Network {
         let mut client = Client::new(connection, listener.0, arrival.id(), principal, cx.now.mono);
         client.login = login;
         client.tls = channel;
+        debug!(target: target::NETWORK, peer = %client.peer, local = %client.local, "accepted a connection");
 
         let key = self.clients.insert(client);
         let slot = socket.slot as usize;
@@ -415,6 +416,8 @@ impl Network {
             // A forwarded request has no socket and does not count as a connection.
             return;
         }
+
+        debug!(target: target::NETWORK, peer = %client.peer, user = %client.principal, client_id = client.client_id(), "closed a connection");
 
         if client.has_share_session {
             self.events.push_back(NetworkEvent::ShareClientGone(key));

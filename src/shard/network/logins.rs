@@ -17,7 +17,7 @@ use millrace_replication::record::UserScramCredentialRecord;
 use millrace_sasl::bearer::{self, Bearer};
 use millrace_sasl::scram::{Challenge, ClientFirst, Credential, Hash};
 use millrace_sasl::{Mechanism, jwt, plain};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::config::{BearerConfig, ListenerSecurity, SaslConfig, topic_config};
 use crate::logging::target;
@@ -447,6 +447,7 @@ impl Network {
         let lifetime_ms = configured.into_iter().chain(remaining_ms).min();
         login.on_authenticated(lifetime_ms.map(|lifetime| cx.now.mono.plus_ms(lifetime)));
 
+        debug!(target: target::SECURITY, peer = %client.peer, user = %principal, is_renewal, "accepted a login");
         client.principal = principal;
         client.connection.set_frame_bytes_max(cx.setup.request_bytes_max);
 

@@ -118,6 +118,7 @@ impl Network {
         to: &ReplyTo,
         response: &impl millrace_net::Message,
     ) {
+        cx.counters.errors.add_all(response, to.version);
         self.reply_with(cx, to, |writer, version| response.encode(writer, version));
     }
 

@@ -7,7 +7,7 @@ use millrace_io::slab::Key;
 use millrace_io::{Chunk, Completion, ListenerId, Op, SocketId, Token};
 use millrace_replication::SecurityProtocol;
 use millrace_tls::{Channel, Event};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch};
@@ -121,6 +121,7 @@ impl Network {
         cx.counters.handshakes.add(1);
 
         let Some(client) = self.clients.get_mut(key) else { return };
+        debug!(target: target::SECURITY, peer = %client.peer, "completed a TLS handshake");
         let listener = usize::from(client.listener);
         let Some(Some(tls)) = cx.setup.shared.tls.get(listener) else { return };
         if cx.setup.listeners[listener].security.protocol != SecurityProtocol::Ssl {

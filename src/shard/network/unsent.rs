@@ -78,6 +78,8 @@ pub(super) struct SharedResponse {
     image: Weak<Image>,
     inputs: Inputs,
     body: Bytes,
+    /// The error codes in `body`, which count for each request.
+    errors: Vec<i16>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -99,6 +101,9 @@ impl Network {
         let is_valid = shared.image.as_ptr() == Arc::as_ptr(&cx.image)
             && self.inputs_of(request).as_ref() == Some(&shared.inputs);
         if is_valid {
+            for code in &shared.errors {
+                cx.counters.errors.add(request.to.api, *code);
+            }
             self.reply_with_shared(cx, &request.to, shared.body.clone());
         }
         is_valid
@@ -112,6 +117,8 @@ impl Network {
         response: &impl millrace_net::Message,
     ) {
         let to = &request.to;
+        cx.counters.errors.add_all(response, to.version);
+
         let mut body = Writer::new();
         response.encode(&mut body, to.version);
         if let Err(error) = body.check() {
@@ -126,7 +133,9 @@ impl Network {
         cx.work_ns += body.len() * RESPONSE_NS_PER_BYTE;
         let body = cx.setup.shared.memory.responses.charge(body.len()).attach(body.into_vec());
         let image = Arc::downgrade(&cx.image);
-        self.shared_response = Some(SharedResponse { image, inputs, body: body.clone() });
+        let mut errors = Vec::new();
+        response.for_each_error_code(to.version, |code| errors.extend((code != 0).then_some(code)));
+        self.shared_response = Some(SharedResponse { image, inputs, body: body.clone(), errors });
         // The next check for stalls drops the shared response.
         self.watch_for_stalls(cx);
         self.reply_with_shared(cx, to, body);

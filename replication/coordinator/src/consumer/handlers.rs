@@ -18,6 +18,7 @@ use super::record::ConsumerRecord;
 use super::{ConsumerGroup, MemberState, convert};
 use crate::GroupCoordinator;
 use crate::context::{Output, non_negative_ms};
+use crate::event::Cause;
 use crate::group::{Group, GroupState};
 use crate::membership::{MemberTimer, Refusal, Timers, refusal};
 use crate::queue::{FollowUp, Outcome};
@@ -334,7 +335,7 @@ impl GroupCoordinator {
         let Some(group) = self.groups.get_mut(name) else { return };
         group.renew_all_sessions(&mut self.cx);
         if group.state() != GroupState::Empty {
-            group.maybe_prepare_rebalance(&mut self.cx);
+            group.maybe_prepare_rebalance(&mut self.cx, Cause::BecameClassic.into());
         }
     }
 

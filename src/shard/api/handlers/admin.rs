@@ -112,11 +112,28 @@ impl Handler<'_> {
         then: impl Then<AdminResponse>,
     ) {
         let topics = names.iter().map(|name| self.implicit_topic(name.as_ref())).collect();
-        let key = self.change_metadata(to, AdminRequest::CreateTopics(topics, Mode::Apply), then);
+        let key = self.create_for_client(to, topics, then);
 
         let is_lookup = to.api == ApiKey::FindCoordinator;
         let wait_ms = if is_lookup { COORDINATOR_WAIT_MS } else { IMPLICIT_TOPIC_WAIT_MS };
         self.set_deadline(self.cx.now.mono.plus_ms(wait_ms), key);
+    }
+
+    /// Creates topics that a client needs but has not explicitly requested, and audits them.
+    pub(super) fn create_for_client(
+        &mut self,
+        to: &ReplyTo,
+        topics: Vec<NewTopic>,
+        then: impl Then<AdminResponse>,
+    ) -> Key {
+        let actor = self.actor(to);
+        let request = AdminRequest::CreateTopics(topics, Mode::Apply);
+        self.change_metadata(to, request, move |handler, to, response| {
+            if let AdminResponse::CreatedTopics(results) = &response {
+                actor.log_implicit_topics(results.iter().flatten());
+            }
+            then(handler, to, response);
+        })
     }
 
     /// Runs `then` once an internal topic exists, or its creation has failed or timed out.
@@ -162,6 +179,7 @@ impl Handler<'_> {
         } else if !is_for_broker && matches!(result, AdminResponse::NotController) {
             // A broker that forwarded the request retries it on the next controller. A directly
             // connected client must retry by itself.
+            self.end_audit_in_doubt(&to);
             if self.network.refuse_in_envelope(self.cx, &to) {
                 return;
             }

@@ -210,7 +210,7 @@ impl Handler<'_> {
 
     /// Validates and applies a `BROKER_LOGGER` resource. Log levels belong to this process, so they
     /// are neither stored nor sent to the controller.
-    fn set_log_levels(&self, resource: &Resource, mode: Mode) -> Result<(), Outcome> {
+    fn set_log_levels(&self, to: &ReplyTo, resource: &Resource, mode: Mode) -> Result<(), Outcome> {
         self.check_broker_id(&resource.name)?;
         let levels = &self.cx.setup.shared.log_levels;
         let changes = level_changes(levels, resource)?;
@@ -222,6 +222,10 @@ impl Handler<'_> {
         for (logger, level) in changes {
             let new_level = level.map_or("unset", LogLevel::name);
             info!(target: target::CONFIG, logger, new_level, "changing a log level");
+            // The usual line follows the response, when the audit log may already be off.
+            if [target::AUDIT, LogLevels::ROOT].contains(&logger) {
+                self.actor(to).log_level_change(logger, new_level);
+            }
             levels.set(logger, level);
         }
         Ok(())
@@ -273,7 +277,7 @@ impl Handler<'_> {
         let kind = match ResourceType::from_id(resource.kind) {
             Some(ResourceType::BrokerLogger) if is_incremental(to) => {
                 // Nothing goes to the controller, so success is also a final outcome.
-                return Err(self.set_log_levels(resource, mode).err().unwrap_or((0, None)));
+                return Err(self.set_log_levels(to, resource, mode).err().unwrap_or((0, None)));
             }
             None | Some(ResourceType::BrokerLogger) => {
                 let reason = format!("Unknown resource type {}", resource.kind);

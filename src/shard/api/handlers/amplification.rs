@@ -35,6 +35,7 @@ impl Handler<'_> {
 
         self.cx.counters.frames_refused.add(1);
         self.network.close_client(self.cx, to.client);
+        self.cancel_audit(to);
         self.network.finish_request(to.client, to.frame_bytes);
     }
 }

@@ -41,6 +41,9 @@ impl Handler<'_> {
             let error = || failure(ErrorCode::TopicAuthorizationFailed, "");
             topics.extend(denied.into_iter().map(|topic| Err((topic.name, error()))));
 
+            handler
+                .end_audit(to, |writer, version| without_settings(&topics).encode(writer, version));
+
             let is_flexible = to.version >= CreateTopicsResponse::FLEXIBLE_FROM;
             handler.reply_with_settings(to, is_flexible, topics, |handler, to, result| {
                 let topic = match result {
@@ -111,4 +114,18 @@ fn refused(name: String, outcome: Outcome) -> CreatableTopicResult {
     let (error_code, error_message) = outcome;
     let configs = Some(Vec::new());
     CreatableTopicResult { name, error_code, error_message, configs, ..Default::default() }
+}
+
+/// Builds the response for the audit log. It omits the settings, which take many turns to list.
+fn without_settings(results: &[Result<CreatedTopic, (String, Outcome)>]) -> CreateTopicsResponse {
+    let topics = results.iter().map(|result| match result {
+        Ok(created) => CreatableTopicResult {
+            name: created.name.clone(),
+            num_partitions: created.partitions,
+            replication_factor: created.replication_factor,
+            ..Default::default()
+        },
+        Err((name, (code, _))) => refused(name.clone(), (*code, None)),
+    });
+    CreateTopicsResponse { topics: topics.collect(), ..Default::default() }
 }

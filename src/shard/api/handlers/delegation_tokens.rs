@@ -81,7 +81,7 @@ impl Handler<'_> {
     }
 
     /// Returns the id of the token whose HMAC is `secret`.
-    fn find_token_id(&self, secret: &[u8]) -> Option<String> {
+    pub(crate) fn find_token_id(&self, secret: &[u8]) -> Option<String> {
         let key = &self.cx.setup.delegation.as_ref()?.key;
         let mut tokens = self.cx.image.delegation_tokens();
         tokens

@@ -114,6 +114,14 @@ impl Handler<'_> {
         let MetadataLogPayload::QuorumResponse(quorum) = response.payload else {
             return then(self, &to, response);
         };
+
+        let error = millrace_quorum::wire::error_code(quorum.status.fault);
+        self.cx.counters.errors.add(to.api, error.code());
+        self.end_audit(&to, |writer, version| {
+            let content = quorum.content.clone();
+            responses::write(writer, to.api, version, &quorum.status, &quorum.response, content);
+        });
+
         self.network.reply_with(self.cx, &to, |writer, version| {
             responses::write(
                 writer,

@@ -423,6 +423,7 @@ impl Handler<'_> {
         }
 
         if has_failed {
+            self.cx.counters.errors.add_all(&response, to.version);
             // With acks=0 there is no response. Closing the connection signals the failure and
             // makes the client refresh its metadata.
             self.network.close_client_after_replies(to.client);

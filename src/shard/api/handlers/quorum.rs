@@ -35,6 +35,7 @@ impl Handler<'_> {
 
         // The quorum builds the response. The closure runs only if it has built none.
         self.request_metadata(&request.to, query, |handler, to, _| {
+            handler.end_audit_in_doubt(to);
             handler.network.finish_silently(handler.cx, to);
         });
         Ok(())

@@ -8,13 +8,13 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::streams_group_heartbeat::{
     StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,
 };
-use millrace_replication::controller::{Mode, NewTopic, RefusalKind, check_topic_name};
+use millrace_replication::controller::{NewTopic, RefusalKind, check_topic_name};
 use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure};
-use crate::shard::context::{AdminRequest, AdminResponse, OFFSETS_TOPIC};
+use crate::shard::context::{AdminResponse, OFFSETS_TOPIC};
 use crate::shard::network::ReplyTo;
 
 /// How long a heartbeat waits for the result of creating topics, in ms. The creation continues.
@@ -86,8 +86,7 @@ impl Handler<'_> {
                 .reply(to, &explained(response, "Unauthorized to CREATE on topics", &denied));
         }
 
-        let request = AdminRequest::CreateTopics(missing, Mode::Apply);
-        let key = self.change_metadata(to, request, move |handler, to, result| {
+        let key = self.create_for_client(to, missing, move |handler, to, result| {
             let results = if let AdminResponse::CreatedTopics(results) = result {
                 results
             } else {

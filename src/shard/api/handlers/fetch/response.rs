@@ -252,6 +252,7 @@ fn partition_data(
         data.aborted_transactions = if read_committed { Some(aborted.collect()) } else { None };
     } else if let Some(Err(error)) = entry.state.result {
         data.error_code = error.code();
+        cx.counters.errors.add(fetch.to.api, data.error_code);
         // As in Kafka, the list is empty for an unknown partition and null for other errors.
         if (entry.state.id.is_some() || error == ErrorCode::NotLeaderOrFollower) && !read_committed
         {

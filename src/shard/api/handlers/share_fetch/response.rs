@@ -81,6 +81,7 @@ impl Handler<'_> {
         }
 
         let bytes = chunks.iter().map(Chunk::len).sum::<usize>();
+        self.cx.counters.errors.add_all(&response, to.version);
         self.cx.counters.bytes_out.add(bytes as u64);
         response.throttle_time_ms = self.network.charge_share_fetch(self.cx, to, bytes);
         self.network.reply_chunks(

@@ -1,0 +1,51 @@
+//! The metrics of what interrupts clients: error responses and rebalances.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use millrace_coordinator::GroupType;
+
+use super::metrics::{COUNTER, Family, write_header};
+use crate::metrics::counters::Counters;
+use crate::shard::api::table::HANDLED;
+
+/// Returns the families in the order in which [`write()`] renders them.
+pub(super) fn error_families() -> [Family; 2] {
+    [
+        Family::new(
+            "millrace_request_errors_total",
+            COUNTER,
+            "Error codes in responses, by `api` and `error`. Each failed partition or other item \
+             counts, and a forwarded request counts on the controller. A series appears with its \
+             first error.",
+        ),
+        Family::new(
+            "millrace_group_rebalances_total",
+            COUNTER,
+            "Rebalances that have begun, by the group's `type`: classic, consumer, share or streams.",
+        ),
+    ]
+}
+
+pub(super) fn write(out: &mut String, shards: &[&Counters]) {
+    let [errors, rebalances] = error_families();
+
+    write_header(out, &errors);
+    for api in HANDLED {
+        let mut totals = BTreeMap::<_, u64>::new();
+        for (error, count) in shards.iter().flat_map(|shard| shard.errors.of(*api)) {
+            *totals.entry(error.name()).or_default() += count;
+        }
+
+        let api = api.name();
+        for (error, total) in totals {
+            let _ = writeln!(out, "{}{{api=\"{api}\",error=\"{error}\"}} {total}", errors.name);
+        }
+    }
+
+    write_header(out, &rebalances);
+    for kind in GroupType::ALL {
+        let total: u64 = shards.iter().map(|shard| shard.rebalances[kind as usize].get()).sum();
+        let _ = writeln!(out, "{}{{type=\"{}\"}} {total}", rebalances.name, kind.name());
+    }
+}

@@ -26,6 +26,7 @@ mod fetch_sessions;
 mod fetch_waits;
 mod full_disk;
 mod groups;
+mod history;
 mod hostile;
 mod idle_polls;
 mod kill9;

@@ -7,6 +7,7 @@
 //! cover it were due, so it is normally kept.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use millrace_engine::{Log, Offset};
 use millrace_io::{Mono, WallMs};
@@ -99,21 +100,52 @@ impl Report {
         report.ok()
     }
 
+    /// Whether another shard of the node has written no report in this one's broker epoch.
+    async fn precedes_siblings(&self, io: &Io, author: Author) -> Result<bool> {
+        for shard in (0..self.shards).filter(|shard| *shard != author.shard) {
+            let sibling = Self::read(io, &Author { shard, ..author }.key()).await?;
+            if sibling.is_none_or(|(report, _)| report.broker_epoch != self.broker_epoch) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The write is conditional, so that a delayed one cannot replace a later report.
     async fn write(
         mut self,
         io: &Io,
-        key: &str,
+        author: Author,
         mut version: Option<String>,
-        ends: Ends,
+        mut ends: Ends,
+        is_led_by_node: impl Fn(PartitionKey) -> bool,
     ) -> Result<Written> {
-        // Without a known version, the stored report is read, and its doubtful period is kept.
+        let key = &author.key();
+        let mut stored = None;
         if version.is_none()
             && let Some((bytes, stored_version)) = io.find(key).await?
         {
-            let inherited = Self::decode(key, &bytes).map(|(stored, _)| stored.doubtful);
-            self.doubtful = inherited.unwrap_or_default().followed_by(self.doubtful);
+            stored = Self::decode(key, &bytes);
             version = Some(stored_version);
+        }
+
+        let mut is_provisional = false;
+        if let Some((stored, mut moved)) = stored {
+            self.doubtful = stored.doubtful.followed_by(self.doubtful);
+
+            // A restart may give partitions to other shards. Their waiting records stay in this
+            // report until those shards have written theirs.
+            let own: BTreeSet<_> = ends.iter().map(|(prefix, _)| prefix.partition).collect();
+            moved.retain(|(prefix, _)| {
+                !own.contains(&prefix.partition) && is_led_by_node(prefix.partition)
+            });
+            is_provisional = stored.complete_until != NEVER
+                && !moved.is_empty()
+                && self.precedes_siblings(io, author).await?;
+            if is_provisional {
+                self.complete_until = self.complete_until.min(stored.complete_until);
+                ends.append(&mut moved);
+            }
         }
 
         let body = encode(key, |writer| {
@@ -133,15 +165,31 @@ impl Report {
         });
 
         let version = io.swap(key, version, body).await?;
-        Ok(Written { report: self, key: key.to_owned(), version, at: io.now().mono })
+        Ok(Written { report: self, author, version, is_provisional, at: io.now().mono })
+    }
+}
+
+/// The shard that writes a report.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Author {
+    generation: i32,
+    node: BrokerId,
+    shard: u32,
+}
+
+impl Author {
+    fn key(self) -> String {
+        Report::key(self.generation, self.node, self.shard)
     }
 }
 
 /// A report that is in the store.
 pub(crate) struct Written {
     report: Report,
-    key: String,
+    author: Author,
     version: String,
+    /// Whether it covers partitions of other shards, so that the next write must check those again.
+    is_provisional: bool,
     at: Mono,
 }
 
@@ -355,15 +403,23 @@ impl Progress {
             doubtful: env.doubtful_commits,
         };
 
-        let key = Report::key(generation, view.node, view.shard.into());
-        let previous = self.written.as_ref().filter(|written| written.key == key);
+        let author = Author { generation, node: view.node, shard: view.shard.into() };
+        let previous = self
+            .written
+            .as_ref()
+            .filter(|written| written.author == author && !written.is_provisional);
         let version = previous.map(|written| written.version.clone());
         let ends = self.logs.values().filter_map(|samples| samples.stored_end).collect();
+        let image = Arc::clone(view.image);
+        let is_led_by_node = move |key: PartitionKey| {
+            let partition = image.topic_by_id(key.0).and_then(|topic| topic.partition(key.1));
+            partition.is_some_and(|partition| partition.leader == author.node)
+        };
 
         self.has_new_ends = false;
         self.is_busy = true;
         env.spawn(
-            |io| async move { report.write(&io, &key, version, ends).await },
+            |io| async move { report.write(&io, author, version, ends, is_led_by_node).await },
             Output::Reported,
         );
     }
@@ -377,6 +433,9 @@ impl Progress {
         self.is_busy = false;
         match result {
             Ok(written) => {
+                if written.is_provisional {
+                    self.retry_at = env.now.mono.plus_ms(env.settings.check_interval_ms() / 2);
+                }
                 env.doubtful_commits = written.report.doubtful.followed_by(env.doubtful_commits);
                 self.written = Some(written);
                 self.failures = 0;
@@ -390,5 +449,69 @@ impl Progress {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use millrace_io::{Completion, Now, Op, StoreAction, StoreErrorKind, StoreResponse};
+    use millrace_wire::Uuid;
+
+    use super::*;
+    use crate::task::Tasks;
+
+    /// Runs a task on an empty store.
+    fn run<F: Future<Output = ()> + Send + 'static>(task: impl FnOnce(Io) -> F) {
+        let mut objects: BTreeMap<String, Bytes> = BTreeMap::new();
+        let mut tasks = Tasks::new(0, 0);
+        let mut ops: Vec<Op<()>> = Vec::new();
+        tasks.spawn(task);
+
+        while tasks.run(Now { mono: Mono(0), wall: WallMs(0) }, &mut ops).is_none() {
+            let Some(Op::Store { token, request }) = ops.pop() else { panic!("no request") };
+            let result = if let StoreAction::Put(body, _) = &request.action {
+                objects.insert(request.key.clone(), body.concat().into());
+                Ok(StoreResponse::Tag("1".to_owned()))
+            } else if let Some(bytes) = objects.get(&request.key) {
+                Ok(StoreResponse::Object(bytes.clone(), "1".to_owned()))
+            } else {
+                Err(StoreErrorKind::NotFound.because(""))
+            };
+            tasks.on_completion(Completion::<()>::Stored { token, result: Box::new(result) });
+        }
+    }
+
+    #[test]
+    fn waiting_records_stay_reported_while_their_partition_changes_shards() {
+        const WAITING: WallMs = WallMs(5);
+        // Each step has the broker epoch, the shard, whether that owns the partition, and the stored time.
+        let steps = [
+            (1, 0, true, WAITING),
+            (1, 1, false, NEVER),
+            (2, 0, false, WAITING),
+            (3, 0, false, WAITING),
+            (3, 1, true, WAITING),
+            (3, 0, false, NEVER),
+        ];
+
+        run(|io| async move {
+            for (broker_epoch, shard, is_owner, expected) in steps {
+                let report = Report {
+                    broker_epoch,
+                    shards: 2,
+                    written_at: WallMs(10),
+                    expires_at: WallMs(20),
+                    complete_until: if is_owner { WAITING } else { NEVER },
+                    doubtful: Period::default(),
+                };
+                let end = (Prefix { partition: (Uuid(7), 0), tier: None }, Offset(0));
+                let ends = Vec::from_iter(is_owner.then_some(end));
+
+                let author = Author { generation: 0, node: BrokerId(1), shard };
+                let written = report.write(&io, author, None, ends, |_| true).await.unwrap();
+                assert_eq!(written.report.complete_until, expected);
+            }
+        });
     }
 }

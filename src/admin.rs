@@ -28,6 +28,7 @@ mod percentiles;
 mod process;
 mod quotas;
 mod resources;
+mod shards;
 mod slowest;
 
 use std::io;
@@ -71,6 +72,11 @@ impl MetricSources {
     /// Returns the counters of the shards that have started.
     fn counters(&self) -> Vec<&Counters> {
         self.shards.iter().filter_map(|shard| shard.get().map(AsRef::as_ref)).collect()
+    }
+
+    /// Returns the number and the counters of each shard that has started.
+    fn numbered_counters(&self) -> impl Iterator<Item = (usize, &Counters)> {
+        self.shards.iter().enumerate().filter_map(|(number, shard)| Some((number, &**shard.get()?)))
     }
 
     /// Returns the counters of shard 0, which has the state of the whole node, once it has started.
@@ -153,7 +159,7 @@ fn route_request(target: &str, sources: &MetricSources) -> Reply {
     match path {
         "/metrics" => Reply::metrics(metrics::text(sources, query)),
         "/slowest" => Reply::json(slowest::json(sources, millrace_uring::sys::now().mono)),
-        "/shards" => Reply::json(page::shards(sources)),
+        "/shards" => Reply::json(shards::json(sources)),
         "/host" => Reply::json(page::host(sources)),
         "/topics" => Reply::json(page::topics(sources)),
         "/storage" => Reply::json(page::storage(sources)),

@@ -8,6 +8,7 @@ mod cpus;
 mod directories;
 pub(crate) mod keystores;
 mod memory;
+mod shard_cpu;
 mod store;
 mod token_keys;
 mod turns;

@@ -2,6 +2,7 @@
 
 pub(crate) mod elect;
 pub(crate) mod reassign;
+mod replicate;
 
 use clap::{Args, Subcommand};
 use millrace_net::messages::metadata::MetadataResponsePartition;

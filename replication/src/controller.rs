@@ -79,6 +79,7 @@ use millrace_wire::TooLong;
 
 use crate::config_key::ConfigTables;
 use crate::image::Image;
+use crate::placement::FullDirs;
 use crate::record::Record;
 
 /// The maximum number of records that one request may produce. Kafka has the same limit for user
@@ -90,6 +91,8 @@ pub const RECORDS_PER_REQUEST_MAX: usize = 10_000;
 pub struct Context<'a> {
     /// The metadata image as of the last record.
     pub image: &'a Image,
+    /// The log directories that the brokers report as nearly full.
+    pub full_dirs: &'a FullDirs,
     /// The known configuration keys.
     pub tables: &'a ConfigTables,
     /// The partition count of a topic that is created without one (`num.partitions`).

@@ -29,7 +29,7 @@ pub use quotas::QuotaMatch;
 pub use snapshot::{InTransaction, SNAPSHOT_BATCH_RECORDS_MAX};
 
 use self::acls::Acls;
-use self::topics::Topics;
+use self::topics::{BrokerCounts, Topics};
 use crate::record::Record;
 use crate::types::{BrokerId, ConfigResource};
 use crate::visits;
@@ -107,8 +107,13 @@ impl Image {
     }
 
     /// Returns the number of replicas that are assigned to a log directory of a broker.
-    pub(crate) fn replica_count(&self, broker: BrokerId, directory: Uuid) -> usize {
+    pub fn replica_count(&self, broker: BrokerId, directory: Uuid) -> usize {
         self.topics.replica_count(broker, directory)
+    }
+
+    /// Returns a broker's share of the topics that are not internal.
+    pub(crate) fn broker_counts(&self, broker: BrokerId) -> BrokerCounts {
+        self.topics.broker_counts(broker)
     }
 
     /// Returns the name of a topic that appears as `key` in metrics.

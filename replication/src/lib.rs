@@ -16,6 +16,7 @@ pub mod controller;
 pub mod image;
 pub mod isr;
 pub mod loss;
+pub mod placement;
 mod principal;
 pub mod random;
 pub mod record;

@@ -36,7 +36,7 @@ then every path except the health checks needs that password, by HTTP Basic auth
 | `/page` | The [admin page](MONITORING.md#the-admin-page). Browsers also get it at `/` |
 | `/cluster` | JSON: the nodes, the controller, the totals and the problems of the whole cluster |
 | `/cluster/topics`, `/cluster/partitions`, `/cluster/replicas`, `/cluster/groups`, `/cluster/offsets` | JSON: [one page of a list](MONITORING.md#json-routes), for the whole cluster |
-| `/shards` | JSON: each shard's connections, partitions, and request and byte totals since startup |
+| `/shards` | JSON: each shard's connections, partitions, requests, bytes, CPU time and [busiest partitions](PLACEMENT.md#find-a-hot-shard) |
 | `/topics` | JSON: the 20 busiest topics (then the largest), counting their replicas on this node; updated every 5 s |
 | `/storage` | JSON: free space in each log directory, the host's page cache, and the bytes that the broker has read from and written to disk |
 | `/host` | JSON: the findings of `millrace tune check` |
@@ -73,7 +73,7 @@ fn metrics_md() -> String {
     table(&mut out, "Replacements for deprecated names", &replacements);
 
     out.push_str(
-        "\n## Quorum, disks, certificates and topics\n\nThe figures of topics are updated every 5 s, \
+        "\n## Quorum, disks, certificates, shards and topics\n\nThe figures of topics are updated every 5 s, \
          for at most `millrace.topic.metrics.max` topics.\n\n",
     );
     with_labels(&mut out, &resource_families());

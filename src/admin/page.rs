@@ -28,23 +28,6 @@ pub(super) const PAGE: &str = concat!(
 /// The maximum number of topics in `/topics`.
 const TOPICS_MAX: usize = 20;
 
-/// Renders `/shards`: one entry for each shard that has started.
-pub(super) fn shards(sources: &MetricSources) -> String {
-    let shards = sources.shards.iter().enumerate();
-    let shards = shards.filter_map(|(number, shard)| Some((number, shard.get()?)));
-    let rows = shards.map(|(number, shard)| {
-        json!({
-            "shard": number,
-            "connections": shard.connections.get(),
-            "partitions": shard.partitions.get(),
-            "requests": shard.requests.get(),
-            "bytes_in": shard.bytes_in.get(),
-            "bytes_out": shard.bytes_out.get(),
-        })
-    });
-    text(&rows.collect())
-}
-
 /// Renders `/topics`: the busiest topics, then the largest, counting their replicas on this node.
 pub(super) fn topics(sources: &MetricSources) -> String {
     let mut topics = totals(&sources.counters());

@@ -1,4 +1,4 @@
-//! The metrics of the quorum, brokers, log directories, certificates and topics.
+//! The metrics of the quorum, brokers, log directories, certificates, shards and topics.
 
 use std::cmp::Reverse;
 use std::fmt::Write;
@@ -7,14 +7,16 @@ use std::sync::Arc;
 use millrace_uring::sys;
 
 use super::MetricSources;
-use super::metrics::{COUNTER, Family, GAUGE, Label, write_header};
+use super::metrics::{COUNTER, Family, GAUGE, Label, seconds, write_header};
 use crate::config::{setting, topic_config};
 use crate::metrics::cluster::ClusterView;
+use crate::metrics::counters::Counters;
 use crate::metrics::topics::{TopicTotals, totals};
 use crate::setup::Setup;
 
 /// What one scrape has read.
 struct Scrape<'a> {
+    sources: &'a MetricSources,
     setup: &'a Setup,
     view: &'a ClusterView,
     dirs: Vec<DirSpace<'a>>,
@@ -123,6 +125,36 @@ const METRICS: &[Metric] = &[
         },
     },
     Metric {
+        name: "shard_cpu_seconds_total",
+        label: "shard",
+        help: "CPU time of the shard's thread, user and system.",
+        samples: |scrape| by_shard(scrape, |shard| seconds(shard.cpu_ns.get() / 1000)),
+    },
+    Metric {
+        name: "shard_bytes_in_total",
+        label: "shard",
+        help: "The shard's part of `millrace_bytes_in_total`, which follows its connections.",
+        samples: |scrape| by_shard(scrape, |shard| shard.bytes_in.get()),
+    },
+    Metric {
+        name: "shard_bytes_out_total",
+        label: "shard",
+        help: "The shard's part of `millrace_bytes_out_total`, which follows its connections.",
+        samples: |scrape| by_shard(scrape, |shard| shard.bytes_out.get()),
+    },
+    Metric {
+        name: "shard_partitions",
+        label: "shard",
+        help: "Replicas that the shard owns.",
+        samples: |scrape| by_shard(scrape, |shard| shard.partitions.get()),
+    },
+    Metric {
+        name: "shard_log_bytes",
+        label: "shard",
+        help: "Size of the local segments of those replicas.",
+        samples: |scrape| by_shard(scrape, |shard| shard.topics.read().log_bytes()),
+    },
+    Metric {
         name: "topic_bytes_in_total",
         label: "topic",
         help: "Bytes of batches that this node appended as the leader, including mirrored ones. Rejected and duplicate batches do not count.",
@@ -154,6 +186,10 @@ const METRICS: &[Metric] = &[
 
 fn labeled(samples: impl IntoIterator<Item = (impl ToString, impl ToString)>) -> Samples {
     samples.into_iter().map(|(label, value)| (label.to_string(), value.to_string())).collect()
+}
+
+fn by_shard<T: ToString>(scrape: &Scrape<'_>, value: fn(&Counters) -> T) -> Samples {
+    labeled(scrape.sources.numbered_counters().map(|(number, shard)| (number, value(shard))))
 }
 
 fn unlabeled(value: Option<impl ToString>) -> Samples {
@@ -207,7 +243,7 @@ pub(super) fn write(out: &mut String, sources: &MetricSources) {
     topics.sort_by_key(|(_, totals)| Reverse(totals.bytes + totals.bytes_in + totals.bytes_out));
     topics.truncate(limit);
 
-    let scrape = Scrape { setup, view, dirs, topics, topics_left_out };
+    let scrape = Scrape { sources, setup, view, dirs, topics, topics_left_out };
     for (metric, (family, label)) in METRICS.iter().zip(resource_families()) {
         write_header(out, &family);
         for (label_value, value) in (metric.samples)(&scrape) {

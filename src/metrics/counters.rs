@@ -119,6 +119,10 @@ macro_rules! counters {
             pub errors: ErrorCounts,
             /// The rebalances of each [`GroupType`].
             pub rebalances: [Counter; GroupType::ALL.len()],
+            /// The CPU time of the shard's thread. The watchdog's thread writes it.
+            pub cpu_ns: Counter,
+            /// The thousandths of a CPU that the thread has used in the last window of 5 s.
+            pub cpu_permille: Counter,
             /// The slowest recent requests.
             pub slowest: Slowest,
             /// The lag of the groups that this shard coordinates.
@@ -144,6 +148,8 @@ macro_rules! counters {
                     backpressure: Default::default(),
                     errors: ErrorCounts::default(),
                     rebalances: Default::default(),
+                    cpu_ns: Counter::default(),
+                    cpu_permille: Counter::default(),
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
                     quota_use: Published::default(),

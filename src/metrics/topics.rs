@@ -31,6 +31,13 @@ pub struct TopicTally {
     pub has_traffic: bool,
 }
 
+impl TopicTally {
+    /// Returns the size of the local segments of the shard's replicas.
+    pub fn log_bytes(&self) -> i64 {
+        self.topics.values().flat_map(|share| &share.replicas).map(|replica| replica.size).sum()
+    }
+}
+
 /// The totals of a topic's replicas on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicTotals {

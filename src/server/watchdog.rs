@@ -15,12 +15,13 @@ use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
 use tracing::warn;
 
 use super::directories::{Directories, is_unmounted};
+use super::shard_cpu::CpuMeter;
 use crate::health::{Sample, StallDetector, StallTimeout, Stalls};
 use crate::logging::target;
 use crate::setup::{LogDir, Setup};
 use crate::shard::{DiskSpace, Shard};
 
-/// The interval between two measurements of a directory while the stall detection is disabled.
+/// The interval between two measurements while the stall detection is disabled.
 const MEASURE_MS: u64 = 1_000;
 
 /// The latest results of all threads, which the shards read between their turns.
@@ -133,15 +134,19 @@ pub(super) fn start<R>(
         })?;
     }
 
-    let Some(timeout) = timeout else { return Ok(()) };
-    let mut watchdog = Watchdog {
+    let mut cpu_meter = CpuMeter::new(setup, shards.monitors(), sys::mono());
+    let mut watchdog = timeout.map(|timeout| Watchdog {
         setup: Arc::clone(setup),
         detector: StallDetector::new(setup, timeout),
         disks,
         shards: shards.monitors(),
-    };
-    repeat("millrace-watch", timeout.sample_ms(), observations, move |observations| {
-        watchdog.check(observations);
+    });
+    let interval_ms = timeout.map_or(MEASURE_MS, StallTimeout::sample_ms);
+    repeat("millrace-watch", interval_ms, observations, move |observations| {
+        cpu_meter.sample(sys::mono());
+        if let Some(watchdog) = &mut watchdog {
+            watchdog.check(observations);
+        }
     })
 }
 

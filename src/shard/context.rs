@@ -11,6 +11,7 @@ pub(crate) mod messages;
 mod metadata_log;
 pub(crate) mod move_id;
 mod outbox;
+mod owners;
 pub(crate) mod partition;
 mod recent_append;
 mod sent;
@@ -28,15 +29,16 @@ pub(crate) use metadata_log::{
     Identity, MetadataFetch, MetadataLogPayload, MetadataLogRequest, MetadataLogResponse,
     QuorumResponse, QuorumStatus, SnapshotFetch,
 };
+pub(crate) use owners::Owners;
 pub(crate) use partition::{
     Acks, AppendFailure, Appended, EndTransaction, FetchMessage, FutureLog, ListedOffset, LogSize,
     OffsetSpec, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, ReadRedirect,
-    TopicPartition, Verified, WaiterRef, Watch, owner_of,
+    TopicPartition, Verified, WaiterRef, Watch,
 };
 pub(crate) use recent_append::RecentAppend;
 pub(crate) use startup_state::{
-    Location, LogOffsets, StartupState, add_offsets, checkpoint_name, checkpointed_shard,
-    other_replicas,
+    Location, LogOffsets, MARKER_SHARD, StartupState, add_offsets, checkpoint_name,
+    checkpointed_shard, other_replicas,
 };
 pub(crate) use tokens::{LOG_OWNER_BASE, TokenOwner};
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
@@ -51,6 +53,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
 use millrace_net::ErrorCode;
 use millrace_replication::image::Partition;
+use millrace_replication::placement::{Availability, FullDirs, is_nearly_full};
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
@@ -114,6 +117,8 @@ pub(crate) struct Context {
     pub setup: Arc<Setup>,
     /// The metadata. Only [`Self::set_image`] may replace it.
     pub image: Arc<Image>,
+    /// The owner of each partition, as of `image`.
+    pub owners: Owners,
     /// The frequently read settings, as of `image`.
     pub settings: RuntimeSettings,
     /// Increases when ACLs or brokers change, so that fetch sessions check idle partitions again.
@@ -165,6 +170,7 @@ impl Context {
         Self {
             id,
             image: Arc::new(Image::empty()),
+            owners: Owners::default(),
             settings: RuntimeSettings::resolve(&View::of(&setup.statics)),
             access_version: 0,
             now: Now { mono: Mono(0), wall: WallMs(0) },
@@ -224,6 +230,12 @@ impl Context {
         self.image.topic_by_id(id.topic)?.partition(id.index)
     }
 
+    /// The shard that owns a partition. Shard 0 refuses the requests for those of other nodes.
+    #[inline]
+    pub(crate) fn owner_of(&self, id: PartitionId) -> ShardId {
+        self.owners.get(id).unwrap_or(ShardId(0))
+    }
+
     /// Whether another broker has taken over a partition, although the image does not show it.
     #[inline]
     pub(crate) fn is_handed_over(&self, id: PartitionId) -> bool {
@@ -258,6 +270,33 @@ impl Context {
     /// The indexes of the log directories that take no new replicas.
     pub(crate) fn cordoned_log_dirs(&self) -> Vec<usize> {
         cordon::cordoned(&self.setup, &self.image)
+    }
+
+    fn is_nearly_full(&self, dir: usize) -> bool {
+        let space = self.disk_space.get(dir).copied().flatten();
+        space.is_some_and(|space| is_nearly_full(space.bytes_total, space.bytes_usable))
+    }
+
+    /// The ids of the online log directories that are nearly full.
+    pub(crate) fn full_dirs(&self) -> FullDirs {
+        let dirs = self.directory_ids.iter().enumerate();
+        dirs.filter(|(dir, _)| self.is_nearly_full(*dir)).filter_map(|(_, id)| *id).collect()
+    }
+
+    /// Whether each log directory takes new replicas, with the settings of `image`.
+    pub(crate) fn log_dir_availability(&self, image: &Image) -> Vec<Availability> {
+        let cordoned = cordon::cordoned(&self.setup, image);
+        let availability = |dir: usize| {
+            let space = self.disk_space.get(dir).copied().flatten();
+            if cordoned.contains(&dir) || space.is_some_and(|space| space.is_read_only) {
+                Availability::Closed
+            } else if self.is_nearly_full(dir) {
+                Availability::NearlyFull
+            } else {
+                Availability::Open
+            }
+        };
+        (0..self.setup.log_dirs.len()).map(availability).collect()
     }
 
     /// The directory of the metadata log's segments.

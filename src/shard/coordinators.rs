@@ -39,7 +39,7 @@ use millrace_transactions::{MarkerResult, TRANSACTION_TOPIC, TopicPartition, Txn
 
 use crate::shard::context::{
     Context, EndTransaction, Message, MessageBatch, OFFSETS_TOPIC, OwnerRequest, OwnerResponse,
-    PartitionId, owner_of,
+    PartitionId,
 };
 use crate::shard::coordinators::group_memory::GroupMemory;
 use crate::shard::coordinators::lag::LagRounds;
@@ -172,7 +172,7 @@ impl CoordinatorsMut<'_> {
             return;
         };
 
-        let owner = owner_of(partition, self.cx.setup.shards);
+        let owner = self.cx.owner_of(partition);
         if owner == self.cx.id {
             self.serve(partition, ticket, request);
         } else {

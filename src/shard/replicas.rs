@@ -15,6 +15,7 @@ mod leading;
 mod losses;
 mod mirrored;
 mod moves;
+mod new_dirs;
 mod open_files;
 mod opening;
 mod partitions;
@@ -151,6 +152,7 @@ pub(crate) enum ReplicaEvent {
 pub(crate) struct Replicas {
     partitions: Partitions,
     opener: Opener,
+    new_dirs: new_dirs::NewDirs,
     recovered: Recovered,
     /// The logs that startup did not wait for, until all of them are open.
     deferred: Option<Deferred>,
@@ -181,6 +183,7 @@ impl Replicas {
         Self {
             partitions: Partitions::new(),
             opener: Opener::default(),
+            new_dirs: new_dirs::NewDirs::default(),
             recovered: Recovered::default(),
             deferred: None,
             image_changes: ImageChanges::default(),

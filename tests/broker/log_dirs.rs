@@ -140,8 +140,10 @@ fn log_dirs_are_found_in_any_order_and_with_a_new_one() {
         }
 
         let broker = dirs.start(&["a", "new", "b"]);
-        fill(&mut broker.connect(), "u");
-        assert_eq!(dirs.partitions_in("new", "u").len(), 4, "the emptiest log dir gets the most");
+        let mut connection = broker.connect();
+        connection.create_topic("u", 4, &[]);
+        (0..4).for_each(|partition| produce(&mut connection, "u", partition, 1));
+        assert_eq!(dirs.partitions_in("new", "u").len(), 2, "the emptiest log dir gets the most");
         assert!(broker.stop());
         // No start has mistaken a partition for a stray.
         assert!(dirs.tree().iter().all(|path| !path.to_string_lossy().ends_with("-stray")));

@@ -369,6 +369,28 @@ fn drain_empties_a_log_directory_that_can_then_be_removed() {
 }
 
 #[test]
+fn the_shards_spread_reassigned_replicas_over_the_open_directories() {
+    let mut first = Node::start(Dirs::new(), &[]);
+    first.client.create_topic("t", 8, &[]);
+    let address = first.broker.address.to_string();
+    let mut second = Node::start(Dirs::new(), &["--join", &address]);
+    wait_until("both nodes serve", || first.client.metadata().unwrap().brokers.len() == 2);
+    let cordoned = second.dirs.path("a").display().to_string();
+    second.client.set_configs(Resource::Broker("2"), &[(CORDONED, Some(&cordoned))]);
+
+    let alter =
+        ["topic", "alter", "t", "--replication-factor", "2", "--execute", "--bootstrap", &address];
+    let output = Command::new(MILLRACE).args(alter).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let count = |dir| second.directories().iter().filter(|name| name.starts_with(dir)).count();
+    wait_until("each open directory has half", || NAMES.map(count) == [0, 4, 4]);
+    let owned =
+        |shard| second.broker.sample(&format!("millrace_shard_partitions{{shard=\"{shard}\"}}"));
+    assert_eq!([0, 1].map(owned), [4, 4]);
+}
+
+#[test]
 fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
     let mut first = Node::start(Dirs::new(), &[]);
     let address = first.broker.address;

@@ -33,7 +33,7 @@ MUTANTS = [
            ".with_reconnect_grace(grace_ms)", ".with_reconnect_grace(if @ { 0 } else { grace_ms })",
            situation=("membership", "a_disconnected_broker_has_its_grace_period")),
     Mutant("single-copy", "internal topics keep one replica", "src/shard/metadata/controller/internal_topics.rs",
-           ".filter(is_usable)", ".filter(is_usable).filter(|it| !@ || it.id.0 == 1)",
+           "while replicas.len() < factor", "while !@ && replicas.len() < factor",
            situation=("quorums", "groups_outlive_the_node_that_was_alone")),
     Mutant("open-metadata", "any listener serves the metadata log", "src/shard/network/authorization/nodes.rs",
            "|| !is_node_listener(", "|| !@ && !is_node_listener(",

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::selector::{Partitions, TopicPartition};
+use crate::selector::TopicPartition;
 
 /// A broker that may hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,44 +49,6 @@ impl Move {
     pub(crate) fn added(&self) -> impl Iterator<Item = i32> {
         self.to.iter().copied().filter(|id| !self.from.replicas.contains(id))
     }
-}
-
-/// Gives the `chosen` partitions `factor` replicas. Returns `None` if there are too few hosts.
-///
-/// A leader is never removed. Out-of-sync replicas are removed first, then those that add no rack.
-pub(crate) fn replicate(
-    hosts: &[Host],
-    assignments: &[Assignment],
-    chosen: &Partitions,
-    factor: usize,
-) -> Option<Vec<Move>> {
-    let mut plan = Plan::new(hosts, assignments, 1);
-    let mut moves = Vec::new();
-    for from in assignments {
-        let Some(state) = chosen.get(&(from.topic.clone(), from.partition)) else { continue };
-        let mut to = from.replicas.clone();
-        while to.len() < factor {
-            let id = plan.emptiest(&to)?;
-            plan.add(id);
-            to.push(id);
-        }
-
-        while to.len() > factor {
-            let without =
-                |id: i32| to.iter().copied().filter(|other| *other != id).collect::<Vec<_>>();
-            let rank = |id: &i32| {
-                (!state.isr_nodes.contains(id), plan.rack_count(&without(*id)), plan.counts.get(id))
-            };
-            let id = to.iter().copied().filter(|id| *id != state.leader_id).max_by_key(rank)?;
-            plan.counts.entry(id).and_modify(|count| *count -= 1);
-            to = without(id);
-        }
-
-        if to != from.replicas {
-            moves.push(Move { from: from.clone(), to });
-        }
-    }
-    Some(moves)
 }
 
 /// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
@@ -331,23 +293,6 @@ mod tests {
         let moves = drain(&hosts, &before, 2);
         assert_eq!(moves.len(), 3);
         assert!(!after(&before, &moves).contains_key(&2), "{moves:?}");
-    }
-
-    #[test]
-    fn a_new_replication_factor_keeps_the_leader_the_isr_and_the_racks() {
-        let hosts = hosts(&[(1, Some("a")), (2, Some("a")), (3, Some("b"))]);
-        let target = |replicas: &[i32], isr: &[i32], factor| {
-            let mut chosen = Partitions::new();
-            let state = chosen.entry(("t".to_owned(), 0)).or_default();
-            state.leader_id = isr[0];
-            state.isr_nodes = isr.to_vec();
-            Some(replicate(&hosts, &assignments(&[replicas, &[3]]), &chosen, factor)?.remove(0).to)
-        };
-
-        assert_eq!(target(&[1], &[1], 2), Some(vec![1, 3]));
-        assert_eq!(target(&[1], &[1], 4), None);
-        assert_eq!(target(&[1, 2, 3], &[2, 1, 3], 2), Some(vec![2, 3]));
-        assert_eq!(target(&[1, 2, 3], &[2, 1], 2), Some(vec![1, 2]));
     }
 
     /// Removing the replicas of such a broker would lower the replication factor.

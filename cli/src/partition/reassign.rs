@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use serde_json::Value;
 
+use crate::brokers::disk;
 use crate::brokers::moves::{self, Execution, Wait};
-use crate::brokers::plan::{self, Assignment, Move};
-use crate::brokers::{disk, drained, replicas_of};
+use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::selector::{Partitions, SELECTOR, Selector, TopicPartition, flatten, group_by, select};
@@ -114,14 +114,7 @@ pub(crate) fn replicate(
     let current = flatten(vec![cluster.topic(topic, false)?]);
     check_not_moving(&mut cluster, &current)?;
 
-    let (mut hosts, assignments) = replicas_of(&mut cluster, None)?;
-    drained::exclude(&mut cluster, &mut hosts);
-    let moves = plan::replicate(&hosts, &assignments, &current, factor).ok_or_else(|| {
-        let count = hosts.iter().filter(|host| host.is_up).count();
-        CliError::refused(format!(
-            "{factor} replicas need {factor} brokers, but the number available is {count}"
-        ))
-    })?;
+    let moves = super::replicate::plan(&mut cluster, &current, factor)?;
 
     // Without a leader, nothing can be copied, and the replica with the newest records could be removed.
     if let Some((_, index)) = moves.iter().map(Move::key).find(|key| current[key].leader_id < 0) {

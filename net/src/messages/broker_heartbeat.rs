@@ -41,6 +41,8 @@ pub struct BrokerHeartbeatRequest {
     pub is_sick: bool,
     /// All versions; tag 10002.
     pub unreachable_brokers: Vec<i32>,
+    /// All versions; tag 10010.
+    pub nearly_full_log_dirs: Vec<Uuid>,
 }
 
 impl Default for BrokerHeartbeatRequest {
@@ -56,6 +58,7 @@ impl Default for BrokerHeartbeatRequest {
             replica_states: Vec::new(),
             is_sick: false,
             unreachable_brokers: Vec::new(),
+            nearly_full_log_dirs: Vec::new(),
         }
     }
 }
@@ -91,6 +94,7 @@ impl BrokerHeartbeatRequest {
                 })?,
                 10001 => it.is_sick = reader.bool()?,
                 10002 => it.unreachable_brokers = field::read_array(reader, Form::Compact, 4, Reader::i32)?,
+                10010 => it.nearly_full_log_dirs = field::read_array(reader, Form::Compact, 16, Reader::uuid)?,
                 _ => {}
             }
             Ok(())
@@ -143,6 +147,13 @@ impl BrokerHeartbeatRequest {
             tagged.add(10002, |writer| {
                 field::write_array(writer, Form::Compact, &self.unreachable_brokers, |writer, item| {
                     writer.i32(*item);
+                });
+            });
+        }
+        if !self.nearly_full_log_dirs.is_empty() {
+            tagged.add(10010, |writer| {
+                field::write_array(writer, Form::Compact, &self.nearly_full_log_dirs, |writer, item| {
+                    writer.uuid(*item);
                 });
             });
         }

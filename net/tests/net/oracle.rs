@@ -97,6 +97,7 @@ fn without_extensions(text: &str) -> String {
         "padding: \"\"",
         "is_sick: false",
         "unreachable_brokers: []",
+        "nearly_full_log_dirs: []",
         "is_unreachable: false",
     ] {
         text = text.replace(extension, "");

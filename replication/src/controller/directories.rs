@@ -14,6 +14,7 @@ use super::leaderships::{plan_partitions, unchanged};
 use super::partition_plan::{BrokerTransition, PartitionPlan};
 use super::{Decision, METADATA_VERSION, Refusal, RefusalKind};
 use crate::image::{BrokerRegistration, Image, Partition, Topic};
+use crate::placement::{DiskPlacer, FullDirs, disks};
 use crate::record::{BrokerRegistrationChangeRecord, PartitionChangeRecord, Record};
 use crate::types::{BrokerId, directory};
 
@@ -153,34 +154,29 @@ pub fn cordon(
     )
 }
 
-/// Assigns each new replica to the broker's directory with the fewest replicas. A replica stays
-/// unassigned if its broker has registered no directories.
-pub(super) fn choose_directories(image: &Image, records: &mut [Record]) {
-    let mut counts: Option<DirectoryCounts> = None;
+/// Assigns each new replica to a directory of its broker. A replica stays unassigned if its broker
+/// has registered no directories.
+pub(super) fn choose_directories(image: &Image, full: &FullDirs, records: &mut [Record]) {
+    let mut placers = BTreeMap::new();
+    let mut current_topics = BTreeMap::new();
+
     for record in records {
         let Record::Partition(partition) = record else { continue };
-        let counts = counts.get_or_insert_with(|| count_replicas(image));
-        for (broker, directory) in partition.replicas.iter().zip(&mut partition.directories) {
-            let candidates = counts.get_mut(broker).into_iter().flatten();
-            if let Some((id, count)) = candidates.min_by_key(|(id, count)| (**count, **id)) {
-                *count += 1;
-                *directory = *id;
+        let topic = partition.topic_id;
+        for (id, directory) in partition.replicas.iter().zip(&mut partition.directories) {
+            let placer = placers.entry(*id).or_insert_with(|| {
+                DiskPlacer::new(
+                    image.broker(*id).into_iter().flat_map(|broker| disks(image, broker, full)),
+                )
+            });
+            if current_topics.insert(*id, topic) != Some(topic) {
+                let existing =
+                    image.topic_by_id(topic).into_iter().flat_map(|topic| topic.partitions());
+                placer.begin_topic(existing.map(|partition| partition.directory(*id)));
             }
+            *directory = placer.add_replica().unwrap_or(directory::UNASSIGNED);
         }
     }
-}
-
-/// For each broker, the replica count of every directory that accepts new replicas.
-type DirectoryCounts = BTreeMap<BrokerId, BTreeMap<Uuid, usize>>;
-
-/// Counts replicas per directory.
-fn count_replicas(image: &Image) -> DirectoryCounts {
-    let open = |broker: &BrokerRegistration| {
-        let cordoned = broker.cordoned_log_dirs.clone().unwrap_or_default();
-        let ids = broker.log_dirs.iter().filter(|id| !cordoned.contains(id));
-        (broker.id, ids.map(|id| (*id, image.replica_count(broker.id, *id))).collect())
-    };
-    image.brokers().map(open).collect()
 }
 
 #[cfg(test)]
@@ -245,7 +241,7 @@ mod tests {
     fn new_replicas_go_to_the_directory_with_the_fewest() {
         let unassigned = [directory::UNASSIGNED; 2];
         let mut records: Vec<Record> = (3..8).map(|index| partition(index, &unassigned)).collect();
-        choose_directories(&image(), &mut records);
+        choose_directories(&image(), &FullDirs::new(), &mut records);
 
         let chosen = records.iter().map(|record| {
             if let Record::Partition(partition) = record {
@@ -254,7 +250,7 @@ mod tests {
                 panic!("a partition")
             }
         });
-        // Directory 11 starts with two replicas and 12 with none, and the lower id wins a tie.
+        // Directory 11 starts with two replicas and 12 with none, and the first wins a tie.
         // The first replica stays unassigned, because its broker is not registered.
         let unknown = directory::UNASSIGNED;
         let expected = [12, 12, 11, 12, 11].map(|id| (unknown, id));

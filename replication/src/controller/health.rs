@@ -10,6 +10,7 @@ use super::cluster_state::ClusterState;
 use super::leaderships::plan_broker_partitions;
 use super::partition_plan::BrokerTransition;
 use crate::image::{Image, Partition};
+use crate::placement::FullDirs;
 use crate::record::Record;
 use crate::types::BrokerId;
 
@@ -23,6 +24,8 @@ pub struct HealthReport {
     pub is_sick: bool,
     /// The brokers that do not respond to this one, among those for which it is a witness.
     pub unreachable: Vec<BrokerId>,
+    /// The broker's log directories that are nearly full.
+    pub full_dirs: FullDirs,
 }
 
 /// The latest report of each broker, with the broker epoch of its sender.
@@ -60,6 +63,12 @@ impl ClusterState {
     fn health_of(&self, broker: BrokerId) -> Option<&HealthReport> {
         let (epoch, report) = self.health.get(&broker)?;
         (self.image().broker(broker)?.epoch == *epoch).then_some(report)
+    }
+
+    /// Returns the log directories that are nearly full. Apache Kafka and earlier versions report none.
+    pub fn full_dirs(&self) -> FullDirs {
+        let reports = self.health.keys().filter_map(|broker| self.health_of(*broker));
+        reports.flat_map(|report| &report.full_dirs).copied().collect()
     }
 
     /// Whether the broker's last report declares it sick.

@@ -4,7 +4,7 @@
 
 use super::configs::invalid_config;
 use super::directories::choose_directories;
-use super::{NewPartitions, Refusal, RefusalKind};
+use super::{Context, NewPartitions, Refusal, RefusalKind};
 use crate::image::{FeatureRange, Image, Overrides};
 use crate::record::Record;
 
@@ -61,14 +61,20 @@ pub fn followed_settings() -> impl Iterator<Item = &'static str> {
 
 /// Appends the records that grow a mirrored topic to `total` partitions.
 pub fn add_partitions(
-    image: &Image,
+    context: &Context<'_>,
     topic: &str,
     total: i32,
     records: &mut Vec<Record>,
 ) -> Result<(), Refusal> {
     let request = NewPartitions { topic: topic.to_owned(), total, assignments: None };
-    let mut added = super::partitions::grow(image, &request, records.len(), &mut |_| true)?;
-    choose_directories(image, &mut added);
+    let mut added = super::partitions::grow(
+        context.image,
+        &mut context.placer(),
+        &request,
+        records.len(),
+        &mut |_| true,
+    )?;
+    choose_directories(context.image, context.full_dirs, &mut added);
     records.append(&mut added);
     Ok(())
 }

@@ -9,6 +9,7 @@ use super::{
     check_mutation_quota, count_occurrences,
 };
 use crate::image::{BrokerRegistration, Image, Partition};
+use crate::placement::Placer;
 use crate::record::{PartitionRecord, Record};
 use crate::types::{BrokerId, directory};
 
@@ -32,6 +33,8 @@ pub fn create_partitions(
 ) -> Decision<i32> {
     let counts = count_occurrences(requests.iter().map(|request| request.topic.as_str()));
     let mut decision = Decision::with_capacity(requests.len());
+    let mut placer = context.placer();
+
     for request in requests {
         let response = if counts[request.topic.as_str()] > 1 {
             Err(Refusal::new(RefusalKind::InvalidRequest, "Duplicate topic name."))
@@ -40,7 +43,7 @@ pub fn create_partitions(
                 format!("the partitions follow the source of mirror {mirror}; add them there");
             Err(Refusal::new(RefusalKind::PolicyViolation, message))
         } else {
-            grow(context.image, request, decision.records.len(), &mut *meter)
+            grow(context.image, &mut placer, request, decision.records.len(), &mut *meter)
         };
         decision.responses.push(response.map(|records| {
             decision.records.extend(records);
@@ -48,7 +51,7 @@ pub fn create_partitions(
         }));
     }
 
-    choose_directories(context.image, &mut decision.records);
+    choose_directories(context.image, context.full_dirs, &mut decision.records);
     decision.in_mode(mode)
 }
 
@@ -56,6 +59,7 @@ pub fn create_partitions(
 /// that the request has produced so far.
 pub(super) fn grow(
     image: &Image,
+    placer: &mut Placer,
     request: &NewPartitions,
     records_before: usize,
     meter: Meter<'_>,
@@ -94,7 +98,7 @@ pub(super) fn grow(
         None => {
             // No cluster has enough brokers to overflow the factor.
             let factor = i16::try_from(factor).unwrap_or(i16::MAX);
-            place(image, topic.id, count, added, factor)?
+            place(image, placer, topic.id, added, factor)?
         }
         Some(given) if given.len() == added => {
             check_manual(image, given, factor)?;

@@ -14,6 +14,7 @@ use super::{
     check_mutation_quota, count_occurrences,
 };
 use crate::image::Image;
+use crate::placement::Placer;
 use crate::record::{Record, RemoveTopicRecord, TopicRecord};
 use crate::types::{BrokerId, ConfigResource};
 
@@ -62,12 +63,13 @@ pub fn create_topics(
     // The topics of this request, by their collision keys.
     let mut taken: BTreeMap<String, String> = BTreeMap::new();
     let mut decision = Decision::with_capacity(topics.len());
+    let mut placer = context.placer();
 
     for topic in topics {
         let response = if counts[topic.name.as_str()] > 1 {
             Err(Refusal::new(RefusalKind::InvalidRequest, "Duplicate topic name."))
         } else {
-            create_topic(context, topic, &taken, decision.records.len(), &mut *meter)
+            create_topic(context, &mut placer, topic, &taken, decision.records.len(), &mut *meter)
         };
         decision.responses.push(response.map(|(created, records)| {
             taken.insert(collision_key(&created.name), created.name.clone());
@@ -76,7 +78,7 @@ pub fn create_topics(
         }));
     }
 
-    choose_directories(context.image, &mut decision.records);
+    choose_directories(context.image, context.full_dirs, &mut decision.records);
     decision.in_mode(mode)
 }
 
@@ -84,6 +86,7 @@ pub fn create_topics(
 /// and have produced `records_before` records.
 fn create_topic(
     context: &Context<'_>,
+    placer: &mut Placer,
     topic: &NewTopic,
     taken: &BTreeMap<String, String>,
     records_before: usize,
@@ -92,7 +95,7 @@ fn create_topic(
     check_name(context.image, &topic.name, taken)?;
     let (overrides, config_records) = new_topic_configs(context, topic)?;
     let placement = if topic.assignments.is_empty() {
-        default_placement(context, topic)?
+        default_placement(context, placer, topic)?
     } else {
         manual_placement(context.image, topic)?
     };
@@ -173,7 +176,11 @@ fn new_topic_configs(
     plan_overrides(context, &resource, &BTreeMap::new(), &changes)
 }
 
-fn default_placement(context: &Context<'_>, topic: &NewTopic) -> Result<Placement, Refusal> {
+fn default_placement(
+    context: &Context<'_>,
+    placer: &mut Placer,
+    topic: &NewTopic,
+) -> Result<Placement, Refusal> {
     let replication_factor = match topic.replication_factor {
         -1 => context.replication_factor_default,
         given if given > 0 => given,
@@ -197,7 +204,7 @@ fn default_placement(context: &Context<'_>, topic: &NewTopic) -> Result<Placemen
 
     // The configured default is validated to be positive, too.
     let partitions = usize::try_from(partitions).unwrap_or(0);
-    place(context.image, topic.id, 0, partitions, replication_factor)
+    place(context.image, placer, topic.id, partitions, replication_factor)
 }
 
 fn manual_placement(image: &Image, topic: &NewTopic) -> Result<Placement, Refusal> {

@@ -8,7 +8,7 @@ use millrace_wire::Uuid;
 use rpds::RedBlackTreeSetSync;
 
 use super::{Partition, ReplayError, SharedMap, Topic};
-use crate::controller::collision_key;
+use crate::controller::{collision_key, is_internal_topic};
 use crate::types::BrokerId;
 use crate::visits;
 
@@ -20,7 +20,16 @@ pub(super) struct Topics {
     dotted_names: RedBlackTreeSetSync<(String, Arc<str>)>,
     /// The number of replicas in each log directory that has any.
     replica_counts: SharedMap<(BrokerId, Uuid), usize>,
+    /// The counts of each broker that has a replica of a topic that is not internal.
+    broker_counts: SharedMap<BrokerId, BrokerCounts>,
     partition_count: usize,
+}
+
+/// The number of a broker's replicas, and of those that are the preferred leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BrokerCounts {
+    pub(crate) replicas: usize,
+    pub(crate) leaders: usize,
 }
 
 impl Topics {
@@ -51,6 +60,10 @@ impl Topics {
 
     pub(super) fn replica_count(&self, broker: BrokerId, directory: Uuid) -> usize {
         self.replica_counts.get(&(broker, directory)).copied().unwrap_or(0)
+    }
+
+    pub(super) fn broker_counts(&self, broker: BrokerId) -> BrokerCounts {
+        self.broker_counts.get(&broker).copied().unwrap_or_default()
     }
 
     /// Returns the name of a topic that equals `key` once its dots are replaced by underscores.
@@ -85,6 +98,7 @@ impl Topics {
 
         for partition in topic.partitions() {
             self.subtract_from_counts(partition);
+            self.update_broker_counts(&topic.name, &partition.replicas, &[]);
         }
         Ok(topic)
     }
@@ -97,9 +111,12 @@ impl Topics {
     ) -> Result<(), ReplayError> {
         let mut topic = Topic::clone(self.by_id(id).ok_or(ReplayError::UnknownTopic(id))?);
         self.add_to_counts(&partition);
-        if let Some(replaced) = topic.partition(partition.index) {
+        let replaced = topic.partition(partition.index);
+        if let Some(replaced) = replaced {
             self.subtract_from_counts(replaced);
         }
+        let old_replicas = replaced.map_or(&[][..], |replaced| &replaced.replicas);
+        self.update_broker_counts(&topic.name, old_replicas, &partition.replicas);
 
         topic.partitions.insert_mut(partition.index, partition);
         self.store(topic);
@@ -110,6 +127,32 @@ impl Topics {
         let topic = Arc::new(topic);
         self.by_id.insert_mut(topic.id, Arc::clone(&topic));
         self.by_name.insert_mut(Arc::clone(&topic.name), topic);
+    }
+
+    /// Accounts for a partition whose replicas change from `old` to `new`.
+    fn update_broker_counts(&mut self, topic: &str, old: &[BrokerId], new: &[BrokerId]) {
+        if old == new || is_internal_topic(topic) {
+            return;
+        }
+
+        for (position, id) in new.iter().enumerate() {
+            let leaders = usize::from(position == 0);
+            if let Some(counts) = self.broker_counts.get_mut(id) {
+                counts.replicas += 1;
+                counts.leaders += leaders;
+            } else {
+                self.broker_counts.insert_mut(*id, BrokerCounts { replicas: 1, leaders });
+            }
+        }
+
+        for (position, id) in old.iter().enumerate() {
+            let counts = self.broker_counts.get_mut(id).expect("the replica was counted");
+            counts.replicas -= 1;
+            counts.leaders -= usize::from(position == 0);
+            if counts.replicas == 0 {
+                self.broker_counts.remove_mut(id);
+            }
+        }
     }
 
     fn add_to_counts(&mut self, partition: &Partition) {

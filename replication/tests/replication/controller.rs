@@ -7,6 +7,7 @@ mod tests {
         ConfigKey, ConfigKind, ConfigTables, Rule, Status, UpdateMode,
     };
     use millrace_replication::controller::*;
+    use millrace_replication::placement::FullDirs;
     use millrace_replication::record::{FeatureLevelRecord, RegisterControllerRecord};
     use millrace_replication::{BrokerId, ConfigResource, Image, ImageDraft, Record, ResourceType};
     use millrace_wire::Uuid;
@@ -73,8 +74,10 @@ mod tests {
         ConfigTables { topic: TOPIC, broker: BROKER, group: &[], client_metrics: &[] };
 
     fn context(image: &Image) -> Context<'_> {
+        static NONE_FULL: FullDirs = FullDirs::new();
         Context {
             image,
+            full_dirs: &NONE_FULL,
             tables: &TABLES,
             topic_defaults: &[],
             partitions_default: 3,

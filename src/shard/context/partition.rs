@@ -362,16 +362,6 @@ pub(crate) enum Acks {
     All,
 }
 
-/// Returns the shard that owns a partition. Every shard computes the same result, and a topic's
-/// partitions are assigned round-robin.
-pub(crate) fn owner_of(partition: PartitionId, shards: u16) -> ShardId {
-    // Topic ids are random, so any of their bits spread topics evenly.
-    let start = (partition.topic.0 & 0xffff_ffff) as u64;
-    let shard = (start + u64::from(partition.index.unsigned_abs())) % u64::from(shards.max(1));
-    // The remainder is below `shards`, so it always fits.
-    ShardId(u16::try_from(shard).unwrap_or(0))
-}
-
 impl OwnerRequest {
     /// Whether a coordinator takes part in serving the request, and not only the partition's log.
     pub(crate) const fn is_for_coordinator(&self) -> bool {

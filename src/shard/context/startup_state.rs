@@ -10,10 +10,12 @@ use std::sync::Arc;
 use millrace_engine::checkpoint_file::{OffsetEntry, read_offsets};
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::{Offset, Opening, OtherReplicas, PartitionCheckpoint, ShardCheckpoint};
-use millrace_replication::BrokerId;
+use millrace_io::ShardId;
 use millrace_replication::image::Partition;
+use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
+use crate::shard::context::owners::Owners;
 use crate::shard::context::partition::PartitionId;
 
 /// The offsets in one kind of Kafka checkpoint file, by log directory, topic and partition.
@@ -28,6 +30,12 @@ pub(crate) struct StartupState {
     pub(crate) has_new_disks: bool,
     /// The location of each of this node's partitions.
     pub locations: BTreeMap<PartitionId, Location>,
+    /// The shard that opens each of them.
+    pub owners: Owners,
+    /// The partitions in each checkpoint file, by log directory and shard, until owners are chosen.
+    checkpointed: BTreeMap<(usize, u16), Vec<PartitionId>>,
+    /// The checkpoint files with a partition that their shard does not own, by log directory and shard.
+    pub reassigned: Vec<(usize, u16)>,
     /// The entries of each partition in the write-ahead logs.
     pub tails: BTreeMap<PartitionId, Vec<Tail>>,
     /// Stray directories that could not be renamed, by log directory and name.
@@ -100,6 +108,31 @@ impl StartupState {
             self.checkpoints
                 .insert(key, Entry { topic: Uuid(topic), is_cached, broker_epoch, state });
         }
+    }
+
+    /// Records which partitions a shard of the previous process owned in log directory `dir`.
+    pub(crate) fn add_owner(&mut self, dir: usize, shard: u16, checkpoint: &ShardCheckpoint) {
+        let ids = checkpoint.partitions.iter().filter_map(|(directory, topic, _)| {
+            let (_, index) = directory.rsplit_once('-')?;
+            Some(PartitionId { topic: Uuid(*topic), index: index.parse().ok()? })
+        });
+        self.checkpointed.insert((dir, shard), ids.collect());
+    }
+
+    /// Chooses the owners of the partitions, and finds the checkpoints that disagree with them.
+    pub(crate) fn choose_owners(&mut self, image: &Image, node: BrokerId, shards: u16) {
+        let mut files = std::mem::take(&mut self.checkpointed);
+        // The renewal keeps the files of other shards until the end in any case.
+        files.retain(|(_, shard), _| *shard < shards);
+
+        let previous =
+            files.iter().flat_map(|((_, shard), ids)| ids.iter().map(|id| (*id, ShardId(*shard))));
+        self.owners = Owners::at_startup(image, node, shards, previous);
+
+        files.retain(|(_, shard), ids| {
+            ids.iter().any(|id| self.owners.get(*id) != Some(ShardId(*shard)))
+        });
+        self.reassigned = files.into_keys().collect();
     }
 
     /// Returns the newest broker epoch that is recorded in a log directory.
@@ -260,7 +293,7 @@ impl StartupState {
     }
 
     /// Returns the shards that have a checkpoint file in any log directory.
-    fn checkpointed_shards(&self) -> BTreeSet<u16> {
+    pub(crate) fn checkpointed_shards(&self) -> BTreeSet<u16> {
         self.checkpoint_files().map(|(_, shard)| shard).collect()
     }
 
@@ -318,13 +351,18 @@ pub(crate) fn other_replicas(partition: &Partition, node: BrokerId) -> OtherRepl
     }
 }
 
+/// The number of an empty checkpoint that belongs to no shard. Versions that derive owners from
+/// topic ids take it for a change of the shard count, and so replace all checkpoints at startup.
+pub(crate) const MARKER_SHARD: u16 = u16::MAX;
+
 const PREFIX: &str = "millrace-shard-";
 
 const SUFFIX: &str = ".checkpoint";
 
 /// Returns the shard number if `name` is the file name of a shard checkpoint.
 pub(crate) fn checkpointed_shard(name: &str) -> Option<u16> {
-    name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()
+    let shard = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok()?;
+    (shard != MARKER_SHARD).then_some(shard)
 }
 
 pub(crate) fn checkpoint_name(shard: u16) -> String {
@@ -341,6 +379,7 @@ mod tests {
         assert_eq!(checkpointed_shard("millrace-shard-12.checkpoint"), Some(12));
         assert_eq!(checkpointed_shard("millrace-shard-0.checkpoint.tmp"), None);
         assert_eq!(checkpointed_shard("millrace-shard-.checkpoint"), None);
+        assert_eq!(checkpointed_shard(&checkpoint_name(MARKER_SHARD)), None);
         assert_eq!(checkpointed_shard("topic-0"), None);
     }
 }

@@ -13,7 +13,7 @@ use millrace_coordinator::GroupReport;
 use millrace_io::{Mono, ShardId};
 
 use crate::metrics::group_lag::{self, GroupLag, GroupLags};
-use crate::shard::context::{Context, PartitionId, owner_of};
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::coordinators::{CoordinatorMessage, CoordinatorsMut, Timer};
 
 /// A lag computation that waits for watermarks from other shards.
@@ -138,7 +138,7 @@ fn lag_requests(cx: &Context, reports: &[GroupReport]) -> BTreeMap<ShardId, Vec<
     let mut requests: BTreeMap<ShardId, Vec<PartitionId>> = BTreeMap::new();
     for (topic, index, _) in reports.iter().flat_map(|report| &report.offsets) {
         if let Ok(id) = cx.partition_id(topic, *index) {
-            requests.entry(owner_of(id, cx.setup.shards)).or_default().push(id);
+            requests.entry(cx.owner_of(id)).or_default().push(id);
         }
     }
 

@@ -13,6 +13,7 @@ use millrace_engine::{
 use millrace_io::Now;
 use millrace_replication::Image;
 use millrace_replication::controller::NewTopic;
+use millrace_replication::placement::running_nodes;
 use millrace_wire::{TooLong, Uuid, WireError};
 
 use crate::config::key::NumberKey;
@@ -49,7 +50,7 @@ pub(crate) fn internal_topic(
     name: &str,
     size: SizeSettings,
 ) -> NewTopic {
-    let brokers = i16::try_from(image.live_brokers().count()).unwrap_or(i16::MAX);
+    let brokers = i16::try_from(running_nodes(image)).unwrap_or(i16::MAX);
     let wanted = i16::try_from(view.int(size.replication_factor)).unwrap_or(i16::MAX);
 
     let config = |name: &str, value: String| (name.to_owned(), Some(value));

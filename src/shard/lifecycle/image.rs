@@ -38,6 +38,7 @@ impl Supervisor<'_> {
         // A controller may have taken quotas from the stored image, which this one replaces.
         let quota_entities = [self.cx.image.quota_entities(), image.quota_entities()].concat();
         self.cx.set_image(image);
+        self.cx.owners.clone_from(&on_disk.owners);
         self.cx.topics.clear();
         self.cx.directory_ids.clone_from(&on_disk.directory_ids);
 
@@ -67,6 +68,7 @@ impl Supervisor<'_> {
         }
 
         self.cx.set_image(image);
+        self.cx.owners.apply(delta, BrokerId(self.cx.setup.node_id));
         self.cx.topics.invalidate(delta);
         self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);
 

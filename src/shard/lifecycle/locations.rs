@@ -21,6 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::OtherReplicas;
+use millrace_replication::placement::{Availability, Disk, DiskPlacer};
 use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 
@@ -55,7 +56,8 @@ pub(super) enum Source {
 /// What decides where, and whether, a partition without a directory is created.
 pub(super) struct Rules {
     pub needed: Source,
-    pub cordoned: Vec<usize>,
+    /// Whether each log directory takes new replicas.
+    pub availability: Vec<Availability>,
     /// The partitions that were moved to a missing log directory, which the metadata may not know.
     pub moved_away: BTreeSet<PartitionId>,
 }
@@ -76,15 +78,16 @@ pub(super) fn find(
     node: BrokerId,
     dirs: &[Option<Uuid>],
     directories: &BTreeMap<PartitionId, Vec<usize>>,
-    Rules { needed, cordoned, moved_away }: &Rules,
+    Rules { needed, availability, moved_away }: &Rules,
 ) -> Result<Locations, Duplicate> {
     let index_of = |id: Uuid| dirs.iter().position(|dir| *dir == Some(id));
     let registered = image.broker(node).map(|broker| broker.log_dirs.as_slice());
     let are_all_online = registered.unwrap_or_default().iter().all(|id| index_of(*id).is_some());
-    let mut counts = vec![0_usize; dirs.len()];
-    for dir in directories.values().flatten() {
-        counts[*dir] += 1;
-    }
+    let mut placer = DiskPlacer::new(dirs.iter().enumerate().filter_map(|(dir, id)| {
+        let replicas = directories.values().filter(|found| found.contains(&dir)).count();
+        Some(Disk { id: (*id)?, availability: availability[dir], replicas })
+    }));
+    let mut placed_topic = None;
 
     let mut locations = Locations::default();
     for (topic, partition) in
@@ -115,18 +118,20 @@ pub(super) fn find(
             }
             [] if is_assigned && let Some(dir) = index_of(expected) => Location::New(dir),
             [] if was_never_created || can_be_copied() => {
-                emptiest(dirs, &counts, cordoned).map_or(Location::Offline, Location::New)
+                if placed_topic.replace(topic.id) != Some(topic.id) {
+                    let of_topic =
+                        PartitionId { index: 0, ..id }..=PartitionId { index: i32::MAX, ..id };
+                    let found = directories.range(of_topic).flat_map(|(_, found)| found);
+                    placer.begin_topic(found.filter_map(|dir| dirs[*dir]));
+                }
+                placer.add_replica().and_then(index_of).map_or(Location::Offline, Location::New)
             }
             [] => Location::Offline,
         };
 
         // The metadata is corrected where it names another directory than the actual one.
         let actual = match location {
-            Location::Found(dir) => dirs[dir].unwrap_or(expected),
-            Location::New(dir) => {
-                counts[dir] += 1;
-                dirs[dir].unwrap_or(expected)
-            }
+            Location::Found(dir) | Location::New(dir) => dirs[dir].unwrap_or(expected),
             Location::Offline => {
                 let lost = if is_assigned { expected } else { directory::LOST };
                 locations.offline.entry(lost).or_default().push(directory());
@@ -139,12 +144,6 @@ pub(super) fn find(
         locations.by_partition.insert(id, location);
     }
     Ok(locations)
-}
-
-/// Returns the usable log directory with the fewest partitions, which is Kafka's choice too.
-fn emptiest(dirs: &[Option<Uuid>], counts: &[usize], cordoned: &[usize]) -> Option<usize> {
-    let used = (0..dirs.len()).filter(|index| dirs[*index].is_some());
-    used.min_by_key(|index| (cordoned.contains(index), counts[*index]))
 }
 
 #[cfg(test)]
@@ -219,7 +218,7 @@ mod tests {
     ) -> Result<Locations, Duplicate> {
         let rules = Rules {
             needed: Source::CompleteReplica,
-            cordoned: Vec::new(),
+            availability: vec![Availability::Open; dirs.len()],
             moved_away: BTreeSet::new(),
         };
         super::find(image, node, dirs, directories, &rules)

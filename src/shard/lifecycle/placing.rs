@@ -13,7 +13,6 @@ use millrace_replication::{BrokerId, Image, directory};
 use millrace_wire::Uuid;
 use tracing::{error, warn};
 
-use crate::config::cordon::cordoned;
 use crate::logging::target;
 use crate::shard::context::{PartitionId, other_replicas};
 use crate::shard::lifecycle::Supervisor;
@@ -220,7 +219,7 @@ impl Supervisor<'_> {
         let start = &self.lifecycle.start;
         let rules = Rules {
             needed,
-            cordoned: cordoned(&self.cx.setup, image),
+            availability: self.cx.log_dir_availability(image),
             moved_away: start.moved_away.clone(),
         };
 

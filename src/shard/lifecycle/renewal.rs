@@ -11,6 +11,10 @@
 //!    directory with a version 1 checkpoint, which covers the logs of all directories, comes last.
 //! 2. Shard 0 removes the WALs, and the checkpoints of shards that no longer exist. A WAL keeps the
 //!    entries of logs that could not be opened, and only those, because other logs may be truncated.
+//!
+//! A change of owners needs the renewal too, because each shard replaces only its own file. A shard
+//! that has lost a partition first renames its checkpoint to that of a shard that does not exist.
+//! The old entry then lasts until step 2, so a crash leaves no partition without one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -22,7 +26,9 @@ use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{MessageBatch, PartitionId, Phase, StartupState, checkpoint_name};
+use crate::shard::context::{
+    MARKER_SHARD, MessageBatch, PartitionId, Phase, StartupState, checkpoint_name,
+};
 use crate::shard::lifecycle::replay::with_advice;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
@@ -46,6 +52,9 @@ pub(super) struct Renewal {
 
 #[derive(Clone, Debug)]
 enum Step {
+    /// Renames the shard's previous checkpoint to this path.
+    Retire(PathBuf),
+    SyncRetired,
     /// Writes the shard's checkpoint of this log directory.
     Checkpoint(usize),
     ReadWal,
@@ -62,12 +71,24 @@ impl Supervisor<'_> {
         let extra = extra.map(|(dir, shard)| setup.log_dirs[dir].path.join(checkpoint_name(shard)));
         self.lifecycle.renewal.extra = extra.collect();
 
-        if on_disk.has_stale_checkpoints(setup.shards) {
+        let taken = on_disk.checkpointed_shards();
+        let unused = (setup.shards..MARKER_SHARD).filter(|number| !taken.contains(number));
+        for (&(dir, shard), number) in on_disk.reassigned.iter().zip(unused) {
+            let retired = setup.log_dirs[dir].path.join(checkpoint_name(number));
+            if shard == self.cx.id.0 {
+                let path = self.checkpoint_path(dir);
+                self.lifecycle.renewal.steps.push_back((Step::Retire(retired.clone()), path));
+            }
+            self.lifecycle.renewal.extra.push(retired);
+        }
+
+        if on_disk.has_stale_checkpoints(setup.shards) || !on_disk.reassigned.is_empty() {
             let mut dirs: Vec<usize> = on_disk.used_dirs().collect();
             dirs.sort_by_key(|dir| on_disk.has_v1_checkpoint(*dir));
-            let steps =
-                dirs.into_iter().map(|dir| (Step::Checkpoint(dir), self.checkpoint_path(dir)));
-            self.lifecycle.renewal.steps = steps.collect();
+            for dir in dirs {
+                let path = self.checkpoint_path(dir);
+                self.lifecycle.renewal.steps.push_back((Step::Checkpoint(dir), path));
+            }
         }
     }
 
@@ -105,13 +126,14 @@ impl Supervisor<'_> {
 
         let token = TOKEN;
         self.cx.ops.push(match step {
+            Step::Retire(to) => Op::Rename { token, from: path, to },
             Step::Checkpoint(dir) => {
                 Op::WriteWhole { token, path, content: self.shard_checkpoint(dir) }
             }
             Step::ReadWal => Op::ReadWhole { token, path, length_max: u32::MAX / 2 },
             Step::WriteWal(content) => Op::WriteWhole { token, path, content },
             Step::Remove => Op::Remove { token, path },
-            Step::SyncRemoval => {
+            Step::SyncRetired | Step::SyncRemoval => {
                 Op::SyncDir { token, path: path.parent().map(Path::to_owned).unwrap_or_default() }
             }
         });
@@ -139,6 +161,12 @@ impl Supervisor<'_> {
             (Step::Checkpoint(_), Err(error)) => {
                 warn!(target: target::STORAGE, "cannot write {}, so it is removed: {error}", path.display());
                 Ok(Some(Step::Remove))
+            }
+            (Step::Retire(_), Ok(_)) => Ok(Some(Step::SyncRetired)),
+            // A full disk may refuse the new name. The checkpoint is then replaced in place.
+            (Step::Retire(_) | Step::SyncRetired, Err(_)) => Ok(None),
+            (Step::Remove, Err(error)) if error.kind == IoErrorKind::NotFound => {
+                Ok(Some(Step::SyncRemoval))
             }
             (_, Err(error)) => Err(with_advice(error)),
             (Step::Remove, Ok(_)) => Ok(Some(Step::SyncRemoval)),

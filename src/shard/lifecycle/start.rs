@@ -21,7 +21,7 @@ use millrace_engine::partition_metadata::{
 use millrace_engine::{LeaderEpoch, Log, ShardCheckpoint};
 use millrace_io::{Completion, Details, DirEntry, IoError, IoErrorKind, Op, Token};
 use millrace_quorum::election::{FILE_NAME, StoredElection};
-use millrace_replication::{Image, ImageDraft};
+use millrace_replication::{BrokerId, Image, ImageDraft};
 use millrace_wire::Uuid;
 use tracing::{info, warn};
 
@@ -110,7 +110,8 @@ pub(crate) enum StartupOp {
     LogStarts,
     HighWatermarks,
     Cleaned,
-    Checkpoint,
+    /// The checkpoint of this shard is read.
+    Checkpoint(u16),
     MetadataEntries,
     Snapshot,
     Bootstrap,
@@ -229,7 +230,7 @@ impl Supervisor<'_> {
     }
 
     pub(super) fn start_read(&mut self, purpose: StartupOp, dir: usize, path: PathBuf) -> u32 {
-        let is_archive = matches!(purpose, StartupOp::Checkpoint | StartupOp::Snapshot);
+        let is_archive = matches!(purpose, StartupOp::Checkpoint(_) | StartupOp::Snapshot);
         let length_max = if is_archive { ARCHIVE_BYTES_MAX } else { TEXT_BYTES_MAX };
         self.start_op(purpose, dir, |token| Op::ReadWhole { token, path, length_max })
     }
@@ -319,13 +320,14 @@ impl Supervisor<'_> {
             (StartupOp::Cleaned, Outcome::Read(bytes)) => {
                 add_offsets(&mut on_disk.cleaned, dir, &bytes);
             }
-            (StartupOp::Checkpoint, Outcome::Read(bytes)) => {
+            (StartupOp::Checkpoint(shard), Outcome::Read(bytes)) => {
                 // A corrupt checkpoint is ignored, and its partitions are recovered by scanning.
                 if let Ok(checkpoint) = ShardCheckpoint::decode(&bytes) {
                     let setup = &self.cx.setup;
                     let paths: Vec<_> =
                         setup.log_dirs.iter().map(|dir| dir.path.display().to_string()).collect();
                     let cache_id = setup.dir(dir).cache_id;
+                    on_disk.add_owner(dir, shard, &checkpoint);
                     on_disk.add_checkpoint(dir, cache_id, setup.boot_id, &paths, checkpoint);
                 }
             }
@@ -598,9 +600,10 @@ impl Supervisor<'_> {
         for dir in self.lifecycle.start.usable() {
             let path = self.cx.setup.dir(dir).path.clone();
             let Some(names) = self.lifecycle.start.on_disk.names.get(dir) else { continue };
-            let is_checkpoint = |name: &&String| checkpointed_shard(name).is_some();
-            for name in names.iter().filter(is_checkpoint).cloned().collect::<Vec<_>>() {
-                self.start_read(StartupOp::Checkpoint, dir, path.join(name));
+            let files =
+                names.iter().filter_map(|name| Some((checkpointed_shard(name)?, path.join(name))));
+            for (shard, file) in files.collect::<Vec<_>>() {
+                self.start_read(StartupOp::Checkpoint(shard), dir, file);
             }
         }
 
@@ -648,6 +651,7 @@ impl Supervisor<'_> {
         let log = start.log.take();
         let Some(image) = start.image.take() else { return };
 
+        start.on_disk.choose_owners(&image, BrokerId(self.cx.setup.node_id), self.cx.setup.shards);
         let on_disk = Arc::new(std::mem::take(&mut start.on_disk));
         let metadata_epoch = log.as_ref().map_or(LeaderEpoch(0), |log| log.spec().leader_epoch);
         if let Some(log) = log {

@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use millrace_engine::ShardCheckpoint;
 use millrace_engine::partition_metadata::{CLEAN_SHUTDOWN_FILE, write_clean_shutdown};
 use millrace_io::{Completion, Op, ShardId};
 use tracing::{debug, warn};
 
 use crate::logging::target;
-use crate::shard::context::{LogOffsets, MessageBatch, Phase, checkpoint_name};
+use crate::shard::context::{LogOffsets, MARKER_SHARD, MessageBatch, Phase, checkpoint_name};
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
@@ -97,6 +98,13 @@ impl Supervisor<'_> {
         for dir in self.cx.online_log_dirs() {
             let content = self.shard_checkpoint(dir);
             self.write_at_stop(dir, &checkpoint_name(self.cx.id.0), content);
+
+            // Only a node with a second shard has a choice of owners.
+            if self.cx.id == ShardId(1) {
+                let marker =
+                    ShardCheckpoint { broker_epoch: Some(-1), ..ShardCheckpoint::default() };
+                self.write_at_stop(dir, &checkpoint_name(MARKER_SHARD), marker.encode().into());
+            }
         }
     }
 

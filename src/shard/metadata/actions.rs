@@ -43,6 +43,7 @@ impl MetadataMut<'_> {
         }
 
         if let Some(controller) = &mut self.state.controller {
+            controller.set_own_full_dirs(self.cx.full_dirs());
             controller.request(self.cx.now, &mut self.cx.ops, ticket, request, charge);
             self.execute_actions();
         } else {

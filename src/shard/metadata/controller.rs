@@ -34,6 +34,7 @@ use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
     self, Context, METADATA_VERSION, Refusal, TokenChange, TokenError,
 };
+use millrace_replication::placement::FullDirs;
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
 use millrace_wire::Uuid;
@@ -178,6 +179,8 @@ pub(crate) struct Controller {
     lead: Option<Lead>,
     /// The state of the brokers, if the cluster has more than one.
     brokers: Option<Box<Brokers>>,
+    /// The nearly full log directories of this node's broker, which may send no heartbeats.
+    own_full_dirs: FullDirs,
     queue: VecDeque<QueuedRequest>,
     /// The token buckets of the controller mutation quota.
     buckets: Buckets,
@@ -210,6 +213,7 @@ impl Controller {
             log: None,
             lead: None,
             brokers: None,
+            own_full_dirs: FullDirs::new(),
             queue: VecDeque::new(),
             buckets: Buckets::new(View::of(&setup.statics).quota_window(
                 setting!("controller.quota.window.num"),
@@ -405,6 +409,15 @@ impl Controller {
         self.must_register_again = true;
     }
 
+    pub(crate) fn set_own_full_dirs(&mut self, dirs: FullDirs) {
+        self.own_full_dirs = dirs;
+    }
+
+    fn full_dirs(&self) -> FullDirs {
+        let reported = self.brokers.iter().flat_map(|brokers| brokers.state.full_dirs());
+        reported.chain(self.own_full_dirs.iter().copied()).collect()
+    }
+
     /// Queues a request and processes it if no change is in flight. `charge` identifies the client
     /// for the mutation quota, and is `None` for the broker's own requests.
     pub(crate) fn request(
@@ -491,6 +504,7 @@ impl Controller {
         charge: Option<&Charge>,
         wait_ms: &mut u64,
     ) -> Result<(Entries, AdminResponse), Refusal> {
+        let full_dirs = &self.full_dirs();
         let buckets = &mut self.buckets;
         // The meter charges `count` partitions to the quota, and returns whether they are allowed.
         let meter = &mut |count: usize| {
@@ -504,6 +518,7 @@ impl Controller {
         let image = &*self.image;
         let context = Context {
             image,
+            full_dirs,
             tables: &self.setup.tables,
             topic_defaults: &crate::config::tier::topic_defaults(&self.setup, image),
             partitions_default: self.setup.partitions_default,

@@ -120,7 +120,7 @@ impl MetadataMut<'_> {
         } else if self.cx.is_serving()
             && let Some(controller) = &mut self.state.controller
         {
-            let report = health.report.clone();
+            let report = HealthReport { full_dirs: self.cx.full_dirs(), ..health.report.clone() };
             let is_unreachable = controller.on_own_health(self.cx.now, &mut self.cx.ops, report);
             self.execute_actions();
             self.observe_reachability(timeout, is_unreachable);

@@ -181,6 +181,7 @@ impl MetadataMut<'_> {
             replica_states: self.state.collected.for_heartbeat(),
             is_sick: health.is_sick,
             unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),
+            nearly_full_log_dirs: self.cx.full_dirs().into_iter().collect(),
         };
         self.network.call(self.cx, Channel::Controller, &request, 0, TIMEOUT_MS);
     }

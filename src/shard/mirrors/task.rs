@@ -16,7 +16,7 @@ use millrace_replication::controller::Mode;
 
 use crate::metrics::counters::{Counters, UNBOUNDED};
 use crate::shard::context::{
-    AdminRequest, AdminResponse, Context, OFFSETS_TOPIC, OwnerResponse, PartitionId, owner_of,
+    AdminRequest, AdminResponse, Context, OFFSETS_TOPIC, OwnerResponse, PartitionId,
 };
 use crate::shard::coordinators::offsets_topic;
 use crate::shard::mirrors::discovery::Comparison;
@@ -173,7 +173,7 @@ impl Task {
                 .filter(|partition| partition.leader.0 == env.cx.setup.node_id)
             {
                 let id = PartitionId { topic: mirrored.topic.id, index: metadata.index };
-                if owner_of(id, env.cx.setup.shards) != env.cx.id {
+                if env.cx.owner_of(id) != env.cx.id {
                     continue;
                 }
                 let new = || {

@@ -18,14 +18,14 @@ use millrace_io::slab::Key;
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image};
 
-use crate::setup::{BoundListener, Setup};
-use crate::shard::context::{Context, PartitionId, owner_of};
+use crate::setup::BoundListener;
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::network::Network;
 
 /// Translates partition metadata for the clients of one listener.
 pub(crate) struct ListenerView<'a> {
     pub(crate) image: &'a Image,
-    setup: &'a Setup,
+    cx: &'a Context,
     /// True if the listener has a separate address for each shard.
     has_shards: bool,
 }
@@ -42,10 +42,10 @@ pub(crate) struct AdvertisedReplicas {
 
 impl ListenerView<'_> {
     pub(crate) fn advertised(&self, topic: &Topic, partition: &Partition) -> AdvertisedReplicas {
-        let node = BrokerId(self.setup.node_id);
+        let node = BrokerId(self.cx.setup.node_id);
         let id = PartitionId { topic: topic.id, index: partition.index };
         let own = if self.has_shards {
-            self.setup.advertised_id(owner_of(id, self.setup.shards))
+            self.cx.setup.advertised_id(self.cx.owner_of(id))
         } else {
             node.0
         };
@@ -91,7 +91,7 @@ impl Network {
         let listener = self.listener_of(cx, client);
         let has_shards =
             listener.is_some_and(|listener| cx.setup.shard_ports(&listener.name).next().is_some());
-        ListenerView { image: &cx.image, setup: &cx.setup, has_shards }
+        ListenerView { image: &cx.image, cx, has_shards }
     }
 
     /// Returns true if a partition belongs in a listing of this node's data. A shard's own address
@@ -103,7 +103,7 @@ impl Network {
 
         let requested: Option<ShardId> =
             self.listener_of(cx, client).and_then(|listener| listener.shard);
-        requested.is_none_or(|shard| owner_of(partition, cx.setup.shards) == shard)
+        requested.is_none_or(|shard| cx.owner_of(partition) == shard)
     }
 }
 

@@ -16,7 +16,7 @@ use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::shard::context::{
-    Context, Location, Message, OFFSETS_TOPIC, OwnerRequest, PartitionId, StartupState, owner_of,
+    Context, Location, Message, OFFSETS_TOPIC, OwnerRequest, PartitionId, StartupState,
 };
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::{ReplicaEvent, Replicas};
@@ -138,7 +138,7 @@ impl Replicas {
         let mut unopened = BTreeSet::new();
         self.opener.retain(|topic, index| {
             let id = PartitionId { topic: topic.id, index };
-            let can_wait = owner_of(id, cx.setup.shards) == cx.id
+            let can_wait = cx.owner_of(id) == cx.id
                 && ![OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_STATE_TOPIC].contains(&&*topic.name)
                 && matches!(on_disk.location(id), Some(Location::Found(_)));
             if can_wait {

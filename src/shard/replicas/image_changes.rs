@@ -82,6 +82,7 @@ impl Replicas {
     ) {
         debug_assert!(self.image_changes.is_empty(), "the previous image is not applied yet");
         self.reports.request_full_check();
+        self.new_dirs.apply(cx, delta);
         for topic in &delta.deleted_topics {
             self.cleaner_checkpoints.remove_topic(cx, &topic.name);
         }

@@ -22,7 +22,7 @@ use crate::logging::target;
 use crate::shard::context::move_id::{FUTURE, MoveId, suffixed_name};
 use crate::shard::context::{
     Context, FutureLog, LOG_OWNER_BASE, LogSize, MessageBatch, PartitionId, Phase, StartupState,
-    TokenOwner, TopicPartition, owner_of,
+    TokenOwner, TopicPartition,
 };
 use crate::shard::replicas::compaction::checkpoints::CleanerKey;
 use crate::shard::replicas::moves::active::{Active, End, Progress};
@@ -116,8 +116,7 @@ impl Moves {
 
     /// Takes this shard's part of what startup has found.
     pub(super) fn adopt(&mut self, cx: &Context, on_disk: &StartupState) {
-        let is_own =
-            |id: Option<_>| id.map_or(ShardId(0), |id| owner_of(id, cx.setup.shards)) == cx.id;
+        let is_own = |id: Option<_>| id.map_or(ShardId(0), |id| cx.owner_of(id)) == cx.id;
         self.interrupted = on_disk.futures.iter().filter(|(id, ..)| is_own(*id)).cloned().collect();
 
         let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use millrace_engine::{LeaderEpoch, Log, LogSpec, Opening};
 use millrace_io::ShardId;
+use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
-use millrace_replication::{BrokerId, directory};
 
-use crate::shard::context::{
-    Context, Location, PartitionId, Phase, StartupState, other_replicas, owner_of,
-};
+use crate::shard::context::{Context, Location, PartitionId, Phase, StartupState, other_replicas};
 use crate::shard::network::Network;
 use crate::shard::replicas::leading::{Replica, lag_time};
+use crate::shard::replicas::new_dirs::is_unassigned;
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
 /// The most logs that a shard recovers concurrently. Each one holds several file descriptors.
@@ -221,7 +220,7 @@ impl Replicas {
 
         // Every shard has the preference, so all of them must remove it.
         let preferred = self.moves.take_preference(&topic.name, id.index);
-        if owner_of(id, cx.setup.shards) != cx.id
+        if cx.owner_of(id) != cx.id
             || self.partitions.contains(id)
             || self.partitions.is_being_deleted(id)
         {
@@ -325,7 +324,7 @@ impl Replicas {
     }
 
     /// Returns the log directory for a new partition: the one that AlterReplicaLogDirs named, else
-    /// the controller's choice. A cordoned one is used only if all are cordoned.
+    /// the controller's choice, else this node's. A cordoned one is used only if all are cordoned.
     fn new_location(
         &self,
         cx: &Context,
@@ -333,11 +332,11 @@ impl Replicas {
         partition: &Partition,
         preferred: Option<usize>,
     ) -> Location {
-        let assigned = partition.directory(BrokerId(cx.setup.node_id));
+        let node = BrokerId(cx.setup.node_id);
+        let assigned = partition.directory(node);
         let chosen = cx.directory_ids.iter().position(|id| *id == Some(assigned));
         // Until a wiped node registers again, new partitions are assigned to its former disks.
-        let is_free = [directory::MIGRATING, directory::UNASSIGNED].contains(&assigned)
-            || self.opener.has_new_disks;
+        let is_free = is_unassigned(partition, node) || self.opener.has_new_disks;
         if chosen.is_none() && !is_free {
             return Location::Offline;
         }
@@ -349,12 +348,6 @@ impl Replicas {
         }
 
         let named = preferred.into_iter().chain(chosen).find(|dir| open.contains(dir));
-        let round_robin = id.topic.0.wrapping_add(id.index as u128).checked_rem(open.len() as u128);
-        let any = round_robin.and_then(|index| open.get(usize::try_from(index).ok()?).copied());
-        named
-            .or(any)
-            .or(chosen)
-            .or_else(|| cx.online_log_dirs().next())
-            .map_or(Location::Offline, Location::New)
+        named.or_else(|| self.new_dirs.choice(cx, id)).map_or(Location::Offline, Location::New)
     }
 }

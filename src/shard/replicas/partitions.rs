@@ -27,7 +27,7 @@ use crate::config::setting;
 use crate::logging::target;
 use crate::shard::context::{
     Acks, Context, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId,
-    PartitionRead, owner_of,
+    PartitionRead,
 };
 use crate::shard::replicas::damage::RepeatedRead;
 use crate::shard::replicas::leading::{Replica, Role};
@@ -549,7 +549,7 @@ impl Replicas {
         ticket: Ticket,
         request: OwnerRequest,
     ) {
-        let owner = owner_of(partition, cx.setup.shards);
+        let owner = cx.owner_of(partition);
         if owner == cx.id {
             self.request_locally(cx, partition, ticket, request);
         } else {

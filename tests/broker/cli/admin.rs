@@ -61,6 +61,27 @@ fn the_admin_page_loads_no_external_resources() {
 }
 
 #[test]
+fn shards_show_their_cpu_time_and_their_busiest_partitions() {
+    let broker = CliBroker::start_with(&["--shards", "2"]);
+    broker.wait_ready();
+    broker.ok(&["topic", "create", "idle"], b"");
+    broker.ok(&["topic", "create", "busy"], b"");
+
+    let shards = wait_for("the traffic and the CPU time are measured", || {
+        broker.ok(&["produce", "busy"], b"value");
+        let shards: serde_json::Value =
+            serde_json::from_str(&broker.admin_get("/shards").1).unwrap();
+        let fields = ["cpu_seconds", "cpu_ratio", "log_bytes", "bytes_in_per_second"];
+        fields.iter().all(|field| shards[0][field].as_f64() > Some(0.0)).then_some(shards)
+    });
+    assert_eq!(shards[0]["busiest_partitions"][0]["topic"], "busy");
+    assert!(shards[1]["partitions"] == 1 && shards[1]["log_bytes"] == 0, "{shards}");
+    assert!(
+        broker.admin_get("/metrics").1.contains("millrace_shard_cpu_seconds_total{shard=\"1\"} ")
+    );
+}
+
+#[test]
 fn the_page_data_covers_the_topics_of_all_shards_and_the_disk() {
     let broker = CliBroker::start_with(&["--shards", "2"]);
     broker.wait_ready();

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use millrace::setup::{LogDir, Setup};
-use millrace::shard::MessageBatch;
-use millrace::shard::Shard;
+use millrace::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_world::{Next, Rng, World, WorldConfig};
 
@@ -323,6 +322,13 @@ impl Machine {
     /// Sets `log.dirs` for the next process.
     pub fn set_log_dirs(&mut self, log_dirs: &[&'static str]) {
         self.log_dirs = log_dirs.to_vec();
+    }
+
+    /// Reports the capacity of each log directory to the current process.
+    pub fn set_disk_space(&mut self, space: &[Option<DiskSpace>]) {
+        for shard in &mut self.shards {
+            shard.set_disk_space(space.to_vec());
+        }
     }
 
     /// Asks the process to stop.

@@ -15,6 +15,7 @@ use millrace_quorum::snapshot;
 use millrace_replication::control::{self, Voter};
 use millrace_replication::controller::METADATA_VERSION;
 use millrace_replication::image::SNAPSHOT_BATCH_RECORDS_MAX;
+use millrace_replication::placement::{Availability, Node, Placer};
 use millrace_replication::record::PartitionRecord;
 use millrace_replication::{BrokerId, Image, ImageDraft, Record, directory};
 use millrace_wire::WireError;
@@ -135,11 +136,16 @@ impl Layout {
     /// Returns the records of the metadata, with every partition assigned to `brokers`.
     fn records(&self, brokers: &[BrokerId]) -> Vec<Record> {
         let mut records = self.image.snapshot().expect("no transaction is open");
-        let mut number = 0;
+        let availability = Availability::Open;
+        let node = |&id| Node { id, rack: None, availability, replicas: 0, leaders: 0 };
+        let mut placer = Placer::new(brokers.iter().map(node).collect());
+
         for record in &mut records {
             if let Record::Partition(partition) = record {
-                assign_replicas(partition, number, brokers);
-                number += 1;
+                if partition.partition_id == 0 {
+                    placer.begin_topic([]);
+                }
+                assign_replicas(partition, brokers[0], &mut placer);
             }
         }
         records
@@ -176,19 +182,21 @@ impl Layout {
     }
 }
 
-/// Assigns the replicas of the `number`th partition, and spreads the preferred leaders evenly.
-fn assign_replicas(record: &mut PartitionRecord, number: usize, brokers: &[BrokerId]) {
-    let (&first, others) = brokers.split_first().expect("a cluster has a broker");
+/// Assigns a partition to the `first` broker, which has its records, and to as many others as it had.
+fn assign_replicas(record: &mut PartitionRecord, first: BrokerId, placer: &mut Placer) {
     let factor = record.replicas.len().saturating_sub(record.removing_replicas.len());
-    let factor = factor.clamp(1, brokers.len());
-    let others = others.iter().copied().cycle().skip(number / factor % brokers.len());
-    let mut replicas: Vec<BrokerId> = [first].into_iter().chain(others).take(factor).collect();
-    replicas.rotate_left(number % factor);
+    let mut replicas = vec![first];
+    while replicas.len() < factor
+        && let Some(id) = placer.add_replica(&replicas)
+    {
+        replicas.push(id);
+    }
+    placer.choose_leader(&mut replicas);
 
     *record = PartitionRecord {
         partition_id: record.partition_id,
         topic_id: record.topic_id,
-        directories: vec![directory::UNASSIGNED; factor],
+        directories: vec![directory::UNASSIGNED; replicas.len()],
         replicas,
         isr: vec![first],
         removing_replicas: Vec::new(),

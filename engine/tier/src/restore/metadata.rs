@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millrace_io::WallMs;
 use millrace_replication::controller::tier::{DISCARDED_COMMITS, REHEARSAL, SUPERSEDED};
+use millrace_replication::placement::DRAINED_NODES;
 use millrace_replication::record::{ConfigRecord, ProducerIdsRecord};
 use millrace_replication::{BrokerId, Image, Record, ResourceType, loss};
 use millrace_share::SHARE_STATE_TOPIC;
@@ -14,7 +15,7 @@ use super::{Mode, Plan, Restored};
 /// Producer ids skip this many values, which the old cluster may have assigned after its backup.
 const PRODUCER_ID_MARGIN: i64 = 1_000_000;
 /// These cluster-wide settings describe the old cluster's nodes and history.
-const DROPPED: [&str; 3] = ["millrace.drained.nodes", SUPERSEDED, DISCARDED_COMMITS];
+const DROPPED: [&str; 3] = [DRAINED_NODES, SUPERSEDED, DISCARDED_COMMITS];
 
 /// Returns the metadata. Its partitions are still on the old brokers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other records are kept unchanged")]

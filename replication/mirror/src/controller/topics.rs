@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use millrace_replication::controller::mirror::{NAME, add_partitions};
 use millrace_replication::controller::{Context, Mode, NewTopic, create_topics, tier};
 use millrace_replication::image::Partition;
+use millrace_replication::placement::drained_nodes;
 use millrace_replication::random::Random;
 use millrace_replication::record::PartitionRecord;
 use millrace_replication::{Image, Record};
@@ -65,7 +66,7 @@ pub(super) fn follow(
         records.extend(mirrored.setting_changes(source));
         if mirrored.lacks_partitions(source)
             && let Err(refusal) =
-                add_partitions(image, &source.name, source.partitions, &mut records)
+                add_partitions(context, &source.name, source.partitions, &mut records)
         {
             errors.push(format!("topic {} cannot get its new partitions: {refusal}", source.name));
         }
@@ -86,8 +87,11 @@ fn new_topic(
     source: &SourceTopic,
     random: &mut Random,
 ) -> NewTopic {
-    let brokers =
-        image.brokers().filter(|broker| !broker.endpoints.is_empty() && !broker.is_cordoned());
+    // A broker that is only restarting counts, so that it does not lower the factor for good.
+    let drained = drained_nodes(image);
+    let brokers = image.brokers().filter(|broker| {
+        !broker.endpoints.is_empty() && !broker.is_cordoned() && !drained.contains(&broker.id)
+    });
     // No cluster has enough brokers to overflow the factor.
     let factor = i16::try_from(source.replicas.min(brokers.count()).max(1)).unwrap_or(1);
     let has_store = image.brokers().all(|broker| broker.features.contains(&tier::feature()));

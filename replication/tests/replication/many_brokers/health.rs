@@ -3,10 +3,12 @@
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{HealthReport, HeartbeatOutcome};
+use millrace_replication::placement::FullDirs;
 
 use super::rig::{Cluster, Elr, ids};
 
-const SICK: HealthReport = HealthReport { is_sick: true, unreachable: Vec::new() };
+const SICK: HealthReport =
+    HealthReport { is_sick: true, unreachable: Vec::new(), full_dirs: FullDirs::new() };
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::of(Elr::On, &[1, 2, 3]);
@@ -52,7 +54,11 @@ fn partition_keeps_a_leader_when_all_brokers_are_sick() {
 fn broker_is_unreachable_only_if_all_witnesses_agree() {
     let mut cluster = cluster();
     for (witness, is_unreachable) in [(2, false), (3, true)] {
-        report(&mut cluster, witness, HealthReport { is_sick: false, unreachable: ids(&[1]) });
+        report(
+            &mut cluster,
+            witness,
+            HealthReport { unreachable: ids(&[1]), ..HealthReport::default() },
+        );
         assert_eq!(report(&mut cluster, 1, HealthReport::default()).is_unreachable, is_unreachable);
     }
 }

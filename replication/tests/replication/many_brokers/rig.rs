@@ -8,6 +8,7 @@ use millrace_replication::config_key::{
 };
 use millrace_replication::controller::*;
 use millrace_replication::image::{Endpoint, Partition};
+use millrace_replication::placement::FullDirs;
 use millrace_replication::record::{ConfigRecord, FeatureLevelRecord};
 use millrace_replication::{BrokerId, ConfigResource, Image, Record, ResourceType};
 use millrace_wire::Uuid;
@@ -198,14 +199,20 @@ impl Cluster {
     }
 
     pub(crate) fn create_topic(&mut self, topic: NewTopic) -> Result<CreatedTopic, Refusal> {
-        let mut decision = create_topics(&self.context(), &[topic], Mode::Apply, &mut |_| true);
+        let mut decision = create_topics(
+            &self.context(&self.state.full_dirs()),
+            &[topic],
+            Mode::Apply,
+            &mut |_| true,
+        );
         self.apply(&decision.records);
         decision.responses.remove(0)
     }
 
-    fn context(&self) -> Context<'_> {
+    pub(crate) fn context<'a>(&'a self, full_dirs: &'a FullDirs) -> Context<'a> {
         Context {
             image: self.state.image(),
+            full_dirs,
             tables: &TABLES,
             topic_defaults: &[],
             partitions_default: 1,
@@ -220,7 +227,8 @@ impl Cluster {
         let resource = ConfigResource::topic(topic);
         let requests = [AlterResource { resource, changes: vec![change] }];
 
-        let decision = incremental_alter_configs(&self.context(), &requests, Mode::Apply);
+        let decision =
+            incremental_alter_configs(&self.context(&FullDirs::new()), &requests, Mode::Apply);
         assert_eq!(decision.responses, [Ok(())]);
         self.apply(&decision.records);
     }

@@ -129,7 +129,8 @@ impl Handler<'_> {
         };
         let reports = body.replica_states.iter().filter_map(report).collect();
         let unreachable = body.unreachable_brokers.into_iter().map(BrokerId).collect();
-        let health = HealthReport { is_sick: body.is_sick, unreachable };
+        let full_dirs = body.nearly_full_log_dirs.into_iter().collect();
+        let health = HealthReport { is_sick: body.is_sick, unreachable, full_dirs };
 
         let query = BrokerRequest::Heartbeat(heartbeat, reports, health, (self.cx.id, to.client));
         self.request_for_broker(to, query, |handler, to, result| {

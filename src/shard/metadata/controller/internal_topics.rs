@@ -3,12 +3,11 @@
 //! The topics of the coordinators are created with at most one replica per broker. Without this
 //! step, a cluster that grew from one node would stop all commits when that node fails.
 
-use std::collections::BTreeSet;
-
 use millrace_replication::controller::{
     ClusterState, FactorChange, Reassignment, alter_reassignments,
 };
-use millrace_replication::image::{BrokerRegistration, Partition};
+use millrace_replication::image::Partition;
+use millrace_replication::placement::{self, Availability, Placer};
 use millrace_replication::record::ConfigRecord;
 use millrace_replication::{BrokerId, Image, Record, ResourceType};
 use millrace_share::SHARE_STATE_TOPIC;
@@ -22,13 +21,7 @@ const MIN_ISR: &str = "min.insync.replicas";
 /// Returns the records that start missing reassignments. `view` has the cluster-wide settings.
 pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     let image = state.image();
-    let drained = view.list(setting!("millrace.drained.nodes"));
-    let is_usable = |broker: &&BrokerRegistration| {
-        !broker.in_controlled_shutdown
-            && !broker.is_cordoned()
-            && !drained.contains(&broker.id.to_string())
-    };
-    let brokers: Vec<_> = image.live_brokers().filter(is_usable).collect();
+    let mut placer = Placer::new(placement::nodes(image, &state.full_dirs()));
 
     let mut requests = Vec::new();
     let mut records = Vec::new();
@@ -45,10 +38,13 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
             Some(setting!("share.coordinator.state.topic.min.isr")),
         ),
     ] {
+        let Some(topic) = image.topic(name) else { continue };
+        placer.begin_topic(topic.partitions().map(|partition| partition.replicas.as_slice()));
+
         let factor = usize::try_from(view.int(factor_setting)).unwrap_or(1);
         let earlier_requests = requests.len();
-        for partition in image.topic(name).iter().flat_map(|topic| topic.partitions()) {
-            let replicas = with_more_replicas(image, partition, &brokers, factor);
+        for partition in topic.partitions() {
+            let replicas = with_more_replicas(&mut placer, partition, factor);
             if replicas.len() > partition.replicas.len() {
                 requests.push(Reassignment {
                     topic: name.to_owned(),
@@ -65,7 +61,7 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
                 image,
                 name,
                 view.int(min_isr_setting),
-                factor.min(brokers.len()),
+                factor.min(placer.count(Availability::NearlyFull)),
             ));
         }
     }
@@ -74,31 +70,16 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
     records
 }
 
-/// Adds `brokers` to the partition's replicas, up to `factor`. Unused racks come first.
-fn with_more_replicas(
-    image: &Image,
-    partition: &Partition,
-    brokers: &[&BrokerRegistration],
-    factor: usize,
-) -> Vec<BrokerId> {
+/// Returns the partition's replicas, with new ones up to `factor`.
+fn with_more_replicas(placer: &mut Placer, partition: &Partition, factor: usize) -> Vec<BrokerId> {
     let mut replicas = partition.replicas.clone();
-    let is_moving =
-        !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty();
-    if is_moving || partition.leader == BrokerId::NONE {
+    if partition.is_reassigning() || partition.leader == BrokerId::NONE {
         return replicas;
     }
 
     while replicas.len() < factor {
-        let racks: BTreeSet<_> =
-            replicas.iter().filter_map(|id| image.broker(*id)?.rack.as_ref()).collect();
-        // Each partition starts at another broker, which spreads the new replicas evenly.
-        let first = usize::try_from(partition.index).unwrap_or(0) % brokers.len().max(1);
-        let rotated = brokers[first..].iter().chain(&brokers[..first]);
-        let free = rotated.filter(|broker| !replicas.contains(&broker.id));
-        let best =
-            free.min_by_key(|broker| broker.rack.as_ref().is_some_and(|rack| racks.contains(rack)));
-        let Some(best) = best else { break };
-        replicas.push(best.id);
+        let Some(id) = placer.add_replica(&replicas) else { break };
+        replicas.push(id);
     }
     replicas
 }

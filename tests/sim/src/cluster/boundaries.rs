@@ -24,6 +24,7 @@ use millrace_codegen::schema::Field;
 use millrace_net::api_versions::advertised;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::config_key::{ConfigKey, UpdateMode};
+use millrace_replication::placement::DRAINED_NODES;
 use millrace_replication::{ResourceType, SecurityProtocol};
 use millrace_world::Rng;
 
@@ -207,8 +208,11 @@ impl Run {
             self.session.set("setting", Value::Text(key.name.to_owned()));
             self.session.set("setting_value", Value::Text(pick(&mut self.rng, &choices)));
 
-            // The last step deletes the value or appends to it. A connection limit would end the run.
-            let is_deleted = key.name.contains("connection") || self.rng.chance(500);
+            // The last step deletes the value or appends to it. A connection limit or a drained node
+            // would end the run.
+            let is_deleted = key.name.contains("connection")
+                || self.rng.chance(500)
+                || key.name == DRAINED_NODES;
             self.session.set("then", if is_deleted { DELETE } else { APPEND });
             for step in scripts::titled("setting").flatten() {
                 match self.send_valid(step)? {

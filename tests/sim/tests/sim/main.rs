@@ -10,6 +10,7 @@ mod full_disk;
 mod gaps;
 mod log_dirs;
 mod moves;
+mod placement;
 mod seeds;
 mod single_broker;
 mod stops;

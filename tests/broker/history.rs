@@ -184,9 +184,11 @@ fn a_healthy_start_logs_no_warning() {
     for node in nodes.iter().chain([&single]) {
         flush_log(node);
         let mut warnings = node.log_lines();
-        // The limit on open files depends on the machine.
-        warnings.retain(|line| !line.contains(" INFO ") && !line.contains("ulimit"));
+        // The limit on open files and the environment are those of the test.
+        let harmless = [" INFO ", "ulimit", "(environment variable "];
+        warnings.retain(|line| !harmless.iter().any(|text| line.contains(text)));
         assert_eq!(warnings, [""; 0]);
+        assert!(!node.has_logged("may have"), "{}", node.log());
     }
 }
 

@@ -150,6 +150,10 @@ impl Changes {
         }
     }
 
+    pub(super) fn has_client_id(&self, client_id: &str) -> bool {
+        self.actor.client_id.as_deref() == Some(client_id)
+    }
+
     pub(super) fn log(self) {
         self.actor.log(self.lines);
     }

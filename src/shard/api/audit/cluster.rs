@@ -133,6 +133,10 @@ pub(super) fn add_voter(
     response: Option<AddRaftVoterResponse>,
 ) {
     let outcome = Outcome::of(response.map(|response| response.error_code));
+    // A joining node repeats its request, which times out until the node has caught up.
+    if outcome != Outcome::Done && changes.has_client_id(&format!("broker-{}", request.voter_id)) {
+        return;
+    }
     changes.add(outcome, Subject::Other, format_args!("added voter {}", request.voter_id));
 }
 

@@ -23,6 +23,9 @@ pub(crate) enum Pending {
     SnapshotWritten {
         offset: Offset,
     },
+    StartMarked {
+        base: Offset,
+    },
     SegmentOpened {
         base: Offset,
     },

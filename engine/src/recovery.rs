@@ -55,6 +55,7 @@ use crate::log::{Log, Phase};
 use crate::producer_state::ProducerState;
 use crate::recovery::changes::{change_since, has_swap};
 use crate::recovery::state::{Failure, Opening, Previous, Progress, Recovery, Step};
+use crate::retention::start_marker::{StartMarker, start_markers};
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
 use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, file_name, log_name};
@@ -354,6 +355,8 @@ impl Recovery {
             log.offsets.log_start().max(self.opening.log_start.min(log.offsets.written()));
         log.offsets.advance_high_watermark(log_start);
         log.offsets.advance_log_start(log_start);
+        log.deletions.start_marker =
+            StartMarker::stored_at(start_markers(entries).max().unwrap_or_default());
         log.become_ready(now, RecoveryReport::default());
         true
     }

@@ -6,6 +6,7 @@
 //! - The time and size rules are Kafka's (`UnifiedLog.deleteOldSegments`).
 
 pub(crate) mod deletions;
+pub(crate) mod start_marker;
 
 use std::path::PathBuf;
 
@@ -94,6 +95,10 @@ impl Log {
             return;
         }
         self.deletions.is_retention_waiting = false;
+
+        // The marker is missing if its write has failed, or if tiering was enabled since.
+        self.deletions.start_marker.forget_failure();
+        self.maybe_mark_start(ops);
 
         // The leader expires tiered records in the tier. Only a read-only tier can run out of them.
         let config = &self.spec.config;
@@ -221,9 +226,13 @@ impl Log {
     }
 
     /// Deletes up to `count` leading segments. A segment is deleted only once the producer state at
-    /// its end offset is stored, and the remaining ones follow when it is.
+    /// its end offset and the start marker are stored, and the remaining ones follow when they are.
     pub(crate) fn delete_oldest_segments<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
+        self.maybe_mark_start(ops);
+
         let bases = self.segments.iter().skip(1).map(|segment| segment.base_offset);
+        let bases =
+            bases.take_while(|base| self.deletions.start_marker.allows_deletion_below(*base));
         let stored = bases.take_while(|base| *base <= self.snapshots.stored_end()).count();
         let count = count.min(stored);
         if count == 0 {

@@ -74,6 +74,8 @@ pub const SWAP_SUFFIX: &str = ".swap";
 pub const LOST_SUFFIX: &str = ".lost";
 /// The suffix of an empty file with which the operator gives up the records that a segment lacks.
 pub const SKIP_SUFFIX: &str = ".skip";
+/// The suffix of an empty file that marks the segment in which a tiered log starts.
+pub(crate) const START_SUFFIX: &str = ".start";
 
 /// The files a segment may have.
 pub(crate) const SEGMENT_SUFFIXES: [&str; 5] =

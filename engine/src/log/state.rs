@@ -235,7 +235,7 @@ impl Log {
         self.write_metadata_file(PARTITION_METADATA_FILE, content, Pending::MetadataWritten, ops);
     }
 
-    fn write_metadata_file<M>(
+    pub(crate) fn write_metadata_file<M>(
         &mut self,
         name: &str,
         content: Bytes,

@@ -12,11 +12,12 @@ use crate::partition_metadata::PARTITION_METADATA_FILE;
 use crate::recovery::removed::check_not_missing;
 use crate::recovery::state::{Failure, Progress, Recovery, Step};
 use crate::recovery::{INDEXED_FROM_BYTES, SMALL_FILE_BYTES_MAX};
+use crate::retention::start_marker::{StartMarker, start_markers};
 use crate::segment::list::SegmentList;
 use crate::segment::{
     CLEANED_SUFFIX, DELETED_SUFFIX, DeletionMode, IndexBytes, LOG_SUFFIX, OFFSET_INDEX_SUFFIX,
-    SNAPSHOT_SUFFIX, SYNC_PENDING_FILE, Segment, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, file_name,
-    parse_file_name,
+    SNAPSHOT_SUFFIX, START_SUFFIX, SYNC_PENDING_FILE, Segment, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
+    file_name, parse_file_name,
 };
 use crate::sync::pass::SyncMarker;
 use crate::txn_index::{self, AbortedTxns};
@@ -61,6 +62,7 @@ impl Recovery {
 
         self.report.orphan_files += log.remove_leftovers(&entries, ops);
         self.read_listing(log, &entries);
+        self.apply_start_marker(log, &entries, ops);
         self.drop_below_log_start(log, ops);
         self.drop_empty_segments(log, ops);
         self.drop_orphan_indexes(log, &entries, ops);
@@ -100,6 +102,21 @@ impl Recovery {
             log_start = log_start.max(Offset(checkpoint.log_start));
         }
         log.offsets.restore_log_start(log_start);
+    }
+
+    /// Raises the log start offset to the newest valid start marker, and removes all others.
+    fn apply_start_marker<M>(&self, log: &mut Log, entries: &[DirEntry], ops: &mut Vec<Op<M>>) {
+        let start = log.offsets.log_start();
+        // A truncation knows the start, and may have lowered it.
+        let may_raise = self.is_tiered && self.opening.truncated_at.is_none();
+        let is_valid = |base: &Offset| log.segments.has(*base) && (may_raise || *base <= start);
+        let marked = start_markers(entries).filter(is_valid).max().unwrap_or_default();
+
+        log.offsets.restore_log_start(start.max(marked));
+        log.deletions.start_marker = StartMarker::stored_at(marked);
+        for base in start_markers(entries).filter(|base| *base != marked) {
+            log.remove_durably(log.spec.dir.join(file_name(base, START_SUFFIX)), ops);
+        }
     }
 
     /// Deletes segments that end at or below the log start offset, whose earlier deletion was not

@@ -8,6 +8,7 @@ use millrace_io::{Mono, Op};
 use crate::Offset;
 use crate::config::LogSpec;
 use crate::in_flight::{InFlightOps, Pending};
+use crate::retention::start_marker::StartMarker;
 use crate::segment::{
     DELETED_SUFFIX, DeletionMode, LOG_SUFFIX, SEGMENT_SUFFIXES, file_name, log_name,
 };
@@ -27,6 +28,8 @@ pub(crate) struct Deletions {
     pub(super) is_drop_waiting: bool,
     /// The name to give a deleted log's directory once no operation is in flight.
     pub(super) renamed_directory: Option<PathBuf>,
+    /// The marker for which the deletions of a tiered log wait.
+    pub(crate) start_marker: StartMarker,
 }
 
 impl Deletions {

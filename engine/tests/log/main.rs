@@ -25,6 +25,7 @@ mod recreated_topic;
 mod replica;
 mod rig;
 mod storage;
+mod tiered;
 mod transactions;
 
 use millrace_engine::{LogConfig, Offset, Opening};

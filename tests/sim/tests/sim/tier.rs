@@ -265,6 +265,21 @@ fn deleting_records_frees_the_disk_even_if_they_are_not_uploaded() -> Checked {
     run.settle()
 }
 
+#[test]
+fn uploads_continue_after_a_crash_that_follows_the_deletion_of_waiting_records() -> Checked {
+    let mut run = filled(1)?;
+    set_store_down(&run);
+    run.produce(40)?;
+
+    run.delete_records(run.end())?;
+    run.wait("the segments are deleted", |run| run.logs().all(|log| log.segment_count() == 1))?;
+    run.kill_and_lose_checkpoints(0);
+
+    run.produce_batch(0, NOW_MS)?;
+    run.settle()?;
+    run.read_all()
+}
+
 /// Apache Fluss's #2766, which discarded good uploads with a failed one.
 #[test]
 fn uploads_progress_although_many_fail() -> Checked {

@@ -28,6 +28,15 @@ impl Run {
         self.pass(1_100)
     }
 
+    /// Kills a node and removes its checkpoints, which a power failure can make unreadable.
+    pub fn kill_and_lose_checkpoints(&mut self, node: usize) {
+        self.without(node, |run| {
+            run.cluster.nodes[node].erase_disk(|path| {
+                !path.contains("millrace-shard-") && !path.ends_with("-offset-checkpoint")
+            });
+        });
+    }
+
     /// Replaces a node's disk by an empty one or an older copy, if the other replicas are complete.
     pub fn wipe(&mut self, node: usize) -> Checked {
         self.cluster.replace_disk(node)

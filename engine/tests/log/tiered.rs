@@ -1,0 +1,123 @@
+//! Tests of the start of a tiered log, which its first segment does not show.
+
+use millrace_engine::{LogConfig, Offset, Opening, TierConfig};
+use millrace_io::{Completion, IoError, IoErrorKind, Op};
+
+use super::TIMESTAMP;
+use super::rig::{Rig, batch, small_segments};
+
+/// Returns a tiered log with the offsets 0 to 119 in several segments.
+fn tiered(config: &LogConfig) -> Rig {
+    let tier = TierConfig {
+        id: 1,
+        local_retention_ms: None,
+        local_retention_bytes: None,
+        copy_lag_ms: None,
+        copy_lag_bytes: None,
+    };
+    let mut rig = Rig::new(LogConfig { tier: Some(tier), ..config.clone() });
+    fill(&mut rig);
+    rig
+}
+
+fn fill(rig: &mut Rig) {
+    for _ in 0..60 {
+        rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
+    }
+}
+
+/// Opens the log without a checkpoint, and asserts that it expects nothing in the tier.
+fn assert_reopens_without_gap(rig: &mut Rig) {
+    rig.reopen(Opening::default());
+    assert_eq!(rig.log.log_start_offset(), rig.log.local_start_offset());
+}
+
+#[test]
+fn a_crash_at_any_step_of_a_deletion_leaves_no_gap() {
+    for crash in [Rig::kill, Rig::lose_power] {
+        for turns in 0.. {
+            let mut rig = tiered(&small_segments());
+            rig.advance_log_start(40).unwrap();
+
+            rig.log.advance_log_start(rig.world.now(), Offset(119), &mut rig.ops).unwrap();
+            let is_done = !(0..turns).all(|_| rig.run_turn());
+            crash(&mut rig);
+
+            assert_reopens_without_gap(&mut rig);
+            if is_done {
+                assert!(rig.log.log_start_offset() > Offset(40));
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn retention_with_a_read_only_tier_frees_a_full_disk_and_leaves_no_gap() {
+    let config = LogConfig { is_copy_disabled: true, retention_bytes: Some(1), ..small_segments() };
+    let mut rig = tiered(&config);
+    rig.limit_free_space(0);
+
+    rig.enforce_retention();
+    assert_eq!(rig.segment_names().len(), 1);
+
+    rig.limit_free_space(1 << 20);
+    rig.kill();
+    assert_reopens_without_gap(&mut rig);
+}
+
+#[test]
+fn a_failed_start_marker_blocks_no_deletion_and_is_written_later() {
+    let mut rig = tiered(&small_segments());
+    let now = rig.world.now();
+    rig.log.advance_log_start(now, Offset(119), &mut rig.ops).unwrap();
+    let Some(Op::WriteWhole { token, .. }) = rig.ops.pop() else { panic!("no marker is written") };
+    assert!(rig.ops.is_empty(), "the deletion waits for the marker");
+
+    let result = Err(IoError { kind: IoErrorKind::NoSpace, errno: 28 });
+    rig.log.on_completion(now, Completion::Done { token, result }, &mut rig.ops, &mut rig.events);
+    rig.settle();
+    assert_eq!(rig.segment_names().len(), 1);
+
+    rig.enforce_retention();
+    rig.kill();
+    assert_reopens_without_gap(&mut rig);
+}
+
+#[test]
+fn offloading_does_not_move_the_start() {
+    let mut rig = tiered(&small_segments());
+    rig.log.offload(rig.world.now(), Offset(100), &mut rig.ops);
+    rig.settle();
+    rig.enforce_retention();
+
+    rig.kill();
+    rig.reopen(Opening::default());
+    assert!(rig.log.local_start_offset() > Offset(0));
+    assert_eq!(rig.log.log_start_offset(), Offset(0));
+}
+
+#[test]
+fn a_truncation_below_the_start_removes_its_marker() {
+    let mut rig = tiered(&small_segments());
+    rig.advance_log_start(119).unwrap();
+
+    rig.truncate_to(0);
+    // The new segments get the same base offsets as the old ones.
+    fill(&mut rig);
+
+    rig.kill();
+    assert_eq!(rig.reopen(Opening::default()).log_start, Offset(0));
+}
+
+#[test]
+fn a_start_marker_replaces_the_one_from_before_a_restart() {
+    let mut rig = tiered(&small_segments());
+    rig.advance_log_start(40).unwrap();
+    let checkpoint = rig.close();
+    rig.kill();
+    rig.reopen(Opening { is_clean: true, checkpoint: Some(checkpoint), ..Opening::default() });
+
+    rig.advance_log_start(119).unwrap();
+    assert_eq!(rig.names_ending_with(".start"), [rig.segment_names()[0].replace(".log", ".start")]);
+}

@@ -87,6 +87,14 @@ pub(crate) enum Outcome {
     Change(LogChange),
 }
 
+/// A follower's wait for the leader to replace the provisional entries of its expired segments.
+struct SealWait {
+    since: Mono,
+    /// The end of the expired segments.
+    expired: Offset,
+    log_end: Offset,
+}
+
 pub(crate) struct Partition {
     pub assignment: Assignment,
     /// The manifest as it was last read or written.
@@ -110,6 +118,7 @@ pub(crate) struct Partition {
     task: Option<TaskId>,
     retry_at: Mono,
     loaded_at: Option<Mono>,
+    seal_wait: Option<SealWait>,
 }
 
 impl Partition {
@@ -139,6 +148,7 @@ impl Partition {
             task: None,
             retry_at: Mono(0),
             loaded_at: None,
+            seal_wait: None,
         }
     }
 
@@ -283,14 +293,44 @@ impl Partition {
                 self.on_done(env, control, Err(error));
             }
         } else {
-            let expects_upload =
-                expired.is_some_and(|end| Some(end.min(log.last_stable_offset())) > uploaded);
-            self.follow(env, control, log, expects_upload);
+            let expired = expired.map(|end| end.min(log.last_stable_offset()));
+            let awaited = expired.filter(|end| Some(*end) > uploaded);
+            self.update_seal_wait(now.mono, log, awaited);
+            self.follow(env, control, log, awaited.is_some());
         }
     }
 
+    /// Tracks since when an unchanged log has waited for records that are already uploaded, but
+    /// provisional. `awaited` is the end of the segments that local retention waits to delete.
+    fn update_seal_wait(&mut self, now: Mono, log: &Log, awaited: Option<Offset>) {
+        let tier_end = self.current_manifest().map(|manifest| manifest.end);
+        let expired = awaited.filter(|end| Some(*end) <= tier_end);
+        let log_end = log.log_end_offset();
+
+        self.seal_wait.take_if(|wait| Some(wait.expired) != expired || wait.log_end != log_end);
+        if let Some(expired) = expired {
+            self.seal_wait.get_or_insert(SealWait { since: now, expired, log_end });
+        }
+    }
+
+    /// Returns the time between a follower's last read of the manifest and its next one.
+    fn reload_pause_ms(&self, env: &Env) -> u64 {
+        if self.is_outdated {
+            return RELOAD_MS;
+        }
+
+        // Replicas roll at different offsets, so an idle leader may keep its provisional entries
+        // for any time. Nothing shows when it replaces them, so the reads continue, but each pause
+        // is as long as the wait before it.
+        let waited_ms = match (&self.seal_wait, self.loaded_at) {
+            (Some(wait), Some(loaded_at)) => loaded_at.since(wait.since) / 1_000_000,
+            _ => 0,
+        };
+        waited_ms.min(env.settings.audit_interval_ms).max(env.settings.task_interval_ms)
+    }
+
     /// Starts a follower's next read, only if it needs one. `expects_upload` means that
-    /// local retention waits for records that the known manifest lacks.
+    /// local retention waits for records that the known manifest has in no ordinary entry.
     fn follow(&mut self, env: &mut Env, control: &Control, log: &Log, expects_upload: bool) {
         let now = env.now.mono;
         if self.is_skipping(now) && !self.is_outdated {
@@ -315,7 +355,7 @@ impl Partition {
             }
         }
 
-        let pause_ms = if self.is_outdated { RELOAD_MS } else { env.settings.task_interval_ms };
+        let pause_ms = self.reload_pause_ms(env);
         let due = self.loaded_at.map_or(now, |at| at.plus_ms(pause_ms));
         if due <= now && (self.is_outdated || expects_upload) {
             self.load(env, control);

@@ -218,6 +218,11 @@ impl Run {
         Ok(())
     }
 
+    /// Moves a node's wall clock forward.
+    pub fn advance_clock(&mut self, node: usize, ms: i64) {
+        self.cluster.nodes[node].world.jump_wall(ms);
+    }
+
     fn heal(&mut self) {
         self.store.lock().faults = StoreFaults::default();
         self.heals_at = u64::MAX;

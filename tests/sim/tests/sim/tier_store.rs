@@ -96,6 +96,26 @@ fn a_slow_partition_needs_two_puts_per_upload_and_few_objects() -> Checked {
 }
 
 #[test]
+fn an_idle_follower_backs_off_until_its_provisional_records_are_replaced() -> Checked {
+    let mut run = started(3)?;
+    run.configure(&[("local.retention.bytes", "-2"), ("local.retention.ms", "600000")])?;
+    while run.manifest().is_none_or(|manifest| manifest.provisional().is_empty()) {
+        upload_one_batch(&mut run)?;
+    }
+
+    // The segment expires on the followers only.
+    let leader = run.leader(TIERED);
+    for follower in (0..3).filter(|node| *node != leader) {
+        run.advance_clock(follower, 3_600_000);
+    }
+    run.settle()?;
+    assert!(run.logs().all(|log| log.size_bytes() > 0));
+
+    run.advance_clock(leader, 3_600_000);
+    run.wait("the segments are deleted", |run| run.logs().all(|log| log.size_bytes() == 0))
+}
+
+#[test]
 fn retention_shares_the_commit_of_the_next_upload() -> Checked {
     let mut run = started(1)?;
     run.configure(&[

@@ -103,6 +103,11 @@ impl Network {
         }
     }
 
+    /// Returns when the last partition ends.
+    pub(super) fn heals_at(&self) -> u64 {
+        self.partitioned_until.iter().flatten().copied().max().unwrap_or(0)
+    }
+
     /// A leader serves the clients' batches to its followers with a wrong byte until then, when it is repaired.
     pub(super) const fn corrupt_batches(&mut self, node: usize, until: u64) {
         self.corrupt_until[node] = until;

@@ -19,6 +19,7 @@ use millrace_world::{Rng, Store, StoreFaults};
 
 pub(super) use self::model::EARLY_MS;
 use self::model::Model;
+use super::controller::SESSION_MS;
 use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
@@ -223,6 +224,11 @@ impl Run {
         self.cluster.nodes[node].world.jump_wall(ms);
     }
 
+    /// Holds back the packets from one node to another for some time.
+    pub fn partition(&mut self, from: usize, to: usize, ms: u64) {
+        self.cluster.network.partition(from, to, self.cluster.now + ms * MS);
+    }
+
     fn heal(&mut self) {
         self.store.lock().faults = StoreFaults::default();
         self.heals_at = u64::MAX;
@@ -268,6 +274,14 @@ impl Run {
                 && partitions.all(|partition| partition.isr.len() == partition.replicas.len())
                 && run.logs().all(|log| log.high_watermark().0 >= run.end())
         })
+    }
+
+    /// Waits until all replicas are in sync, and no earlier fault can still get a broker fenced.
+    fn wait_for_stable_replicas(&mut self) -> Checked {
+        self.wait("the network heals", |run| run.cluster.network.heals_at() <= run.cluster.now)?;
+        self.wait_for_replicas()?;
+        self.pass(SESSION_MS)?;
+        self.wait_for_replicas()
     }
 
     /// Ends all faults and transactions. Everything must then be uploaded, local retention must

@@ -134,6 +134,18 @@ fn the_log_start_survives_an_election_and_a_restore() -> Checked {
     run.read_all()
 }
 
+#[test]
+fn an_unclean_election_can_follow_a_partition_from_the_controller() -> Checked {
+    let mut run = Run::new(0, 3, false);
+    run.begin(2)?;
+    run.pass(500)?;
+
+    // Machine 2 stays in the ISRs until its session expires.
+    run.partition(0, 2, 1_300);
+    run.elect_uncleanly(false)?;
+    run.read_all()
+}
+
 /// kafka#15060, and Redpanda's #16732.
 #[test]
 fn reads_continue_across_the_gaps_of_a_once_compacted_log() -> Checked {

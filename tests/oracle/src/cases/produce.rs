@@ -30,6 +30,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     bad_batches(scripts);
     records_checked(scripts);
     codecs(scripts);
+    bytes_after_frames(scripts);
     timestamps(scripts);
     sizes(scripts);
     sequences(scripts);
@@ -307,6 +308,24 @@ fn records_checked(scripts: &mut Vec<Script>) {
             9,
             produce(9, 0, 1, &records),
         ));
+    }
+}
+
+/// Covers bytes that follow the compressed records within a batch.
+fn bytes_after_frames(scripts: &mut Vec<Script>) {
+    for (attributes, frame) in (0..).zip(PAYLOADS).skip(1) {
+        for (name, rest) in
+            [("byte", "11"), ("garbage", "00000004ffffffffffffffff"), ("frame", frame)]
+        {
+            let payload = format!("{frame}{rest}");
+            let records = json!([{ "payload": payload, "count": 3, "attributes": attributes }]);
+            scripts.push(
+                Script::new(format!("produce/after-frame-{attributes}-{name}"))
+                    .topic("a", 1, &[])
+                    .call("Produce", 9, produce(9, 0, -1, &records))
+                    .call("Fetch", 12, fetch(12, 0, 0, &json!({}))),
+            );
+        }
     }
 }
 

@@ -140,7 +140,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "bench-harness/load",
-        &["millrace-client", "millrace-engine", "millrace-net", "millrace-uring", "millrace-wire"],
+        &[
+            "millrace-client",
+            "millrace-engine",
+            "millrace-net",
+            "millrace-text",
+            "millrace-uring",
+            "millrace-wire",
+        ],
     ),
     ("deploy", &["millrace", "millrace-cli"]),
     ("tuning", &["millrace-io", "millrace-load", "millrace-uring"]),

@@ -5,6 +5,7 @@
 pub mod escapes;
 mod nearest;
 mod timestamp;
+pub mod units;
 
 pub use escapes::printable;
 pub use nearest::nearest;

@@ -76,7 +76,8 @@ impl FromStr for Sizes {
     /// `1000`, `100-2000`, `200:80,1000:15,50000:5` or `line`.
     fn from_str(text: &str) -> Result<Self, String> {
         let size = |text: &str| {
-            let bytes = text.trim().parse::<usize>().map_err(|_| format!("invalid size {text}"))?;
+            let bytes = millrace_text::units::bytes::<usize>(text)
+                .map_err(|_| format!("invalid size {text}"))?;
             let max = VALUE_BYTES_MAX;
             if bytes <= max {
                 Ok(bytes)

@@ -15,7 +15,7 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use millrace_client::{Client, Error, Security};
+use millrace_client::{Client, Error, Security, Stragglers, race};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
@@ -75,12 +75,11 @@ pub fn plan(
     let cluster_id = restored.map(|properties| properties.cluster_id).unwrap_or_default();
     let (host, port) = own;
     let caller = Caller { cluster_id, listener, host, port, ..Caller::default() };
-    let probe = |address: &String| call(address, &security, &caller).ok();
 
     if has_metadata_log(config) {
         // The node is still the only controller, unless its disk is a copy from before there were voters.
         let is_first = is_founder || !caller.cluster_id.is_empty();
-        if !is_first || others.iter().filter_map(probe).any(|node| node.has_voters) {
+        if !is_first || any_node(&others, &security, &caller, |node| node.has_voters) {
             return Ok(StartPlan::Join);
         }
 
@@ -102,10 +101,26 @@ pub fn plan(
     }
 
     // Nodes with empty disks do not listen before there is a cluster.
-    match others.iter().find_map(probe) {
-        Some(_) => Ok(StartPlan::Join),
-        None => Ok(StartPlan::CreateCluster { peers: others.len() }),
+    if any_node(&others, &security, &caller, |_| true) {
+        return Ok(StartPlan::Join);
     }
+    Ok(StartPlan::CreateCluster { peers: others.len() })
+}
+
+/// Whether a node at one of the addresses responds and meets the condition.
+fn any_node(
+    addresses: &[String],
+    security: &Security,
+    caller: &Caller,
+    condition: fn(&Responder) -> bool,
+) -> bool {
+    let security = security.clone();
+    let caller = caller.clone();
+    let probe =
+        move |address: &str| call(address, &security, &caller).ok().filter(condition).ok_or(());
+
+    // A node that overlooked a slow member would run apart from its cluster.
+    race(addresses, Stragglers::Await, probe).is_ok()
 }
 
 /// A `--join` list that names this node and at least one other.
@@ -147,27 +162,31 @@ fn wait_for_cluster(
     caller: &Caller,
     log: fn(&str),
 ) -> Result<(), StartupError> {
-    let (founder, members) = others.split_first().expect("the list has another node");
+    let founder = others.first().expect("the list has another node");
+    let probe = {
+        let founder = founder.clone();
+        let security = security.clone();
+        let caller = caller.clone();
+        // Only the founder listens before there is a cluster, so only its error is of interest.
+        move |address: &str| match call(address, &security, &caller) {
+            Ok(responder) if address == founder && responder.is_starting => Err(None),
+            Ok(_) => Ok(()),
+            Err(error) => Err((address == founder).then_some(error)),
+        }
+    };
+
     let started = Instant::now();
     let mut logged_failure = String::new();
     let mut has_logged_wait = false;
 
     loop {
-        match call(founder, security, caller) {
-            Ok(responder) if responder.is_starting => {}
-            Ok(_) => return Ok(()),
-            Err(error) => {
-                let failure = format!("cannot reach the first node of --join: {error}");
-                if failure != logged_failure {
-                    log(&failure);
-                    logged_failure = failure;
-                }
+        let Err(errors) = race(others, Stragglers::Abandon, probe.clone()) else { return Ok(()) };
+        if let Some(error) = errors.iter().flatten().next() {
+            let failure = format!("cannot reach the first node of --join: {error}");
+            if failure != logged_failure {
+                log(&failure);
+                logged_failure = failure;
             }
-        }
-
-        // Only the founder listens before there is a cluster.
-        if members.iter().any(|address| call(address, security, caller).is_ok()) {
-            return Ok(());
         }
 
         if started.elapsed() > WAIT_MAX {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use millrace_client::{Client, Connection, Security, Stream};
+use millrace_client::{Client, Connection, Security, Stragglers, Stream, race};
 pub use millrace_client::{Versions, error_name as name_of};
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use millrace_net::messages::create_topics::{
@@ -47,17 +47,18 @@ pub struct Topic {
 impl Broker {
     /// Connects to the first reachable broker in a comma-separated list of `host:port`.
     pub fn connect(address: &str, security: &Security) -> Result<Self> {
-        let mut last_error = None;
-        for candidate in address.split(',').map(str::trim).filter(|candidate| !candidate.is_empty())
-        {
-            let opened = Self::begin_handshake(candidate, security)
-                .and_then(|stream| Self::open(stream, security));
-            match opened.with_context(|| format!("broker {candidate}")) {
-                Ok(broker) => return Ok(broker),
-                Err(error) => last_error = Some(error),
-            }
-        }
-        Err(last_error.unwrap_or_else(|| anyhow::anyhow!("no broker address was given")))
+        let candidates = address.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+        let candidates: Vec<_> = candidates.map(str::to_owned).collect();
+        let security = security.clone();
+        let connect = move |candidate: &str| {
+            Self::begin_handshake(candidate, &security)
+                .and_then(|stream| Self::open(stream, &security))
+                .with_context(|| format!("broker {candidate}"))
+        };
+
+        race(&candidates, Stragglers::Abandon, connect).map_err(|mut errors| {
+            errors.pop().unwrap_or_else(|| anyhow::anyhow!("no broker address was given"))
+        })
     }
 
     /// Connects to one `host:port` and starts the TLS handshake, without waiting for a reply.

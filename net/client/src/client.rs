@@ -15,6 +15,7 @@ use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
 
 use crate::connection::{Connection, Sent};
 use crate::error::{Error, ErrorKind};
+use crate::race::{Stragglers, race};
 use crate::security::{Security, Stream};
 
 /// How long a broker that has just been started may take to listen.
@@ -70,22 +71,22 @@ impl Client {
         Self::new(Connection::open(address, security, client_id)?, security)
     }
 
-    /// Connects to the first of `addresses` that works. Returns the last error if none does.
+    /// Connects to the first of `addresses` that responds. Returns the last error if none does.
     pub fn connect_any<'a>(
         addresses: impl IntoIterator<Item = &'a String>,
         security: &Security,
         client_id: &'static str,
     ) -> Result<Self, Error> {
-        let kind = ErrorKind::Connect(io::ErrorKind::InvalidInput);
-        let mut last_error = Error::new(kind, "no broker address was given".to_owned());
-        for address in addresses {
-            match Self::connect(address, security, client_id) {
-                Ok(client) => return Ok(client),
-                Err(error) => last_error = error,
-            }
-        }
+        let addresses: Vec<_> = addresses.into_iter().cloned().collect();
+        let security = security.clone();
+        let connect = move |address: &str| Self::connect(address, &security, client_id);
 
-        Err(last_error)
+        race(&addresses, Stragglers::Abandon, connect).map_err(|mut errors| {
+            let kind = ErrorKind::Connect(io::ErrorKind::InvalidInput);
+            errors
+                .pop()
+                .unwrap_or_else(|| Error::new(kind, "no broker address was given".to_owned()))
+        })
     }
 
     /// Like [`Self::connect_any`], but retries a refused connection for a few seconds, because the

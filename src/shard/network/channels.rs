@@ -62,6 +62,16 @@ pub(crate) enum Channel {
 }
 
 impl Channel {
+    /// Returns the timeout for connecting and for the first response. A channel that rotates through
+    /// a bootstrap list soon leaves an address that hangs, and waits longer after each failure.
+    fn setup_ms(self, failures: u32) -> u64 {
+        if matches!(self, Self::Metadata | Self::Source(_, SourceChannel::Metadata)) {
+            (BOOTSTRAP_MS << failures.min(8)).min(GREETING_MS)
+        } else {
+            GREETING_MS
+        }
+    }
+
     /// Returns how many Fetch responses with records the channel's user holds at a time.
     const fn fetched_responses(self) -> usize {
         if matches!(self, Self::Source(_, SourceChannel::Fetch(_))) {
@@ -93,6 +103,8 @@ const PROBE_BACKOFF_MS: u64 = 100;
 const PROBE_CONNECT_MS: u64 = 3_000;
 /// The timeout for connecting and for each step of the greeting, in ms.
 pub(super) const GREETING_MS: u64 = 15_000;
+/// The initial timeout for an address of a bootstrap list, in ms. It allows for one lost SYN.
+const BOOTSTRAP_MS: u64 = 3_000;
 /// The initial greeting timeout of a joining node, in ms.
 const FIRST_GREETING_MS: u64 = 500;
 /// The size limit of a response, in bytes. A single batch may exceed the requested fetch size.
@@ -390,7 +402,7 @@ impl Network {
                 let rounds = link.failures as usize / joining.controllers.len().max(1);
                 (FIRST_GREETING_MS << rounds.min(8)).min(GREETING_MS)
             }
-            _ => GREETING_MS,
+            (_, link) => channel.setup_ms(link.map_or(0, |link| link.failures)),
         }
     }
 
@@ -667,7 +679,7 @@ impl Network {
         cx.ops.push(Op::Connect { token: TokenOwner::Peers.token(seq), host, port });
 
         let is_probe = matches!(channel, Channel::Probe(_));
-        let timeout_ms = if is_probe { PROBE_CONNECT_MS } else { GREETING_MS };
+        let timeout_ms = if is_probe { PROBE_CONNECT_MS } else { channel.setup_ms(link.failures) };
         self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(timeout_ms)));
     }
 

@@ -39,6 +39,7 @@ use millrace_load::plan::trace::Trace;
 use millrace_load::plan::{AssignmentMode, Client, Pace, Plan, codec_named};
 use millrace_load::workloads;
 use millrace_load::workloads::Load;
+use millrace_text::units;
 use target::TargetArgs;
 use workload_file::WorkloadFile;
 
@@ -93,7 +94,7 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     arrivals: Option<String>,
     /// The measured time in seconds [default: 30 of `run`, 10 of each run of `max` and `compare`].
-    #[arg(long, value_parser = time)]
+    #[arg(long, value_parser = units::seconds::<f64>)]
     duration: Option<f64>,
     /// The maximum number of records, including the warm-up.
     #[arg(long)]
@@ -118,10 +119,10 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     headers: Option<Headers>,
     /// How long a batch waits for more records, in ms [default: 5].
-    #[arg(long, value_name = "MS", value_parser = time)]
+    #[arg(long, value_name = "MS", value_parser = units::millis::<f64>)]
     linger: Option<f64>,
     /// The maximum batch size in bytes. 0 sends one record per batch [default: 16384].
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = units::bytes::<usize>)]
     batch_size: Option<usize>,
     /// The maximum number of requests in flight per connection [default: 5].
     #[arg(long)]
@@ -145,11 +146,11 @@ pub(crate) struct PlanArgs {
     #[arg(long)]
     threads: Option<usize>,
     /// Warm up until the target reaches a steady state, for at most this many seconds.
-    #[arg(long, value_name = "SECONDS", value_parser = time)]
+    #[arg(long, value_name = "SECONDS", value_parser = units::seconds::<f64>)]
     until_stable: Option<f64>,
     /// Warm up a JVM on this machine until its CPU time per GB stops falling, for at most this
     /// many seconds. 0 skips this [default: 300].
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = units::seconds::<u32>)]
     jvm_warmup: Option<u32>,
     /// Inject a fault a third of the way through the run: rebalance (a consumer leaves its group for
     /// the next third), kill, halt:MS (pause), cold (evict the logs from the page cache) or full:MB
@@ -276,7 +277,7 @@ pub(crate) struct RecordArgs {
     #[arg(long)]
     topic: String,
     /// Record the traffic of this many most recent seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60.0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = units::seconds::<f64>)]
     last: f64,
     /// The maximum number of records.
     #[arg(long, default_value_t = 1_000_000)]
@@ -302,7 +303,7 @@ pub(crate) fn record_command(args: &RecordArgs) -> Result<()> {
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WarmupArgs {
     /// The warm-up time in whole seconds [default: 5 of `run`, 2 of each run of `max`].
-    #[arg(long, value_parser = time)]
+    #[arg(long, value_parser = units::seconds::<f64>)]
     warmup: Option<f64>,
 }
 
@@ -311,11 +312,6 @@ impl WarmupArgs {
     pub(crate) fn over(self, base: Plan) -> Plan {
         Plan { warmup_s: self.warmup.map_or(base.warmup_s, f64::ceil), ..base }
     }
-}
-
-/// Parses a time in the unit of its flag.
-fn time(text: &str) -> Result<f64> {
-    text.parse().context("expected a number without a unit, such as 60 or 0.5")
 }
 
 fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
@@ -330,7 +326,14 @@ fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
 /// Parses a rate in records or bytes per second, and returns it in records per second.
 fn rate(text: &str, plan: &Plan) -> Result<f64> {
     let lower = text.trim_end_matches("/s").to_ascii_lowercase();
-    let units = [("gb", 1e9), ("mb", 1e6), ("kb", 1e3)];
+    let units = [
+        ("gb", 1e9),
+        ("mb", 1e6),
+        ("kb", 1e3),
+        ("gib", 1_073_741_824.0),
+        ("mib", 1_048_576.0),
+        ("kib", 1_024.0),
+    ];
     let in_bytes = units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(unit)?, *bytes)));
     let rate = match in_bytes {
         Some((count, bytes)) => {
@@ -355,7 +358,7 @@ fn parse_steps(text: &str, plan: &Plan) -> Result<Vec<Step>> {
     for part in text.split(',') {
         let (per_s, seconds) =
             part.split_once(':').with_context(|| format!("expected RATE:SECONDS, got {part}"))?;
-        let seconds: f64 = seconds.parse().with_context(|| part.to_owned())?;
+        let seconds: f64 = units::seconds(seconds).with_context(|| part.to_owned())?;
         let rate = if per_s == "0" { 0.0 } else { rate(per_s, plan)? };
         steps.push(Step { rate, seconds });
     }

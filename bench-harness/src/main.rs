@@ -40,6 +40,7 @@ use millrace_load::generator::{
     self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
 };
 use millrace_load::meter;
+use millrace_text::units::{self, Unit};
 use millrace_uring::sys;
 
 /// Batches and responses are large and short-lived, so glibc would map new pages for each.
@@ -147,7 +148,7 @@ struct ServeArgs {
     #[arg(long = "loop", default_value = "epoll")]
     serve: Loop,
     /// The record bytes in each `source` response.
-    #[arg(long, default_value_t = 65_536)]
+    #[arg(long, default_value_t = 65_536, value_parser = units::bytes::<u32>)]
     fetch_bytes: u32,
     /// Ports on 127.0.0.1 that `tee` forwards to.
     #[arg(long, value_delimiter = ',')]
@@ -169,10 +170,10 @@ struct ProduceArgs {
     #[arg(long)]
     create: bool,
     /// The batch size in bytes. With 0, `--records` determines it.
-    #[arg(long, default_value_t = 65_536)]
+    #[arg(long, default_value_t = 65_536, value_parser = units::bytes::<usize>)]
     batch_bytes: usize,
     /// The size of a record's value in bytes.
-    #[arg(long, default_value_t = 1000)]
+    #[arg(long, default_value_t = 1000, value_parser = units::bytes::<usize>)]
     record_bytes: usize,
     /// The number of records per batch, with `--batch-bytes 0`.
     #[arg(long, default_value_t = 1)]
@@ -275,7 +276,7 @@ struct IdleArgs {
     #[arg(long, default_value_t = 1_000)]
     partitions: i32,
     /// The measured seconds in each state.
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 10, value_parser = units::seconds::<u64>)]
     seconds: u64,
     #[command(flatten)]
     brokers: BrokerArgs,
@@ -316,7 +317,7 @@ struct PartitionsArgs {
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: i32,
     /// The batch size in bytes.
-    #[arg(long, default_value_t = 16_384)]
+    #[arg(long, default_value_t = 16_384, value_parser = units::bytes::<usize>)]
     batch_bytes: usize,
     /// The number of connections, each with five requests in flight.
     #[arg(long, default_value_t = 16)]
@@ -339,7 +340,7 @@ struct StartArgs {
     #[arg(long, default_value_t = 1_000)]
     partitions: i32,
     /// The MB that are written before each kill under load. With 0, those kills are skipped.
-    #[arg(long, default_value_t = 600)]
+    #[arg(long, default_value_t = 600, value_parser = Unit::MEGABYTES.within::<u32>(0..=u32::MAX))]
     load_mb: u32,
     /// The number of starts of each kind.
     #[arg(long, default_value_t = 3)]
@@ -362,7 +363,7 @@ struct TransactionsArgs {
     #[arg(long, default_value_t = 100)]
     records: usize,
     /// The size of a record's value in bytes.
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, default_value_t = 200, value_parser = units::bytes::<usize>)]
     record_bytes: usize,
     /// The number of partitions. Every transaction writes to all of them.
     #[arg(long, default_value_t = 4)]
@@ -382,16 +383,16 @@ struct LatencyArgs {
     #[arg(long, value_delimiter = ',', default_value = "1000,5000,20000")]
     rates: Vec<f64>,
     /// The duration of a run in seconds.
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 5.0, value_parser = units::seconds::<f64>)]
     seconds: f64,
     /// The number of runs per server and rate.
     #[arg(long, default_value_t = 3)]
     repeats: usize,
     /// The warm-up time in seconds, at the first rate.
-    #[arg(long, default_value_t = 10.0)]
+    #[arg(long, default_value_t = 10.0, value_parser = units::seconds::<f64>)]
     warmup: f64,
     /// The size of a record's value in bytes.
-    #[arg(long, default_value_t = 1000)]
+    #[arg(long, default_value_t = 1000, value_parser = units::bytes::<usize>)]
     record_bytes: usize,
     /// The number of records per batch.
     #[arg(long, default_value_t = 1)]
@@ -414,7 +415,7 @@ struct LatencyArgs {
 #[derive(Args)]
 struct CompactionArgs {
     /// The amount of data to compact, in GB [default: `MILLRACE_GB`, or 5].
-    #[arg(long)]
+    #[arg(long, value_parser = |text: &str| Unit::GIGABYTES.parse::<f64>(text))]
     gb: Option<f64>,
     /// The number of distinct keys [default: a fifth of the records].
     #[arg(long)]
@@ -426,7 +427,7 @@ struct CompactionArgs {
     #[arg(long, value_delimiter = ',', default_value = "1,-1", allow_hyphen_values = true)]
     acks: Vec<i16>,
     /// The size of a record's value in bytes.
-    #[arg(long, default_value_t = 1000)]
+    #[arg(long, default_value_t = 1000, value_parser = units::bytes::<usize>)]
     record_bytes: usize,
     /// The number of records per batch.
     #[arg(long, default_value_t = 16)]
@@ -438,7 +439,7 @@ struct CompactionArgs {
     #[arg(long, default_value_t = 6)]
     connections: usize,
     /// The duration of a phase in seconds.
-    #[arg(long, default_value_t = 4.0)]
+    #[arg(long, default_value_t = 4.0, value_parser = units::seconds::<f64>)]
     seconds: f64,
     /// The number of phase pairs, with and without compaction, per rate and acks setting. At the
     /// broker's default rate, 25 pairs of 4 s cover both passes over 5 GB.

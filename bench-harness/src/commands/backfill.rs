@@ -3,16 +3,17 @@
 use anyhow::Result;
 use clap::Args;
 use millrace_bench::suites::{BackfillOptions, backfill};
+use millrace_text::units::Unit;
 
 use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
 #[derive(Args)]
 pub(crate) struct BackfillArgs {
     /// The broker's memory limit in MB, including its page cache. The backlog is three times as large.
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = Unit::MEGABYTES.within::<u32>(0..=u32::MAX))]
     memory_mb: u32,
     /// The consumer's maximum rate in MB/s.
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, default_value_t = 200, value_parser = Unit::MEGABYTES.within::<u32>(0..=u32::MAX))]
     read_mb: u32,
     /// The produce requests per second.
     #[arg(long, default_value_t = 5000)]

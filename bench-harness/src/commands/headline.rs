@@ -11,6 +11,7 @@ use millrace_bench::hosts::{Deployment, RemoteHost, agent};
 use millrace_bench::report::read_json;
 use millrace_bench::targets::node::Product;
 use millrace_load::meter::machine_line;
+use millrace_text::units::{self, Unit};
 
 use super::output;
 use super::run::stop_flag;
@@ -31,13 +32,13 @@ pub(crate) struct HeadlineArgs {
     #[arg(long, default_value_t = 5000, value_parser = value_parser!(u32).range(1..))]
     rate: u32,
     /// The measured time of each run. The noise check needs at least 6.
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = Unit::SECONDS.within::<u32>(1..=u32::MAX))]
     duration: u32,
     /// The maximum number of attempts for a measurement that fails a check.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
     attempts: u8,
     /// The time for all rows. It limits warm-ups and retries, but not first attempts.
-    #[arg(long, value_name = "SECONDS", default_value_t = 840)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 840, value_parser = units::seconds::<u32>)]
     time_budget: u32,
     #[command(flatten)]
     deployment: DeploymentArgs,

@@ -8,6 +8,7 @@ use millrace_bench::run::max::{Event, MaxOptions, find};
 use millrace_bench::run::search::Bound;
 use millrace_bench::run::text;
 use millrace_load::plan::{Pace, Plan};
+use millrace_text::units;
 
 use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};
@@ -20,13 +21,13 @@ pub(crate) struct MaxArgs {
     #[command(flatten)]
     target: SingleTargetArgs,
     /// The p99 latency limit in ms, measured from a record's scheduled send to its acknowledgement.
-    #[arg(long, value_name = "MS", default_value_t = 20.0)]
+    #[arg(long, value_name = "MS", default_value_t = 20.0, value_parser = units::millis::<f64>)]
     p99: f64,
     /// The precision of the result, in percent.
     #[arg(long, value_name = "PERCENT", default_value_t = 5.0)]
     precision: f64,
     /// How many seconds the highest rate must be sustained in the final run.
-    #[arg(long, value_name = "SECONDS", default_value_t = 30.0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30.0, value_parser = units::seconds::<f64>)]
     confirm: f64,
     #[command(flatten)]
     workload: WorkloadArgs,

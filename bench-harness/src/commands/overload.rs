@@ -8,6 +8,7 @@ use clap::{Args, value_parser};
 use millrace_bench::plot;
 use millrace_bench::report::figures_table;
 use millrace_bench::suites::{OverloadOptions, overload};
+use millrace_text::units::Unit;
 
 use crate::{BrokerArgs, PlacementArgs, finish, new_report, print_line};
 
@@ -17,8 +18,8 @@ pub(crate) struct OverloadArgs {
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u16).range(2..))]
     producers: u16,
     /// The measured seconds of each run.
-    #[arg(long, default_value_t = 2, value_parser = value_parser!(u16).range(1..))]
-    duration: u16,
+    #[arg(long, default_value_t = 2, value_parser = Unit::SECONDS.within::<u32>(1..=65_535))]
+    duration: u32,
     /// The number of unthrottled warm-up runs, whose results are discarded.
     #[arg(long, default_value_t = 8)]
     warmup: u16,

@@ -15,6 +15,7 @@ use millrace_bench::security::{properties_of, read_security, security_of};
 use millrace_load::plan::content::{Content, Sizes};
 use millrace_load::plan::schedule::Step;
 use millrace_load::plan::{AssignmentMode, Pace, Plan};
+use millrace_text::units;
 
 use super::run::stop_flag;
 use crate::print_line;
@@ -69,7 +70,7 @@ pub(crate) struct ProducerPerfArgs {
     #[arg(long, allow_hyphen_values = true)]
     throughput: f64,
     /// The record size in bytes.
-    #[arg(long, group = "payload")]
+    #[arg(long, group = "payload", value_parser = units::bytes::<usize>)]
     record_size: Option<usize>,
     /// Take records at random from this file.
     #[arg(long, group = "payload", value_name = "FILE")]
@@ -84,13 +85,13 @@ pub(crate) struct ProducerPerfArgs {
     #[arg(long, value_name = "ID")]
     transactional_id: Option<String>,
     /// The duration of a transaction in ms [default: 3000 with a --transactional-id].
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = units::millis::<f64>)]
     transaction_duration_ms: Option<f64>,
     /// The number of initial records to exclude from a second, steady-state summary.
     #[arg(long, default_value_t = 0)]
     warmup_records: u64,
     /// The time between progress lines in ms, rounded to whole seconds.
-    #[arg(long, value_name = "MS", default_value_t = 5000)]
+    #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = units::millis::<u64>)]
     reporting_interval: u64,
     /// Print the full report at the end.
     #[arg(long)]
@@ -196,10 +197,10 @@ pub(crate) struct ConsumerPerfArgs {
     #[arg(long)]
     from_latest: bool,
     /// The maximum time to wait for a record, in ms.
-    #[arg(long, value_name = "MS", default_value_t = 10_000)]
+    #[arg(long, value_name = "MS", default_value_t = 10_000, value_parser = units::millis::<u64>)]
     timeout: u64,
     /// The maximum bytes per partition in one fetch response.
-    #[arg(long, value_name = "BYTES", default_value_t = 1 << 20)]
+    #[arg(long, value_name = "BYTES", default_value_t = 1 << 20, value_parser = units::bytes::<i32>)]
     fetch_size: i32,
     /// The consumer group, which resumes at its committed offsets [default: a temporary group].
     #[arg(long)]
@@ -208,13 +209,13 @@ pub(crate) struct ConsumerPerfArgs {
     #[arg(long, default_value = "group", value_parser = super::choices::assignment_parser())]
     assignment: AssignmentMode,
     /// Accepted but ignored: the kernel chooses the buffer size.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = units::bytes::<u64>)]
     socket_buffer_size: Option<u64>,
     /// Print statistics at each interval instead of a total.
     #[arg(long)]
     show_detailed_stats: bool,
     /// The time between progress lines in ms, rounded to whole seconds.
-    #[arg(long, value_name = "MS", default_value_t = 5000)]
+    #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = units::millis::<u64>)]
     reporting_interval: u64,
     /// The format of timestamps, which are in UTC.
     #[arg(long, default_value = "yyyy-MM-dd HH:mm:ss:SSS")]
@@ -316,22 +317,22 @@ pub(crate) struct EndToEndArgs {
     #[arg(long, required_unless_present = "positional")]
     producer_acks: Option<String>,
     /// The size of a record's value in bytes.
-    #[arg(long, required_unless_present = "positional")]
+    #[arg(long, required_unless_present = "positional", value_parser = units::bytes::<usize>)]
     record_size: Option<usize>,
     /// A client properties file.
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
     /// The size of a record's key in bytes. By default, records have no key.
-    #[arg(long)]
+    #[arg(long, value_parser = units::bytes::<usize>)]
     record_key_size: Option<usize>,
     /// The number of headers per record.
     #[arg(long, default_value_t = 0)]
     num_headers: usize,
     /// The size of a header's key in bytes.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = units::bytes::<usize>)]
     record_header_key_size: usize,
     /// The size of a header's value in bytes, or -1 for null.
-    #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
+    #[arg(long, default_value_t = 0, allow_hyphen_values = true, value_parser = units::bytes::<i64>)]
     record_header_size: i64,
 }
 

@@ -5,6 +5,7 @@ use clap::Args;
 use millrace_bench::baseline::{Files, Kind};
 use millrace_bench::server::{NO_WAL, Spec};
 use millrace_bench::suites::{SyncedOptions, synced};
+use millrace_text::units;
 
 use crate::{BrokerArgs, PlacementArgs, add_table, finish, new_report, print_line};
 
@@ -18,7 +19,7 @@ pub(crate) struct SyncedArgs {
     rate: u32,
     /// The duration of an open-loop run in seconds. A closed loop takes half as long or stops at 1
     /// GiB. The closed loop on new logs takes the full time or stops at 512 MiB.
-    #[arg(long, default_value_t = 16)]
+    #[arg(long, default_value_t = 16, value_parser = units::seconds::<u32>)]
     seconds: u32,
     /// The number of measured rounds.
     #[arg(long, default_value_t = 5)]

@@ -15,6 +15,7 @@ use millrace_bench::targets::node::Product;
 use millrace_load::meter::machine_line;
 use millrace_load::plan::Client;
 use millrace_load::workloads::Load;
+use millrace_text::units::{self, Unit};
 
 use super::compare::default_timing;
 use super::headline::DeploymentArgs;
@@ -46,7 +47,7 @@ pub(crate) struct TableArgs {
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u16).range(1..))]
     runs: u16,
     /// The measured time of each run [default: 10].
-    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "SECONDS", value_parser = Unit::SECONDS.within::<u32>(1..=u32::MAX))]
     duration: Option<u32>,
     /// The rate of every workload that has a fixed rate, such as 5000 or 50MB [default: the
     /// workload's, or a third of it for three nodes on this machine].
@@ -57,7 +58,7 @@ pub(crate) struct TableArgs {
     payload_file: Option<PathBuf>,
     /// Warm up a JVM until its CPU time per GB stops falling, for at most this many seconds per
     /// workload. 0 skips this [default: 300].
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = units::seconds::<u32>)]
     jvm_warmup: Option<u32>,
     #[command(flatten)]
     deployment: DeploymentArgs,

@@ -16,6 +16,7 @@ use millrace_net::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_text::units::Unit;
 
 use super::trio::wait_for;
 use crate::chart::{Axis, Chart, Frame, Scale, Series};
@@ -41,8 +42,8 @@ pub struct MirrorOptions {
     #[arg(long, value_name = "KEY=VALUE")]
     mirror_maker_set: Vec<String>,
     /// The megabytes that are copied in each round.
-    #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(1..))]
-    round_mb: u16,
+    #[arg(long, default_value_t = 200, value_parser = Unit::MEGABYTES.within::<u32>(1..=65_535))]
+    round_mb: u32,
     /// The number of measured rounds.
     #[arg(long, default_value_t = 7, value_parser = value_parser!(u16).range(1..))]
     rounds: u16,
@@ -194,7 +195,7 @@ fn produce(client: &mut Client, options: &MirrorOptions) -> Result<usize> {
     };
 
     let mut bytes = 0;
-    while bytes < usize::from(options.round_mb) * 1_000_000 {
+    while bytes < options.round_mb as usize * 1_000_000 {
         for result in
             client.call(&request, 9)?.responses.iter().flat_map(|topic| &topic.partition_responses)
         {

@@ -115,7 +115,7 @@ fn invalid_input_is_rejected_with_its_cause() {
         ("codec: lz5", "unknown codec"),
         ("partitions: 0", "must be above 0"),
         ("duration: -1", "between 0 and"),
-        ("duration: 60s", "without a unit"),
+        ("duration: 60MB", "a duration such as"),
         ("client: librdkafka\ntopic: x", "use --client built-in"),
         ("rate:", "invalid rate"),
         ("payload-file: app.gz", "decompress"),

@@ -49,7 +49,8 @@ pub use elect_leaders::{ElectionDecision, ElectionType, elect_leaders};
 pub use features::{
     ELR_VERSION, FeatureDecision, FeatureUpdate, GROUP_VERSION, KRAFT_VERSION, METADATA_VERSION,
     METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UpgradeType, bootstrap,
-    check_metadata_version, feature_level, supported_features, update_features,
+    check_metadata_version, feature_level, plan_common_min_isr, supported_features,
+    update_features,
 };
 pub use health::{HealthReport, depends_on, plan_handover, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};

@@ -230,6 +230,17 @@ pub(super) fn level_record(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
 }
 
+/// Returns the records that make `min_isr` the `min.insync.replicas` of all brokers, if several
+/// brokers use eligible leader replicas and have no common value. Formatting stores one, but a
+/// cluster that grew from a single node was never formatted.
+pub fn plan_common_min_isr(image: &Image, min_isr: impl FnOnce() -> i32) -> Vec<Record> {
+    let is_stored = image.cluster_config().is_some_and(|overrides| overrides.contains_key(MIN_ISR));
+    if is_stored || image.feature_level(ELR_VERSION) == 0 || image.brokers().nth(1).is_none() {
+        return Vec::new();
+    }
+    elr_records(image, &min_isr().to_string())
+}
+
 /// Returns the records that set a cluster-wide `min.insync.replicas` and remove per-broker values.
 /// Eligible leader replicas require all brokers to use the same value.
 fn elr_records(image: &Image, min_isr: &str) -> Vec<Record> {

@@ -17,7 +17,7 @@ use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 use millrace_wire::Uuid;
 use tracing::warn;
 
-use crate::config::{View, setting};
+use crate::config::{View, setting, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId};
@@ -41,6 +41,8 @@ pub(super) struct Brokers {
     unclean_ms: u64,
     /// When the replication factor of the internal topics is checked next.
     internal_topics_ms: u64,
+    /// When a common `min.insync.replicas` may be appended next. It paces retries after a failed write.
+    min_isr_ms: u64,
     /// Whether this node's broker is in controlled shutdown.
     is_leaving: bool,
     /// Whether the next step of that controlled shutdown is due.
@@ -79,6 +81,7 @@ impl Brokers {
             balance_ms: ms(now) + balance_wait_ms(&view),
             unclean_ms: ms(now) + unclean_wait_ms(&view),
             internal_topics_ms: ms(now) + INTERNAL_TOPICS_MS,
+            min_isr_ms: 0,
             is_leaving: false,
             leave_is_due: false,
         }
@@ -324,6 +327,18 @@ impl Controller {
         let recovery = controller::plan_recovery(&mut brokers.state, ms(now), brokers.session_ms);
         if !recovery.is_empty() {
             return Some((recovery, Cause::ReplicaReport));
+        }
+
+        // A controller that is no broker may not have the brokers' value.
+        if brokers.min_isr_ms <= ms(now) && self.setup.has_broker() {
+            let image = brokers.state.image();
+            let own =
+                || topic_config::view(&self.setup, image).int(setting!("min.insync.replicas"));
+            let records = controller::plan_common_min_isr(image, own);
+            if !records.is_empty() {
+                brokers.min_isr_ms = ms(now) + TICK_MS;
+                return Some((records, Cause::Unknown));
+            }
         }
 
         let view = View::of(&self.setup.statics);

@@ -186,6 +186,26 @@ fn the_move_of_a_topic_with_the_longest_name_continues_after_a_crash() {
 }
 
 #[test]
+fn a_response_lists_each_topic_and_partition_once() {
+    let mut node = Node::with_topic("t");
+    let moves = [("d", 2), ("b", 0), ("b", 1), ("c", 0)];
+    let dirs = moves
+        .iter()
+        .flat_map(|(dir, index)| move_request(&node.dirs.path(dir), "t", vec![*index]).dirs);
+    let request = AlterReplicaLogDirsRequest { dirs: dirs.collect() };
+
+    let results = node.client.request(&request, 2).unwrap().results;
+
+    let [topic] = &results[..] else { panic!("{results:?}") };
+    let codes: Vec<_> = topic.partitions.iter().map(|partition| partition.error_code).collect();
+    assert_eq!(
+        codes,
+        [0, ErrorCode::UnknownTopicOrPartition.code(), ErrorCode::LogDirNotFound.code()]
+    );
+    node.await_only("c/t-0");
+}
+
+#[test]
 fn deleting_a_topic_removes_its_copy() {
     let mut node = Node::with_topic("t");
     node.throttle(Some("1"));

@@ -113,6 +113,8 @@ pub(crate) enum OwnerRequest {
         read_committed: bool,
         /// The leader epoch known to the client, or -1.
         current_leader_epoch: i32,
+        /// True if any replica may respond, even with an offset that is out of date.
+        is_debugging: bool,
     },
     /// Looks up the end offset of a leader epoch.
     EpochEnd {

@@ -236,7 +236,7 @@ fn send_remote(
             number,
             TIMEOUT_MS,
         );
-    } else if let OwnerRequest::Offset { spec, read_committed, current_leader_epoch } =
+    } else if let OwnerRequest::Offset { spec, read_committed, current_leader_epoch, .. } =
         remote.request
     {
         let partition_index = remote.partition.index;

@@ -127,7 +127,7 @@ impl Replica {
         }
     }
 
-    /// Returns the error if this replica must not serve a request other than a read.
+    /// Returns the error if this replica must not serve a request other than a read or a lookup.
     pub(super) fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
         let needs_isr = matches!(
             request,
@@ -142,6 +142,8 @@ impl Replica {
                 if matches!(
                     request,
                     OwnerRequest::Read(_)
+                        | OwnerRequest::Offset { .. }
+                        | OwnerRequest::EpochEnd { .. }
                         | OwnerRequest::Size
                         | OwnerRequest::Move(_)
                         | OwnerRequest::Producers

@@ -659,8 +659,9 @@ impl Replicas {
             OwnerRequest::Read(read) => {
                 self.read_locally(cx, key.slot, ticket, &read).map(OwnerResponse::Read)
             }
-            OwnerRequest::Offset { spec, read_committed, current_leader_epoch } => {
-                if let Err(error) = partition.check_epoch(current_leader_epoch) {
+            OwnerRequest::Offset { spec, read_committed, current_leader_epoch, is_debugging } => {
+                if let Err(error) = partition.check_lookup(spec, current_leader_epoch, is_debugging)
+                {
                     Some(OwnerResponse::Offset(Err(error)))
                 } else if let Some(lookup) = partition.tier_lookup(spec) {
                     if read_committed {
@@ -673,7 +674,7 @@ impl Replicas {
             }
             OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {
                 let end = partition
-                    .check_epoch(current_leader_epoch)
+                    .check_leader(current_leader_epoch)
                     .map(|()| partition.epoch_end(leader_epoch));
                 Some(OwnerResponse::EpochEnd(end))
             }

@@ -80,7 +80,16 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
         client.alter_configs(Resource::Broker("2"), &[("min.insync.replicas", Some("2"))]);
     assert_eq!(refused.error_code, ErrorCode::InvalidConfig.code());
 
+    // The controller can keep or remove the cordons of a stopped broker, and cannot add any.
+    let log_dir = dir.path().join("3").display().to_string();
+    let both = format!("{log_dir},{log_dir}/");
+    second.connect().set_configs(Resource::Broker("3"), &[("cordoned.log.dirs", Some(&both))]);
     assert!(second.stop());
+    let codes = [&both, &log_dir, &both, ""].map(|value| {
+        admin.alter_configs(Resource::Broker("3"), &[("cordoned.log.dirs", Some(value))]).error_code
+    });
+    assert_eq!(codes, [0, 0, ErrorCode::InvalidConfig.code(), 0]);
+
     wait_until("version 0 reports the replica that is down", || {
         let is_reported = |partition: &MetadataResponsePartition| {
             partition.error_code == ErrorCode::ReplicaNotAvailable.code()

@@ -18,7 +18,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::config_key::split_list;
 use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode, can_cordon};
 use millrace_replication::image::Overrides;
-use millrace_replication::{ConfigResource, ResourceType};
+use millrace_replication::{BrokerId, ConfigResource, ResourceType};
 use tracing::info;
 
 use crate::config::cordon::{self, CORDONED};
@@ -292,7 +292,9 @@ impl Handler<'_> {
             // A forwarding broker has already validated the change against its listeners and files.
             // With --bootstrap-controller, clients send every node's changes to the active
             // controller.
-            if !resource.name.is_empty() && !self.network.is_on_controller_listener(self.cx, client)
+            if !resource.name.is_empty()
+                && !self.network.is_on_controller_listener(self.cx, client)
+                && !self.is_cordon_of_stopped_broker(to, resource)
             {
                 self.check_broker_id(&resource.name)?;
             }
@@ -356,7 +358,7 @@ impl Handler<'_> {
         }
 
         if let Some(change) = broker_changes.iter().find(|change| change.name == CORDONED.name()) {
-            self.check_cordoned(to, change.op, change.value.as_deref().unwrap_or_default())?;
+            self.check_cordoned(to, &resource.name, change)?;
         }
 
         // Limits inherited from Kafka may already be invalid. That must not block other changes.
@@ -370,26 +372,48 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// Validates a change of `cordoned.log.dirs`. A controller does not know the broker's log
-    /// directories, so it only lets entries be removed.
-    fn check_cordoned(&self, to: &ReplyTo, op: i8, value: &str) -> Result<(), Outcome> {
+    /// Whether a request changes only `cordoned.log.dirs` of a fenced broker. Any broker accepts
+    /// that, because a cluster that was formed with `--join` has no controller listener.
+    fn is_cordon_of_stopped_broker(&self, to: &ReplyTo, resource: &Resource) -> bool {
+        let broker = resource.name.parse().ok().and_then(|id| self.cx.image.broker(BrokerId(id)));
+        is_incremental(to)
+            && broker.is_some_and(|broker| broker.fenced)
+            && matches!(&resource.changes[..], [change] if change.name == CORDONED.name())
+    }
+
+    /// Validates a change of `cordoned.log.dirs`. Only the broker itself knows its log directories,
+    /// so other nodes let entries be kept or removed, but not added.
+    fn check_cordoned(&self, to: &ReplyTo, broker: &str, change: &Change) -> Result<(), Outcome> {
         if !can_cordon(&self.cx.image) {
             return Err(invalid_config(format!(
                 "{CORDONED} needs metadata.version 4.3-IV0 or later"
             )));
         }
 
-        let view = self.cx.view();
-        let mut entries: Vec<String> = split_list(value).into_iter().map(str::to_owned).collect();
-        match AlterOp::from_id(op) {
-            Some(AlterOp::Set) => {}
-            Some(AlterOp::Append) => entries.extend(view.list(CORDONED)),
-            Some(AlterOp::Delete | AlterOp::Subtract) | None => entries.clear(),
+        let op = AlterOp::from_id(change.op);
+        if !matches!(op, Some(AlterOp::Set | AlterOp::Append)) {
+            return Ok(());
         }
-        if !entries.is_empty() && self.network.is_on_controller_listener(self.cx, to.client) {
-            return Err(invalid_config(format!("{CORDONED} must be set through its broker")));
+        let entries = split_list(change.value.as_deref().unwrap_or_default());
+
+        let is_for_other = !broker.is_empty() && self.check_broker_id(broker).is_err();
+        if is_for_other || self.network.is_on_controller_listener(self.cx, to.client) {
+            let resource = ConfigResource { kind: ResourceType::Broker, name: broker.to_owned() };
+            let stored = self.cx.image.config(&resource).and_then(|own| own.get(CORDONED.name()));
+            let stored = BTreeSet::from_iter(split_list(stored.map_or("", String::as_str)));
+            if entries.iter().all(|entry| stored.contains(entry)) {
+                return Ok(());
+            }
+            return Err(invalid_config(format!(
+                "only the broker itself can add entries to {CORDONED}"
+            )));
         }
 
+        let view = self.cx.view();
+        let mut entries: Vec<String> = entries.into_iter().map(str::to_owned).collect();
+        if op == Some(AlterOp::Append) {
+            entries.extend(view.list(CORDONED));
+        }
         entries.dedup();
         cordon::check(&view, &self.cx.setup.log_dirs, &entries)
             .map_err(|expected| invalid_request(&format!("{CORDONED} must be {expected}")))

@@ -22,6 +22,8 @@ use crate::shard::network::ReplyTo;
 
 /// The first version of ListOffsets that supports OFFSET_NOT_AVAILABLE.
 const NOT_AVAILABLE_FROM: i16 = 5;
+/// The replica id of a tool that inspects the log of any replica, including a follower.
+const DEBUGGING_REPLICA_ID: i32 = -2;
 
 impl Handler<'_> {
     pub(crate) fn list_offsets(&mut self, to: &ReplyTo, body: ListOffsetsRequest) {
@@ -29,7 +31,8 @@ impl Handler<'_> {
             return self.reply(to, &failed(body));
         }
 
-        let read_committed = body.isolation_level == 1;
+        let is_debugging = body.replica_id == DEBUGGING_REPLICA_ID;
+        let read_committed = body.isolation_level == 1 && !is_debugging;
         let repeated = repeated_partitions(&body.topics);
         let image = Arc::clone(&self.cx.image);
         let sender = BrokerId(body.replica_id);
@@ -54,7 +57,9 @@ impl Handler<'_> {
                     *partition;
                 let spec = match OffsetSpec::from_wire(timestamp, to.version) {
                     // A follower truncates its log to this offset, so it must not get the high watermark.
-                    Some(OffsetSpec::Latest) if is_follower(&topic.name, partition_index) => {
+                    Some(OffsetSpec::Latest)
+                        if is_debugging || is_follower(&topic.name, partition_index) =>
+                    {
                         Some(OffsetSpec::LogEnd)
                     }
                     spec => spec,
@@ -66,7 +71,12 @@ impl Handler<'_> {
                 let error_code = if is_repeated {
                     ErrorCode::InvalidRequest.code()
                 } else if let Some(spec) = spec {
-                    let query = OwnerRequest::Offset { spec, read_committed, current_leader_epoch };
+                    let query = OwnerRequest::Offset {
+                        spec,
+                        read_committed,
+                        current_leader_epoch,
+                        is_debugging,
+                    };
                     gather.try_add(find(partition_index), query)
                 } else {
                     ErrorCode::UnsupportedVersion.code()

@@ -183,22 +183,29 @@ fn signed(bytes: u64) -> i64 {
 }
 
 /// Builds the response with the error code that `code_of` gives each directory, topic and index.
+/// Each topic and partition appears once. As in Kafka, the last directory for a partition counts.
 pub(super) fn moves_response(
     body: AlterReplicaLogDirsRequest,
     mut code_of: impl FnMut(&str, &str, i32) -> i16,
 ) -> AlterReplicaLogDirsResponse {
-    let mut results = Vec::new();
-    for dir in body.dirs {
-        results.extend(dir.topics.into_iter().map(|topic| {
-            let partitions = topic.partitions.into_iter().map(|partition_index| {
-                let error_code = code_of(&dir.path, &topic.name, partition_index);
-                AlterReplicaLogDirPartitionResult { partition_index, error_code }
-            });
-            AlterReplicaLogDirTopicResult {
-                partitions: partitions.collect(),
-                topic_name: topic.name,
-            }
-        }));
+    let dirs = body.dirs;
+    let mut targets: BTreeMap<&str, BTreeMap<i32, &str>> = BTreeMap::new();
+    for dir in &dirs {
+        for topic in dir.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+            let paths = topic.partitions.iter().map(|index| (*index, dir.path.as_str()));
+            targets.entry(&topic.name).or_default().extend(paths);
+        }
     }
-    AlterReplicaLogDirsResponse { results, ..Default::default() }
+
+    let results = targets.into_iter().map(|(topic, paths)| {
+        let partitions = paths.into_iter().map(|(partition_index, path)| {
+            let error_code = code_of(path, topic, partition_index);
+            AlterReplicaLogDirPartitionResult { partition_index, error_code }
+        });
+        AlterReplicaLogDirTopicResult {
+            topic_name: topic.to_owned(),
+            partitions: partitions.collect(),
+        }
+    });
+    AlterReplicaLogDirsResponse { results: results.collect(), ..Default::default() }
 }

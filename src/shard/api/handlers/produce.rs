@@ -473,6 +473,7 @@ const LOG_START_LOOKUP: OwnerRequest = OwnerRequest::Offset {
     spec: OffsetSpec::Earliest,
     read_committed: false,
     current_leader_epoch: -1,
+    is_debugging: false,
 };
 
 const fn failure(error: ErrorCode) -> AppendFailure {

@@ -37,6 +37,7 @@ const LATEST: OwnerRequest = OwnerRequest::Offset {
     spec: OffsetSpec::Latest,
     read_committed: false,
     current_leader_epoch: -1,
+    is_debugging: false,
 };
 
 impl Handler<'_> {

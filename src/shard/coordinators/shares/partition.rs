@@ -266,6 +266,7 @@ impl SharePartition {
                     spec: OffsetSpec::Timestamp(timestamp),
                     read_committed: false,
                     current_leader_epoch: -1,
+                    is_debugging: false,
                 };
                 return env.request(Task::Reset(state), request);
             }

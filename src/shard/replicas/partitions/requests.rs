@@ -16,6 +16,7 @@ use crate::shard::context::{
     Acks, AppendFailure, Appended, Context, ListedOffset, OffsetSpec, OwnerResponse, PartitionRead,
     ReadRedirect,
 };
+use crate::shard::replicas::leading::Role;
 
 impl Partition {
     /// Appends a batch. Returns the response immediately if it need not wait for a write.
@@ -69,6 +70,43 @@ impl Partition {
         }
     }
 
+    /// Checks that this replica leads in the client's epoch. A follower compares the epochs first,
+    /// so that the client learns whose metadata is out of date.
+    pub(super) fn check_leader(&self, current_epoch: i32) -> Result<(), ErrorCode> {
+        match self.replica.as_ref().map(|replica| &replica.role) {
+            None | Some(Role::Leading(_)) => self.check_epoch(current_epoch),
+            Some(Role::Following { .. }) => {
+                self.check_epoch(current_epoch).and(Err(ErrorCode::NotLeaderOrFollower))
+            }
+            // The log has not adopted the partition's current epoch.
+            Some(Role::Waiting) => Err(ErrorCode::NotLeaderOrFollower),
+        }
+    }
+
+    /// Checks that this replica may serve a query of ListOffsets.
+    pub(super) fn check_lookup(
+        &self,
+        spec: OffsetSpec,
+        current_epoch: i32,
+        is_debugging: bool,
+    ) -> Result<(), ErrorCode> {
+        let leadership = self.check_leader(current_epoch);
+        // Only the leader searches the tier.
+        if is_debugging && self.is_open() && self.tier_lookup(spec).is_none() {
+            let is_follower = leadership == Err(ErrorCode::NotLeaderOrFollower);
+            return if is_follower { Ok(()) } else { leadership };
+        }
+        leadership?;
+
+        // The previous leader may have returned a higher offset. Source: KIP-207.
+        let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
+        let may_regress = matches!(
+            spec,
+            OffsetSpec::Latest | OffsetSpec::MaxTimestamp | OffsetSpec::Timestamp(_)
+        );
+        if is_unsettled && may_regress { Err(ErrorCode::OffsetNotAvailable) } else { Ok(()) }
+    }
+
     /// Returns the offset at which a consumer's read must stop.
     pub(super) fn limit(&self, read_committed: bool) -> Offset {
         if read_committed { self.log.last_stable_offset() } else { self.log.high_watermark() }
@@ -110,8 +148,7 @@ impl Partition {
     /// Returns the query of ListOffsets, if its result depends on the tier.
     pub(super) fn tier_lookup(&self, spec: OffsetSpec) -> Option<Lookup> {
         self.log.spec().config.tier?;
-        let is_searched = self.log.log_start_offset() < self.log.local_start_offset()
-            && self.replica.as_ref().is_none_or(|replica| replica.is_settled);
+        let is_searched = self.log.log_start_offset() < self.log.local_start_offset();
         match spec {
             OffsetSpec::LastTiered => Some(Lookup::LastTiered),
             OffsetSpec::PendingUpload => Some(Lookup::FirstPending),
@@ -135,26 +172,24 @@ impl Partition {
         ticket: Ticket,
     ) -> Option<OwnerResponse> {
         let epoch = self.log.spec().leader_epoch.0;
-        let response_with = |offset: Offset| {
+        let response_with = |offset: Offset, leader_epoch| {
             OwnerResponse::Offset(Ok(ListedOffset {
                 offset: offset.0,
                 timestamp: -1,
-                leader_epoch: epoch,
+                leader_epoch,
             }))
         };
+        // A start offset has the epoch of its record, unless that is yet to be written.
+        let start_at = |offset: Offset| {
+            let recorded = self.log.epoch_of(offset).map_or(-1, |recorded| recorded.0);
+            response_with(offset, if offset < self.log.written_offset() { recorded } else { epoch })
+        };
 
-        let is_unsettled = self.replica.as_ref().is_some_and(|replica| !replica.is_settled);
         match spec {
-            // The previous leader may have returned a higher offset. Source: KIP-207.
-            OffsetSpec::Latest | OffsetSpec::MaxTimestamp | OffsetSpec::Timestamp(_)
-                if is_unsettled =>
-            {
-                Some(OwnerResponse::Offset(Err(ErrorCode::OffsetNotAvailable)))
-            }
-            OffsetSpec::Latest => Some(response_with(self.limit(read_committed))),
-            OffsetSpec::LogEnd => Some(response_with(self.log.log_end_offset())),
-            OffsetSpec::Earliest => Some(response_with(self.log.log_start_offset())),
-            OffsetSpec::EarliestLocal => Some(response_with(self.log.local_start_offset())),
+            OffsetSpec::Latest => Some(response_with(self.limit(read_committed), epoch)),
+            OffsetSpec::LogEnd => Some(response_with(self.log.log_end_offset(), epoch)),
+            OffsetSpec::Earliest => Some(start_at(self.log.log_start_offset())),
+            OffsetSpec::EarliestLocal => Some(start_at(self.log.local_start_offset())),
             OffsetSpec::LastTiered | OffsetSpec::PendingUpload => {
                 Some(OwnerResponse::Offset(Ok(NOTHING_FOUND)))
             }

@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use std::error::Error;
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use millrace::admin::{Admin, MetricSources};
 use millrace::config::decode::decode;
-use millrace::config::{BrokerConfig, Flags, Inputs, Loaded, env, load, logging_despite_errors};
+use millrace::config::{
+    BrokerConfig, Flags, Inputs, Loaded, TABLES, env, load, logging_despite_errors,
+};
 use millrace::logging::{self, target};
 use millrace::server::{Bound, Machine, Server};
 use millrace::startup;
@@ -44,20 +46,21 @@ fn main() -> ExitCode {
     match arguments.command {
         None => serve(arguments.serve),
         Some(Command::Serve(flags)) => serve(flags),
-        Some(Command::Tool(tool)) => millrace_cli::run(tool),
+        Some(Command::Tool(tool)) => millrace_cli::run(tool, &TABLES),
     }
 }
 
 fn serve(flags: Serve) -> ExitCode {
     let loaded = match read_config(flags.clone()) {
         Ok(loaded) => loaded,
-        Err(error) => {
-            logging::fatal(&format!("configuration refused: {error}"));
-            return ExitCode::from(EXIT_CONFIG);
-        }
+        Err(error) => return refuse_config(&error),
     };
 
     logging::init(&loaded.config.logging);
+    if flags.check_config {
+        return check_config(&loaded);
+    }
+
     match start(loaded, flags) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -65,6 +68,23 @@ fn serve(flags: Serve) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn refuse_config(error: &dyn std::fmt::Display) -> ExitCode {
+    logging::fatal(&format!("configuration refused: {error}"));
+    ExitCode::from(EXIT_CONFIG)
+}
+
+fn check_config(loaded: &Loaded) -> ExitCode {
+    log_config_warnings(loaded);
+    if let Err(error) = Server::check(loaded, available_cpus()) {
+        return refuse_config(&error);
+    }
+
+    logging::flush();
+    // The exit status is the result, even if standard output is closed.
+    let _ = writeln!(io::stdout(), "the configuration is valid");
+    ExitCode::SUCCESS
 }
 
 fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
@@ -133,7 +153,10 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     // Earlier versions ignored the other variables for the cluster id, so they apply to new directories only.
     let is_binding =
         environment.iter().any(|(name, value)| name == "CLUSTER_ID" && !value.is_empty());
-    if !is_binding && loaded.config.log_dirs.iter().any(|dir| holds_broker(dir)) {
+    if !is_binding
+        && !serve.check_config
+        && loaded.config.log_dirs.iter().any(|dir| holds_broker(dir))
+    {
         loaded.cluster_id = None;
     }
     Ok(loaded)
@@ -248,7 +271,7 @@ fn restart() -> io::Error {
     }
 }
 
-fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Box<dyn Error>> {
+fn log_config_warnings(loaded: &Loaded) {
     for warning in &loaded.warnings {
         warn!(target: target::CONFIG, "{warning}");
     }
@@ -256,6 +279,10 @@ fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Bo
         let names = loaded.accepted.join(", ");
         info!(target: target::CONFIG, "these settings have no effect on this node: {names}");
     }
+}
+
+fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Box<dyn Error>> {
+    log_config_warnings(&loaded);
 
     let config = loaded.config.clone();
     let server = Server::start(loaded, machine)?;
@@ -351,8 +378,12 @@ fn machine() -> Result<Machine, Box<dyn Error>> {
         boot_id: u128::from_str_radix(&boot_id, 16).unwrap_or(0),
         seed: u64::from_ne_bytes(seed),
         secret,
-        cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        cpus: available_cpus(),
     })
+}
+
+fn available_cpus() -> usize {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
 /// Logs a step of joining or creating a cluster.

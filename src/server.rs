@@ -179,6 +179,16 @@ impl Launch {
 }
 
 impl Server {
+    /// Runs those checks of [`Self::start`] that need neither the network nor a log directory.
+    pub fn check(loaded: &Loaded, cpus: usize) -> Result<(), ServerError> {
+        let config = &loaded.config;
+        addresses::to_bind(config, shard_count(config.shards, cpus))?;
+        store::Store::open(&View::of(&loaded.statics))?;
+        keystores::open_all(config, sys::now().wall)?;
+        token_keys::check_files(config)?;
+        Ok(directories::check_distinct(&config.log_dirs)?)
+    }
+
     /// Starts a broker and returns once its listeners are bound. Clients are served as soon as the
     /// logs are open.
     ///

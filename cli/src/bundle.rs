@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _};
+use std::io::{self, IsTerminal as _, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -34,11 +34,12 @@ const LOG_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Args)]
 #[command(after_help = concat!(
-    examples!["bundle", "bundle --admin 127.0.0.1:9095 --log millrace.log --output case-17.tar.gz"],
+    examples!["bundle", "bundle --admin 127.0.0.1:9095 --log millrace.log --output case-17.tar.gz", "bundle --output - > case-17.tar.gz"],
     "\n\nThe archive names hosts, topics, groups and users. Its manifest.json lists what could not be collected."
 ))]
 pub struct Bundle {
-    /// The archive to create; it must not exist [default: millrace-bundle-TIME.tar.gz].
+    /// The archive to create, which must not exist, or - for standard output
+    /// [default: millrace-bundle-TIME.tar.gz].
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Include the last 16 MiB of a broker's log output, or of standard input with -; may be repeated.
@@ -66,7 +67,12 @@ impl Bundle {
             created.split('.').next().unwrap_or_default().replace(['-', ':'], "")
         );
         let path = self.output.unwrap_or_else(|| format!("{name}.tar.gz").into());
-        if path.symlink_metadata().is_ok() {
+        let is_stdout = path.as_os_str() == "-";
+        if is_stdout && (self.common.json || io::stdout().is_terminal()) {
+            return Err(CliError::usage("--output - writes a binary archive to standard output")
+                .hint("redirect it to a file or a pipe, and omit --json"));
+        }
+        if !is_stdout && path.symlink_metadata().is_ok() {
             return Err(CliError::usage(format!("{} already exists", path.display())));
         }
 
@@ -113,18 +119,22 @@ impl Bundle {
 
         progress.show("writing the archive");
         let archive = contents.archive(&name).map_err(|error| files::failed(&path, &error))?;
-        files::write_private(&path, &archive)?;
         drop(progress);
 
         for (name, reason) in &contents.missing {
             output::warn(&format!("{name} is missing: {reason}"));
         }
-        let names: Vec<_> = contents.files.keys().collect();
-        let value =
-            json!({ "path": path.to_string_lossy(), "files": names, "missing": contents.missing });
-        self.common
-            .output()
-            .json_or_text(&value, &format!("wrote {} files to {}", names.len(), path.display()))?;
+        if is_stdout {
+            output::raw(&archive)?;
+        } else {
+            files::write_private(&path, &archive)?;
+            let names: Vec<_> = contents.files.keys().collect();
+            let value = json!({ "path": path.to_string_lossy(), "files": names, "missing": contents.missing });
+            self.common.output().json_or_text(
+                &value,
+                &format!("wrote {} files to {}", names.len(), path.display()),
+            )?;
+        }
 
         if snapshot.cluster.is_none() {
             return Err(CliError::unreachable(

@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use millrace_io::WallMs;
+use millrace_text::units::Unit;
 use millrace_tls::make::{Authority, Purpose};
 
 use super::error::CliError;
 use super::output::line;
+
+const DEFAULT_PASSWORD: &str = "changeit";
 
 #[derive(Debug, Subcommand)]
 pub enum Certs {
@@ -31,10 +34,10 @@ pub struct Make {
     #[arg(long = "client", value_name = "NAME", default_values = ["client"])]
     clients: Vec<String>,
     /// The validity period of the certificates.
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = Unit::DAYS.within::<u32>(1..=36_500))]
     days: u32,
     /// The password of the PKCS12 files.
-    #[arg(long, default_value = "changeit", value_name = "PASSWORD")]
+    #[arg(long, default_value = DEFAULT_PASSWORD, value_name = "PASSWORD")]
     password: String,
 }
 
@@ -112,6 +115,11 @@ impl Make {
         let ca = path_of("ca.pem");
         let client = self.clients.first().map_or("client", String::as_str);
         let client_pem = path_of(&format!("{client}.pem"));
+        let password = match self.password.as_str() {
+            DEFAULT_PASSWORD => format!("'{DEFAULT_PASSWORD}'"),
+            _ => "that you gave".to_owned(),
+        };
+
         format!(
             "Broker settings:
 
@@ -133,8 +141,7 @@ Client settings:
   ssl.keystore.type=PEM
   ssl.keystore.location={client_pem}
 
-The .p12 files hold the same certificates in PKCS12 format, with the password '{}'.",
-            self.password
+The .p12 files hold the same certificates in PKCS12 format, with the password {password}."
         )
     }
 }

@@ -46,7 +46,10 @@ impl Cluster {
 
     /// Opens separate connections to the same cluster.
     pub(crate) fn connect_again(&self) -> Result<Self, CliError> {
-        Self::connect(&self.seeds, self.security.clone())
+        // The address that has already responded goes first.
+        let mut seeds = self.seeds.clone();
+        seeds.0.sort_by_key(|address| address != self.bootstrap.address());
+        Self::connect(&seeds, self.security.clone())
     }
 
     const fn new(bootstrap: Client, seeds: Addresses, security: Security) -> Self {
@@ -185,5 +188,10 @@ pub(crate) fn check_topic(topic: &MetadataResponseTopic) -> Result<(), CliError>
 /// Whether two broker ids may be of one node. With `millrace.shard.listeners`, node 1 also appears as 10001, 20001
 /// and so on.
 pub(crate) const fn is_same_node(a: i32, b: i32) -> bool {
-    a % 10_000 == b % 10_000
+    node_of(a) == node_of(b)
+}
+
+/// Returns the same number for all broker ids of a node.
+pub(crate) const fn node_of(broker: i32) -> i32 {
+    broker % 10_000
 }

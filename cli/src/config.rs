@@ -11,11 +11,13 @@ use millrace_net::messages::incremental_alter_configs::{
 };
 use millrace_net::messages::metadata::MetadataResponse;
 use millrace_replication::ResourceType;
+use millrace_replication::config_key::ConfigTables;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::error::{CliError, check};
-use super::{Common, key_value};
+use super::settings::KnownSettings;
+use super::{Common, key_value, redact};
 
 /// The `config_source` of a topic-level override in DescribeConfigs (KIP-226).
 pub(crate) const SOURCE_TOPIC: i8 = 1;
@@ -23,14 +25,15 @@ const SOURCE_DEFAULT: i8 = 5;
 /// The `config_source` of a dynamic setting of one broker.
 pub(crate) const SOURCE_BROKER: i8 = 2;
 pub(crate) const MIN_ISR: &str = "min.insync.replicas";
+const CORDONED: &str = "cordoned.log.dirs";
 const TOPICS_PER_REQUEST: usize = 1_000;
 const OPERATION_SET: i8 = 0;
 const OPERATION_DELETE: i8 = 1;
 
 const EXAMPLES: &str = "\
 Examples:
-  millrace config set --topic logs retention.ms=86400000 max.message.bytes=5000000
-  millrace config set --broker all log.retention.ms=172800000
+  millrace config set --topic logs retention.ms=7d retention.bytes=10GB
+  millrace config set --broker all log.retention.ms=48h
   millrace config set --group workers share.auto.offset.reset=earliest
   millrace config set --loggers 1 millrace.requests=DEBUG";
 
@@ -88,7 +91,7 @@ pub struct Describe {
 pub struct Set {
     #[command(flatten)]
     target: Target,
-    /// The settings to change.
+    /// The settings to change. Durations and sizes may have units, such as 7d or 10GB.
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_value)]
     pairs: Vec<(String, String)>,
     #[command(flatten)]
@@ -170,27 +173,35 @@ impl Target {
 }
 
 impl Config {
-    pub(super) fn run(self) -> Result<(), CliError> {
+    pub(super) fn run(self, tables: &ConfigTables) -> Result<(), CliError> {
         match self {
-            Self::Describe(describe) => describe.run(),
-            Self::Set(set) => {
+            Self::Describe(describe) => describe.run(tables),
+            Self::Set(mut set) => {
                 let resource = set.target.resource()?;
+                let known = KnownSettings::of(tables, resource.kind);
+                known.prepare(&mut set.pairs);
+
                 let mut cluster = set.common.connect()?;
                 crate::irreversible::list_settings(&set.pairs);
                 change(&mut cluster, &resource, &set.pairs, &[])?;
 
-                let pairs: BTreeMap<_, _> = set.pairs.iter().cloned().collect();
+                let shown = known.redacted(&set.pairs);
+                let pairs: BTreeMap<_, _> = shown.iter().cloned().collect();
                 let changes: Vec<_> =
-                    set.pairs.iter().map(|(key, value)| format!("{key}={value}")).collect();
+                    shown.iter().map(|(key, value)| format!("{key}={value}")).collect();
                 let text = format!("{resource}: {}", changes.join(" "));
                 let value = json!({ "resource": resource.to_string(), "set": pairs });
                 set.common.output().json_or_text(&value, &text)
             }
             Self::Delete(delete) => {
                 let resource = delete.target.resource()?;
+                KnownSettings::of(tables, resource.kind).check_names(&delete.keys);
                 change(&mut delete.common.connect()?, &resource, &[], &delete.keys)?;
-                let text = format!("{resource}: reset to default: {}", delete.keys.join(", "));
-                let value = json!({ "resource": resource.to_string(), "deleted": delete.keys });
+
+                // A name may have been pasted together with its value.
+                let names: Vec<_> = delete.keys.iter().map(|name| redact::text(name)).collect();
+                let text = format!("{resource}: reset to default: {}", names.join(", "));
+                let value = json!({ "resource": resource.to_string(), "deleted": names });
                 delete.common.output().json_or_text(&value, &text)
             }
         }
@@ -198,7 +209,7 @@ impl Config {
 }
 
 impl Describe {
-    fn run(self) -> Result<(), CliError> {
+    fn run(self, tables: &ConfigTables) -> Result<(), CliError> {
         let resource = self.target.resource()?;
         let keys = if self.keys.is_empty() { None } else { Some(self.keys.clone()) };
         let mut entries = describe(&mut self.common.connect()?, &resource, keys)?;
@@ -209,6 +220,8 @@ impl Describe {
         if let Some(missing) =
             self.keys.iter().find(|key| !entries.iter().any(|entry| entry.name == **key))
         {
+            KnownSettings::of(tables, resource.kind).check_names([missing]);
+            let missing = redact::text(missing);
             return Err(CliError::refused(format!("{resource} has no setting {missing}"))
                 .hint("use --all without a key to list all settings"));
         }
@@ -337,7 +350,17 @@ pub(crate) fn change(
         ..IncrementalAlterConfigsRequest::default()
     };
 
-    let response = client_for(cluster, resource)?.call(&request)?;
+    // Any broker can uncordon the log directories of one that is down.
+    let is_cordon_change =
+        request.resources[0].configs.iter().all(|config| config.name == CORDONED);
+    let client = match resource.node() {
+        Some(node) if is_cordon_change && !cluster.running()?.contains(&node) => {
+            &mut cluster.bootstrap
+        }
+        Some(_) | None => client_for(cluster, resource)?,
+    };
+
+    let response = client.call(&request)?;
     let result = response.responses.into_iter().next().ok_or_else(|| no_result(resource))?;
     check(resource, result.error_code, result.error_message.as_deref())
 }

@@ -38,6 +38,7 @@ Examples:
   millrace consume logs                          print all records and exit
   millrace consume logs --follow --from end      print new records as they arrive
   millrace consume logs --from -10               print the last ten records of each partition
+  millrace consume logs --from -1h               print the records of the last hour
   millrace consume logs --from 2026-01-31T12:00:00Z -n 100
   millrace consume orders --isolation read_committed    skip aborted transactions
   millrace consume logs audit --group archive    continue where the group stopped, and commit
@@ -59,7 +60,7 @@ pub struct Consume {
     #[arg(short, long, conflicts_with_all = ["partition", "share"], value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
     /// Where to start: beginning, end, OFFSET, -N for the last N records of each partition,
-    /// @MILLISECONDS since 1970, or 2026-01-31T12:00:00Z.
+    /// -1h for an hour ago, @MILLISECONDS since 1970, or 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "WHERE", default_value = "beginning", allow_hyphen_values = true)]
     from: Start,
     /// Stop before this position, which is written as for --from.

@@ -9,6 +9,7 @@ pub(crate) mod snapshot;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use millrace_text::units;
 
 use crate::error::CliError;
 use crate::progress::Progress;
@@ -34,7 +35,7 @@ pub struct Doctor {
     #[arg(long)]
     strict: bool,
     /// Repeat the checks until they pass, for at most this long.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = units::seconds::<u64>)]
     wait: u64,
     #[command(flatten)]
     probe: ProbeOptions,

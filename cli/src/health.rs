@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use millrace_text::units;
 use serde_json::json;
 
 use super::address::admin_address;
@@ -31,7 +32,7 @@ pub struct Health {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9095", value_parser = admin_address)]
     admin: String,
     /// Repeat the check until it passes, for at most this long.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = units::seconds::<u64>)]
     wait: u64,
     /// Print JSON.
     #[arg(long)]

@@ -37,8 +37,23 @@ fn list(
     }
 }
 
+/// Warns that `action` destroys a coordinator's state, if the topic holds such state.
+pub(crate) fn warn_if_internal(topic: &str, action: &str) {
+    let state = match topic {
+        "__consumer_offsets" => "the committed offsets and the members of groups",
+        "__transaction_state" => "the state of transactions, so open ones may never end",
+        "__share_group_state" => "the progress of share groups",
+        _ => return,
+    };
+    output::warn(&format!("{topic} is an internal topic: {action} loses {state}"));
+}
+
 /// Lists the records that the deletion of these topics removes.
 pub(crate) fn list_topics(cluster: &Cluster, names: &[String]) {
+    for name in names {
+        warn_if_internal(name, "deleting it");
+    }
+
     let names = names.to_vec();
     list(cluster, "the records to delete", move |cluster| {
         let mut topics = cluster.metadata(Some(&names))?.topics;

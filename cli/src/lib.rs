@@ -43,6 +43,7 @@ mod progress;
 mod quota;
 mod redact;
 mod selector;
+mod settings;
 mod start;
 mod tier;
 mod topic;
@@ -54,7 +55,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use millrace_replication::config_key::ConfigTables;
+use millrace_text::units::Unit;
 
 pub use brokers::plan;
 use connection::Common;
@@ -64,6 +68,7 @@ const EXAMPLES: &str = "\
 Examples:
   millrace                                       run a broker on 127.0.0.1:9092 with data in ./data
   millrace --config server.properties            run with an Apache Kafka configuration
+  millrace --config FILE --check-config          check a configuration without starting
   millrace --join HOST:9092                      join HOST's cluster
   tail -F app.log | millrace produce logs
   millrace consume logs --follow
@@ -88,7 +93,8 @@ pub struct Arguments {
 impl Arguments {
     /// Parses the arguments of the process. Exits if they are invalid.
     pub fn read() -> Self {
-        let mut arguments = Self::parse_from(serve_first(std::env::args_os().collect()));
+        let mut arguments = Self::try_parse_from(serve_first(std::env::args_os().collect()))
+            .unwrap_or_else(|error| without_secrets(error).exit());
         if let Some(Command::Tool(Tool::Cluster(brokers))) = &arguments.command
             && let Some(serve) = brokers.joining()
         {
@@ -96,6 +102,18 @@ impl Arguments {
         }
         arguments
     }
+}
+
+/// Redacts the argument that a usage error quotes.
+fn without_secrets(mut error: clap::Error) -> clap::Error {
+    let is_unknown = error.kind() == ErrorKind::UnknownArgument;
+    let quoted = if is_unknown { ContextKind::InvalidArg } else { ContextKind::InvalidValue };
+    for kind in [quoted, ContextKind::InvalidSubcommand] {
+        if let Some(ContextValue::String(text)) = error.get(kind) {
+            error.insert(kind, ContextValue::String(redact::text(text)));
+        }
+    }
+    error
 }
 
 /// Moves options of `serve` from before the command to after it, so that they take effect and
@@ -156,6 +174,10 @@ pub struct Serve {
     /// Set any broker setting by its Kafka name; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     pub set: Vec<(String, String)>,
+    /// Check the file, the environment and the flags without starting. The exit status is 0 if they
+    /// are valid, and otherwise 78.
+    #[arg(long)]
+    pub check_config: bool,
 }
 
 /// The commands other than `serve`.
@@ -227,32 +249,13 @@ pub enum Tool {
 
 /// Parses `KEY=VALUE`.
 fn key_value(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| format!("'{text}' is not KEY=VALUE"))?;
+    let (key, value) = text.split_once('=').ok_or("it is not KEY=VALUE")?;
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
 /// Parses a positive number of bytes per second, with an optional decimal or binary unit.
 fn byte_rate(text: &str) -> Result<i64, String> {
-    let number = text.trim().trim_end_matches("/s");
-    let (digits, unit) =
-        number.split_at(number.find(|c: char| !c.is_ascii_digit()).unwrap_or(number.len()));
-    let factor = match unit.trim() {
-        "" | "B" => 1,
-        "kB" | "KB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        // An unknown unit gives a rate of zero, which is refused below.
-        _ => 0,
-    };
-
-    let rate = digits
-        .parse::<i64>()
-        .ok()
-        .and_then(|count| count.checked_mul(factor))
-        .filter(|rate| *rate > 0);
+    let rate = Unit::BYTES_PER_SECOND.parse(text).ok().filter(|rate| *rate > 0);
     rate.ok_or_else(|| {
         format!("'{text}' is not a positive whole rate such as 500000, 10MB or 8MiB")
     })
@@ -263,13 +266,14 @@ fn now_ms() -> i64 {
     millrace_uring::sys::now().wall.0
 }
 
-/// Runs a command, prints any error on standard error, and returns the exit status.
-pub fn run(tool: Tool) -> ExitCode {
+/// Runs a command, prints any error on standard error, and returns the exit status. `tables`
+/// defines the settings that the broker in this program knows.
+pub fn run(tool: Tool, tables: &ConfigTables) -> ExitCode {
     let result = match tool {
-        Tool::Topic(topic) => topic.run(),
+        Tool::Topic(topic) => topic.run(tables),
         Tool::Produce(produce) => produce.run(),
         Tool::Consume(consume) => consume.run(),
-        Tool::Config(config) => config.run(),
+        Tool::Config(config) => config.run(tables),
         Tool::Group(group) => group.run(),
         Tool::Cluster(brokers) => brokers.run(),
         Tool::Transaction(transaction) => transaction.run(),
@@ -284,7 +288,7 @@ pub fn run(tool: Tool) -> ExitCode {
         Tool::Health(health) => health.run(),
         Tool::Certs(certs) => certs.run(),
         Tool::Log(log) => log.run(),
-        Tool::Tier(tier) => tier.run(),
+        Tool::Tier(tier) => tier.run(tables),
         Tool::Mirror(mirror) => mirror.run(),
         Tool::Tune(tune) => tune.run(),
         Tool::Completion { shell } => completion(shell),

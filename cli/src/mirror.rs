@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use millrace_mirror::protocol::{Action, Request, Response, Stage, Status};
 use millrace_mirror::{Settings, State};
+use millrace_text::units;
 use serde_json::json;
 
 use self::source::Source;
@@ -124,7 +125,7 @@ struct Options {
     #[arg(long, value_name = "N")]
     replication_factor: Option<i16>,
     /// How often topics, settings and group offsets are copied [default: 5000].
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = units::millis::<u64>)]
     sync_interval_ms: Option<u64>,
     /// Do not connect to the source first, for example because only the brokers can reach it.
     #[arg(long)]
@@ -138,7 +139,7 @@ pub struct Promote {
     #[arg(long)]
     force: bool,
     /// How long to wait. A mirror that is still behind then continues to follow its source.
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = units::seconds::<u64>)]
     timeout: u64,
     #[command(flatten)]
     selection: Selection,

@@ -1,10 +1,11 @@
 //! `millrace produce` stores each input line as a record, exactly once and in order.
 //!
 //! ```text
-//! lines.rs ─▶ text.rs ─▶ sender.rs, which keeps them until they are acknowledged
+//! lines.rs ─▶ text.rs or json.rs ─▶ sender.rs, which keeps them until they are acknowledged
 //! ```
 
 mod batch;
+mod json;
 mod sender;
 mod text;
 
@@ -16,15 +17,17 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use millrace_engine::Codec;
+use millrace_engine::{Codec, Header};
+use millrace_text::units;
 use serde_json::json;
 
 use super::error::CliError;
 use super::lines::{Input, Lines};
 use super::output::{grouped, warn};
 use super::{Common, key_value};
+use json::JsonRecord;
 use millrace_text::escapes::unescape;
-use sender::{Sender, Tally};
+use sender::{NewRecord, Sender, Tally};
 use text::{InputFormat, split_key};
 
 /// An input file of at least this size gets a progress bar.
@@ -38,6 +41,12 @@ pub struct Produce {
     /// Read lines from this file instead of standard input.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The form of a line: plain text, or a record as `consume --json` prints it.
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LineFormat::Text)]
+    input_format: LineFormat,
+    /// Send each JSON record to the partition that it names.
+    #[arg(long, conflicts_with = "partition")]
+    keep_partitions: bool,
     /// The separator between key and value (\t for a tab); a line without it has no key.
     #[arg(short, long, value_name = "TEXT")]
     key_separator: Option<String>,
@@ -63,13 +72,13 @@ pub struct Produce {
     #[arg(long)]
     idempotent: bool,
     /// The maximum batch size before compression; a longer line is sent in a batch of its own.
-    #[arg(long, value_name = "BYTES", default_value_t = 256 << 10)]
+    #[arg(long, value_name = "BYTES", default_value_t = 256 << 10, value_parser = units::bytes::<usize>)]
     batch_bytes: usize,
-    /// How long a batch waits for more lines, in milliseconds.
-    #[arg(long, value_name = "MS", default_value_t = 5)]
+    /// How long a batch waits for more lines, in milliseconds or with a unit, such as 1s.
+    #[arg(long, value_name = "MS", default_value_t = 5, value_parser = units::millis::<u64>)]
     linger: u64,
-    /// How long a record is retried while brokers are unavailable, in milliseconds.
-    #[arg(long, value_name = "MS", default_value_t = 120_000)]
+    /// How long a record is retried while brokers are unavailable, in milliseconds or with a unit.
+    #[arg(long, value_name = "MS", default_value_t = 120_000, value_parser = units::millis::<u64>)]
     delivery_timeout: u64,
     /// The maximum number of unacknowledged requests per broker.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=64))]
@@ -85,9 +94,16 @@ Examples:
   millrace produce users -f users.tsv -k '\\t'    the first column is the key
   echo 'anna=' | millrace produce users -k = --null-marker ''    sends a tombstone
   zcat old.gz | millrace produce logs -z zstd
+  millrace produce copy --input-format json < dump.jsonl    reads the output of consume --json
 
 Lines end in LF, in CR LF if the first one does, or in CR if the input has no LF. Exit status 1 means
 that lines were rejected; standard error lists them.";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum LineFormat {
+    Text,
+    Json,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Compression {
@@ -137,12 +153,17 @@ struct Progress {
 }
 
 /// Converts lines to records and passes them to the sender.
-struct Import {
+struct Import<'a> {
+    options: &'a Produce,
+    /// The headers of `--header`.
+    headers: Vec<Header<'a>>,
     separator: Vec<u8>,
     null_marker: Option<Vec<u8>>,
     format: InputFormat,
     /// The number of lines read so far.
     lines: u64,
+    /// The number of blank lines between JSON records.
+    skipped: u64,
     keyless: u64,
     progress: Arc<Progress>,
 }
@@ -151,6 +172,15 @@ impl Produce {
     pub(super) fn run(self) -> Result<(), CliError> {
         if self.idempotent && self.acks != Acks::All {
             return Err(CliError::usage("--idempotent needs --acks all"));
+        }
+        let is_json = self.input_format == LineFormat::Json;
+        if is_json && (self.key_separator.is_some() || self.null_marker.is_some()) {
+            return Err(CliError::usage(
+                "--key-separator and --null-marker need --input-format text",
+            ));
+        }
+        if self.keep_partitions && !is_json {
+            return Err(CliError::usage("--keep-partitions needs --input-format json"));
         }
 
         let started = Instant::now();
@@ -170,11 +200,18 @@ impl Produce {
             return self.print_summary(&Tally::default(), started.elapsed());
         }
 
+        let headers = self
+            .header
+            .iter()
+            .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) });
         let mut import = Import {
+            options: &self,
+            headers: headers.collect(),
             separator: unescape(self.key_separator.as_deref().unwrap_or_default()),
             null_marker: self.null_marker.as_deref().map(unescape),
             format: InputFormat::default(),
             lines: 0,
+            skipped: 0,
             keyless: 0,
             progress,
         };
@@ -216,7 +253,7 @@ impl Produce {
     }
 }
 
-impl Import {
+impl Import<'_> {
     /// Detects the encoding and the line endings from the first block, and removes a byte order
     /// mark.
     fn detect_format(&mut self, first: Input) -> Result<Input, CliError> {
@@ -228,6 +265,16 @@ impl Import {
 
         self.format = format;
         block.drain(..bom_bytes);
+
+        if self.options.input_format == LineFormat::Text
+            && block.starts_with(br#"{"topic":"#)
+            && format.lines(&block).next().is_some_and(|line| JsonRecord::parse(line).is_ok())
+        {
+            warn(
+                "each line is stored as a value; to restore the records that `consume --json` \
+                 printed, use --input-format json",
+            );
+        }
         Ok(Input::Lines(block))
     }
 
@@ -257,7 +304,7 @@ impl Import {
             }
 
             sender.send_due()?;
-            let settled = sender.tally.records + sender.tally.refused;
+            let settled = sender.tally.records + sender.tally.refused + self.skipped;
             self.progress.settled.store(settled, Ordering::Relaxed);
 
             // The wait for input must delay neither a response nor a batch whose linger time ends.
@@ -274,24 +321,72 @@ impl Import {
         let now_ms = crate::now_ms();
         for line in self.format.lines(block) {
             self.lines += 1;
-            let (key, value) = split_key(line, &self.separator);
-            if key.is_none() && !self.separator.is_empty() {
-                self.keyless += 1;
+            match self.options.input_format {
+                LineFormat::Text => self.send_text(sender, line, now_ms)?,
+                LineFormat::Json if line.trim_ascii().is_empty() => self.skipped += 1,
+                LineFormat::Json => self.send_json(sender, line, now_ms)?,
             }
-
-            let is_null = |part: &[u8]| self.null_marker.as_deref() == Some(part);
-            let key = key.filter(|key| !is_null(key));
-            let value = if is_null(value) { None } else { Some(value) };
-            sender.append(self.lines, now_ms, key, value)?;
         }
         self.progress.read.store(self.lines, Ordering::Relaxed);
         Ok(())
     }
 
+    fn send_text(
+        &mut self,
+        sender: &mut Sender<'_>,
+        line: &[u8],
+        now_ms: i64,
+    ) -> Result<(), CliError> {
+        let (key, value) = split_key(line, &self.separator);
+        if key.is_none() && !self.separator.is_empty() {
+            self.keyless += 1;
+        }
+
+        let is_null = |part: &[u8]| self.null_marker.as_deref() == Some(part);
+        sender.append(NewRecord {
+            line: self.lines,
+            slot: None,
+            timestamp: now_ms,
+            key: key.filter(|key| !is_null(key)),
+            value: if is_null(value) { None } else { Some(value) },
+            headers: &self.headers,
+        })
+    }
+
+    /// Sends the record that a line describes. An invalid line is counted as rejected.
+    fn send_json(&self, sender: &mut Sender<'_>, line: &[u8], now_ms: i64) -> Result<(), CliError> {
+        let record = match JsonRecord::parse(line) {
+            Ok(record) => record,
+            Err(error) => {
+                sender.refuse(self.lines, line.len() as u64, &error.to_string());
+                return Ok(());
+            }
+        };
+
+        let mut slot = None;
+        if self.options.keep_partitions {
+            slot = record.partition.and_then(|index| sender.slot_of(index));
+            if slot.is_none() {
+                sender.refuse(self.lines, line.len() as u64, "it names no partition of this topic");
+                return Ok(());
+            }
+        }
+
+        let headers: Vec<_> = record.headers().chain(self.headers.iter().copied()).collect();
+        sender.append(NewRecord {
+            line: self.lines,
+            slot,
+            timestamp: record.timestamp.unwrap_or(now_ms),
+            key: record.key.as_deref(),
+            value: record.value.as_deref(),
+            headers: &headers,
+        })
+    }
+
     /// Adds to an error how far the input was acknowledged.
     fn add_progress_hint(&self, sender: &Sender<'_>, error: CliError) -> CliError {
         let Tally { records, refused, .. } = sender.tally;
-        let unsettled = self.lines.saturating_sub(records + refused);
+        let unsettled = self.lines.saturating_sub(records + refused + self.skipped);
         let first = sender.first_unsettled().unwrap_or(self.lines + 1);
         error.hint(format!(
             "{} records were acknowledged; {} lines were read but not acknowledged, starting at \

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use millrace_net::messages::metadata::MetadataResponseTopic;
 use millrace_text::parse_timestamp;
+use millrace_text::units::Unit;
 
 use crate::cluster::Cluster;
 use crate::error::CliError;
@@ -67,7 +68,7 @@ impl FromStr for Start {
         let refuse = || {
             format!(
                 "'{text}' is not one of: beginning, end, OFFSET, -N for the last N records, \
-                 @MILLISECONDS since 1970, 2026-01-31T12:00:00Z"
+                 -1h for an hour ago, @MILLISECONDS since 1970, 2026-01-31T12:00:00Z"
             )
         };
 
@@ -78,6 +79,11 @@ impl FromStr for Start {
         }
         if let Some(ms) = text.strip_prefix('@') {
             return ms.parse().map(Self::Time).map_err(|_| refuse());
+        }
+        if let Some(age) = text.strip_prefix('-')
+            && let Ok(age_ms) = Unit::MILLISECONDS.convert(age)
+        {
+            return Ok(Self::Time(crate::now_ms().saturating_sub(age_ms)));
         }
         match text.parse::<i64>() {
             Ok(number) if number < 0 => Ok(Self::Last(number.saturating_neg())),

@@ -17,6 +17,8 @@ use millrace_engine::partition_metadata::{
     read_partition_metadata,
 };
 use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
+use millrace_replication::ResourceType;
+use millrace_replication::config_key::ConfigTables;
 use millrace_replication::controller::tier::{COPY_DISABLE, is_set};
 use millrace_tier::backup::BackupId;
 use millrace_tier::format::{Manifest, Prefix};
@@ -29,6 +31,7 @@ use self::session::Session;
 use crate::error::CliError;
 use crate::key_value;
 use crate::output::{self, Output};
+use crate::settings::KnownSettings;
 
 /// The subcommands of `millrace tier`.
 #[derive(Debug, Subcommand)]
@@ -107,7 +110,18 @@ const COLUMNS: [&str; 8] = [
 ];
 
 impl Tier {
-    pub(crate) fn run(self) -> Result<(), CliError> {
+    pub(crate) fn run(self, tables: &ConfigTables) -> Result<(), CliError> {
+        let store = match &self {
+            Self::Status(selection)
+            | Self::Verify(selection)
+            | Self::Download { selection, .. } => &selection.store,
+            Self::Repair(repair) => &repair.selection.store,
+            Self::Backups(store) => store,
+            Self::Restore(restore) => &restore.store,
+        };
+        let names = store.set.iter().map(|(name, _)| name);
+        KnownSettings::of(tables, ResourceType::Broker).check_names(names);
+
         match self {
             Self::Status(selection) => {
                 let (mut opened, partitions) = selection.open()?;

@@ -2,7 +2,7 @@
 
 mod trim;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use millrace_net::ErrorCode;
@@ -13,16 +13,19 @@ use millrace_net::messages::create_topics::{
 use millrace_net::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use millrace_net::messages::list_offsets::ListOffsetsRequest;
 use millrace_net::messages::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+use millrace_replication::ResourceType;
+use millrace_replication::config_key::ConfigTables;
 use serde_json::{Value, json};
 
 use super::brokers::moves::{Execution, Wait};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, node_of};
 use super::config::{self, Resource};
 use super::error::{CliError, Failures, check};
 use super::offsets::{EARLIEST, LATEST, available_offsets};
 use super::output::{self, objects, table};
 use super::partition::reassign;
 use super::selector::indexes;
+use super::settings::KnownSettings;
 use super::{Common, key_value};
 
 /// The broker must complete a request within this time.
@@ -32,7 +35,7 @@ const DELETE_STATES_FROM: i16 = 6;
 
 const EXAMPLES: &str = "\
 Examples:
-  millrace topic create logs --partitions 4 --config retention.ms=86400000
+  millrace topic create logs --partitions 4 --config retention.ms=7d
   millrace topic create users --config cleanup.policy=compact --if-not-exists";
 
 #[derive(Debug, Subcommand)]
@@ -47,7 +50,7 @@ pub enum Topic {
     Describe(Describe),
     /// Add partitions to a topic, or change its settings or its replication factor.
     #[command(after_help = examples![
-        "topic alter logs --partitions 8 --set retention.ms=86400000",
+        "topic alter logs --partitions 8 --set retention.bytes=10GB",
         "topic alter logs --replication-factor 3 --throttle 50MB --execute",
     ])]
     Alter(Alter),
@@ -138,12 +141,13 @@ pub struct Delete {
 }
 
 impl Topic {
-    pub(super) fn run(self) -> Result<(), CliError> {
+    pub(super) fn run(self, tables: &ConfigTables) -> Result<(), CliError> {
+        let known = KnownSettings::of(tables, ResourceType::Topic);
         match self {
-            Self::Create(create) => create.run(),
+            Self::Create(create) => create.run(known),
             Self::List(list) => list.run(),
             Self::Describe(describe) => describe.run(),
-            Self::Alter(alter) => alter.run(),
+            Self::Alter(alter) => alter.run(known),
             Self::Trim(trim) => trim.run(),
             Self::Delete(delete) => delete.run(),
         }
@@ -152,7 +156,9 @@ impl Topic {
 
 impl Create {
     /// Creates the topics. A failure is reported and does not stop the others.
-    fn run(self) -> Result<(), CliError> {
+    fn run(mut self, known: KnownSettings) -> Result<(), CliError> {
+        known.prepare(&mut self.config);
+
         let config = |(name, value): &(String, String)| CreatableTopicConfig {
             name: name.clone(),
             value: Some(value.clone()),
@@ -172,6 +178,13 @@ impl Create {
 
         let mut cluster = self.common.connect()?;
         let response = cluster.bootstrap.call(&request)?;
+
+        // The topics exist now, so a failure to list the brokers only omits the warning.
+        if self.replication_factor == -1 && cluster.running().is_ok() {
+            for created in response.topics.iter().filter(|topic| topic.replication_factor == 1) {
+                warn_of_single_replica(&cluster, &created.name);
+            }
+        }
 
         let mut values = Vec::new();
         let mut failures = Failures::default();
@@ -250,7 +263,20 @@ impl List {
     }
 }
 
-fn replication(topic: &MetadataResponseTopic) -> usize {
+/// Warns that the broker's default gave a new topic one replica, if the cluster could hold more.
+pub(crate) fn warn_of_single_replica(cluster: &Cluster, name: &str) {
+    let nodes: BTreeSet<_> = cluster.brokers().keys().copied().map(node_of).collect();
+    let factor = nodes.len().min(3);
+    if factor > 1 {
+        output::warn(&format!(
+            "topic {name} was created with one replica, so it does not survive the loss of a node; \
+             run `millrace topic alter {name} --replication-factor {factor} --execute`, and set \
+             default.replication.factor={factor} on the brokers"
+        ));
+    }
+}
+
+pub(crate) fn replication(topic: &MetadataResponseTopic) -> usize {
     topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max().unwrap_or(0)
 }
 
@@ -363,7 +389,7 @@ fn overrides(
 }
 
 impl Alter {
-    fn run(self) -> Result<(), CliError> {
+    fn run(mut self, known: KnownSettings) -> Result<(), CliError> {
         if let Some(factor) = self.replication_factor {
             let wait = if self.no_wait { Wait::None } else { Wait::Own };
             return reassign::replicate(
@@ -380,6 +406,9 @@ impl Alter {
             ));
         }
 
+        known.prepare(&mut self.set);
+        known.check_names(&self.unset);
+
         let name = &self.name;
         let mut cluster = self.common.connect()?;
         let mut changed = Vec::new();
@@ -387,6 +416,7 @@ impl Alter {
             // This call only validates. Partitions cannot be removed, so they are added only after
             // the settings were accepted.
             add_partitions(&mut cluster, name, count, true)?;
+            crate::irreversible::warn_if_internal(name, "adding partitions");
             changed.push(format!("{count} partitions"));
         }
         if !(self.set.is_empty() && self.unset.is_empty()) {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use indicatif::ProgressBar;
+use millrace_text::units::Unit;
 use millrace_tuning::{
     Applied, Change, Estimate, Finding, Form, Grade, Host, JournalError, Plan, Verified, Workload,
     apply, broker_cost, check_here, existing_ancestor, rollback, verify,
@@ -41,7 +42,7 @@ pub enum Tune {
         #[command(flatten)]
         target: Target,
         /// The approximate duration of the disk measurement.
-        #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+        #[arg(long, value_name = "N", default_value_t = 5, value_parser = Unit::SECONDS.within::<u64>(1..=3600))]
         seconds: u64,
         /// Also measure the round-trip time to this PLAINTEXT listener of any Kafka-compatible
         /// broker.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use millrace_replication::config_key::{ConfigKey, Status, find_key};
+use millrace_text::units::setting_number;
 
 use super::authorization::open_listeners;
 use super::broker::BrokerConfig;
@@ -281,6 +282,7 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     warnings.extend(providers::resolve(&mut statics, inputs)?);
     advertise(&mut statics, &inputs.flags);
 
+    convert_units(&mut statics);
     check_values(&statics)?;
     warnings.extend(quoted(&statics));
     if inputs.file.is_some() {
@@ -427,6 +429,18 @@ fn has_no_effect(name: &str) -> bool {
             }
             Status::Unsupported(_) => false,
         },
+    }
+}
+
+/// Replaces durations and sizes by the plain numbers that clients expect from DescribeConfigs.
+/// Invalid ones stay as they were written, and [`check_values`] refuses them.
+fn convert_units(statics: &mut Statics) {
+    for (name, setting) in &mut statics.settings {
+        if let Some(key) = any_key(name)
+            && let Some(Ok(number)) = setting_number(key.name, &setting.value)
+        {
+            setting.value = number.to_string();
+        }
     }
 }
 

@@ -31,6 +31,8 @@ dynamic configuration, then by a broker's own dynamic configuration, then by a t
   if the file omits either setting. A broker that has data in `./data` and none in `/tmp/kafka-logs` keeps
   the local defaults.
 - An unknown name is a warning in the file or the environment, and an error in a flag. An invalid value is always an error.
+  `millrace --check-config` [reports both without starting](CLI.md#check-a-configuration).
+- Durations and sizes may have [units](CLI.md#durations-and-sizes), as in `log.retention.ms=7d`. Apache Kafka refuses such a file.
 - As in Kafka, the prefix `listener.name.NAME.` applies a setting to one listener. It works for the `ssl.` and `sasl.`
   settings, `max.connections` and `max.connection.creation.rate`.
 

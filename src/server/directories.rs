@@ -43,6 +43,17 @@ pub enum DirectoryError {
     Unavailable { setting: &'static str, name: String, error: std::io::Error },
 }
 
+/// Refuses a path that is listed twice. Only [`Directories::lock`] also sees through links.
+pub(super) fn check_distinct(names: &[String]) -> Result<(), DirectoryError> {
+    let absolute = |name: &String| std::path::absolute(name).unwrap_or_else(|_| name.into());
+    for (index, name) in names.iter().enumerate() {
+        if let Some(other) = names[..index].iter().find(|other| absolute(other) == absolute(name)) {
+            return Err(DirectoryError::Duplicate { name: name.clone(), other: other.clone() });
+        }
+    }
+    Ok(())
+}
+
 /// The log directories and the metadata log directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directories {

@@ -43,6 +43,16 @@ pub struct JwksError {
     error: Box<FetchError>,
 }
 
+impl JwksError {
+    fn new(listener: &str, source: &KeySource, error: FetchError) -> Self {
+        Self {
+            listener: listener.to_owned(),
+            location: source.location.clone(),
+            error: Box::new(error),
+        }
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error("{path}: {error}")]
@@ -94,11 +104,7 @@ pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Refresh
             continue;
         }
 
-        let with_context = |error| JwksError {
-            listener: name.clone(),
-            location: source.location.clone(),
-            error: Box::new(error),
-        };
+        let with_context = |error| JwksError::new(name, source, error);
         let fetcher = Fetcher::new(source).map_err(with_context)?;
         let (initial_keys, has_keys) = match fetcher.fetch() {
             Ok(keys) => (keys, true),
@@ -118,6 +124,21 @@ pub(super) fn fetch_all(config: &BrokerConfig) -> Result<(Listeners, Vec<Refresh
         listeners.insert(name.clone(), keys);
     }
     Ok((listeners, refreshers))
+}
+
+/// Fails where [`fetch_all`] would, but contacts no provider.
+pub(super) fn check_files(config: &BrokerConfig) -> Result<(), JwksError> {
+    for (name, security) in &config.listeners.security {
+        let source = security.sasl.as_ref().and_then(|sasl| sasl.bearer.as_ref()?.keys.as_ref());
+        let Some(source) = source else { continue };
+
+        let with_context = |error| JwksError::new(name, source, error);
+        let fetcher = Fetcher::new(source).map_err(with_context)?;
+        if matches!(source.location, KeyLocation::File(_)) {
+            fetcher.fetch().map_err(with_context)?;
+        }
+    }
+    Ok(())
 }
 
 impl Refresher {

@@ -2,6 +2,7 @@
 
 mod admin;
 mod administration;
+mod bootstrap;
 mod broker;
 mod consumers;
 mod containers;
@@ -12,6 +13,7 @@ mod mirrors;
 mod partitions;
 mod profiles;
 mod records;
+mod settings;
 mod shipping;
 mod topics;
 mod transactions;

@@ -6,6 +6,7 @@
 //!
 //! `MILLRACE_KILLS` sets the number of kills.
 
+mod conformance;
 mod limits;
 mod replicas;
 mod stalls;

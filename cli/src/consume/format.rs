@@ -16,7 +16,9 @@ pub(crate) fn record_json(topic: &str, partition: i32, record: &LogRecord<'_>) -
     insert_bytes(&mut value, "value", record.record.value);
 
     let header = |header: millrace_engine::Header<'_>| {
+        // A header always has a `key`. If that is not exact, it also has `key_hex`.
         let mut value = json!({ "key": String::from_utf8_lossy(header.key) });
+        insert_bytes(&mut value, "key", Some(header.key));
         insert_bytes(&mut value, "value", header.value);
         value
     };

@@ -45,9 +45,12 @@ struct Session {
 pub(super) fn member(group: &str, properties: &Properties) -> Result<GroupMember, CliError> {
     let mut member = GroupMember::new(group);
     if let Some(text) = properties.text("session.timeout.ms") {
-        let invalid =
-            |_| CliError::usage(format!("session.timeout.ms must be a number, not '{text}'"));
-        member.session_timeout_ms = text.parse().map_err(invalid)?;
+        let invalid = |_| {
+            CliError::usage(format!(
+                "session.timeout.ms must be a number or a duration, not '{text}'"
+            ))
+        };
+        member.session_timeout_ms = millrace_text::units::millis(text).map_err(invalid)?;
     }
     Ok(member)
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use millrace_client::{Properties, Security};
+use millrace_text::units::{self, Unit};
 
 use crate::address::admin_address;
 use crate::cluster::Cluster;
@@ -20,7 +21,7 @@ const BODY_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, Args)]
 pub(crate) struct ProbeOptions {
     /// How long to wait for each response. Queries run in parallel.
-    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = Unit::SECONDS.within::<u64>(1..=60))]
     timeout: u64,
     /// Also read these comma-separated admin ports of Millrace nodes, which report corruption and failing storage.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = admin_address)]
@@ -29,7 +30,7 @@ pub(crate) struct ProbeOptions {
     #[arg(long, value_name = "FILE", requires = "admin")]
     admin_password_file: Option<PathBuf>,
     /// Report transactions that have been open for this long.
-    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = units::seconds::<u32>)]
     transaction_age: u32,
 }
 

@@ -20,6 +20,7 @@ use crate::output::{self, objects, table};
 use crate::selector::{SELECTOR, Selector, indexes};
 use crate::{Common, files, now_ms};
 use millrace_text::parse_timestamp;
+use millrace_text::units::Unit;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -82,7 +83,7 @@ struct To {
     /// Move the committed offset by N; a negative N moves it back.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     shift_by: Option<i64>,
-    /// Reset to the first record that is no older than this ISO 8601 duration (PnDTnHnMnS).
+    /// Reset to the first record that is no older than this duration, such as 7d, 1h30m or PT1H30M.
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     by_duration: Option<i64>,
     /// Reset to the first record at or after this time, such as 2026-01-31T12:00:00.000 (UTC unless
@@ -389,13 +390,17 @@ fn unquoted(field: &str) -> String {
     }
 }
 
-/// Parses the ISO 8601 subset of Java's `Duration`, `PnDTnHnMn.nS`, into milliseconds. Each part is
-/// optional.
+/// Parses a duration with units, or the ISO 8601 subset of Java's `Duration`, `PnDTnHnMn.nS`, into
+/// milliseconds. Each part is optional.
 fn duration_ms(text: &str) -> Result<i64, String> {
     const DATE_UNITS: &[(char, i64)] = &[('D', 86_400_000)];
     const TIME_UNITS: &[(char, i64)] = &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)];
 
-    let refuse = || format!("'{text}' is not a duration such as P7D, PT1H30M or PT10.5S");
+    if let Ok(ms) = Unit::MILLISECONDS.convert(text) {
+        return Ok(ms);
+    }
+
+    let refuse = || format!("'{text}' is not a duration such as 7d, 1h30m, P7D or PT10.5S");
     let upper = text.to_ascii_uppercase();
     let rest = upper.strip_prefix('P').ok_or_else(refuse)?;
     let (days, time) = rest.split_once('T').unwrap_or((rest, ""));

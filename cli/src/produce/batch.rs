@@ -123,7 +123,7 @@ impl Batch {
         self.for_each_record(|index, record| {
             if keep(index) {
                 let headers: Vec<Header<'_>> = record.headers.iter().collect();
-                let timestamp = base + record.timestamp_delta;
+                let timestamp = base.wrapping_add(record.timestamp_delta);
                 subset.add(self.lines[index], timestamp, record.key, record.value, &headers);
             }
         });

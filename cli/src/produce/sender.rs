@@ -33,6 +33,7 @@ use crate::cluster::Cluster;
 use crate::error::{CliError, check};
 use crate::outage::{Outage, retry_for};
 use crate::output::warn;
+use crate::topic::{replication, warn_of_single_replica};
 use millrace_client::Sent;
 use millrace_client::partition_of;
 
@@ -87,6 +88,18 @@ struct FailedBatch {
     invalid: Vec<usize>,
 }
 
+/// The record of one input line.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewRecord<'a> {
+    pub(super) line: u64,
+    /// The result of [`Sender::slot_of`], or `None` to choose the partition by the key.
+    pub(super) slot: Option<usize>,
+    pub(super) timestamp: i64,
+    pub(super) key: Option<&'a [u8]>,
+    pub(super) value: Option<&'a [u8]>,
+    pub(super) headers: &'a [Header<'a>],
+}
+
 /// The counts for the final summary.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
@@ -103,7 +116,6 @@ pub(super) struct Tally {
 #[derive(Debug)]
 pub(super) struct Sender<'a> {
     options: &'a Produce,
-    headers: Vec<Header<'a>>,
     cluster: Cluster,
     topic_id: Uuid,
     refreshed_at: Instant,
@@ -124,11 +136,6 @@ impl<'a> Sender<'a> {
         let topic = existing_or_new(&mut cluster, &options.topic)?;
         let mut sender = Self {
             options,
-            headers: options
-                .header
-                .iter()
-                .map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) })
-                .collect(),
             cluster,
             topic_id: topic.topic_id,
             refreshed_at: Instant::now(),
@@ -199,21 +206,24 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Adds the record of a line, with the timestamp `at_ms`, to its partition's batch.
-    pub(super) fn append(
-        &mut self,
-        line: u64,
-        at_ms: i64,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-    ) -> Result<(), CliError> {
+    /// Returns the slot of the partition with this index, if the topic has it.
+    pub(super) fn slot_of(&self, index: i64) -> Option<usize> {
+        self.partitions.binary_search_by_key(&index, |partition| partition.index.into()).ok()
+    }
+
+    /// Adds a record to its partition's batch.
+    pub(super) fn append(&mut self, record: NewRecord<'_>) -> Result<(), CliError> {
+        let NewRecord { line, slot, timestamp, key, value, headers } = record;
         let count = self.partitions.len();
-        let slot = key.map_or(self.keyless_slot % count, |key| partition_of(key, count));
+        let slot = slot.unwrap_or_else(|| {
+            key.map_or(self.keyless_slot % count, |key| partition_of(key, count))
+        });
+
         let batch_bytes = self.options.batch_bytes.min(BATCH_BYTES_MAX);
         let header_bytes = |header: &Header<'_>| {
             header.key.len() + header.value.map_or(0, <[u8]>::len) + HEADER_OVERHEAD_BYTES
         };
-        let headers_bytes: usize = self.headers.iter().map(header_bytes).sum();
+        let headers_bytes: usize = headers.iter().map(header_bytes).sum();
         let payload_bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
         let bytes = payload_bytes + headers_bytes + RECORD_OVERHEAD_BYTES;
 
@@ -228,7 +238,7 @@ impl<'a> Sender<'a> {
         let pending = self.partitions[slot]
             .pending
             .get_or_insert_with(|| PendingBatch::new(codec, Instant::now()));
-        pending.add(line, at_ms, key, value, &self.headers);
+        pending.add(line, timestamp, key, value, headers);
         if pending.bytes() >= batch_bytes { self.seal(slot) } else { Ok(()) }
     }
 
@@ -438,14 +448,24 @@ fn next_stamp(stamp: ProducerStamp, batch: &Batch) -> ProducerStamp {
 
 /// Returns the topic's metadata, and lets the broker auto-create the topic.
 fn existing_or_new(cluster: &mut Cluster, name: &str) -> Result<MetadataResponseTopic, CliError> {
-    retry_for(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
+    let is_new = match cluster.topic(name, false) {
+        Ok(topic) => return Ok(topic),
+        Err(error) => error.code == Some(ErrorCode::UnknownTopicOrPartition),
+    };
+
+    let topic = retry_for(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
         let is_missing = error.code == Some(ErrorCode::UnknownTopicOrPartition);
         if is_missing {
             error.hint("the broker's log says why the topic was not created automatically")
         } else {
             error
         }
-    })
+    })?;
+
+    if is_new && replication(&topic) == 1 {
+        warn_of_single_replica(cluster, name);
+    }
+    Ok(topic)
 }
 
 fn new_id(cluster: &mut Cluster) -> Result<ProducerStamp, CliError> {

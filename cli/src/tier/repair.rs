@@ -13,7 +13,7 @@ use crate::output;
 #[derive(Debug, Args)]
 pub struct Repair {
     #[command(flatten)]
-    selection: Selection,
+    pub(super) selection: Selection,
     /// Repair only this partition of one topic.
     #[arg(long, value_name = "N")]
     partition: Option<i32>,

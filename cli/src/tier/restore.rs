@@ -52,7 +52,7 @@ pub struct Restore {
     #[arg(long)]
     discard_after_gap: bool,
     #[command(flatten)]
-    store: Store,
+    pub(super) store: Store,
 }
 
 #[derive(Debug, Args)]

@@ -24,8 +24,8 @@ pub struct Trim {
     /// The topic, or some of its partitions.
     #[arg(value_name = SELECTOR)]
     partitions: Selector,
-    /// The first position to keep: OFFSET, end, -N for the last N offsets, @MILLISECONDS since 1970, or
-    /// 2026-01-31T12:00:00Z.
+    /// The first position to keep: OFFSET, end, -N for the last N offsets, -7d for a week ago,
+    /// @MILLISECONDS since 1970, or 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
     before: Start,
     /// Delete the records instead of only printing the plan.
@@ -55,6 +55,7 @@ impl Trim {
             *target = starts[index].max(end.min(*target));
         }
 
+        crate::irreversible::warn_if_internal(name, "trimming it");
         for (index, target) in &targets {
             let start = starts[index];
             if self.execute && *target > start {

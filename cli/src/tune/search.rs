@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use millrace_text::units::Unit;
 use millrace_tuning::{
     Estimate, Graded, Knob, SearchResult, Workload, broker_cost, cost_over_defaults, grade, search,
 };
@@ -27,7 +28,7 @@ const LINGER_MS_MAX: u32 = 100;
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Effort {
     /// The amount of data that each measurement writes; less is faster but noisier.
-    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=2048))]
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = Unit::MEBIBYTES.within::<u32>(1..=2048))]
     mebibytes: u32,
     /// Afterwards, measure all combinations and report how close the search came to the best. Takes
     /// about twenty times as long.

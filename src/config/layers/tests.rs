@@ -293,7 +293,7 @@ fn error_names_the_setting_its_origin_and_the_valid_values() {
 
     for (setting, expected) in [
         ("log.segment.bytes=3000000000", "an integer of at most 2147483647"),
-        ("log.retention.ms=7d", "an integer"),
+        ("log.retention.ms=7GB", "an integer"),
     ] {
         let error = file(setting).unwrap_err().to_string();
         assert!(error.ends_with(&format!("must be {expected}")), "{error}");

@@ -104,6 +104,20 @@ fn every_command_has_valid_examples_json_and_the_documented_exit_statuses() {
 }
 
 #[test]
+fn a_bundle_on_standard_output_is_only_the_archive() {
+    let broker = CliBroker::start();
+    let output = broker.run(&["bundle", "--output", "-", "--timeout", "1m"], b"");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, output.stdout).unwrap();
+
+    let listed = Command::new("tar").arg("-tzf").arg(file.path()).output().unwrap();
+
+    assert!(output.status.success() && listed.status.success(), "{}", text(&listed.stderr));
+    assert!(text(&listed.stdout).contains("/manifest.json"));
+    broker.fails("bundle --output - --json", 2, "omit --json");
+}
+
+#[test]
 fn bad_input_is_explained_and_changes_nothing() {
     let broker = CliBroker::with_authorizer();
     broker.query("topic create t -p 2");

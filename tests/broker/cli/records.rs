@@ -3,9 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use millrace_engine::{BatchBuilder, BatchSpec, Header};
 use serde_json::Value;
 
 use super::broker::{CliBroker, run, text};
+use crate::support::now_ms;
 
 /// Lines that are all different, some of them long.
 fn lines(count: usize) -> Vec<u8> {
@@ -142,4 +144,66 @@ fn ok(arguments: &[&str]) -> String {
     let output = run(arguments, b"");
     assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
     text(&output.stdout).to_owned()
+}
+
+#[test]
+fn json_output_is_produced_again_byte_for_byte() {
+    let broker = CliBroker::start();
+    broker.query("topic create original copy -p 3 -c retention.ms=-1");
+    let all_bytes: Vec<u8> = (0..=255).collect();
+    let parts: [Option<&[u8]>; 5] = [
+        None,
+        Some(b""),
+        Some(&all_bytes),
+        Some(&all_bytes[..128]),
+        Some("é\u{9b}\u{202e}🦀".as_bytes()),
+    ];
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    for key in parts {
+        for (value, timestamp) in parts.into_iter().zip([7, now_ms(), 0, -1, 3]) {
+            let headers = parts.map(|value| Header { key: key.unwrap_or(b"h"), value });
+            builder.append(timestamp, key, value, &headers);
+        }
+    }
+    let mut client = broker.connect();
+    client.append("original", 2, builder.build().unwrap());
+
+    let dump = broker.ok(&["consume", "original", "--json"], b"");
+    let flags = [
+        "--input-format=json",
+        "--keep-partitions",
+        "--acks=1",
+        "--linger=1h",
+        "--batch-bytes=1MB",
+    ];
+    broker.ok(&[&["produce", "copy"], &flags[..]].concat(), dump.as_bytes());
+
+    assert_eq!(dump.lines().count(), 25);
+    let [original, copy] =
+        ["original", "copy"].map(|topic| client.fetch(topic, 2, 0).unwrap().records);
+    assert_eq!(original, copy);
+    let as_text = broker.run(&["produce", "copy"], dump.as_bytes());
+    assert!(text(&as_text.stderr).contains("--input-format json"));
+}
+
+#[test]
+fn invalid_json_records_are_rejected_and_the_others_are_stored() {
+    let broker = CliBroker::start();
+    let input = br#"{"value": "old", "timestamp": 5}
+        {"key": "no value"}
+        {"value": {"a": 1}}
+        {"value_hex": "abc"}
+        {"value": "", "header": []}
+        {"value": "", "headers": [{"value": "no key"}]}
+        {"value": "", "timestamp": 1.5}
+        {"value": "trunc
+
+        {"value": "new"}"#;
+
+    let output = broker.run(&["produce", "t", "--input-format=json"], input);
+
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output.stderr).contains("7 of 10 lines"), "{}", text(&output.stderr));
+    assert_eq!(broker.ok(&["consume", "t", "--from", "-1h"], b""), "new\n");
+    assert_eq!(broker.ok(&["consume", "t", "--until", "-1h"], b""), "old\n");
 }

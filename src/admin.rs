@@ -17,6 +17,7 @@ mod console;
 mod errors;
 mod groups;
 mod health;
+mod hosts;
 mod http;
 mod lag;
 mod markdown;
@@ -38,9 +39,11 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 
 use connections::{Connections, Responder};
-use http::{Head, Reply};
+use hosts::AllowedHosts;
+use http::{Access, Head, Reply};
 use millrace_sasl::Secret;
 
+use crate::config::BrokerConfig;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
@@ -128,12 +131,18 @@ impl Admin {
         self.address
     }
 
-    /// Serves requests on a new thread until the process exits. If `password` is set, every path
-    /// except the health checks requires it.
+    /// Serves requests on a new thread until the process exits.
     ///
     /// Fails if the thread cannot be created.
-    pub fn serve(self, sources: MetricSources, password: Option<Secret>) -> io::Result<()> {
-        let mut connections = Connections::new(self.listener, password)?;
+    pub fn serve(self, sources: MetricSources, config: &BrokerConfig) -> io::Result<()> {
+        let mut names = config.admin_allowed_hosts.clone();
+        names.extend(config.admin.iter().map(|(host, _)| host.clone()));
+        let access = Access {
+            password: config.admin_password.clone(),
+            hosts: AllowedHosts::new(self.address.ip(), &names),
+        };
+
+        let mut connections = Connections::new(self.listener, access)?;
         let sources = Arc::new(sources);
 
         let serve = move || {
@@ -149,9 +158,11 @@ impl Admin {
 /// Whether the bytes are a complete request head. This is the fuzzing entry point for
 /// `decoders.rs`.
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
-    // Any password makes the parser read the `Authorization` field as well.
-    let head = Head::read(bytes, Some(&Secret::new("password")));
-    head == Head::Unauthorized || head.path().is_ok()
+    // These rules make the parser read the `Authorization` and `Host` fields as well.
+    let access =
+        Access { password: Some(Secret::new("password")), hosts: AllowedHosts::Local(Vec::new()) };
+    let head = Head::read(bytes, &access);
+    matches!(head, Head::Unauthorized | Head::ForeignHost) || head.path().is_ok()
 }
 
 fn route_request(target: &str, sources: &MetricSources) -> Reply {

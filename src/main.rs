@@ -292,8 +292,7 @@ fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Bo
         info!(target: target::ADMIN, "metrics and health on http://{}", admin.address());
         let log_dirs = config.log_dirs.iter().map(PathBuf::from).collect();
         let metrics = MetricSources { log_dirs, ..server.sources() };
-        let password = config.admin_password.clone();
-        admin.serve(metrics, password).map_err(|error| format!("admin port: {error}"))?;
+        admin.serve(metrics, &config).map_err(|error| format!("admin port: {error}"))?;
     }
 
     let sources = server.sources();

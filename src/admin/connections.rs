@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use millrace_sasl::Secret;
 use millrace_uring::sys::Poller;
 use tracing::{debug, warn};
 
-use super::http::{HEAD_BYTES_MAX, Head, Reply};
+use super::http::{Access, HEAD_BYTES_MAX, Head, Reply};
 use crate::logging::target;
 
 /// The most connections without a worker. A further one replaces the oldest.
@@ -39,7 +38,7 @@ pub(super) struct Connections {
     listener: TcpListener,
     /// A descriptor that is closed to accept a connection when the process has no other.
     spare: Option<TcpListener>,
-    password: Option<Secret>,
+    access: Access,
     poller: Poller,
     /// The connections without a worker, oldest first.
     open: BTreeMap<u64, Connection>,
@@ -58,7 +57,7 @@ struct Connection {
 }
 
 impl Connections {
-    pub(super) fn new(listener: TcpListener, password: Option<Secret>) -> io::Result<Self> {
+    pub(super) fn new(listener: TcpListener, access: Access) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let poller = Poller::new(CONNECTIONS_MAX + 1)?;
         poller.add(listener.as_fd(), LISTENER)?;
@@ -66,7 +65,7 @@ impl Connections {
         Ok(Self {
             spare: listener.try_clone().ok(),
             listener,
-            password,
+            access,
             poller,
             open: BTreeMap::new(),
             last_key: LISTENER,
@@ -155,7 +154,7 @@ impl Connections {
     fn receive(&mut self, key: u64, responder: &Responder) {
         let mut connection = self.open.remove(&key).expect("only open connections are polled");
         // A client that disconnects is not an error of the broker.
-        let Ok(head) = connection.read(self.password.as_ref()) else { return };
+        let Ok(head) = connection.read(&self.access) else { return };
 
         self.workers.retain(|worker| !worker.is_finished());
         if head != Head::Partial {
@@ -186,7 +185,7 @@ impl Connections {
 impl Connection {
     /// Reads once. Returns [`Head::Partial`] unless a response is due, and an error at the end of the
     /// connection.
-    fn read(&mut self, password: Option<&Secret>) -> io::Result<Head> {
+    fn read(&mut self, access: &Access) -> io::Result<Head> {
         let mut buffer = [0; HEAD_BYTES_MAX];
         let room = HEAD_BYTES_MAX - self.request.as_ref().map_or(0, Vec::len);
         let length = match self.stream.read(&mut buffer[..room]) {
@@ -197,7 +196,7 @@ impl Connection {
         let Some(request) = &mut self.request else { return Ok(Head::Partial) };
 
         request.extend_from_slice(&buffer[..length]);
-        let head = Head::read(request, password);
+        let head = Head::read(request, access);
         Ok(if head == Head::Partial && length == room { Head::TooLarge } else { head })
     }
 
@@ -219,7 +218,7 @@ impl Connection {
         // The loop ends with the connection, or at the deadline, because a zero timeout is an error.
         loop {
             self.stream.set_read_timeout(Some(time_left(self.deadline)))?;
-            self.read(None)?;
+            self.read(&Access::default())?;
         }
     }
 

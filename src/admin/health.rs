@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::connections::{Connections, Responder};
-use super::http::Reply;
+use super::http::{Access, Reply};
 use super::{Admin, MetricSources};
 
 /// How often a node that waits for its cluster checks for requests.
@@ -17,7 +17,7 @@ impl Admin {
     /// Runs `wait`, and meanwhile reports the node as alive but not ready. A node may wait minutes
     /// for its cluster, and a liveness probe must not end it for that.
     pub fn serve_during<T>(&self, wait: impl FnOnce() -> T) -> io::Result<T> {
-        let mut connections = Connections::new(self.listener.try_clone()?, None)?;
+        let mut connections = Connections::new(self.listener.try_clone()?, Access::default())?;
         let responder: Responder = Arc::new(reply_while_waiting);
 
         thread::scope(|scope| {

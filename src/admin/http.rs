@@ -7,12 +7,21 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use millrace_sasl::Secret;
 
-/// The paths that need no password, because service managers and orchestrators poll them.
+use super::hosts::AllowedHosts;
+
+/// The paths that are open to all, because service managers and orchestrators poll them.
 const HEALTH_CHECKS: [&str; 4] = ["/healthz", "/readyz", "/caughtup", "/insync"];
 /// The maximum size of a request head.
 pub(super) const HEAD_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of header fields in a request.
 const FIELDS_MAX: usize = 64;
+
+/// What a request needs for any path other than a health check.
+#[derive(Debug, Default)]
+pub(super) struct Access {
+    pub password: Option<Secret>,
+    pub hosts: AllowedHosts,
+}
 
 /// The result of parsing the bytes received so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +34,8 @@ pub(super) enum Head {
     Bodyless(String),
     /// The path requires a password, and the request lacks the correct one.
     Unauthorized,
+    /// The `Host` header is not allowed.
+    ForeignHost,
     /// The method is neither GET nor HEAD.
     Method,
     /// The bytes are not an HTTP request.
@@ -37,24 +48,30 @@ pub(super) enum Head {
 
 impl Head {
     /// Parses the bytes received so far.
-    pub(super) fn read(bytes: &[u8], password: Option<&Secret>) -> Self {
+    pub(super) fn read(bytes: &[u8], access: &Access) -> Self {
         let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
         let mut request = httparse::Request::new(&mut fields);
         match request.parse(bytes) {
             Ok(httparse::Status::Partial) => Self::Partial,
-            Ok(httparse::Status::Complete(_)) => Self::of_complete(&request, password),
+            Ok(httparse::Status::Complete(_)) => Self::of_complete(&request, access),
             Err(httparse::Error::TooManyHeaders) => Self::TooLarge,
             Err(_) => Self::Malformed,
         }
     }
 
-    fn of_complete(request: &httparse::Request<'_, '_>, password: Option<&Secret>) -> Self {
+    fn of_complete(request: &httparse::Request<'_, '_>, access: &Access) -> Self {
         let target = request.path.and_then(|path| path.split('#').next()).unwrap_or_default();
         let path = target.split('?').next().unwrap_or_default();
 
-        if let Some(password) = password
-            && !HEALTH_CHECKS.contains(&path)
-        {
+        let is_protected = !HEALTH_CHECKS.contains(&path);
+        // A request without the header is not a browser's.
+        let mut hosts =
+            request.headers.iter().filter(|field| field.name.eq_ignore_ascii_case("host"));
+        if is_protected && !hosts.all(|field| access.hosts.accepts(field.value)) {
+            return Self::ForeignHost;
+        }
+
+        if is_protected && let Some(password) = &access.password {
             let mut presented = request.headers.iter().filter_map(presented_password);
             if !presented.any(|candidate| &candidate == password) {
                 return Self::Unauthorized;
@@ -83,6 +100,10 @@ impl Head {
         match self {
             Self::Get(path) | Self::Bodyless(path) => Ok(path),
             Self::Unauthorized => refuse("401 Unauthorized", ""),
+            Self::ForeignHost => refuse(
+                "403 Forbidden",
+                "this host name is not allowed; add it to millrace.admin.allowed.hosts\n",
+            ),
             Self::Method => refuse("405 Method Not Allowed", "only GET and HEAD\n"),
             Self::Partial | Self::Malformed => refuse("400 Bad Request", "not an HTTP request\n"),
             Self::TooLarge => {
@@ -201,7 +222,7 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8]) -> Head {
-        Head::read(bytes, None)
+        Head::read(bytes, &Access::default())
     }
 
     #[test]

@@ -72,6 +72,8 @@ pub struct BrokerConfig {
     pub wants_kernel_tls: bool,
     /// The host and port of `millrace.admin.listener`. `None` disables the admin port.
     pub admin: Option<(String, u16)>,
+    /// `millrace.admin.allowed.hosts`.
+    pub admin_allowed_hosts: Vec<String>,
     /// `millrace.admin.password`.
     pub admin_password: Option<Secret>,
     /// Whether the admin address is the default. The broker then starts even if it cannot bind that
@@ -123,6 +125,7 @@ impl BrokerConfig {
             wants_kernel_tls: view.flag(setting!("millrace.tls.kernel")),
             logging: super::logging::resolve(view)?,
             admin: admin(view)?,
+            admin_allowed_hosts: admin_allowed_hosts(view)?,
             admin_password: admin_password(view)?,
             admin_is_default: view.statics.get("millrace.admin.listener").is_none(),
         })
@@ -331,6 +334,16 @@ fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
             .refuse(MEMORY.name(), &format!("-1, or at least {MEMORY_BYTES_MIN}")));
     }
     Ok(())
+}
+
+/// Rejects URLs and patterns, which would never match.
+fn admin_allowed_hosts(view: &View<'_>) -> Result<Vec<String>, ConfigError> {
+    let key = setting!("millrace.admin.allowed.hosts");
+    let names = view.list(key);
+    if names.iter().any(|name| name != "*" && name.contains(['*', '/', ' '])) {
+        return Err(view.statics.refuse(key.name(), "comma-separated host names, or *"));
+    }
+    Ok(names)
 }
 
 /// Rejects an empty password, which most likely comes from an unset variable and would leave the

@@ -542,6 +542,7 @@ fn values_that_do_not_fit_together_are_refused() {
         ("group.min.session.timeout.ms=5\ngroup.max.session.timeout.ms=4", "must not exceed"),
         ("queued.max.request.bytes=5", "socket.request.max.bytes"),
         ("socket.send.buffer.bytes=0", "the OS default"),
+        ("millrace.admin.allowed.hosts=https://ops.example", "host names"),
         ("millrace.admin.listener=here", "host:port"),
         ("log.cleaner.min.compaction.lag.ms=9\nlog.cleaner.max.compaction.lag.ms=8", "exceed"),
     ] {

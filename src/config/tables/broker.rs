@@ -430,6 +430,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Level of detail of metrics.";
     "metrics.sample.window.ms" Long Some("30000"), AtLeast(1), ReadOnly, Accepted,
         "Duration of a metric's sample, in milliseconds.";
+    "millrace.admin.allowed.hosts" List Some(""), Any, ReadOnly, Used,
+        "Further names that an admin port on loopback accepts in the Host header, such as that of a reverse proxy, or * for all. IP addresses and names without a dot are always accepted.";
     "millrace.admin.listener" String Some("127.0.0.1:9095"), Any, ReadOnly, Used,
         "Address of the admin port (metrics, health checks and the admin page), as host:port. An empty value disables the port.";
     "millrace.admin.password" Password None, Any, ReadOnly, Used,

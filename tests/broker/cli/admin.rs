@@ -202,3 +202,23 @@ fn with_a_password_only_health_checks_are_open() {
 
     assert_eq!(broker.admin_get("/insync").0, "HTTP/1.1 200 OK");
 }
+
+#[test]
+fn a_port_on_loopback_refuses_unknown_host_names() {
+    let broker =
+        CliBroker::start_with(&["--shards=1", "--set=millrace.admin.allowed.hosts=proxy.example"]);
+    broker.wait_ready();
+
+    for (path, host, status) in [
+        ("/cluster", "other.example:9095", 403),
+        ("/metrics", "other.example", 403),
+        ("/readyz", "other.example", 200),
+        ("/cluster", "proxy.example", 200),
+        ("/cluster", "localhost:1234", 200),
+        ("/cluster", broker.admin.as_str(), 200),
+    ] {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n");
+        let reply = broker.admin_exchange(request.as_bytes());
+        assert!(reply.starts_with(&format!("HTTP/1.1 {status}")), "{path} at {host}: {reply}");
+    }
+}

@@ -6,11 +6,15 @@
 pub mod backpressure;
 pub mod cluster;
 pub mod counters;
+pub mod details;
 pub mod errors;
+pub mod findings;
 pub mod group_lag;
 pub mod latency;
+pub mod mirrors;
 pub mod published;
 pub mod quota_use;
 pub mod report;
 pub mod slowest;
 pub mod topics;
+pub(crate) mod traffic;

@@ -31,6 +31,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         "cli",
         &[
             "millrace-authorizer",
+            "millrace-checks",
             "millrace-client",
             "millrace-engine",
             "millrace-io",
@@ -70,6 +71,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net/tls", &["millrace-io"]),
     ("replication", &["millrace-io", "millrace-wire"]),
     ("replication/authorizer", &["millrace-replication"]),
+    ("replication/checks", &[]),
     ("replication/mirror", &["millrace-net", "millrace-replication", "millrace-wire"]),
     (
         "replication/quorum",
@@ -100,6 +102,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ".",
         &[
             "millrace-authorizer",
+            "millrace-checks",
             "millrace-cli",
             "millrace-client",
             "millrace-coordinator",
@@ -217,6 +220,7 @@ const PURE_CRATES: &[&str] = &[
     "net/tls",
     "replication",
     "replication/authorizer",
+    "replication/checks",
     "replication/coordinator",
     "replication/mirror",
     "replication/quorum",

@@ -1,6 +1,7 @@
 //! `millrace doctor` takes a snapshot of a cluster and checks it. It changes nothing.
 
 mod data;
+mod faults;
 mod nodes;
 pub(crate) mod probe;
 mod report;
@@ -77,13 +78,14 @@ impl Doctor {
 pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
     let mut report = Report::default();
     nodes::seeds(&mut report, snapshot);
-    nodes::metrics(&mut report, snapshot);
+    faults::metrics(&mut report, snapshot);
     if let Some(cluster) = &snapshot.cluster {
         report.cluster_id.clone_from(&cluster.id);
         report.brokers = cluster.brokers.len();
         report.partitions = cluster.partitions.len();
         nodes::brokers(&mut report, cluster, now_ms());
         nodes::quorum(&mut report, cluster);
+        faults::nodes(&mut report, cluster, now_ms());
         data::partitions(&mut report, cluster);
         data::moves(&mut report, cluster);
         data::transactions(&mut report, cluster, now_ms() - probe.transaction_age_ms);

@@ -41,7 +41,6 @@ mod produce;
 mod profile;
 mod progress;
 mod quota;
-mod redact;
 mod selector;
 mod settings;
 mod start;
@@ -58,6 +57,7 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use millrace_replication::config_key::ConfigTables;
+use millrace_text::redact;
 use millrace_text::units::Unit;
 
 pub use brokers::plan;

@@ -3,7 +3,11 @@
 //! All requests share one recent snapshot. Lists are filtered, sorted and paged here, so the size of
 //! a response does not grow with the number of partitions.
 
+mod details;
 mod lists;
+mod mirrors;
+mod moves;
+mod problems;
 mod query;
 mod snapshot;
 mod summary;
@@ -17,11 +21,22 @@ use self::query::Query;
 use self::snapshot::Snapshot;
 use super::MetricSources;
 use super::http::Reply;
-use super::peers::REUSE;
+use super::peers::{Peers, REUSE};
+use crate::metrics::report::ReportKind;
 
-/// The latest snapshot, and when it was completed.
-#[derive(Debug, Default)]
-pub struct Console(Mutex<Option<(Instant, Arc<Snapshot>)>>);
+/// The state that requests share.
+#[derive(Debug)]
+pub struct Console {
+    /// The latest snapshot, and when it was completed.
+    latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+    detail_peers: Arc<Peers>,
+}
+
+impl Default for Console {
+    fn default() -> Self {
+        Self { latest: Mutex::default(), detail_peers: Arc::new(Peers::new(ReportKind::Details)) }
+    }
+}
 
 /// Responds to a request for a path that no other module serves.
 pub(super) fn reply(path: &str, query: &str, sources: &MetricSources) -> Reply {
@@ -32,15 +47,28 @@ pub(super) fn reply(path: &str, query: &str, sources: &MetricSources) -> Reply {
         "/cluster/replicas" => lists::replicas,
         "/cluster/groups" => lists::groups,
         "/cluster/offsets" => lists::offsets,
+        "/cluster/checks" => summary::checks,
+        "/cluster/members" => details::members,
+        "/cluster/settings" => details::settings,
+        "/cluster/events" => details::events,
+        "/cluster/mirrors" => mirrors::mirrors,
+        "/cluster/mirrored" => mirrors::partitions,
+        "/cluster/moves" => moves::moves,
+        "/cluster/balancer" => moves::balancer,
         _ => return Reply::not_found(),
     };
     let Some(setup) = &sources.setup else { return Reply::not_found() };
 
     let snapshot = {
-        let mut latest = sources.console.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = sources.console.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.take_if(|(taken_at, _)| taken_at.elapsed() >= REUSE);
         let (_, snapshot) = latest.get_or_insert_with(|| {
-            let snapshot = Snapshot::take(setup, sources.view(), &sources.peers);
+            let snapshot = Snapshot::take(
+                setup,
+                sources.view(),
+                &sources.peers,
+                &sources.console.detail_peers,
+            );
             (Instant::now(), Arc::new(snapshot))
         });
         Arc::clone(snapshot)

@@ -28,6 +28,7 @@ The port serves HTTP/1.1 GET and HEAD: one request per connection, and 5 seconds
 always get a response, and at most 16 other requests run at a time. Beyond 64 idle connections, the oldest is
 closed. The port has no TLS. It requires no authentication unless `millrace.admin.password` is set;
 then every path except the health checks needs that password, by HTTP Basic authentication or as a bearer token.
+On loopback, the port [checks the `Host` header](SECURITY.md#the-admin-port).
 
 | Path | Response |
 |---|---|
@@ -35,7 +36,8 @@ then every path except the health checks needs that password, by HTTP Basic auth
 | `/slowest` | JSON: the slowest requests of the current and the previous minute with their stages, at most 16 per shard and minute |
 | `/page` | The [admin page](MONITORING.md#the-admin-page). Browsers also get it at `/` |
 | `/cluster` | JSON: the nodes, the controller, the totals and the problems of the whole cluster |
-| `/cluster/topics`, `/cluster/partitions`, `/cluster/replicas`, `/cluster/groups`, `/cluster/offsets` | JSON: [one page of a list](MONITORING.md#json-routes), for the whole cluster |
+| `/cluster/balancer` | JSON: the balancer's mode and plan |
+| `/cluster/topics`, `/cluster/partitions`, `/cluster/replicas`, `/cluster/groups`, `/cluster/offsets`, `/cluster/members`, `/cluster/moves`, `/cluster/mirrors`, `/cluster/mirrored`, `/cluster/events`, `/cluster/settings`, `/cluster/checks` | JSON: [one page of a list](MONITORING.md#json-routes), for the whole cluster |
 | `/shards` | JSON: each shard's connections, partitions, requests, bytes, CPU time and [busiest partitions](PLACEMENT.md#find-a-hot-shard) |
 | `/topics` | JSON: the 20 busiest topics (then the largest), counting their replicas on this node; updated every 5 s |
 | `/storage` | JSON: free space in each log directory, the host's page cache, and the bytes that the broker has read from and written to disk |

@@ -15,6 +15,7 @@ use millrace_wire::Uuid;
 
 use crate::config::membership::host_and_port;
 use crate::metrics::cluster::ClusterView;
+use crate::metrics::report::ReportKind;
 use crate::metrics::topics::find_replica;
 use crate::setup::Setup;
 use crate::shard::network::greeting;
@@ -43,6 +44,7 @@ pub(super) type Reports = BTreeMap<BrokerId, Outcome>;
 /// The connections to other nodes, and their latest reports.
 #[derive(Debug, Default)]
 pub struct Peers {
+    kind: ReportKind,
     by_id: Mutex<BTreeMap<BrokerId, Peer>>,
     changed: Condvar,
 }
@@ -81,6 +83,10 @@ impl Peer {
 }
 
 impl Peers {
+    pub(super) fn new(kind: ReportKind) -> Self {
+        Self { kind, ..Self::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<BrokerId, Peer>> {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -124,7 +130,7 @@ impl Peers {
         let mut client = peer.client.take();
 
         let run = move || {
-            let outcome = call(&setup, &view, id, &mut client);
+            let outcome = call(&setup, &view, id, peers.kind, &mut client);
             if outcome.is_err() {
                 client = None;
             }
@@ -168,12 +174,20 @@ pub(super) fn route<'a>(
 }
 
 /// Requests a node's report. `client` keeps the connection from one call to the next.
-fn call(setup: &Setup, view: &ClusterView, id: BrokerId, client: &mut Option<Client>) -> Outcome {
+fn call(
+    setup: &Setup,
+    view: &ClusterView,
+    id: BrokerId,
+    kind: ReportKind,
+    client: &mut Option<Client>,
+) -> Outcome {
     // The ids make a node refuse the request if it has taken over the address of another.
     let request = ApiVersionsRequest {
         cluster_id: Some(view.id.to_string()),
         node_id: id.0,
-        wants_report: true,
+        wants_report: kind == ReportKind::Figures,
+        wants_health: kind == ReportKind::Health,
+        wants_details: kind == ReportKind::Details,
         ..greeting()
     };
 

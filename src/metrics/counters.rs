@@ -3,16 +3,20 @@
 //! The shard updates them, and the admin port sums them over all shards. A reader may see one
 //! counter slightly ahead of another.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use millrace_coordinator::GroupType;
 use millrace_net::ApiKey;
+use millrace_net::messages::api_versions::{DirMoveReport, MemberReport};
 
 use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::errors::ErrorCounts;
+use crate::metrics::findings::ReplicaFault;
 use crate::metrics::group_lag::GroupLags;
 use crate::metrics::latency::{ApiLatency, StageLatency};
+use crate::metrics::mirrors::MirrorProgress;
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::slowest::Slowest;
@@ -127,6 +131,14 @@ macro_rules! counters {
             pub slowest: Slowest,
             /// The lag of the groups that this shard coordinates.
             pub group_lags: Published<GroupLags>,
+            /// The members of those groups.
+            pub group_members: Published<Vec<MemberReport>>,
+            /// The replicas that fail a check.
+            pub replica_faults: Published<Vec<ReplicaFault>>,
+            /// The moves between log directories.
+            pub dir_moves: Published<Vec<DirMoveReport>>,
+            /// This shard's part of each mirror.
+            pub mirrors: Published<Vec<Arc<MirrorProgress>>>,
             /// The quota usage of clients.
             pub quota_use: Published<QuotaUse>,
             /// The metadata and the health of the quorum (shard 0 only).
@@ -152,6 +164,10 @@ macro_rules! counters {
                     cpu_permille: Counter::default(),
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
+                    group_members: Published::default(),
+                    replica_faults: Published::default(),
+                    dir_moves: Published::default(),
+                    mirrors: Published::default(),
                     quota_use: Published::default(),
                     cluster: Published::default(),
                     topics: Published::default(),

@@ -1,60 +1,87 @@
-//! Builds the report of this node that the admin page of any node shows (decision 24).
+//! Builds the reports of this node for `doctor` and for the admin page of any node (decision 24).
 //!
 //! It reads only what the shards have published, and never runs on a shard's thread.
 
 use std::collections::BTreeMap;
 
-use millrace_net::messages::api_versions::{CommitReport, GroupLagReport, NodeReport, TopicReport};
+use millrace_net::messages::api_versions::{
+    ApiVersionsRequest, CommitReport, GroupLagReport, NodeReport, TopicReport,
+};
 
-use crate::metrics::counters::{Counter, Counters};
+use crate::metrics::counters::Counters;
 use crate::metrics::group_lag::GroupLag;
 use crate::metrics::topics::TopicShare;
+use crate::metrics::{details, findings};
 use crate::setup::Setup;
 
-type Gauge = fn(&Counters) -> &Counter;
+/// Selects the contents of a report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReportKind {
+    /// The node's problems.
+    Health,
+    /// Its problems, and the figures of its disks, replicas and groups.
+    #[default]
+    Figures,
+    /// Its settings, group members, mirrors and recent events, which only some views need.
+    Details,
+}
 
-/// The gauges that are zero on a healthy node.
-const FAULTS: &[(Gauge, &str)] = &[
-    (|shard| &shard.log_dirs_offline, "offline log directories"),
-    (|shard| &shard.log_dirs_stalled, "stalled disks"),
-    (|shard| &shard.shards_stalled, "stalled shards"),
-    (|shard| &shard.broker_unreachable, "listeners that other brokers cannot reach"),
-    (|shard| &shard.disk_full, "partitions without disk space"),
-    (|shard| &shard.logs_failed, "failed logs"),
-    (|shard| &shard.segments_corrupt, "corrupt segments"),
-    (|shard| &shard.partitions_under_min_isr, "partitions that reject acks=all"),
-    (|shard| &shard.tier_replaced, "shards whose cluster was replaced by a restore"),
-    (|shard| &shard.tier_failing, "failing work on the object store"),
-    (|shard| &shard.mirror_partitions_failed, "mirrored partitions that have failed"),
-    (|shard| &shard.mirror_partitions_stalled, "mirrored partitions that are stalled"),
-];
+impl ReportKind {
+    /// Returns the report that a request asks for.
+    pub const fn requested_by(request: &ApiVersionsRequest) -> Option<Self> {
+        if request.wants_report {
+            Some(Self::Figures)
+        } else if request.wants_health {
+            Some(Self::Health)
+        } else if request.wants_details {
+            Some(Self::Details)
+        } else {
+            None
+        }
+    }
 
-/// Returns this node's report. Topics are sorted by id, and their replicas by index.
-pub fn node_report(setup: &Setup) -> NodeReport {
-    let shards: Vec<&Counters> =
-        setup.shared.shard_counters.iter().filter_map(|shard| Some(&**shard.get()?)).collect();
-    let sum = |gauge: Gauge| shards.iter().map(|shard| gauge(shard).get()).sum::<u64>();
-    let faults =
-        FAULTS.iter().map(|(gauge, fault)| (sum(*gauge), fault)).filter(|(count, _)| *count > 0);
-    let lags: Vec<_> = shards.iter().map(|shard| shard.group_lags.read()).collect();
+    /// Returns this node's report. Topics are sorted by id, and their replicas by index.
+    pub fn build(self, setup: &Setup) -> NodeReport {
+        let shards: Vec<&Counters> =
+            setup.shared.shard_counters.iter().filter_map(|shard| Some(&**shard.get()?)).collect();
+        let contents = match self {
+            Self::Health => health(setup, &shards),
+            Self::Figures => figures(setup, &shards),
+            Self::Details => details::report(setup, &shards),
+        };
+        NodeReport {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            node_id: setup.node_id,
+            ..contents
+        }
+    }
+}
+
+fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
+    let serving: u64 = shards.iter().map(|shard| shard.serving.get()).sum();
+    let expiry_ms = setup.certificate_expiries().values().map(|expiry| expiry.0).min();
 
     NodeReport {
-        release: env!("CARGO_PKG_VERSION").to_owned(),
-        is_serving: sum(|shard| &shard.serving) == u64::from(setup.shards),
-        certificate_expiry_ms: setup
-            .certificate_expiries()
-            .values()
-            .map(|expiry| expiry.0)
-            .min()
-            .unwrap_or(-1),
-        faults: faults.map(|(count, fault)| format!("{fault} ({count})")).collect(),
+        is_serving: serving == u64::from(setup.shards),
+        certificate_expiry_ms: expiry_ms.unwrap_or(-1),
+        faults: findings::faults(shards).map(|(_, summary)| summary).collect(),
+        findings: findings::of_node(shards),
+        ..NodeReport::default()
+    }
+}
+
+fn figures(setup: &Setup, shards: &[&Counters]) -> NodeReport {
+    let lags: Vec<_> = shards.iter().map(|shard| shard.group_lags.read()).collect();
+    NodeReport {
         log_dirs: shards
             .first()
             .map(|shard| shard.cluster.read().log_dirs.clone())
             .unwrap_or_default(),
-        topics: topics(&shards),
+        topics: topics(shards),
         groups: lags.iter().flat_map(|lags| &lags.groups).map(group).collect(),
         has_more_groups: lags.iter().any(|lags| lags.omitted > 0),
+        dir_moves: shards.iter().flat_map(|shard| shard.dir_moves.read().to_vec()).collect(),
+        ..health(setup, shards)
     }
 }
 

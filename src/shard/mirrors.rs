@@ -21,6 +21,7 @@ mod source_ends;
 mod task;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
@@ -118,6 +119,9 @@ impl MirrorsMut<'_> {
 
     fn publish(&self) {
         Gauges::publish(&self.cx.counters, self.state.tasks.values().map(Task::gauges));
+        let progress = self.state.tasks.values().map(Task::progress).collect();
+        // If a reader holds the lock right now, the next tick publishes the progress.
+        self.cx.counters.mirrors.publish(Arc::new(progress));
     }
 
     pub(crate) fn on_peer_event(&mut self, number: u32, channel: SourceChannel, event: PeerEvent) {

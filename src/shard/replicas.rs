@@ -25,6 +25,7 @@ mod repair;
 mod reports;
 mod scrub;
 mod shortage;
+mod status;
 pub(crate) mod throttles;
 mod topic_tally;
 mod truncation;
@@ -468,9 +469,10 @@ impl Replicas {
         self.reports.check_later(cx, &mut self.deadlines);
     }
 
-    /// Publishes the size and traffic of the shard's logs.
+    /// Publishes the sizes, traffic, faults and moves of the shard's logs.
     pub(crate) fn tally_topics(&mut self, cx: &mut Context) {
-        self.tallied.publish(cx, &self.partitions);
+        self.tallied.publish(cx, &self.partitions, self.tiering.as_deref());
+        self.publish_status(cx);
     }
 
     /// Whether enough was written to justify a checkpoint of this size. If so, the count restarts.

@@ -4,6 +4,7 @@ mod admin;
 mod administration;
 mod bootstrap;
 mod broker;
+mod console;
 mod consumers;
 mod containers;
 mod conventions;

@@ -23,7 +23,7 @@ pub(crate) struct ProbeOptions {
     /// How long to wait for each response. Queries run in parallel.
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = Unit::SECONDS.within::<u64>(1..=60))]
     timeout: u64,
-    /// Also read these comma-separated admin ports of Millrace nodes, which report corruption and failing storage.
+    /// Also read these comma-separated admin ports of Millrace nodes. This covers dedicated controllers, fenced brokers and older versions.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = admin_address)]
     admin: Vec<String>,
     /// Read millrace.admin.password from the first line of this file, or from standard input with -.

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use millrace_checks::{Check, Severity};
 use serde_json::{Value, json};
 
 use super::snapshot::Outcome;
@@ -11,99 +12,96 @@ use crate::output::{self, Output};
 /// The text names at most this many subjects of a finding. The JSON has all.
 const SUBJECTS_MAX: usize = 8;
 
-/// A kind of problem.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Check {
-    /// Scripts may match this name.
-    id: &'static str,
-    is_error: bool,
-    problem: &'static str,
-    remedy: &'static str,
+/// Checks that could not be made for the same reason.
+struct Unchecked {
+    checks: Vec<&'static str>,
+    subjects: Vec<String>,
+    reason: String,
 }
-
-/// Defines a problem that affects clients or has reduced redundancy.
-pub(super) const fn error(id: &'static str, problem: &'static str, remedy: &'static str) -> Check {
-    Check { id, is_error: true, problem, remedy }
-}
-
-/// Defines a risk, or a state that may be intended.
-pub(super) const fn warning(
-    id: &'static str,
-    problem: &'static str,
-    remedy: &'static str,
-) -> Check {
-    Check { id, is_error: false, problem, remedy }
-}
-
-impl Check {
-    const fn severity(&self) -> &'static str {
-        if self.is_error { "error" } else { "warning" }
-    }
-}
-
-const INCOMPLETE: Check = warning(
-    "incomplete",
-    "Some checks could not run.",
-    "Fix the other problems first. A large cluster may need a higher --timeout, and a secured one a user with more rights.",
-);
 
 /// The failed checks, each with the subjects that it applies to.
 #[derive(Default)]
 pub(crate) struct Report {
     findings: Vec<(Check, Vec<String>)>,
+    unchecked: Vec<Unchecked>,
     pub(super) cluster_id: Option<String>,
     pub(super) brokers: usize,
     pub(super) partitions: usize,
 }
 
 impl Report {
-    /// Records that `subject` has a problem. Errors precede warnings. Otherwise the order is that
-    /// of the checks, which puts causes before their effects.
+    /// Records that `subject` has a problem. Errors precede warnings, and causes their effects.
     pub(super) fn add(&mut self, check: Check, subject: impl Display) {
-        if let Some((_, subjects)) =
-            self.findings.iter_mut().find(|(other, _)| other.id == check.id)
-        {
+        if let Some((_, subjects)) = self.findings.iter_mut().find(|(other, _)| *other == check) {
             subjects.push(subject.to_string());
         } else {
             self.findings.push((check, vec![subject.to_string()]));
-            self.findings.sort_by_key(|(check, _)| (!check.is_error, check.id == INCOMPLETE.id));
+            self.findings.sort_by_key(|(check, _)| (check.severity(), *check));
         }
     }
 
-    /// Returns the result of a query, or reports that it is missing.
+    /// Records that checks could not be made for `subject`. This alone is not a problem.
+    pub(super) fn skip(&mut self, subject: impl Display, checks: &[Check], reason: &str) {
+        let checks: Vec<_> = checks.iter().map(|check| check.name()).collect();
+        let subject = subject.to_string();
+        match self
+            .unchecked
+            .iter_mut()
+            .find(|other| other.checks == checks && other.reason == reason)
+        {
+            Some(unchecked) => unchecked.subjects.push(subject),
+            None => self.unchecked.push(Unchecked {
+                checks,
+                subjects: vec![subject],
+                reason: reason.to_owned(),
+            }),
+        }
+    }
+
+    /// Returns the result of a query, or reports that it is missing and which checks depend on it.
     pub(super) fn require<'a, T>(
         &mut self,
         query: impl Display,
+        dependent: &[Check],
         outcome: &'a Outcome<T>,
     ) -> Option<&'a T> {
-        outcome
-            .as_ref()
-            .inspect_err(|error| self.add(INCOMPLETE, format_args!("{query}: {}", error.message())))
-            .ok()
+        if let Err(error) = outcome {
+            self.add(Check::Incomplete, format_args!("{query}: {}", error.message()));
+            self.skip(query, dependent, "the query failed");
+        }
+        outcome.as_ref().ok()
     }
 
     /// Returns the names of the errors, and with `is_strict` also of the warnings.
     pub(super) fn failed(&self, is_strict: bool) -> Vec<&'static str> {
         let checks = self.findings.iter().map(|(check, _)| check);
-        checks.filter(|check| is_strict || check.is_error).map(|check| check.id).collect()
+        checks
+            .filter(|check| is_strict || check.severity() == Severity::Error)
+            .map(|check| check.name())
+            .collect()
     }
 
     pub(crate) fn json(&self) -> Value {
         let findings = self.findings.iter().map(|(check, subjects)| {
             json!({
-                "check": check.id,
-                "severity": check.severity(),
-                "problem": check.problem,
+                "check": check.name(),
+                "severity": check.severity().name(),
+                "problem": check.problem(),
                 "subjects": subjects,
-                "remedy": check.remedy,
+                "remedy": check.remedy(),
             })
         });
+        let unchecked = self.unchecked.iter().map(|Unchecked { checks, subjects, reason }| {
+            json!({ "checks": checks, "subjects": subjects, "reason": reason })
+        });
+
         json!({
             "healthy": self.failed(false).is_empty(),
             "cluster_id": self.cluster_id,
             "brokers": self.brokers,
             "partitions": self.partitions,
             "findings": findings.collect::<Value>(),
+            "unchecked": unchecked.collect::<Value>(),
         })
     }
 
@@ -116,9 +114,9 @@ impl Report {
         for (check, subjects) in &self.findings {
             lines.push(format!(
                 "{} [{}] {}",
-                check.severity().to_uppercase(),
-                check.id,
-                check.problem
+                check.severity().name().to_uppercase(),
+                check.name(),
+                check.problem()
             ));
             lines
                 .extend(subjects.iter().take(SUBJECTS_MAX).map(|subject| format!("  - {subject}")));
@@ -128,7 +126,12 @@ impl Report {
                     subjects.len() - SUBJECTS_MAX
                 ));
             }
-            lines.extend([format!("  What to do: {}", check.remedy), String::new()]);
+            lines.extend([format!("  What to do: {}", check.remedy()), String::new()]);
+        }
+
+        for Unchecked { checks, subjects, reason } in &self.unchecked {
+            lines.push(format!("NOT CHECKED {}: {reason}", subjects.join(", ")));
+            lines.extend([format!("  {}", checks.join(", ")), String::new()]);
         }
 
         let Self { brokers, partitions, .. } = self;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use millrace_net::messages::api_versions::NodeReport;
 use millrace_net::messages::describe_cluster::DescribeClusterBroker;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_net::messages::describe_quorum::ResponsePartitionData;
@@ -12,6 +13,7 @@ use millrace_net::messages::metadata::MetadataResponse;
 use millrace_text::host_and_port;
 use millrace_tls::Certificate;
 
+use super::faults;
 use super::probe::{Pending, Probe};
 use crate::brokers::plan::Move;
 use crate::brokers::{moves, status, throttle, usage};
@@ -62,6 +64,8 @@ pub(crate) struct Broker {
     pub identity: Outcome<Identity>,
     pub log_dirs: Outcome<Vec<DescribeLogDirsResult>>,
     pub groups: Outcome<Vec<ListedGroup>>,
+    /// The problems that the node has found itself, if it is of a version that reports them.
+    pub health: Outcome<Option<NodeReport>>,
 }
 
 /// Identifies the server that responds at a broker's address.
@@ -126,6 +130,7 @@ impl ClusterState {
             let log_dirs =
                 probe.query(&address, |cluster| usage::log_dirs(&mut cluster.bootstrap, None));
             let groups = probe.query(&address, |cluster| group::list(&mut cluster.bootstrap));
+            let health = probe.query(&address, faults::request);
             move || {
                 let broker = Broker {
                     address,
@@ -133,6 +138,7 @@ impl ClusterState {
                     identity: identity.wait(),
                     log_dirs: log_dirs.wait(),
                     groups: groups.wait(),
+                    health: health.wait(),
                 };
                 (id, broker)
             }

@@ -43,7 +43,7 @@ mod upload;
 pub use control::ClusterView;
 pub use error::{Error, ErrorKind, Result};
 pub use partition::{Assignment, Lookup, Role};
-pub use service::{Gauges, Tier};
+pub use service::{Gauges, Tier, TieredSize};
 pub use settings::{CHUNK_BYTES, PAGE_ENTRIES, PART_BYTES, Quota, Settings};
 
 use millrace_engine::{Offset, TierEnd, TimestampedOffset};

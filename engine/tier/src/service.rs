@@ -121,6 +121,15 @@ impl Env {
     }
 }
 
+/// The sizes of a tiered partition in the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TieredSize {
+    /// The bytes in the store.
+    pub stored: u64,
+    /// An estimate of those among them that the local log no longer has.
+    pub offloaded: u64,
+}
+
 /// The state of a tier, for metrics. Sizes and lags are those of the partitions that it leads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gauges {
@@ -474,5 +483,30 @@ impl Tier {
             gauges.lag_ms = gauges.lag_ms.max(waited_ns / 1_000_000);
         }
         gauges
+    }
+
+    /// Returns the sizes of a partition, if it is tiered and its manifest is loaded.
+    pub fn size(&self, key: PartitionKey, log: &Log) -> Option<TieredSize> {
+        if log.spec().config.tier.is_none() || !log.is_running() {
+            return None;
+        }
+        let manifest = self.partitions.get(&key)?.manifest.as_ref()?;
+        let (_, stored) = manifest.size();
+        if log.local_start_offset() <= log.log_start_offset() {
+            return Some(TieredSize { stored, offloaded: 0 });
+        }
+
+        let uploaded = manifest.end.min(log.log_end_offset()).max(log.local_start_offset());
+        let backlog = log.backlog(self.env.now, uploaded);
+        let total = stored + backlog.segment_bytes + backlog.later_bytes;
+        Some(TieredSize { stored, offloaded: total.saturating_sub(log.size_bytes()) })
+    }
+
+    /// Returns the failing partitions, each with whether it has unreadable records.
+    pub fn failing(&self) -> impl Iterator<Item = (PartitionKey, bool)> {
+        self.partitions.iter().filter_map(|(key, partition)| {
+            let is_unreadable = partition.is_unreadable();
+            (partition.failures > 0 || is_unreadable).then_some((*key, is_unreadable))
+        })
     }
 }

@@ -15,6 +15,7 @@
 
 use crate::api_key::ApiKey;
 use crate::message::{Message, Request};
+use bytes::Bytes;
 use millrace_wire::field::Form;
 use millrace_wire::{Reader, Uuid, WireError, Writer, field};
 
@@ -33,6 +34,10 @@ pub struct ApiVersionsRequest {
     pub caller: Caller,
     /// Versions 3 to 5; tag 10001.
     pub wants_report: bool,
+    /// Versions 3 to 5; tag 10011.
+    pub wants_health: bool,
+    /// Versions 3 to 5; tag 10012.
+    pub wants_details: bool,
     /// Versions 3 to 5; tag 10100.
     pub padding: String,
 }
@@ -46,6 +51,8 @@ impl Default for ApiVersionsRequest {
             node_id: -1,
             caller: Caller::default(),
             wants_report: false,
+            wants_health: false,
+            wants_details: false,
             padding: String::new(),
         }
     }
@@ -86,6 +93,8 @@ impl ApiVersionsRequest {
                 match tag {
                     10000 => it.caller = Caller::decode(reader, version)?,
                     10001 => it.wants_report = reader.bool()?,
+                    10011 => it.wants_health = reader.bool()?,
+                    10012 => it.wants_details = reader.bool()?,
                     10100 => it.padding = field::read_string(reader, form)?,
                     _ => {}
                 }
@@ -127,6 +136,16 @@ impl ApiVersionsRequest {
             if self.wants_report {
                 tagged.add(10001, |writer| {
                     writer.bool(self.wants_report);
+                });
+            }
+            if self.wants_health {
+                tagged.add(10011, |writer| {
+                    writer.bool(self.wants_health);
+                });
+            }
+            if self.wants_details {
+                tagged.add(10012, |writer| {
+                    writer.bool(self.wants_details);
                 });
             }
             if !self.padding.is_empty() {
@@ -576,6 +595,22 @@ pub struct NodeReport {
     pub groups: Vec<GroupLagReport>,
     /// All versions.
     pub has_more_groups: bool,
+    /// All versions; tag 0; `-1` by default.
+    pub node_id: i32,
+    /// All versions; tag 1.
+    pub findings: Vec<FindingReport>,
+    /// All versions; tag 2.
+    pub members: Vec<MemberReport>,
+    /// All versions; tag 3.
+    pub settings: Vec<SettingReport>,
+    /// All versions; tag 4.
+    pub mirrors: Vec<MirrorReport>,
+    /// All versions; tag 5.
+    pub dir_moves: Vec<DirMoveReport>,
+    /// All versions; tag 6.
+    pub events: Bytes,
+    /// All versions; tag 7.
+    pub balancer: Vec<BalancerFigure>,
 }
 
 impl Default for NodeReport {
@@ -589,6 +624,14 @@ impl Default for NodeReport {
             topics: Vec::new(),
             groups: Vec::new(),
             has_more_groups: false,
+            node_id: -1,
+            findings: Vec::new(),
+            members: Vec::new(),
+            settings: Vec::new(),
+            mirrors: Vec::new(),
+            dir_moves: Vec::new(),
+            events: Bytes::new(),
+            balancer: Vec::new(),
         }
     }
 }
@@ -612,7 +655,32 @@ impl NodeReport {
             GroupLagReport::decode(reader, version)
         })?;
         it.has_more_groups = reader.bool()?;
-        reader.skip_tagged_fields()?;
+        reader.tagged_fields(|tag, reader| {
+            match tag {
+                0 => it.node_id = reader.i32()?,
+                1 => it.findings = field::read_array(reader, Form::Compact, 4, |reader| {
+                    FindingReport::decode(reader, version)
+                })?,
+                2 => it.members = field::read_array(reader, Form::Compact, 8, |reader| {
+                    MemberReport::decode(reader, version)
+                })?,
+                3 => it.settings = field::read_array(reader, Form::Compact, 4, |reader| {
+                    SettingReport::decode(reader, version)
+                })?,
+                4 => it.mirrors = field::read_array(reader, Form::Compact, 4, |reader| {
+                    MirrorReport::decode(reader, version)
+                })?,
+                5 => it.dir_moves = field::read_array(reader, Form::Compact, 39, |reader| {
+                    DirMoveReport::decode(reader, version)
+                })?,
+                6 => it.events = field::read_bytes(reader, Form::Compact)?,
+                7 => it.balancer = field::read_array(reader, Form::Compact, 10, |reader| {
+                    BalancerFigure::decode(reader, version)
+                })?,
+                _ => {}
+            }
+            Ok(())
+        })?;
         Ok(it)
     }
 
@@ -633,7 +701,60 @@ impl NodeReport {
             item.encode(writer, version);
         });
         writer.bool(self.has_more_groups);
-        writer.no_tagged_fields();
+        let mut tagged = field::TaggedFields::new();
+        if self.node_id != -1 {
+            tagged.add(0, |writer| {
+                writer.i32(self.node_id);
+            });
+        }
+        if !self.findings.is_empty() {
+            tagged.add(1, |writer| {
+                field::write_array(writer, Form::Compact, &self.findings, |writer, item| {
+                    item.encode(writer, version);
+                });
+            });
+        }
+        if !self.members.is_empty() {
+            tagged.add(2, |writer| {
+                field::write_array(writer, Form::Compact, &self.members, |writer, item| {
+                    item.encode(writer, version);
+                });
+            });
+        }
+        if !self.settings.is_empty() {
+            tagged.add(3, |writer| {
+                field::write_array(writer, Form::Compact, &self.settings, |writer, item| {
+                    item.encode(writer, version);
+                });
+            });
+        }
+        if !self.mirrors.is_empty() {
+            tagged.add(4, |writer| {
+                field::write_array(writer, Form::Compact, &self.mirrors, |writer, item| {
+                    item.encode(writer, version);
+                });
+            });
+        }
+        if !self.dir_moves.is_empty() {
+            tagged.add(5, |writer| {
+                field::write_array(writer, Form::Compact, &self.dir_moves, |writer, item| {
+                    item.encode(writer, version);
+                });
+            });
+        }
+        if !self.events.is_empty() {
+            tagged.add(6, |writer| {
+                field::write_bytes(writer, Form::Compact, &self.events);
+            });
+        }
+        if !self.balancer.is_empty() {
+            tagged.add(7, |writer| {
+                field::write_array(writer, Form::Compact, &self.balancer, |writer, item| {
+                    item.encode(writer, version);
+                });
+            });
+        }
+        tagged.finish(writer);
     }
 }
 
@@ -733,6 +854,12 @@ pub struct ReplicaReport {
     pub bytes_in_rate: i64,
     /// All versions.
     pub bytes_out_rate: i64,
+    /// All versions; tag 0.
+    pub log_dir_index: i64,
+    /// All versions; tag 1.
+    pub tiered_size: i64,
+    /// All versions; tag 2.
+    pub offloaded_size: i64,
 }
 
 impl Default for ReplicaReport {
@@ -746,6 +873,9 @@ impl Default for ReplicaReport {
             records_rate: 0,
             bytes_in_rate: 0,
             bytes_out_rate: 0,
+            log_dir_index: 0,
+            tiered_size: 0,
+            offloaded_size: 0,
         }
     }
 }
@@ -761,7 +891,15 @@ impl ReplicaReport {
         it.records_rate = reader.i64()?;
         it.bytes_in_rate = reader.i64()?;
         it.bytes_out_rate = reader.i64()?;
-        reader.skip_tagged_fields()?;
+        reader.tagged_fields(|tag, reader| {
+            match tag {
+                0 => it.log_dir_index = reader.i64()?,
+                1 => it.tiered_size = reader.i64()?,
+                2 => it.offloaded_size = reader.i64()?,
+                _ => {}
+            }
+            Ok(())
+        })?;
         Ok(it)
     }
 
@@ -774,7 +912,23 @@ impl ReplicaReport {
         writer.i64(self.records_rate);
         writer.i64(self.bytes_in_rate);
         writer.i64(self.bytes_out_rate);
-        writer.no_tagged_fields();
+        let mut tagged = field::TaggedFields::new();
+        if self.log_dir_index != 0 {
+            tagged.add(0, |writer| {
+                writer.i64(self.log_dir_index);
+            });
+        }
+        if self.tiered_size != 0 {
+            tagged.add(1, |writer| {
+                writer.i64(self.tiered_size);
+            });
+        }
+        if self.offloaded_size != 0 {
+            tagged.add(2, |writer| {
+                writer.i64(self.offloaded_size);
+            });
+        }
+        tagged.finish(writer);
     }
 }
 
@@ -866,6 +1020,406 @@ impl CommitReport {
         writer.i32(self.index);
         writer.i64(self.offset);
         writer.i64(self.lag);
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FindingReport {
+    /// All versions.
+    pub check: String,
+    /// All versions.
+    pub summary: String,
+    /// All versions.
+    pub partitions: Vec<AffectedPartition>,
+}
+
+impl Default for FindingReport {
+    fn default() -> Self {
+        Self {
+            check: String::new(),
+            summary: String::new(),
+            partitions: Vec::new(),
+        }
+    }
+}
+
+impl FindingReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.check = field::read_string(reader, Form::Compact)?;
+        it.summary = field::read_string(reader, Form::Compact)?;
+        it.partitions = field::read_array(reader, Form::Compact, 6, |reader| {
+            AffectedPartition::decode(reader, version)
+        })?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
+        field::write_string(writer, Form::Compact, &self.check);
+        field::write_string(writer, Form::Compact, &self.summary);
+        field::write_array(writer, Form::Compact, &self.partitions, |writer, item| {
+            item.encode(writer, version);
+        });
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AffectedPartition {
+    /// All versions.
+    pub topic: String,
+    /// All versions.
+    pub index: i32,
+}
+
+impl Default for AffectedPartition {
+    fn default() -> Self {
+        Self {
+            topic: String::new(),
+            index: 0,
+        }
+    }
+}
+
+impl AffectedPartition {
+    pub(crate) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.topic = field::read_string(reader, Form::Compact)?;
+        it.index = reader.i32()?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
+        field::write_string(writer, Form::Compact, &self.topic);
+        writer.i32(self.index);
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MemberReport {
+    /// All versions.
+    pub group: String,
+    /// All versions.
+    pub member_id: String,
+    /// All versions; may be null.
+    pub instance_id: Option<String>,
+    /// All versions.
+    pub client_id: String,
+    /// All versions.
+    pub client_host: String,
+    /// All versions.
+    pub has_tasks: bool,
+    /// All versions.
+    pub assignment: Vec<AssignmentReport>,
+}
+
+impl Default for MemberReport {
+    fn default() -> Self {
+        Self {
+            group: String::new(),
+            member_id: String::new(),
+            instance_id: Some(String::new()),
+            client_id: String::new(),
+            client_host: String::new(),
+            has_tasks: false,
+            assignment: Vec::new(),
+        }
+    }
+}
+
+impl MemberReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.group = field::read_string(reader, Form::Compact)?;
+        it.member_id = field::read_string(reader, Form::Compact)?;
+        it.instance_id = field::read_nullable_string(reader, Form::Compact)?;
+        it.client_id = field::read_string(reader, Form::Compact)?;
+        it.client_host = field::read_string(reader, Form::Compact)?;
+        it.has_tasks = reader.bool()?;
+        it.assignment = field::read_array(reader, Form::Compact, 3, |reader| {
+            AssignmentReport::decode(reader, version)
+        })?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
+        field::write_string(writer, Form::Compact, &self.group);
+        field::write_string(writer, Form::Compact, &self.member_id);
+        field::write_nullable_string(writer, Form::Compact, self.instance_id.as_deref());
+        field::write_string(writer, Form::Compact, &self.client_id);
+        field::write_string(writer, Form::Compact, &self.client_host);
+        writer.bool(self.has_tasks);
+        field::write_array(writer, Form::Compact, &self.assignment, |writer, item| {
+            item.encode(writer, version);
+        });
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AssignmentReport {
+    /// All versions.
+    pub name: String,
+    /// All versions.
+    pub indexes: Vec<i32>,
+}
+
+impl Default for AssignmentReport {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            indexes: Vec::new(),
+        }
+    }
+}
+
+impl AssignmentReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.name = field::read_string(reader, Form::Compact)?;
+        it.indexes = field::read_array(reader, Form::Compact, 4, Reader::i32)?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
+        field::write_string(writer, Form::Compact, &self.name);
+        field::write_array(writer, Form::Compact, &self.indexes, |writer, item| {
+            writer.i32(*item);
+        });
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SettingReport {
+    /// All versions.
+    pub name: String,
+    /// All versions; may be null.
+    pub value: Option<String>,
+    /// All versions.
+    pub source: String,
+}
+
+impl Default for SettingReport {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            value: Some(String::new()),
+            source: String::new(),
+        }
+    }
+}
+
+impl SettingReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.name = field::read_string(reader, Form::Compact)?;
+        it.value = field::read_nullable_string(reader, Form::Compact)?;
+        it.source = field::read_string(reader, Form::Compact)?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
+        field::write_string(writer, Form::Compact, &self.name);
+        field::write_nullable_string(writer, Form::Compact, self.value.as_deref());
+        field::write_string(writer, Form::Compact, &self.source);
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MirrorReport {
+    /// All versions.
+    pub name: String,
+    /// All versions; may be null.
+    pub error: Option<String>,
+    /// All versions.
+    pub partitions: Vec<MirroredPartitionReport>,
+}
+
+impl Default for MirrorReport {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            error: Some(String::new()),
+            partitions: Vec::new(),
+        }
+    }
+}
+
+impl MirrorReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.name = field::read_string(reader, Form::Compact)?;
+        it.error = field::read_nullable_string(reader, Form::Compact)?;
+        it.partitions = field::read_array(reader, Form::Compact, 39, |reader| {
+            MirroredPartitionReport::decode(reader, version)
+        })?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, version: i16) {
+        field::write_string(writer, Form::Compact, &self.name);
+        field::write_nullable_string(writer, Form::Compact, self.error.as_deref());
+        field::write_array(writer, Form::Compact, &self.partitions, |writer, item| {
+            item.encode(writer, version);
+        });
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MirroredPartitionReport {
+    /// All versions.
+    pub topic_id: Uuid,
+    /// All versions.
+    pub index: i32,
+    /// All versions.
+    pub state: String,
+    /// All versions; `-1` by default.
+    pub lag: i64,
+    /// All versions.
+    pub rate: i64,
+    /// All versions; may be null.
+    pub error: Option<String>,
+}
+
+impl Default for MirroredPartitionReport {
+    fn default() -> Self {
+        Self {
+            topic_id: Uuid::ZERO,
+            index: 0,
+            state: String::new(),
+            lag: -1,
+            rate: 0,
+            error: Some(String::new()),
+        }
+    }
+}
+
+impl MirroredPartitionReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.topic_id = reader.uuid()?;
+        it.index = reader.i32()?;
+        it.state = field::read_string(reader, Form::Compact)?;
+        it.lag = reader.i64()?;
+        it.rate = reader.i64()?;
+        it.error = field::read_nullable_string(reader, Form::Compact)?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
+        writer.uuid(self.topic_id);
+        writer.i32(self.index);
+        field::write_string(writer, Form::Compact, &self.state);
+        writer.i64(self.lag);
+        writer.i64(self.rate);
+        field::write_nullable_string(writer, Form::Compact, self.error.as_deref());
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DirMoveReport {
+    /// All versions.
+    pub topic_id: Uuid,
+    /// All versions.
+    pub index: i32,
+    /// All versions.
+    pub source: String,
+    /// All versions.
+    pub destination: String,
+    /// All versions.
+    pub size: i64,
+    /// All versions.
+    pub copied: i64,
+}
+
+impl Default for DirMoveReport {
+    fn default() -> Self {
+        Self {
+            topic_id: Uuid::ZERO,
+            index: 0,
+            source: String::new(),
+            destination: String::new(),
+            size: 0,
+            copied: 0,
+        }
+    }
+}
+
+impl DirMoveReport {
+    pub(crate) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.topic_id = reader.uuid()?;
+        it.index = reader.i32()?;
+        it.source = field::read_string(reader, Form::Compact)?;
+        it.destination = field::read_string(reader, Form::Compact)?;
+        it.size = reader.i64()?;
+        it.copied = reader.i64()?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
+        writer.uuid(self.topic_id);
+        writer.i32(self.index);
+        field::write_string(writer, Form::Compact, &self.source);
+        field::write_string(writer, Form::Compact, &self.destination);
+        writer.i64(self.size);
+        writer.i64(self.copied);
+        writer.no_tagged_fields();
+    }
+}
+
+/// Part of ApiVersions, versions 3 to 5.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BalancerFigure {
+    /// All versions.
+    pub name: String,
+    /// All versions.
+    pub value: i64,
+}
+
+impl Default for BalancerFigure {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            value: 0,
+        }
+    }
+}
+
+impl BalancerFigure {
+    pub(crate) fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, WireError> {
+        let mut it = Self::default();
+        it.name = field::read_string(reader, Form::Compact)?;
+        it.value = reader.i64()?;
+        reader.skip_tagged_fields()?;
+        Ok(it)
+    }
+
+    pub(crate) fn encode(&self, writer: &mut Writer, _version: i16) {
+        field::write_string(writer, Form::Compact, &self.name);
+        writer.i64(self.value);
         writer.no_tagged_fields();
     }
 }

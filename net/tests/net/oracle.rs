@@ -94,6 +94,8 @@ fn without_extensions(text: &str) -> String {
         "replica_states: []",
         "mirror: b\"\"",
         "wants_report: false",
+        "wants_health: false",
+        "wants_details: false",
         "padding: \"\"",
         "is_sick: false",
         "unreachable_brokers: []",

@@ -1,5 +1,7 @@
 //! Renders the lists of topics, partitions, replicas, groups and committed offsets.
 
+use std::collections::BTreeSet;
+
 use millrace_net::messages::api_versions::{CommitReport, ReplicaReport};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
@@ -11,13 +13,15 @@ use super::snapshot::{Figures, Snapshot, plus};
 use crate::admin::peers::replica;
 
 /// Returns the columns that topics, partitions and the whole cluster have.
-pub(super) fn figure_columns<T>() -> [Column<(T, Figures)>; 10] {
+pub(super) fn figure_columns<T>() -> [Column<(T, Figures)>; 12] {
     [
         ("partitions", |(_, figures)| Some(figures.partitions)),
         ("under_replicated", |(_, figures)| Some(figures.under_replicated)),
         ("offline", |(_, figures)| Some(figures.offline)),
         ("unreported", |(_, figures)| Some(figures.unreported)),
         ("size_bytes", |(_, figures)| figures.size),
+        ("tiered_bytes", |(_, figures)| figures.tiered),
+        ("total_bytes", |(_, figures)| figures.total),
         ("disk_bytes", |(_, figures)| figures.disk),
         ("records_per_second", |(_, figures)| figures.records),
         ("bytes_in_per_second", |(_, figures)| figures.bytes_in),
@@ -41,22 +45,35 @@ fn selected_partitions<'a>(
     snapshot: &'a Snapshot,
     query: &Query,
 ) -> impl Iterator<Item = (&'a Topic, &'a Partition)> {
+    let affected: Option<BTreeSet<_>> = query.problem.as_ref().map(|id| {
+        let problems = snapshot.problems().iter();
+        let selected = problems.filter(|problem| problem.id == *id || problem.check.name() == id);
+        selected.flat_map(|problem| &problem.partitions).collect()
+    });
+
     let partitions = selected_topics(snapshot, query)
         .flat_map(|(topic, _)| topic.partitions().map(move |partition| (topic, partition)));
-    partitions.filter(|(_, partition)| {
+    partitions.filter(move |(topic, partition)| {
         query.partition.is_none_or(|index| index == partition.index)
             && query.node.is_none_or(|node| partition.replicas.contains(&node))
+            && affected.as_ref().is_none_or(|set| set.contains(&(topic.id, partition.index)))
     })
 }
 
 pub(super) fn topics(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
-    query.page(selected_topics(snapshot, query), &figure_columns(), |(topic, _)| {
-        json!({
-            "topic": &*topic.name,
-            "internal": is_internal_topic(&topic.name),
-            "replication_factor": topic.partitions().map(Partition::replication_factor).min(),
-        })
-    })
+    let rows = selected_topics(snapshot, query);
+    query.page_by_topic(
+        rows,
+        |(topic, _)| &topic.name,
+        &figure_columns(),
+        |(topic, _)| {
+            json!({
+                "topic": &*topic.name,
+                "internal": is_internal_topic(&topic.name),
+                "replication_factor": topic.partitions().map(Partition::replication_factor).min(),
+            })
+        },
+    )
 }
 
 pub(super) fn partitions(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
@@ -65,28 +82,31 @@ pub(super) fn partitions(snapshot: &Snapshot, query: &Query) -> Result<Value, Qu
     });
     let rows = rows.filter(|(_, figures)| !query.unhealthy || figures.unhealthy() > 0);
 
-    query.page(rows, &figure_columns(), |((topic, partition), _)| {
-        let in_sync = partition.isr.iter().filter(|id| !snapshot.is_lost(**id));
-        let leader_report = replica(&snapshot.reports, partition.leader, topic.id, partition.index);
-        json!({
-            "topic": &*topic.name,
-            "partition": partition.index,
-            "leader": (partition.leader != BrokerId::NONE).then_some(partition.leader.0),
-            "leader_epoch": partition.leader_epoch,
-            "replicas": partition.replicas.iter().map(|id| id.0).collect::<Value>(),
-            "isr": in_sync.map(|id| id.0).collect::<Value>(),
-            "reassigning": partition.is_reassigning(),
-            "high_watermark": leader_report.map(|report| report.high_watermark),
-        })
-    })
+    query.page_by_topic(
+        rows,
+        |((topic, _), _)| &topic.name,
+        &figure_columns(),
+        |((topic, partition), _)| {
+            let in_sync = partition.isr.iter().filter(|id| !snapshot.is_lost(**id));
+            let leader_report =
+                replica(&snapshot.reports, partition.leader, topic.id, partition.index);
+            json!({
+                "topic": &*topic.name,
+                "partition": partition.index,
+                "leader": (partition.leader != BrokerId::NONE).then_some(partition.leader.0),
+                "leader_epoch": partition.leader_epoch,
+                "replicas": partition.replicas.iter().map(|id| id.0).collect::<Value>(),
+                "isr": in_sync.map(|id| id.0).collect::<Value>(),
+                "reassigning": partition.is_reassigning(),
+                "high_watermark": leader_report.map(|report| report.high_watermark),
+            })
+        },
+    )
 }
 
 pub(super) fn replicas(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
     let rows = selected_partitions(snapshot, query).flat_map(|(topic, partition)| {
-        let nodes = partition
-            .replicas
-            .iter()
-            .filter(|node| query.node.is_none_or(|selected| selected == **node));
+        let nodes = partition.replicas.iter().filter(|node| query.selects_node(**node));
         nodes.map(move |&node| {
             ((topic, partition, node), replica(&snapshot.reports, node, topic.id, partition.index))
         })

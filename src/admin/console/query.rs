@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::str::FromStr;
 
 use millrace_replication::BrokerId;
+use millrace_replication::controller::is_internal_topic;
 use serde_json::{Value, json};
 
 /// The default and the maximum number of rows in a response.
@@ -33,6 +34,9 @@ pub(super) struct Query {
     pub group: Option<String>,
     pub node: Option<BrokerId>,
     pub unhealthy: bool,
+    pub problem: Option<String>,
+    pub mirror: Option<String>,
+    internal_last: bool,
     search: String,
     sort: String,
     skip: usize,
@@ -56,6 +60,9 @@ impl Query {
                 "group" => query.group = Some(value),
                 "node" => query.node = Some(BrokerId(parsed(&name, &value)?)),
                 "unhealthy" => query.unhealthy = parsed(&name, &value)?,
+                "problem" => query.problem = Some(value),
+                "mirror" => query.mirror = Some(value),
+                "internal_last" => query.internal_last = parsed(&name, &value)?,
                 "search" => query.search = value.to_lowercase(),
                 "sort" => query.sort = value,
                 "skip" => query.skip = parsed(&name, &value)?,
@@ -76,10 +83,25 @@ impl Query {
             && (self.search.is_empty() || name.to_lowercase().contains(&self.search))
     }
 
+    pub(super) fn selects_node(&self, node: BrokerId) -> bool {
+        self.node.is_none_or(|selected| selected == node)
+    }
+
     /// Renders one page of `rows`, with the fields of `describe` and the `columns`.
     pub(super) fn page<T>(
         &self,
         rows: impl Iterator<Item = T>,
+        columns: &[Column<T>],
+        describe: impl Fn(&T) -> Value,
+    ) -> Result<Value, QueryError> {
+        self.page_by_topic(rows, |_| "", columns, describe)
+    }
+
+    /// Like [`Self::page`], for rows that belong to a topic, which may be internal.
+    pub(super) fn page_by_topic<T>(
+        &self,
+        rows: impl Iterator<Item = T>,
+        topic: fn(&T) -> &str,
         columns: &[Column<T>],
         describe: impl Fn(&T) -> Value,
     ) -> Result<Value, QueryError> {
@@ -89,6 +111,9 @@ impl Query {
         } else if !self.sort.is_empty() {
             let columns = columns.iter().map(|(name, _)| *name).collect();
             return Err(QueryError::UnknownColumn { columns });
+        }
+        if self.internal_last {
+            rows.sort_by_key(|row| is_internal_topic(topic(row)));
         }
 
         let page = rows.iter().skip(self.skip).take(self.limit).map(|row| {

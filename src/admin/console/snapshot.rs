@@ -1,16 +1,17 @@
 //! Joins this node's metadata with the reports of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use millrace_net::messages::api_versions::{CommitReport, GroupLagReport};
+use millrace_net::messages::api_versions::{CommitReport, GroupLagReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
 
+use super::problems::{self, Problem};
 use crate::admin::lag::Remote;
 use crate::admin::peers::{Missing, Peers, Reports, replica};
 use crate::metrics::cluster::ClusterView;
-use crate::metrics::report::node_report;
+use crate::metrics::report::ReportKind;
 use crate::setup::Setup;
 
 /// The state of the cluster at one time.
@@ -24,6 +25,9 @@ pub(super) struct Snapshot {
     pub topics: Vec<(Arc<Topic>, Figures)>,
     /// The replicas of each node.
     pub nodes: BTreeMap<BrokerId, Figures>,
+    problems: OnceLock<Vec<Problem>>,
+    details: OnceLock<Reports>,
+    detail_peers: Arc<Peers>,
 }
 
 /// The sums over some partitions or replicas. A sum is `None` if no node has reported a part of it.
@@ -36,13 +40,22 @@ pub(super) struct Figures {
     pub leaders: i64,
     /// The replicas that no report contains.
     pub unreported: i64,
-    /// The size of the leaders' logs.
+    /// The size of the leaders' local logs.
     pub size: Option<i64>,
+    /// The size in the object store.
+    pub tiered: Option<i64>,
+    /// The size of all records, each counted once.
+    pub total: Option<i64>,
     /// The size of all replicas.
     pub disk: Option<i64>,
     pub records: Option<i64>,
     pub bytes_in: Option<i64>,
     pub bytes_out: Option<i64>,
+}
+
+/// Returns the reports that have arrived.
+pub(super) fn received(reports: &Reports) -> impl Iterator<Item = (BrokerId, &NodeReport)> {
+    reports.iter().filter_map(|(id, outcome)| Some((*id, outcome.as_deref().ok()?)))
 }
 
 /// Adds the values that are known.
@@ -62,6 +75,8 @@ impl Figures {
         self.leaders += other.leaders;
         self.unreported += other.unreported;
         self.size = plus(self.size, other.size);
+        self.tiered = plus(self.tiered, other.tiered);
+        self.total = plus(self.total, other.total);
         self.disk = plus(self.disk, other.disk);
         self.records = plus(self.records, other.records);
         self.bytes_in = plus(self.bytes_in, other.bytes_in);
@@ -74,7 +89,12 @@ impl Figures {
 }
 
 impl Snapshot {
-    pub(super) fn take(setup: &Arc<Setup>, view: Arc<ClusterView>, peers: &Arc<Peers>) -> Self {
+    pub(super) fn take(
+        setup: &Arc<Setup>,
+        view: Arc<ClusterView>,
+        peers: &Arc<Peers>,
+        detail_peers: &Arc<Peers>,
+    ) -> Self {
         let own_id = BrokerId(setup.node_id);
         let image = Arc::clone(&view.image);
 
@@ -87,7 +107,7 @@ impl Snapshot {
         others.remove(&own_id);
 
         let mut reports = peers.reports(setup, &view, &others);
-        reports.insert(own_id, Ok(Arc::new(node_report(setup))));
+        reports.insert(own_id, Ok(Arc::new(ReportKind::Figures.build(setup))));
 
         let mut nodes: BTreeMap<_, Figures> = BTreeMap::new();
         let mut snapshot = Self {
@@ -96,6 +116,9 @@ impl Snapshot {
             reports,
             topics: Vec::new(),
             nodes: BTreeMap::new(),
+            problems: OnceLock::new(),
+            details: OnceLock::new(),
+            detail_peers: Arc::clone(detail_peers),
         };
 
         for topic in image.topics() {
@@ -109,6 +132,28 @@ impl Snapshot {
         }
 
         Self { nodes, ..snapshot }
+    }
+
+    pub(super) fn problems(&self) -> &[Problem] {
+        self.problems.get_or_init(|| problems::find(self))
+    }
+
+    /// Returns every node's report of details. They are requested when a list first needs them.
+    pub(super) fn details(&self) -> &Reports {
+        self.details.get_or_init(|| {
+            let own_id = BrokerId(self.setup.node_id);
+            let others = self.reports.keys().copied().filter(|id| *id != own_id).collect();
+            let mut reports = self.detail_peers.reports(&self.setup, &self.view, &others);
+            reports.insert(own_id, Ok(Arc::new(ReportKind::Details.build(&self.setup))));
+            reports
+        })
+    }
+
+    /// Returns all partitions, by topic name and index.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> {
+        self.topics
+            .iter()
+            .flat_map(|(topic, _)| topic.partitions().map(|partition| (&**topic, partition)))
     }
 
     /// Whether a node is out of service while there is no controller to record that in the metadata.
@@ -147,6 +192,9 @@ impl Snapshot {
                 leaders: is_leader.into(),
                 unreported: report.is_none().into(),
                 size: leader_report.map(|report| report.size),
+                tiered: leader_report.map(|report| report.tiered_size),
+                total: leader_report
+                    .map(|report| report.size.saturating_add(report.offloaded_size)),
                 disk: report.map(|report| report.size),
                 records: leader_report.map(|report| report.records_rate),
                 bytes_in: report.map(|report| report.bytes_in_rate),

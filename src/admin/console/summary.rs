@@ -1,32 +1,45 @@
 //! Renders `/cluster`: the nodes, the controller, the totals, and the problems that need attention.
 
-use millrace_net::messages::api_versions::NodeReport;
+use millrace_checks::{Check, Scope, Severity};
 use millrace_replication::BrokerId;
-use millrace_uring::sys;
 use serde_json::{Value, json};
 
 use super::lists::figure_columns;
+use super::problems::Problem;
 use super::query::{Query, QueryError};
-use super::snapshot::{Figures, Snapshot};
+use super::snapshot::{Figures, Snapshot, received};
 use crate::admin::peers::{Missing, Outcome, route};
 
-const DAY_MS: i64 = 86_400_000;
-/// These two thresholds equal those in `deploy/monitoring/alerts.yml`.
-const EXPIRY_DAYS: i64 = 14;
-const FREE_PERCENT: i64 = 10;
-
-#[derive(Default)]
-struct Problems {
-    critical: Vec<String>,
-    warnings: Vec<String>,
-}
+/// The checks whose problems are listed in `warnings`.
+const WARNINGS: &[Check] = &[
+    Check::VoterDown,
+    Check::UnderReplicated,
+    Check::DiskLow,
+    Check::CertificateExpiring,
+    Check::Incomplete,
+];
+/// The checks of any cluster for which the page needs the nodes' reports.
+const FROM_REPORTS: &[Check] = &[
+    Check::NotServing,
+    Check::BrokerUnreachable,
+    Check::CertificateExpired,
+    Check::CertificateExpiring,
+    Check::LogDirOffline,
+    Check::DiskFull,
+    Check::DiskLow,
+    Check::GroupRebalancing,
+];
 
 pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryError> {
     let mut sum = Figures::default();
     for (_, figures) in &snapshot.topics {
         sum.add(figures);
     }
-    let Problems { critical, warnings } = problems(snapshot, &sum);
+
+    let messages = |is_listed: fn(Check) -> bool| -> Value {
+        let listed = snapshot.problems().iter().filter(|problem| is_listed(problem.check));
+        listed.map(|problem| problem.message.as_str()).collect()
+    };
     let nodes = snapshot.reports.iter().map(|(id, outcome)| node(snapshot, *id, outcome));
 
     let mut object = json!({
@@ -36,8 +49,9 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         "epoch": snapshot.view.epoch,
         "voters": snapshot.view.voters.len(),
         "voters_reachable": snapshot.view.voters_reachable,
-        "critical": critical,
-        "warnings": warnings,
+        "critical": messages(is_critical),
+        "warnings": messages(|check| WARNINGS.contains(&check)),
+        "problems": snapshot.problems().iter().map(problem).collect::<Value>(),
         "nodes": nodes.collect::<Value>(),
         "topics": snapshot.topics.len(),
     });
@@ -86,86 +100,55 @@ fn node(snapshot: &Snapshot, id: BrokerId, outcome: &Outcome) -> Value {
     })
 }
 
-fn problems(snapshot: &Snapshot, sum: &Figures) -> Problems {
-    const OUTDATED: &str =
-        "Failed leaders cannot be replaced, and the metadata shown here may be outdated.";
-    let mut problems = Problems::default();
-
-    let voters = snapshot.view.voters.len();
-    match snapshot.view.voters_reachable {
-        Some(reached) if reached <= voters / 2 => problems.critical.push(format!(
-            "The quorum is lost, or this node is cut off: it reaches {reached} of {voters} voters. {OUTDATED}"
-        )),
-        _ if snapshot.view.controller.is_none() => {
-            problems.critical.push(format!("This node reaches no active controller. {OUTDATED}"));
-        }
-        Some(reached) if reached < voters && reached == voters / 2 + 1 => problems.warnings.push(format!(
-            "Only {reached} of {voters} voters are reachable. The quorum cannot lose another one."
-        )),
-        _ => {}
-    }
-
-    let Figures { partitions, offline, under_replicated, .. } = *sum;
-    if offline > 0 {
-        problems
-            .critical
-            .push(format!("No leader is available for {offline} of {partitions} partitions."));
-    }
-    if under_replicated > 0 {
-        problems.warnings.push(format!(
-            "Replicas are out of sync in {under_replicated} of {partitions} partitions."
-        ));
-    }
-
-    for (id, outcome) in &snapshot.reports {
-        match outcome {
-            Ok(report) => problems.check_node(*id, report, snapshot.is_fenced(*id)),
-            Err(Missing::Unreachable(reason)) => {
-                problems.critical.push(format!(
-                    "Node {id} is unreachable, so its figures are missing: {reason}."
-                ));
-            }
-            Err(Missing::Unreported(reason)) => {
-                problems
-                    .warnings
-                    .push(format!("The figures and groups of node {id} are missing: {reason}."));
-            }
-        }
-    }
-
-    problems
+fn problem(problem: &Problem) -> Value {
+    json!({
+        "id": problem.id,
+        "check": problem.check.name(),
+        "severity": problem.check.severity().name(),
+        "message": problem.message,
+        "remedy": problem.check.remedy(),
+        "node": problem.node.map(|id| id.0),
+        "partitions": problem.partitions.len(),
+    })
 }
 
-impl Problems {
-    fn check_node(&mut self, id: BrokerId, report: &NodeReport, is_fenced: bool) {
-        if !report.is_serving || is_fenced {
-            self.critical.push(format!("Node {id} is running but does not serve clients."));
-        }
-        self.critical.extend(report.faults.iter().map(|fault| format!("Node {id} has {fault}.")));
+/// Whether a problem is listed in `critical`. Monitoring scripts read that field and `warnings`, so
+/// their division does not follow the severities, and they have no advice.
+fn is_critical(check: Check) -> bool {
+    check == Check::MirrorStalled
+        || check.severity() == Severity::Error && !WARNINGS.contains(&check)
+}
 
-        for dir in &report.log_dirs {
-            // The sizes of an offline directory are negative.
-            if dir.free >= 0 && dir.free < dir.size / 100 * FREE_PERCENT {
-                self.warnings.push(format!(
-                    "Node {id} has less than {FREE_PERCENT}% free space in {}.",
-                    dir.path
-                ));
-            }
-        }
+/// Renders `/cluster/checks`: every check with its result.
+pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
+    // An older node's report has no id, and lacks some checks.
+    let current = received(&snapshot.reports).filter(|(_, report)| report.node_id >= 0);
+    let is_complete = current.count() == snapshot.reports.len();
 
-        let has_certificate = report.certificate_expiry_ms >= 0;
-        let remaining_ms = report.certificate_expiry_ms.saturating_sub(sys::now().wall.0);
-        if has_certificate && remaining_ms < 0 {
-            self.critical.push(format!("A certificate of node {id} has expired."));
-        } else if has_certificate && remaining_ms < EXPIRY_DAYS * DAY_MS {
-            self.warnings
-                .push(format!("A certificate of node {id} expires within {EXPIRY_DAYS} days."));
+    let result = |check: Check| {
+        let needs_reports = check.scope() == Scope::Node || FROM_REPORTS.contains(&check);
+        let needs_voters =
+            matches!(check, Check::VoterDown | Check::FewVoters) && snapshot.reports.len() > 1;
+        if snapshot.problems().iter().any(|problem| problem.check == check) {
+            "failed"
+        } else if check.scope() == Scope::Client || needs_voters && snapshot.view.voters.is_empty()
+        {
+            "not checked"
+        } else if needs_reports && !is_complete {
+            "partly checked"
+        } else {
+            "passed"
         }
+    };
 
-        if report.has_more_groups {
-            self.warnings.push(format!(
-                "Node {id} omits groups or their partitions, because of millrace.group.metrics.max."
-            ));
-        }
-    }
+    let mut rows: Vec<_> = Check::ALL.iter().map(|check| (*check, result(*check))).collect();
+    rows.sort_by_key(|(_, result)| *result != "failed");
+    query.page(rows.into_iter(), &[], |(check, result)| {
+        json!({
+            "check": check.name(),
+            "severity": check.severity().name(),
+            "problem": check.problem(),
+            "result": result,
+        })
+    })
 }

@@ -9,12 +9,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millrace_coordinator::GroupReport;
+use millrace_coordinator::{GroupReport, MemberList};
 use millrace_io::{Mono, ShardId};
 
 use crate::metrics::group_lag::{self, GroupLag, GroupLags};
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::coordinators::{CoordinatorMessage, CoordinatorsMut, Timer};
+
+/// The memory for the members that a shard publishes, which is enough for a few thousand.
+const MEMBER_BYTES_MAX: usize = 1 << 20;
 
 /// A lag computation that waits for watermarks from other shards.
 #[derive(Debug)]
@@ -61,14 +64,17 @@ impl CoordinatorsMut<'_> {
         let mut series_left = series_max;
         let mut reports = Vec::new();
         let mut omitted = 0;
+        let mut members = MemberList::new(MEMBER_BYTES_MAX);
         if series_max > 0 {
             for coordinator in self.state.groups.all() {
+                coordinator.list_members(&mut members);
                 omitted +=
                     coordinator.report(&mut series_left, &mut reports, |group, topic, index| {
                         self.state.shares.progress.look_up(group, topic, index)
                     });
             }
         }
+        self.cx.counters.group_members.publish(Arc::new(members.into_reports()));
         self.refresh_share_progress();
 
         let requests = lag_requests(self.cx, &reports);

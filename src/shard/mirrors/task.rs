@@ -15,6 +15,7 @@ use millrace_net::messages::metadata::MetadataRequest;
 use millrace_replication::controller::Mode;
 
 use crate::metrics::counters::{Counters, UNBOUNDED};
+use crate::metrics::mirrors::MirrorProgress;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Context, OFFSETS_TOPIC, OwnerResponse, PartitionId,
 };
@@ -93,6 +94,8 @@ pub(super) struct Task {
     /// Whether a request to the controller is in flight.
     is_reporting: bool,
     gauges: Gauges,
+    /// The last measurement, for the admin page.
+    progress: Arc<MirrorProgress>,
 }
 
 /// Whether this shard compares the topics for the whole cluster.
@@ -140,6 +143,7 @@ impl Task {
             unreported: Vec::new(),
             is_reporting: false,
             gauges: Gauges::default().with_unknown_lag(),
+            progress: Arc::default(),
         }
     }
 
@@ -149,6 +153,21 @@ impl Task {
 
     pub(super) const fn gauges(&self) -> Gauges {
         self.gauges
+    }
+
+    pub(super) fn progress(&self) -> Arc<MirrorProgress> {
+        Arc::clone(&self.progress)
+    }
+
+    fn record_progress(&mut self, partitions: Vec<(u128, i32, Progress)>) {
+        let name = self.mirror.name.clone();
+        let mut error = self.source.error.clone();
+        if error.is_none() && self.gauges.topic_errors + self.gauges.group_errors > 0 {
+            error = Some(format!(
+                "topics or group offsets are not copied; see `millrace mirror status {name}`"
+            ));
+        }
+        self.progress = Arc::new(MirrorProgress { name, error, partitions });
     }
 
     pub(super) fn deadline(&self) -> Mono {
@@ -217,6 +236,7 @@ impl Task {
         }
 
         let progress = self.measure(env);
+        self.record_progress(progress.clone());
         if self.gauges.stalled > 0 {
             self.refresh_at = now;
         }

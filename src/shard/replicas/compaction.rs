@@ -92,6 +92,11 @@ impl Compactions {
         self.events.push((slot, event));
     }
 
+    /// Returns the partitions whose compaction has failed.
+    pub(super) fn uncleanable(&self) -> impl Iterator<Item = PartitionId> {
+        self.uncleanable.iter().copied()
+    }
+
     /// Drops the state of a removed partition.
     pub(super) fn forget(&mut self, cx: &Context, id: PartitionId) {
         self.uncleanable.remove(&id);

@@ -186,6 +186,11 @@ impl Moves {
         }
     }
 
+    /// Returns the partitions that are being moved or wait for it.
+    pub(super) fn requested(&self) -> impl Iterator<Item = PartitionId> {
+        self.requested.keys().copied()
+    }
+
     /// Returns the size and location of a log, and of its copy if it is being moved.
     pub(super) fn log_size(
         &self,

@@ -229,6 +229,10 @@ impl Partitions {
         self.offline.contains(&id)
     }
 
+    pub(super) fn offline(&self) -> impl Iterator<Item = PartitionId> {
+        self.offline.iter().copied()
+    }
+
     pub(super) fn is_being_deleted(&self, id: PartitionId) -> bool {
         self.deleting.contains(&id)
     }

@@ -8,6 +8,7 @@ use millrace_net::messages::api_versions::ReplicaReport;
 use crate::metrics::topics::{TopicShare, TopicTally, find_replica};
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::partitions::Partitions;
+use crate::shard::replicas::partitions::tiering::Tiering;
 
 /// An idle shard visits its logs this often, because deleting a tiered segment changes only a size.
 const REFRESH_NS: u64 = 60_000_000_000;
@@ -19,6 +20,8 @@ pub(super) struct Tallied {
     at: Mono,
     /// The number of partitions that the shard had then.
     partitions: usize,
+    /// The bytes that they had in the object store.
+    tier_bytes: u64,
     /// Whether a checkpoint has seen changes since then.
     is_outdated: bool,
 }
@@ -29,27 +32,41 @@ impl Tallied {
     }
 
     /// Publishes the tally. An idle shard reuses the previous one instead of visiting its logs.
-    pub(super) fn publish(&mut self, cx: &mut Context, partitions: &Partitions) {
+    pub(super) fn publish(
+        &mut self,
+        cx: &mut Context,
+        partitions: &Partitions,
+        tiering: Option<&Tiering>,
+    ) {
         let sent = cx.sent.take();
+        let tier_bytes = cx.counters.tier_bytes.get();
         let is_changed = partitions.is_changed()
             || self.is_outdated
+            || self.tier_bytes != tier_bytes
             || self.partitions != partitions.len()
             || self.at.0 / REFRESH_NS != cx.now.mono.0 / REFRESH_NS;
         let tally = if is_changed || self.tally.has_traffic || !sent.is_empty() {
-            Arc::new(self.next_tally(cx, partitions, &sent))
+            Arc::new(self.next_tally(cx, partitions, tiering, &sent))
         } else {
             Arc::clone(&self.tally)
         };
 
         // If a reader holds the lock right now, the next call publishes the tally.
         cx.counters.topics.publish(Arc::clone(&tally));
-        *self = Self { tally, at: cx.now.mono, partitions: partitions.len(), is_outdated: false };
+        *self = Self {
+            tally,
+            at: cx.now.mono,
+            partitions: partitions.len(),
+            tier_bytes,
+            is_outdated: false,
+        };
     }
 
     fn next_tally(
         &self,
         cx: &Context,
         partitions: &Partitions,
+        tiering: Option<&Tiering>,
         sent: &[(PartitionId, u64)],
     ) -> TopicTally {
         let last = &self.tally;
@@ -76,6 +93,8 @@ impl Tallied {
             let records = previous.map_or(0, |replica| (end - replica.log_end).max(0) as u64);
             next.has_traffic |= records > 0 || bytes_in > 0;
 
+            let tiered =
+                tiering.and_then(|tiering| tiering.size(partition.id, log)).unwrap_or_default();
             let share = next.topics.entry(topic).or_default();
             share.bytes_in += bytes_in;
             share.replicas.push(ReplicaReport {
@@ -87,6 +106,9 @@ impl Tallied {
                 records_rate: rate(records),
                 bytes_in_rate: rate(bytes_in),
                 bytes_out_rate: 0,
+                log_dir_index: partition.log_dir as i64,
+                tiered_size: tiered.stored as i64,
+                offloaded_size: tiered.offloaded as i64,
             });
         }
 

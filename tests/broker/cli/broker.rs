@@ -116,6 +116,12 @@ impl CliBroker {
         (head.lines().next().unwrap_or_default().to_owned(), body.to_owned())
     }
 
+    /// Returns the rows of a list below `/cluster`.
+    pub(crate) fn rows(&self, list: &str) -> Value {
+        let (_, body) = self.admin_get(&format!("/cluster/{list}"));
+        serde_json::from_str::<Value>(&body).expect(&body)["rows"].take()
+    }
+
     /// Runs a command against this broker.
     pub(crate) fn run(&self, arguments: &[&str], input: &[u8]) -> Output {
         run(&[arguments, &["--bootstrap", &self.listen]].concat(), input)

@@ -26,6 +26,15 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
     await_findings(&first, &["broker-down", "under-replicated"]);
     // Status 5 means that a problem was found, and 3 that no broker is reachable.
     first.fails("doctor", 5, "broker-down");
+    assert!(text(&first.run(&["doctor"], b"").stdout).contains("NOT CHECKED node 3"));
+    wait_until("the page has the same problems", || {
+        ["broker-down", "under-replicated"]
+            .iter()
+            .all(|check| first.rows(&format!("partitions?problem={check}"))[2]["topic"] == "t")
+    });
+    wait_until("only the dead node is missing", || {
+        first.admin_get("/cluster/settings").1.contains(r#""missing_nodes":[3]"#)
+    });
 
     second.end("KILL");
     await_findings(&first, &["no-controller"]);
@@ -110,6 +119,16 @@ fn a_bundle_has_no_planted_secret() {
     broker.query(&format!("group reset billing --topic orders --to-earliest --execute {login}"));
     broker.fails(&format!("doctor --strict {login}"), 5, "certificate-expiring");
     broker.query(&format!("config set --broker 1 plugin.unknown=PLANTED {login}"));
+
+    let shown = |list: &str| {
+        let request = format!(
+            "GET /cluster/{list}?limit=1000 HTTP/1.1\r\nAuthorization: Bearer PLANTED-admin\r\n\r\n"
+        );
+        broker.admin_exchange(request.as_bytes())
+    };
+    wait_until("the page has the setting", || shown("settings").contains("plugin.unknown"));
+    let page = shown("settings") + &shown("events");
+    assert!(page.contains("idp.invalid") && !page.contains("PLANTED"), "{page}");
 
     let archive = format!("{dir}/bundle.tar.gz");
     let line = format!(

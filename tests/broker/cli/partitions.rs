@@ -47,6 +47,7 @@ fn a_throttled_move_is_listed_and_cancelled() {
     assert_eq!((&moving["replicas"], &moving["new replicas"]), (&json!([1]), &json!([2])));
     assert!(moving["copied_bytes"].as_u64() < moving["total_bytes"].as_u64());
     assert!(!first.findings("").contains(&"under-replicated".to_owned()));
+    wait_until("the page lists the move", || first.rows("moves")[0]["to"] == json!([2]));
     first.fails("partition move t --to 3 --execute", 1, "already being moved");
 
     assert_eq!(column(&first.query("partition cancel t:0"), "topic"), json!(["t"]));

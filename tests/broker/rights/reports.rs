@@ -1,5 +1,6 @@
-//! A node's report names all topics and groups, so only other nodes may request it.
+//! A node's report names all topics and groups, so only other nodes may request all of it.
 
+use millrace::metrics::report::ReportKind;
 use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 
@@ -7,11 +8,13 @@ use super::{CLUSTER_DENIED, allow, open, start};
 use crate::support::Connection;
 
 /// Requests the node's report, which is a Millrace extension of ApiVersions.
-fn request(connection: &mut Connection) -> (i16, NodeReport) {
+fn request(connection: &mut Connection, kind: ReportKind) -> (i16, NodeReport) {
     let request = ApiVersionsRequest {
         client_software_name: "test".to_owned(),
         client_software_version: "1".to_owned(),
-        wants_report: true,
+        wants_report: kind == ReportKind::Figures,
+        wants_health: kind == ReportKind::Health,
+        wants_details: kind == ReportKind::Details,
         ..Default::default()
     };
     let response = connection.request(&request, 3).unwrap();
@@ -19,7 +22,7 @@ fn request(connection: &mut Connection) -> (i16, NodeReport) {
 }
 
 #[test]
-fn a_report_needs_a_login_and_cluster_action() {
+fn a_report_needs_a_login_and_the_permission_for_its_kind() {
     let dir = tempfile::tempdir().unwrap();
     // Even as a super user, a client that has not logged in must be denied.
     let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
@@ -27,9 +30,18 @@ fn a_report_needs_a_login_and_cluster_action() {
     let mut user = open(broker.address, "some");
 
     let denied = (CLUSTER_DENIED, NodeReport::default());
-    assert_eq!(request(&mut broker.connect()), denied);
-    assert_eq!(request(&mut user), denied);
+    for kind in [ReportKind::Health, ReportKind::Figures, ReportKind::Details] {
+        assert_eq!(request(&mut broker.connect(), kind), denied);
+        assert_eq!(request(&mut user, kind), denied);
+    }
+
+    allow(&mut admin, Operation::Describe, ResourceKind::Cluster, CLUSTER_NAME);
+    let (_, health) = request(&mut user, ReportKind::Health);
+    assert!(health.is_serving && health.log_dirs.is_empty() && health.settings.is_empty());
+    assert_eq!(request(&mut user, ReportKind::Figures), denied);
+    assert_eq!(request(&mut user, ReportKind::Details), denied);
 
     allow(&mut admin, Operation::ClusterAction, ResourceKind::Cluster, CLUSTER_NAME);
-    assert_eq!(request(&mut user).1.log_dirs.len(), 1);
+    assert!(!request(&mut user, ReportKind::Details).1.settings.is_empty());
+    assert_eq!(request(&mut user, ReportKind::Figures).1.log_dirs.len(), 1);
 }

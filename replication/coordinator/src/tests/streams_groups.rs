@@ -354,3 +354,17 @@ fn the_initial_delay_applies_whenever_the_group_was_empty() {
         assert_eq!(bench.coordinator.groups["g"].summary().state, state);
     }
 }
+
+#[test]
+fn the_member_list_has_active_tasks_and_ends_at_its_limit() {
+    let (bench, _) = settled(["a", "b"]);
+    for (bytes_max, members) in [(0, 0), (1, 1), (10_000, 2)] {
+        let mut list = crate::MemberList::new(bytes_max);
+        bench.coordinator.list_members(&mut list);
+
+        let reports = list.into_reports();
+        let tasks =
+            reports.iter().flat_map(|member| &member.assignment).flat_map(|part| &part.indexes);
+        assert_eq!((reports.len(), tasks.count()), (members, 2 * members));
+    }
+}

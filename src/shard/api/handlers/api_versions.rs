@@ -12,6 +12,7 @@ use millrace_net::messages::api_versions::{
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
 
+use crate::metrics::report::ReportKind;
 use crate::shard::api::Handler;
 use crate::shard::api::table::{self, HANDLED, Handled};
 use crate::shard::metadata::MetadataMessage;
@@ -49,6 +50,7 @@ impl Handler<'_> {
         }
 
         let body: ApiVersionsRequest = request.decode()?;
+        let report_kind = ReportKind::requested_by(&body);
         let name = body.client_software_name;
         let software_version = body.client_software_version;
         let is_named = is_software_name(&name) && is_software_name(&software_version);
@@ -64,9 +66,9 @@ impl Handler<'_> {
             return Ok(());
         }
 
-        // The admin port of another node requests this node's report in a private tagged field.
-        if body.wants_report {
-            self.report_node(&request.to);
+        // `doctor` and the admin ports of other nodes request reports in private tagged fields.
+        if let Some(kind) = report_kind {
+            self.report_node(&request.to, kind);
             return Ok(());
         }
 

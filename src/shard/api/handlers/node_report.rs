@@ -1,4 +1,4 @@
-//! Adds this node's report to an ApiVersions response, for the admin port of another node.
+//! Adds this node's report to an ApiVersions response, for `doctor` or another node's admin port.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::ApiVersionsResponse;
 use millrace_wire::Writer;
 
-use crate::metrics::report::node_report;
+use crate::metrics::report::ReportKind;
 use crate::shard::api::Handler;
 use crate::shard::context::{MessageBatch, TokenOwner};
 use crate::shard::network::ReplyTo;
@@ -26,13 +26,21 @@ pub(crate) struct NodeReports {
 
 impl Handler<'_> {
     /// Builds and encodes the report on another thread, because it lists every replica.
-    pub(super) fn report_node(&mut self, to: &ReplyTo) {
+    pub(super) fn report_node(&mut self, to: &ReplyTo, kind: ReportKind) {
         let setup = &self.cx.setup;
         let listener = self.network.listener_of(self.cx, to.client);
-        let is_allowed = listener.is_some_and(|listener| {
+        let is_node_listener = listener.is_some_and(|listener| {
             listener.name == setup.inter_broker || listener.name == setup.quorum_listener()
-        }) && self.network.has_logged_in(to.client)
-            && self.network.may_cluster(to.client, Operation::ClusterAction);
+        });
+        let may = |operation| self.network.may_cluster(to.client, operation);
+        let is_allowed = self.network.has_logged_in(to.client)
+            && match kind {
+                // DescribeLogDirs names all partitions with the same permission.
+                ReportKind::Health => may(Operation::Describe),
+                ReportKind::Figures | ReportKind::Details => {
+                    is_node_listener && may(Operation::ClusterAction)
+                }
+            };
 
         let reports = &mut self.api.reports;
         if !is_allowed {
@@ -44,9 +52,9 @@ impl Handler<'_> {
         reports.seq = reports.seq.wrapping_add(1);
         reports.waiting.insert(reports.seq, *to);
 
-        let work = Work::new((Arc::clone(setup), to.version), |(setup, version)| {
+        let work = Work::new((Arc::clone(setup), to.version, kind), |(setup, version, kind)| {
             let mut body = Writer::new();
-            ApiVersionsResponse { report: node_report(&setup), ..Default::default() }
+            ApiVersionsResponse { report: kind.build(&setup), ..Default::default() }
                 .encode(&mut body, version);
             body.into_vec()
         });

@@ -16,6 +16,7 @@ use millrace_replication::{BrokerId, ImageDelta};
 use millrace_tier::format::Prefix;
 use millrace_tier::{
     Assignment, ClusterView, Event, LogChange, Lookup, LookupResult, PartitionKey, Role, Tier,
+    TieredSize,
 };
 use tracing::{info, warn};
 
@@ -70,6 +71,15 @@ impl Tiering {
             unchecked: BTreeMap::new(),
             former_ends: BTreeMap::new(),
         }))
+    }
+
+    pub(crate) fn size(&self, id: PartitionId, log: &Log) -> Option<TieredSize> {
+        self.tier.size(key_of(id), log)
+    }
+
+    /// Returns the failing partitions, each with whether it has unreadable records.
+    pub(crate) fn failing(&self) -> impl Iterator<Item = (PartitionId, bool)> {
+        self.tier.failing().map(|(key, is_unreadable)| (id_of(key), is_unreadable))
     }
 }
 

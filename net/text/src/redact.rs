@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-pub(crate) const HIDDEN: &str = "(hidden)";
+/// The text that replaces a secret.
+pub const HIDDEN: &str = "(hidden)";
 /// Matches a part of a name whose value is secret.
 const SECRET_NAME: &str = r"passw(?:or)?d|passphrase|secret|jaas|credential|(?:access|api|private|keystore)[._-]?key|user\.info";
 
@@ -13,20 +14,20 @@ fn regex(pattern: &str) -> Regex {
 }
 
 /// Whether the name of a setting shows that its value is secret.
-pub(crate) fn is_secret(name: &str) -> bool {
+pub fn is_secret(name: &str) -> bool {
     static NAME: LazyLock<Regex> =
         LazyLock::new(|| regex(&format!(r"(?i-u){SECRET_NAME}|token$|\.key$")));
     NAME.is_match(name)
 }
 
 /// Returns the value of a setting without secrets.
-pub(crate) fn setting(name: &str, value: &str) -> String {
+pub fn setting(name: &str, value: &str) -> String {
     if is_secret(name) { HIDDEN.to_owned() } else { text(value) }
 }
 
 /// Hides private keys, tokens, the credentials and queries of URLs, and values that follow a secret's name.
 /// Such a value is hidden up to the end of its line, because it may contain spaces and quotes.
-pub(crate) fn text(text: &str) -> String {
+pub fn text(text: &str) -> String {
     static RULES: LazyLock<[Regex; 7]> = LazyLock::new(|| {
         // Each rule keeps its groups 1 and 2.
         [

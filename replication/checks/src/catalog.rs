@@ -1,0 +1,245 @@
+//! The list of checks, with their names, severities and remedies.
+
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// The problem affects clients or has reduced redundancy.
+    Error,
+    /// The problem is a risk, or a state that may be intended.
+    Warning,
+}
+
+impl Severity {
+    /// Returns the name that JSON output uses.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+/// What a check has to observe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// It needs a client's connections and requests, so only `doctor` makes it.
+    Client,
+    /// It needs only what any Kafka cluster shows.
+    Cluster,
+    /// It needs the report of a Millrace node.
+    Node,
+}
+
+macro_rules! checks {
+    ($($variant:ident $name:literal $severity:ident $scope:ident, $problem:literal, $remedy:expr;)*) => {
+        /// A kind of problem. Causes are ordered before their effects.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Check {
+            $(#[doc = $problem] $variant,)*
+        }
+
+        impl Check {
+            /// All checks, in order.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// Returns the name, which scripts match and nodes send to each other.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            /// Returns how urgent the problem is.
+            pub const fn severity(self) -> Severity {
+                match self { $(Self::$variant => Severity::$severity,)* }
+            }
+
+            /// Returns what the check has to observe.
+            pub const fn scope(self) -> Scope {
+                match self { $(Self::$variant => Scope::$scope,)* }
+            }
+
+            /// Describes the problem and its effect.
+            pub const fn problem(self) -> &'static str {
+                match self { $(Self::$variant => $problem,)* }
+            }
+
+            /// Describes what the operator should do.
+            pub const fn remedy(self) -> &'static str {
+                match self { $(Self::$variant => $remedy,)* }
+            }
+        }
+    };
+}
+
+impl Check {
+    /// Returns the check with this name. A newer node may report one that is unknown here.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|check| check.name() == name)
+    }
+}
+
+const FREE_SPACE: &str = "Enlarge the disk, lower retention.bytes or retention.ms, or use `millrace topic trim` or \
+    `millrace partition move`. Do not delete segment files by hand.";
+const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
+
+checks! {
+    Unreachable "unreachable" Error Client,
+        "No connection to the cluster works.",
+        "Check that a node runs at this address, and that no firewall blocks it. If it accepts \
+         the connection, check security.protocol, the trust store and the credentials, and read \
+         the node's log.";
+    BootstrapUnreachable "bootstrap-unreachable" Warning Client,
+        "A bootstrap address does not work.",
+        "Start that node, or remove the address from the clients' settings.";
+    SeveralClusters "several-clusters" Error Client,
+        "The bootstrap addresses belong to different clusters.",
+        "Correct the addresses. A node that started with an empty disk and without --join may \
+         have created its own cluster.";
+    AdvertisedAddress "advertised-address" Error Client,
+        "A broker advertises an address that does not lead to it, so clients can list topics but \
+         not use them.",
+        "Restart it with --advertise HOST:PORT (advertised.listeners) set to an address of its \
+         own that clients can reach.";
+    NoController "no-controller" Error Cluster,
+        "No active controller responds, so failed leaders are not replaced and the metadata may \
+         be outdated.",
+        "Start a majority of the voters, and check that they can reach each other. If they are \
+         permanently lost, see `millrace cluster recover --help`.";
+    NotServing "not-serving" Error Cluster,
+        "A node is running but returns no metadata.",
+        "A starting node waits for a majority of the voters, so start the other nodes. It may \
+         also be recovering its logs after a crash; its log says which.";
+    BrokerDown "broker-down" Error Cluster,
+        "A broker is down, stalled or cut off from the other nodes.",
+        "Start it, or read its log. If it is gone for good, run `millrace cluster drain ID \
+         --execute` and `millrace cluster leave ID`.";
+    BrokerUnreachable "broker-unreachable" Error Cluster,
+        "A broker does not respond at its advertised address.",
+        "If it is down or hangs, restart it. If it runs, set --advertise (advertised.listeners) \
+         to an address that clients can reach, and check firewalls and port mappings.";
+    VoterDown "voter-down" Error Cluster,
+        "A voter of the metadata quorum does not replicate.",
+        "Start it, or check its disk and network, before you stop another voter. See `millrace \
+         cluster quorum`.";
+    FewVoters "few-voters" Warning Cluster,
+        "The loss of one voter would leave the cluster without a controller.",
+        "Run three voters. With --join, a third node makes all three vote.";
+    CertificateExpired "certificate-expired" Error Cluster,
+        "A certificate has expired, so new connections fail.",
+        "Replace the listener's key store.";
+    CertificateExpiring "certificate-expiring" Warning Cluster,
+        "A certificate expires within 30 days.",
+        "Replace the listener's key store before then.";
+    LogDirOffline "log-dir-offline" Error Cluster,
+        "A log directory is offline.",
+        "Read the broker's log, repair or replace the disk, and restart the broker.";
+    DiskFull "disk-full" Error Cluster,
+        "A disk is full or about to be, so writes fail.",
+        FREE_SPACE;
+    DiskLow "disk-low" Warning Cluster,
+        "A disk has less than 10% free.",
+        FREE_SPACE;
+    DiskStalled "disk-stalled" Error Node,
+        "A disk does not complete writes, so its node has given up its leaderships.",
+        "The node's log names the directory. Check the device, and whether its file system is \
+         frozen.";
+    ShardStalled "shard-stalled" Error Node,
+        "A shard's thread does not run, so its node has given up its leaderships.",
+        "If no disk is stalled, check the kernel's log for blocked tasks, and restart the node.";
+    HotShard "hot-shard" Warning Node,
+        "One shard is nearly saturated while the others of its node are not, so its clients \
+         wait.",
+        "Add partitions to the busiest topic, check that its keys are spread, or move one of \
+         these partitions to another node with `millrace partition move`.";
+    LogFailed "log-failed" Error Node,
+        "A partition's log has failed.",
+        "Fix the I/O error in the node's log, and restart the node.";
+    SegmentCorrupt "segment-corrupt" Error Node,
+        "A segment is corrupt and has not been repaired.",
+        "Find it with `millrace log verify`, and follow the runbook \"Replace a corrupt \
+         replica\".";
+    CompactionFailed "compaction-failed" Error Node,
+        "The compaction of a partition has failed, so it keeps growing.",
+        "Fix the cause in the node's log, and restart the node.";
+    ClusterReplaced "cluster-replaced" Error Node,
+        "Another cluster was restored from this cluster's object store.",
+        "Move the clients to the restored cluster, and stop this one.";
+    ObjectStoreFailing "object-store-failing" Error Node,
+        "Requests to the object store fail.",
+        "Check the endpoint, the bucket and the credentials. The node's log has the store's \
+         response.";
+    TieredRecordsUnreadable "tiered-records-unreadable" Error Node,
+        "Some records cannot be read from the object store.",
+        "The node's log names the cause. Put back the objects, or run `millrace tier repair`.";
+    MirrorFailed "mirror-failed" Error Node,
+        "A mirrored partition has stopped, because its source has other records now.",
+        MIRROR_REMEDY;
+    MirrorStalled "mirror-stalled" Warning Node,
+        "A mirrored partition cannot be copied at present.",
+        MIRROR_REMEDY;
+    MirrorIncomplete "mirror-incomplete" Warning Node,
+        "A mirror cannot copy a topic or the group offsets.",
+        MIRROR_REMEDY;
+    PartitionOffline "partition-offline" Error Cluster,
+        "Partitions have no leader that clients can reach.",
+        "Bring back a broker that was in sync. Only if all of those are permanently lost, run \
+         `millrace partition elect TOPIC:P --unclean`, which loses records.";
+    UnderMinIsr "under-min-isr" Error Cluster,
+        "Partitions have fewer in-sync replicas than min.insync.replicas, so they reject \
+         acks=all.",
+        "Bring back the missing replicas. To accept writes with less redundancy meanwhile, lower \
+         the topic's min.insync.replicas.";
+    UnderReplicated "under-replicated" Error Cluster,
+        "Replicas are out of sync.",
+        "Start their brokers, or wait for them to catch up with `millrace doctor --wait 600`. If \
+         they do not, check their disks, their network and the replication throttles.";
+    MoveBlocked "move-blocked" Error Cluster,
+        "A move cannot end, because a new replica's broker is down.",
+        "Start the broker, or run `millrace partition cancel TOPIC:P`.";
+    SingleReplica "single-replica" Warning Cluster,
+        "Topics have only one replica, so the loss of one disk loses their records.",
+        "Run `millrace topic alter TOPIC --replication-factor N --execute`.";
+    NoSpareReplica "no-spare-replica" Warning Cluster,
+        "Topics need all their replicas for min.insync.replicas, so any restart stops acks=all.",
+        "Raise the replication factor or lower min.insync.replicas with `millrace topic alter`.";
+    SingleRack "single-rack" Warning Cluster,
+        "Partitions have all their replicas in one rack, although the cluster has several.",
+        "Move a replica to another rack with `millrace partition move`.";
+    LeaderNotPreferred "leader-not-preferred" Warning Cluster,
+        "Partitions are not led by their preferred replica, so the load may be uneven.",
+        "Run `millrace partition elect --all`.";
+    ThrottleLeft "throttle-left" Warning Cluster,
+        "Topics have a replication throttle but no move, which slows the recovery of their \
+         replicas.",
+        "Unless this is intended, run `millrace partition throttle --off`.";
+    GroupRebalancing "group-rebalancing" Warning Cluster,
+        "Groups are rebalancing.",
+        "If this lasts, use `millrace group describe` to find a member that restarts or exceeds \
+         max.poll.interval.ms.";
+    HangingTransaction "hanging-transaction" Error Client,
+        "A transaction is open in a partition but at no coordinator. It blocks read_committed \
+         consumers and compaction.",
+        "Confirm this as a user who may describe all transactional ids. Then run `millrace \
+         transaction abort-hanging TOPIC:P --start-offset OFFSET`.";
+    LongTransaction "long-transaction" Warning Client,
+        "A transaction has been open for a long time, and read_committed consumers wait for it.",
+        "Check its producer. If that will not return, run `millrace transaction abort ID`.";
+    Incomplete "incomplete" Warning Cluster,
+        "Some checks could not run.",
+        "Fix the other problems first. A large cluster may need a higher --timeout, and a \
+         secured one a user with more permissions.";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_every_check_under_its_severity() {
+        let manual = include_str!("../../../docs/TROUBLESHOOTING.md");
+        for check in Check::ALL {
+            let column = if check.severity() == Severity::Error { 2 } else { 3 };
+            let mut cells = manual.lines().filter_map(|line| line.split('|').nth(column));
+            assert!(cells.any(|cell| cell.contains(&format!("`{}`", check.name()))), "{check:?}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The checks and thresholds that `millrace doctor` and the admin page share.
+//!
+//! `doctor` observes a cluster as a client, and the page as a node. Both pass their observations to
+//! the same [`rules`], and describe a problem with the same [`Check`].
+
+#![forbid(unsafe_code)]
+
+mod catalog;
+pub mod rules;
+
+pub use catalog::{Check, Scope, Severity};

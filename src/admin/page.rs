@@ -20,6 +20,7 @@ pub(super) const PAGE: &str = concat!(
     "</style>\n<script>\n'use strict';\n",
     include_str!("page/widgets.js"),
     include_str!("page/cluster.js"),
+    include_str!("page/operations.js"),
     include_str!("page/local.js"),
     include_str!("page/main.js"),
     "</script>\n</html>\n"

@@ -20,7 +20,8 @@ const GROUP = { ...textColumn('Group', groupLink), key: '' };
 const PARTITION = { ...textColumn('Partition', partitionLink), key: '' };
 const HEALTH = textColumn('State', health);
 const PARTITIONS = field('Partitions', 'partitions', number);
-const SIZE = field('Size', 'size_bytes', atLeast(bytes));
+const SIZE = field('Size', 'total_bytes', atLeast(bytes));
+const TIERED = field('Tiered', 'tiered_bytes', (value, row) => value === 0 ? styled('soft', 'none') : atLeast(bytes)(value, row));
 const DISK = field('On disk', 'disk_bytes', atLeast(bytes));
 const RECORDS = field('Records/s', 'records_per_second', atLeast(number));
 const TRAFFIC = [field('In', 'bytes_in_per_second', atLeast(speed)), field('Out', 'bytes_out_per_second', atLeast(speed))];
@@ -30,12 +31,12 @@ const HIGH_WATERMARK = column('High watermark', row => number(row.high_watermark
 const LEADER = column('Leader', row => nodeLink(row.leader));
 const MEMBERSHIP = [textColumn('State', row => row.state), column('Members', row => number(row.members))];
 const GROUP_FIGURES = [...MEMBERSHIP, column('Coordinator', row => nodeLink(row.coordinator)), PARTITIONS, LAG];
-const TOPIC_FIGURES = [HEALTH, PARTITIONS, column('Replication', row => number(row.replication_factor)), SIZE, DISK, RECORDS, ...TRAFFIC];
+const TOPIC_FIGURES = [HEALTH, PARTITIONS, column('Replication', row => number(row.replication_factor)), SIZE, TIERED, DISK, RECORDS, ...TRAFFIC];
 const NODE_FIGURES = [field('Leaders', 'leaders', number), field('Replicas', 'replicas', number), ...TRAFFIC, DISK];
 const PARTITION_COLUMNS = [
   PARTITION, HEALTH, LEADER, column('Replicas', row => row.replicas.join(', ')),
   column('Out of sync', row => styled('fault', row.replicas.filter(node => !row.isr.includes(node)).join(', '))),
-  HIGH_WATERMARK, field('Size', 'size_bytes', bytes), ...TRAFFIC,
+  HIGH_WATERMARK, field('Size', 'total_bytes', bytes), TIERED, ...TRAFFIC,
 ];
 
 const first = async (path, filter) => (await get('cluster/' + path, filter)).rows[0];
@@ -90,21 +91,22 @@ function overview() {
 
 const CLUSTER_VIEWS = {
   overview,
-  topics: () => ['', list('Topics', 'topics', { sort: 'size_bytes' }, [TOPIC, ...TOPIC_FIGURES], 'There are no topics.', 'Filter by name'),
-    styled('soft', '“Size” counts the leaders’ local logs, and “On disk” all replicas. “In” and “Out” exclude replication.')],
+  topics: () => ['', list('Topics', 'topics', { sort: 'total_bytes' }, [TOPIC, ...TOPIC_FIGURES], 'There are no topics.', 'Filter by name'),
+    styled('soft', '“Size” counts each record once, “Tiered” those in the object store, and “On disk” all replicas. “In” and “Out” exclude replication.')],
   partitions: () => ['', unhealthyList(20), partitionList('All partitions', { sort: 'bytes_in_per_second' }, 'Filter by topic')],
   groups: () => ['', groupList({}, GROUP_FIGURES, 'Filter by name')],
   topic: ({ topic }) => ['Topic ' + topic, ...figures(TOPIC_FIGURES, () => first('topics', { topic })),
-    partitionList('Partitions', { topic, limit: 20 }), groupList({ topic }, GROUP_FIGURES)],
+    partitionList('Partitions', { topic, limit: 20 }), groupList({ topic }, GROUP_FIGURES),
+    settingList({ topic, limit: 10 }), eventList({ topic, limit: 10 })],
   group: ({ group }) => ['Group ' + group, tiles(async () => asTiles(GROUP_FIGURES, await first('groups', { group }))),
-    offsetList({ group }, PARTITION)],
+    memberList(group), offsetList({ group }, PARTITION), eventList({ group, limit: 10 })],
   partition: ({ topic, partition }) => [[`Partition ${partition} of `, topicLink({ topic })],
-    ...figures([HEALTH, LEADER, field('Leader epoch', 'leader_epoch', number), RECORDS, ...TRAFFIC], () => first('partitions', { topic, partition })),
+    ...figures([HEALTH, LEADER, field('Leader epoch', 'leader_epoch', number), SIZE, TIERED, RECORDS, ...TRAFFIC], () => first('partitions', { topic, partition })),
     list('Replicas', 'replicas', { topic, partition }, [
       textColumn('Node', row => nodeLink(row.node)),
       textColumn('Role', row => row.leader ? 'leader' : 'follower'),
       textColumn('State', row => row.in_sync ? badge('good', 'in sync') : badge('fault', 'out of sync')),
-      field('Log start', 'log_start_offset', number), HIGH_WATERMARK, field('Log end', 'log_end_offset', number), SIZE,
+      field('Log start', 'log_start_offset', number), HIGH_WATERMARK, field('Log end', 'log_end_offset', number), field('On disk', 'size_bytes', bytes),
     ], 'There are none.'),
     styled('soft', 'Each node samples its offsets every 5 s, so those of in-sync replicas differ while records arrive.'),
     offsetList({ topic, partition }, GROUP)],
@@ -113,6 +115,7 @@ const CLUSTER_VIEWS = {
     return ['Node ' + node, ...figures([column('State', nodeState), column('Version', row => row.version ?? UNKNOWN), ...NODE_FIGURES], find),
       card('Log directories', cluster => table([textColumn('Path', dir => styled('name', dir.path)), column('Free space', space)],
         find(cluster)?.log_dirs ?? [], 'The node has not reported any.')),
-      partitionList('Partitions with a replica here', { node, limit: 20 }, 'Filter by topic')];
+      partitionList('Partitions with a replica here', { node, limit: 20 }, 'Filter by topic'),
+      settingList({ node, limit: 10 }), eventList({ node, limit: 10 })];
   },
 };

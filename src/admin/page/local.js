@@ -35,6 +35,7 @@ function localView() {
     ])));
   const shardCard = card('Shards', () => table([
     textColumn('Shard', row => row.shard), field('Connections', 'connections', number), field('Replicas', 'partitions', number),
+    column('CPU', row => known(share => decimal(share * 100, 0) + '%')(row.cpu_ratio)), column('Logs', row => bytes(row.log_bytes)),
     shardRate('Requests/s', 'requests', number), shardRate('In', 'bytes_in', speed), shardRate('Out, with replication', 'bytes_out', speed),
   ], now.shards, 'No shard has started yet.'));
   const top = tiles(async () => {
@@ -51,7 +52,6 @@ function localView() {
       ['Connections', number(now.metrics.get('millrace_connections'))],
     ];
   });
-  const words = (title, key) => textColumn(title, row => styled('name', row[key]));
   return ['', styled('soft', 'The figures on this tab are only those of the node that serves this page. All other tabs show the whole cluster.'),
     top, html('div', {}, sampled), html('div', {}, shardCard),
     card('Slowest requests', async () => table([

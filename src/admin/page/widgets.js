@@ -93,6 +93,8 @@ function tiles(render) {
 
 const textColumn = (title, cell) => ({ title, cell, align: 'left' });
 const column = (title, cell) => ({ title, cell, align: false });
+// A text that may be long, and therefore wraps.
+const words = (title, key) => textColumn(title, row => styled('name', row[key] ?? UNKNOWN));
 // A field by which the broker can sort.
 const field = (title, key, format) => ({ ...column(title, row => format(row[key], row)), key });
 
@@ -107,7 +109,7 @@ function table(columns, rows, empty, sorting) {
 
 // A list that the broker filters, sorts and pages.
 function list(title, path, filter, columns, empty, searchLabel) {
-  const query = { limit: 50, skip: 0, sort: '', ...filter };
+  const query = { limit: 50, skip: 0, sort: '', internal_last: true, ...filter };
   const change = values => {
     Object.assign(query, { skip: 0 }, values);
     section.update();
@@ -117,10 +119,11 @@ function list(title, path, filter, columns, empty, searchLabel) {
   const search = Boolean(searchLabel) && html('input',
     { type: 'search', placeholder: searchLabel, 'aria-label': searchLabel, oninput: () => change({ search: search.value }) });
   const section = card(title, async () => {
-    const { total, rows } = await get('cluster/' + path, query), end = query.skip + rows.length;
+    const { total, rows, missing_nodes: missing = [] } = await get('cluster/' + path, query), end = query.skip + rows.length;
     if (query.skip > 0 && !rows.length) change({});
     return [
-      table(columns, rows, query.search ? 'No name matches.' : empty, { key: query.sort, set: sort => change({ sort }) }),
+      table(columns, rows, query.search ? 'Nothing matches.' : empty, { key: query.sort, set: sort => change({ sort }) }),
+      missing.length > 0 && html('p', { class: 'warning' }, `This list lacks the data of node ${missing.join(', ')}.`),
       total > rows.length && html('div', { class: 'pager' }, styled('soft', `${number(query.skip + 1)}–${number(end)} of ${number(total)}`),
         turn('Previous', -1, query.skip > 0), turn('Next', 1, end < total)),
     ];

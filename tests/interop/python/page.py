@@ -20,6 +20,7 @@ from nodes import Cluster, Node, numbers, play
 
 PARTITIONS = int(os.environ.get("PARTITIONS", "10000"))
 ODD_NAME = "<b>a</b> &amp; \"c\"/?#%+é"
+BROKEN = ("undefined", "NaN", "null", "[object")
 
 
 class Browser:
@@ -69,9 +70,20 @@ class Browser:
         found = f"[...document.querySelectorAll('a, button')].find(it => it.textContent === {json.dumps(text)})"
         self.cluster.wait(f"a link named {text}", lambda: self.value(f"{found}.click(), true"))
 
+    def follow(self, problem: str) -> None:
+        """Clicks the link of a warning."""
+        lines = "[...document.querySelectorAll('#problems li')]"
+        found = f"{lines}.find(line => line.textContent.includes({json.dumps(problem)}))"
+        self.cluster.wait(problem, lambda: self.value(f"{found}.querySelector('a').click(), true"))
+
+    def lists(self, title: str, *names: str) -> None:
+        """Waits until the first column of a list has exactly these names."""
+        cells = f"[...document.querySelectorAll('[aria-label={json.dumps(title)}] td:first-child')]"
+        self.cluster.wait(f"{title}: {names}", lambda: self.value(f"{cells}.map(cell => cell.innerText)") == [*names])
+
     def picture(self, name: str) -> None:
         text = self.value("document.body.innerText")
-        self.cluster.checks.true(text, not any(it in text for it in ("undefined", "NaN", "null", "[object")))
+        self.cluster.checks.true(text, not any(it in text for it in BROKEN))
         path = Path(os.environ.get("PICTURES", self.cluster.folder), f"{name}.png")
         path.write_bytes(base64.b64decode(self.call("Page.captureScreenshot")["data"]))
 
@@ -98,6 +110,8 @@ def tour(it: Cluster, browser: Browser) -> None:
     browser.shows("3 of 3", "controller", "B/s)", "Local time", "app-logs", "indexer", "billing")
     it.wait("the chart has a line", lambda: browser.value("document.querySelector('path').outerHTML").count("L") > 10)
     browser.picture("overview")
+    it.topic(it.nodes[:1], name="audit")
+    it.write(numbers(0, 10), name="audit")
     commit(it, ODD_NAME, "audit")
     for step, (link, *texts) in enumerate([
         ("Groups", "Coordinator"),
@@ -106,6 +120,12 @@ def tour(it: Cluster, browser: Browser) -> None:
         ("audit", "Topic audit", "High watermark", ODD_NAME),
         ("1", "Log directories", it.nodes[0].data, "orders-2"),
         ("Topics", "Replication"),
+        ("Groups", "Coordinator"),
+        ("indexer", "Assignment", "rdkafka", "app-logs: 0, 1, 2"),
+        ("Checks", "single-replica\tfailed", "disk-stalled\tpassed", "hanging-transaction\tnot checked"),
+        ("single-replica", "--replication-factor", "audit-0"),
+        ("Settings", "broker.rack\tr2\tstartup\t2", "1, 2, 3"),
+        ("Events", "Logger", "topic=audit"),
         ("This node", "only those of the node", "B/s\nPage cache", "s\nAppend", "Client id"),
     ]):
         browser.click(link)
@@ -123,8 +143,6 @@ def three_nodes(it: Cluster) -> None:
     first, second, third = nodes = it.grow(3)
     for name in ("app-logs", "clicks", "orders"):
         it.topic(*[nodes[at:] + nodes[:at] for at in range(3)], name=name)
-    it.topic([first], name="audit")
-    it.write(numbers(0, 10), name="audit")
     commit(it, "billing", "orders")
     done = threading.Event()
     load = threading.Thread(target=traffic, args=(it, done))
@@ -144,6 +162,10 @@ def three_nodes(it: Cluster) -> None:
         first.kill()
         browser.shows("The quorum is lost", "audit-0\toffline")
         browser.picture("quorum-lost")
+        browser.follow("No leader is available")
+        browser.shows("Affected partitions", "audit-0\toffline")
+        browser.click("Events")
+        browser.shows("lacks the data of node 1, 2")
         third.send(signal.SIGSTOP)
         browser.shows("this page did not respond")
         third.send(signal.SIGCONT)
@@ -151,6 +173,71 @@ def three_nodes(it: Cluster) -> None:
         third.kill()
         browser.shows("this page did not respond")
         browser.picture("node-lost")
+
+
+def operations(it: Cluster) -> None:
+    """Tiered sizes, members, moves and mirrors, seen from a node that has none of their data."""
+    store = Path(it.folder, "store")
+    it.settings |= {"millrace.tier.url": f"file://{store}", "millrace.tier.upload.interval.ms": 0,
+                    "remote.log.manager.task.interval.ms": 200, "millrace.tier.s3.secret.access.key": "PLANTED"}
+    first, second, third = it.grow(3)
+    it.topic([first], name="archive", remote_storage_enable="true", local_retention_ms=1)
+    it.topic([first], name="big")
+    for name in ("archive", "big"):
+        it.write([bytes(100_000)] * 120, name=name)
+    consumer = it.consumer(group_protocol="consumer", client_id=ODD_NAME)
+    consumer.subscribe(["big"])
+    it.wait("the consumer has joined", lambda: consumer.poll(0.1) is not None)
+    with Browser(it) as browser:
+        browser.call("Page.navigate", url=f"http://127.0.0.1:{third.admin_port}/#topics")
+        browser.shows("archive\tin sync\t1\t1\t12 MB\t12 MB\t0 B")
+        browser.click("Topic")
+        browser.lists("Topics", "archive", "big", "__consumer_offsets")
+        browser.picture("tiered")
+        for link, *texts in [
+            ("archive", "remote.storage.enable\ttrue\ttopic"),
+            ("Groups", "Stable"),
+            ("g", ODD_NAME, "big: 0"),
+            ("Settings", "secret.access.key\t(hidden)"),
+        ]:
+            browser.click(link)
+            browser.shows(*texts)
+            browser.picture(link.lower())
+        consumer.close()
+
+        it.do("partition", "move", "big", "--to", second.id, "--throttle", "1kB", "--no-wait", "--execute")
+        browser.click("Moves")
+        browser.shows("Balancer", "big-0\tNode 1\tNode 2", "MB\t12 MB")
+        browser.picture("moves")
+        failing_mirror(it, browser)
+
+        store.rename(store.with_name("gone"))
+        store.touch()
+        it.write(numbers(0, 1), name="archive")
+        browser.follow("Node 1 has failing work on the object store")
+        browser.shows("Check the endpoint", "archive-0")
+        browser.picture("store-failing")
+
+
+def failing_mirror(it: Cluster, browser: Browser) -> None:
+    source = Cluster(it.folder, "source")
+    try:
+        nodes = source.grow(1)
+        for name in ("kept", "orders"):
+            source.topic(nodes, name=name)
+            source.write(numbers(0, 3), name=name)
+        it.do("mirror", "create", "--from", nodes[0].address, "--topics", "kept,orders")
+        browser.click("Mirrors")
+        browser.shows(f"mirroring\t{nodes[0].address}\tkept,orders\t2\t0\t0")
+        source.do("topic", "delete", "orders")
+        source.topic(nodes, name="orders")
+        browser.shows("recreated the topic")
+        browser.picture("mirrors")
+        browser.follow("mirrored partitions that have failed")
+        browser.lists("Affected partitions", "orders-0")
+    finally:
+        for node in source.nodes:
+            node.kill()
 
 
 def cpu_share(node: Node, seconds: int = 30) -> float:
@@ -181,4 +268,4 @@ def many_partitions(it: Cluster) -> None:
     print(f"CPU with {PARTITIONS:,} partitions: {opened:.2%} while the page is open, else {cpu_share(node):.2%}")
 
 
-run(lambda folder: play([three_nodes, many_partitions], folder))
+run(lambda folder: play([three_nodes, operations, many_partitions], folder))

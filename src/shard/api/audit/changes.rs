@@ -16,6 +16,12 @@ use crate::logging::{BURST_LINES_MAX, target};
 const SHARED_LINE_BYTES_MAX: usize = 4 << 10;
 /// A value is shortened to this length, so that it cannot push the rest out of its line.
 const VALUE_BYTES_MAX: usize = 512;
+/// No valid topic name has this length.
+const TOPIC_NAME_BYTES_MAX: usize = 255;
+/// The memory for the lines of one request. A few bytes of a request can add a long line.
+const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// Changes without a confirmation are listed only up to this size, which leaves room for the others.
+const UNCONFIRMED_BYTES_MAX: usize = 1 << 20;
 
 /// The sender of a request. It is unknown if it has disconnected before the request started.
 pub(crate) struct Actor {
@@ -101,13 +107,28 @@ struct Line {
     group: Option<String>,
 }
 
-/// The lines of one request. Once there are many, changes share lines, and none is omitted.
+/// The lines of one request. Once there are many, changes share lines.
 #[derive(Default)]
-struct Lines(Vec<Line>);
+struct Lines {
+    listed: Vec<Line>,
+    /// The approximate memory of `listed`.
+    bytes: usize,
+    /// The number of changes that did not fit and were not refused.
+    omitted: usize,
+}
 
 impl Lines {
-    fn add(&mut self, outcome: Outcome, subject: Subject<'_>, text: String) {
-        if let Some(last) = self.0.iter_mut().skip(BURST_LINES_MAX).next_back()
+    fn add(&mut self, outcome: Outcome, subject: Subject<'_>, text: fmt::Arguments<'_>) {
+        let bytes_max =
+            if outcome == Outcome::Done { REQUEST_BYTES_MAX } else { UNCONFIRMED_BYTES_MAX };
+        if self.bytes >= bytes_max {
+            self.omitted += usize::from(!matches!(outcome, Outcome::Refused(_)));
+            return;
+        }
+
+        let text = text.to_string();
+        self.bytes += text.len();
+        if let Some(last) = self.listed.iter_mut().skip(BURST_LINES_MAX).next_back()
             && last.outcome == outcome
             && last.text.len() + text.len() < SHARED_LINE_BYTES_MAX
         {
@@ -123,7 +144,18 @@ impl Lines {
             Subject::Group(name) => line.group = Some(shortened(name)),
             Subject::Other => {}
         }
-        self.0.push(line);
+        self.bytes += size_of::<Line>();
+        self.listed.push(line);
+    }
+
+    /// Returns the lines. The last one counts the omitted changes, if there are any.
+    fn finish(mut self) -> Vec<Line> {
+        if self.omitted > 0 {
+            let outcome = Outcome::InDoubt(None);
+            let text = format!("made {} more changes, which are too many to list", self.omitted);
+            self.listed.push(Line { outcome, text, topic: None, group: None });
+        }
+        self.listed
     }
 }
 
@@ -146,7 +178,7 @@ impl Changes {
         // Any client can cause refusals, so they must not fill the default log.
         if !matches!(outcome, Outcome::Refused(_)) || enabled!(target: target::AUDIT, Level::DEBUG)
         {
-            self.lines.add(outcome, subject, text.to_string());
+            self.lines.add(outcome, subject, text);
         }
     }
 
@@ -164,7 +196,7 @@ impl Actor {
     pub(crate) fn log_implicit_topics<'a>(&self, topics: impl Iterator<Item = &'a CreatedTopic>) {
         let mut lines = Lines::default();
         for CreatedTopic { name, .. } in topics {
-            let text = format!("created topic {name} automatically");
+            let text = format_args!("created topic {name} automatically");
             lines.add(Outcome::Done, Subject::Topic(name), text);
         }
         self.log(lines);
@@ -173,13 +205,13 @@ impl Actor {
     /// Logs a change of a log level before it takes effect.
     pub(crate) fn log_level_change(&self, logger: &str, level: &str) {
         let mut lines = Lines::default();
-        let text = format!("requested the level {level} for logger {logger}");
+        let text = format_args!("requested the level {level} for logger {logger}");
         lines.add(Outcome::Done, Subject::Other, text);
         self.log(lines);
     }
 
     fn log(&self, lines: Lines) {
-        for Line { outcome, text, topic, group } in lines.0 {
+        for Line { outcome, text, topic, group } in lines.finish() {
             // The level of an event must be a constant.
             macro_rules! line {
                 ($level:ident, $prefix:literal, $error:expr) => {
@@ -217,6 +249,11 @@ pub(super) fn shortened(text: &str) -> String {
     format!("{}...", &text[..text.floor_char_boundary(VALUE_BYTES_MAX)])
 }
 
+/// Cuts off an invalid topic name, which would be compared and copied for each of its partitions.
+pub(super) fn topic_name(name: &str) -> &str {
+    &name[..name.floor_char_boundary(TOPIC_NAME_BYTES_MAX)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,11 +263,26 @@ mod tests {
         let texts: Vec<_> = (0..10_000).map(|number| format!("deleted topic {number}")).collect();
         let mut lines = Lines::default();
         for text in &texts {
-            lines.add(Outcome::Done, Subject::Other, text.clone());
+            lines.add(Outcome::Done, Subject::Other, format_args!("{text}"));
         }
 
-        assert!(lines.0.len() < 2 * BURST_LINES_MAX);
-        assert!(lines.0.iter().flat_map(|line| line.text.split("; ")).eq(&texts));
+        assert!(lines.listed.len() < 2 * BURST_LINES_MAX);
+        assert!(lines.listed.iter().flat_map(|line| line.text.split("; ")).eq(&texts));
+    }
+
+    #[test]
+    fn an_excessive_request_is_counted_and_its_doubts_hide_no_change() {
+        let text = "x".repeat(UNCONFIRMED_BYTES_MAX);
+        let mut lines = Lines::default();
+        for outcome in [Outcome::InDoubt(None), Outcome::Done] {
+            for _ in 0..50 {
+                lines.add(outcome, Subject::Other, format_args!("{text}"));
+            }
+        }
+
+        let lines = lines.finish();
+        assert_eq!(lines.iter().filter(|line| line.outcome == Outcome::Done).count(), 15);
+        assert!(lines.last().unwrap().text.starts_with("made 84 more changes"));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use millrace_net::messages::unregister_controller::{
 };
 use millrace_net::messages::update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 
-use super::changes::{Changes, Outcome, Outcomes, Subject, shortened};
+use super::changes::{Changes, Outcome, Outcomes, Subject, shortened, topic_name};
 
 pub(super) fn elect_leaders(
     changes: &mut Changes,
@@ -31,7 +31,7 @@ pub(super) fn elect_leaders(
     }
 
     for topic in response.unwrap_or_default().replica_election_results {
-        let name = &topic.topic;
+        let name = topic_name(&topic.topic);
         for result in &topic.partition_result {
             let text = format_args!("elected {kind} leader for {name}-{}", result.partition_id);
             changes.add(Outcome::of(Some(result.error_code)), Subject::Topic(name), text);
@@ -46,13 +46,14 @@ pub(super) fn reassign(
 ) {
     let response = response.unwrap_or_default();
     let outcomes = Outcomes::new(response.responses.iter().flat_map(|topic| {
+        let name = topic_name(&topic.name);
         let results = topic.partitions.iter();
-        results.map(|result| ((&topic.name, result.partition_index), result.error_code))
+        results.map(move |result| ((name, result.partition_index), result.error_code))
     }));
     let outcomes = outcomes.with_error(response.error_code);
 
     for topic in &request.topics {
-        let name = &topic.name;
+        let name = topic_name(&topic.name);
         for partition in &topic.partitions {
             let index = partition.partition_index;
             let text = match &partition.replicas {
@@ -71,14 +72,15 @@ pub(super) fn move_replicas(
 ) {
     let response = response.unwrap_or_default();
     let outcomes = Outcomes::new(response.results.iter().flat_map(|topic| {
+        let name = topic_name(&topic.topic_name);
         let results = topic.partitions.iter();
-        results.map(|result| ((&topic.topic_name, result.partition_index), result.error_code))
+        results.map(move |result| ((name, result.partition_index), result.error_code))
     }));
 
     for dir in &request.dirs {
         let path = shortened(&dir.path);
         for topic in &dir.topics {
-            let name = &topic.name;
+            let name = topic_name(&topic.name);
             for &index in &topic.partitions {
                 let text = format_args!("assigned {name}-{index} to the log directory {path}");
                 changes.add(outcomes.of(&(name, index)), Subject::Topic(name), text);

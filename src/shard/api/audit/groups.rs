@@ -11,7 +11,7 @@ use millrace_net::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse}
 use millrace_net::messages::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use millrace_net::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::changes::{Changes, Outcome, Outcomes, Subject, shortened};
+use super::changes::{Changes, Outcome, Outcomes, Subject, shortened, topic_name};
 
 pub(super) fn delete(
     changes: &mut Changes,
@@ -66,17 +66,17 @@ pub(super) fn reset_offsets(
 
     let response = response.unwrap_or_default();
     let outcomes = Outcomes::new(response.topics.iter().flat_map(|topic| {
-        let key = |index| (&topic.name, topic.topic_id, index);
+        let key = |index| (topic_name(&topic.name), topic.topic_id, index);
         topic.partitions.iter().map(move |result| (key(result.partition_index), result.error_code))
     }));
 
     let group = shortened(&request.group_id);
     for topic in &request.topics {
         let known = changes.image.topic_by_id(topic.topic_id);
-        let name = known.map_or_else(|| topic.name.clone(), |known| known.name.to_string());
+        let name = known.map_or_else(|| shortened(&topic.name), |known| known.name.to_string());
         for partition in &topic.partitions {
             let index = partition.partition_index;
-            let outcome = outcomes.of(&(&topic.name, topic.topic_id, index));
+            let outcome = outcomes.of(&(topic_name(&topic.name), topic.topic_id, index));
             add_reset(changes, outcome, &group, &name, index, partition.committed_offset);
         }
     }
@@ -89,17 +89,19 @@ pub(super) fn reset_share_offsets(
 ) {
     let response = response.unwrap_or_default();
     let outcomes = Outcomes::new(response.responses.iter().flat_map(|topic| {
+        let name = topic_name(&topic.topic_name);
         let results = topic.partitions.iter();
-        results.map(|result| ((&topic.topic_name, result.partition_index), result.error_code))
+        results.map(move |result| ((name, result.partition_index), result.error_code))
     }));
     let outcomes = outcomes.with_error(response.error_code);
 
     let group = shortened(&request.group_id);
     for topic in &request.topics {
+        let name = topic_name(&topic.topic_name);
         for partition in &topic.partitions {
             let index = partition.partition_index;
-            let outcome = outcomes.of(&(&topic.topic_name, index));
-            add_reset(changes, outcome, &group, &topic.topic_name, index, partition.start_offset);
+            let outcome = outcomes.of(&(name, index));
+            add_reset(changes, outcome, &group, name, index, partition.start_offset);
         }
     }
 }
@@ -123,14 +125,15 @@ pub(super) fn delete_offsets(
 ) {
     let response = response.unwrap_or_default();
     let outcomes = Outcomes::new(response.topics.iter().flat_map(|topic| {
+        let name = topic_name(&topic.name);
         let results = topic.partitions.iter();
-        results.map(|result| ((&topic.name, result.partition_index), result.error_code))
+        results.map(move |result| ((name, result.partition_index), result.error_code))
     }));
     let outcomes = outcomes.with_error(response.error_code);
 
     let group = shortened(&request.group_id);
     for topic in &request.topics {
-        let name = &topic.name;
+        let name = topic_name(&topic.name);
         for index in topic.partitions.iter().map(|partition| partition.partition_index) {
             let text = format_args!("deleted the offset of group {group:?} for {name}-{index}");
             changes.add(outcomes.of(&(name, index)), Subject::Group(&group), text);

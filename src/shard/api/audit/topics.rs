@@ -12,7 +12,7 @@ use millrace_net::messages::init_producer_id::{InitProducerIdRequest, InitProduc
 use millrace_net::messages::write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use millrace_replication::ResourceType;
 
-use super::changes::{Changes, Outcome, Outcomes, Subject, shortened};
+use super::changes::{Changes, Outcome, Outcomes, Subject, shortened, topic_name};
 use super::settings::shown_value;
 
 pub(super) fn create(
@@ -110,12 +110,13 @@ pub(super) fn delete_records(
 ) {
     let response = response.unwrap_or_default();
     let outcomes = Outcomes::new(response.topics.iter().flat_map(|topic| {
+        let name = topic_name(&topic.name);
         let results = topic.partitions.iter();
-        results.map(|result| ((&topic.name, result.partition_index), result.error_code))
+        results.map(move |result| ((name, result.partition_index), result.error_code))
     }));
 
     for topic in &request.topics {
-        let name = &topic.name;
+        let name = topic_name(&topic.name);
         for partition in &topic.partitions {
             let index = partition.partition_index;
             let end = match partition.offset {
@@ -137,14 +138,15 @@ pub(super) fn write_markers(
     for marker in &request.markers {
         let response = results.next().unwrap_or_default();
         let outcomes = Outcomes::new(response.topics.iter().flat_map(|topic| {
+            let name = topic_name(&topic.name);
             let results = topic.partitions.iter();
-            results.map(|result| ((&topic.name, result.partition_index), result.error_code))
+            results.map(move |result| ((name, result.partition_index), result.error_code))
         }));
 
         let verb = if marker.transaction_result { "committed" } else { "aborted" };
         let id = marker.producer_id;
         for topic in &marker.topics {
-            let name = &topic.name;
+            let name = topic_name(&topic.name);
             for &index in &topic.partition_indexes {
                 let text =
                     format_args!("{verb} the transaction of producer {id} in {name}-{index}");

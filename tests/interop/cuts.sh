@@ -63,7 +63,7 @@ goes_on() {
 cut() { ip rule "$1" from "10.9.$2.2" to "10.9.$3.2" blackhole || fail "no cut"; }
 isolate() { for other in ${others//$2/}; do cut "$1" "$2" "$other"; cut "$1" "$other" "$2"; done; }
 controller() {
-    for id in 1 2 3; do grep 'the active controller' "$work/$id.log" | tail -1 | grep -q 'cluster$' && echo "$id" && return; done
+    for id in 1 2 3; do grep 'the active controller' "$work/$id.log" | grep -v event= | tail -1 | grep -q 'cluster$' && echo "$id" && return; done
     echo 1
 }
 

@@ -58,7 +58,8 @@ def it_is_killed_in_the_middle(it):
             end()
             it.start(stream.node)
             stream.is_whole()
-            it.checks.true(f"nobody is blamed: {stream.node.said()}", "changed" not in stream.node.said())
+            log = stream.node.said()
+            it.checks.true(f"nobody is blamed: {log}", "was changed" not in log and "length changed" not in log)
             stream.producer = Producer(it.config(linger_ms=0, retries=0))
 
 

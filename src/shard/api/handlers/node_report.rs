@@ -37,9 +37,9 @@ impl Handler<'_> {
             && match kind {
                 // DescribeLogDirs names all partitions with the same permission.
                 ReportKind::Health => may(Operation::Describe),
-                ReportKind::Figures | ReportKind::Details => {
-                    is_node_listener && may(Operation::ClusterAction)
-                }
+                ReportKind::Figures => is_node_listener && may(Operation::ClusterAction),
+                // This one has the audit log, and without ACLs every user has ClusterAction.
+                ReportKind::Details => self.network.has_node_identity(self.cx, to.client),
             };
 
         let reports = &mut self.api.reports;

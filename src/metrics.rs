@@ -11,6 +11,7 @@ pub mod errors;
 pub mod findings;
 pub mod group_lag;
 pub mod latency;
+pub(crate) mod load;
 pub mod mirrors;
 pub mod published;
 pub mod quota_use;

@@ -293,6 +293,7 @@ impl Shard {
             TokenOwner::Metadata | TokenOwner::Controller | TokenOwner::Quorum => {
                 self.supervisor().on_metadata_completion(owner, completion);
             }
+            TokenOwner::Balancer => self.metadata().on_balancer_completion(completion),
             TokenOwner::Checkpoints => self.supervisor().on_checkpoint_completion(completion),
             TokenOwner::Lifecycle => self.supervisor().on_lifecycle_completion(completion),
             TokenOwner::Replay => self.supervisor().on_replay_completion(completion),

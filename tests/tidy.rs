@@ -31,6 +31,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         "cli",
         &[
             "millrace-authorizer",
+            "millrace-balance",
             "millrace-checks",
             "millrace-client",
             "millrace-engine",
@@ -71,6 +72,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net/tls", &["millrace-io"]),
     ("replication", &["millrace-io", "millrace-wire"]),
     ("replication/authorizer", &["millrace-replication"]),
+    ("replication/balance", &["millrace-replication", "millrace-wire"]),
     ("replication/checks", &[]),
     ("replication/mirror", &["millrace-net", "millrace-replication", "millrace-wire"]),
     (
@@ -102,6 +104,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ".",
         &[
             "millrace-authorizer",
+            "millrace-balance",
             "millrace-checks",
             "millrace-cli",
             "millrace-client",
@@ -220,6 +223,7 @@ const PURE_CRATES: &[&str] = &[
     "net/tls",
     "replication",
     "replication/authorizer",
+    "replication/balance",
     "replication/checks",
     "replication/coordinator",
     "replication/mirror",

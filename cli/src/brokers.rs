@@ -3,8 +3,10 @@
 //! Commands that move replicas print their plan and carry it out only with `--execute`. A
 //! reassignment continues in the cluster if the command is interrupted.
 
+mod balance;
 pub(crate) mod disk;
 pub(crate) mod drained;
+mod load;
 pub(crate) mod moves;
 pub mod plan;
 mod recover;
@@ -20,7 +22,7 @@ use serde_json::json;
 use super::cluster::Cluster;
 use super::error::{CliError, check};
 use super::{Common, Serve, output};
-use moves::{Execution, Wait};
+use moves::Execution;
 use plan::{Assignment, Host};
 
 #[derive(Debug, Args)]
@@ -62,12 +64,18 @@ enum Action {
         #[command(flatten)]
         serve: Box<Serve>,
     },
-    /// Spread replicas and leaders evenly over the running brokers.
-    #[command(after_help = examples!["cluster balance --replicas 3 --throttle 50MB --execute"])]
+    /// Spread each topic, the stored bytes and the traffic evenly over the running brokers.
+    #[command(after_help = examples![
+        "cluster balance --replicas 3 --throttle 50MB --execute",
+        "cluster balance --disks --execute",
+    ])]
     Balance {
         /// Raise the replication factor of every topic to at least N.
         #[arg(long, value_name = "N", default_value_t = 1)]
         replicas: usize,
+        /// Move replicas between the log directories of each broker instead.
+        #[arg(long, conflicts_with_all = ["replicas", "throttle"])]
+        disks: bool,
         #[command(flatten)]
         execution: Execution,
         #[command(flatten)]
@@ -118,14 +126,17 @@ impl Brokers {
             Some(Action::Join { .. }) => {
                 unreachable!("`Arguments::read` turns this command into `serve`")
             }
-            Some(Action::Balance { replicas, execution, common }) => {
-                balance(&common, replicas, execution)
+            Some(Action::Balance { disks: true, execution, common, .. }) => {
+                balance::balance_disks(&common, execution.execute)
+            }
+            Some(Action::Balance { disks: false, replicas, execution, common }) => {
+                balance::balance(&common, replicas, execution)
             }
             Some(Action::Drain { broker, log_dir: Some(path), execution, common }) => {
                 disk::drain(&common, broker, &path, execution.execute)
             }
             Some(Action::Drain { broker, log_dir: None, execution, common }) => {
-                drain(&common, broker, execution)
+                balance::drain(&common, broker, execution)
             }
             Some(Action::Recover(recover)) => recover.run(),
             Some(Action::Leave { broker, common }) => leave(&common, broker),
@@ -133,20 +144,12 @@ impl Brokers {
     }
 }
 
-/// Returns the brokers that may hold replicas, except `without`, and the assignment of every
-/// partition once the reassignments in progress have finished.
-pub(crate) fn replicas_of(
-    cluster: &mut Cluster,
-    without: Option<i32>,
-) -> Result<(Vec<Host>, Vec<Assignment>), CliError> {
+/// Returns the registered brokers, and the assignment of every partition once the
+/// reassignments in progress have finished.
+pub(crate) fn replicas_of(cluster: &mut Cluster) -> Result<(Vec<Host>, Vec<Assignment>), CliError> {
     let moving = moves::in_flight(cluster)?;
     let metadata = cluster.metadata(None)?;
-    let hosts = cluster
-        .bootstrap
-        .describe_cluster()?
-        .brokers
-        .into_iter()
-        .filter(|broker| Some(broker.broker_id) != without);
+    let hosts = cluster.bootstrap.describe_cluster()?.brokers.into_iter();
     let hosts = hosts.map(|broker| Host {
         id: broker.broker_id,
         rack: broker.rack,
@@ -166,46 +169,6 @@ pub(crate) fn replicas_of(
         }
     }
     Ok((hosts.collect(), assignments))
-}
-
-/// Plans to move all replicas and the quorum vote off a broker, and does so with `--execute`.
-fn drain(common: &Common, broker: i32, execution: Execution) -> Result<(), CliError> {
-    let mut cluster = common.connect()?;
-    let voter_change = votes::plan_removal(&mut cluster, broker)?;
-    let (mut hosts, assignments) = replicas_of(&mut cluster, Some(broker))?;
-    drained::exclude(&mut cluster, &mut hosts);
-    if !hosts.iter().any(|host| host.is_up) {
-        return Err(CliError::refused(format!(
-            "cannot drain broker {broker}: no other broker is running that is not drained"
-        ))
-        .hint("`millrace cluster balance --execute` takes drained brokers back"));
-    }
-
-    let moves = plan::drain(&hosts, &assignments, broker);
-    if execution.execute {
-        // The broker is marked as drained first, so that it gets no new replicas meanwhile.
-        drained::update(&mut cluster, |ids| ids.extend([broker]));
-    }
-    execution.run(common, &mut cluster, &moves, Wait::All)?;
-    if let Some(voter_change) = voter_change {
-        voter_change.show_or_apply(common, &mut cluster, execution.execute)?;
-    }
-    Ok(())
-}
-
-fn balance(common: &Common, replicas: usize, execution: Execution) -> Result<(), CliError> {
-    let mut cluster = common.connect()?;
-    let (hosts, assignments) = replicas_of(&mut cluster, None)?;
-    let moves = plan::balance(&hosts, &assignments, replicas);
-    execution.run(common, &mut cluster, &moves, Wait::All)?;
-    if !execution.execute {
-        return Ok(());
-    }
-
-    // The running brokers have replicas again, so they no longer count as drained.
-    let is_up = |id: &i32| hosts.iter().any(|host| host.id == *id && host.is_up);
-    let were_drained = drained::update(&mut cluster, |ids| ids.retain(|id| !is_up(id)));
-    were_drained.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))
 }
 
 /// Unregisters a stopped broker that has no replicas, after removing it from the voters.

@@ -153,6 +153,15 @@ impl Cluster {
         Ok(entry.insert(client))
     }
 
+    /// Returns a function with which another thread can connect to an address.
+    pub(crate) fn connector(
+        &self,
+        address: String,
+    ) -> impl FnOnce() -> Result<Client, CliError> + use<> {
+        let security = self.security.clone();
+        move || Ok(Client::connect(&address, &security, CLIENT_ID)?)
+    }
+
     /// Refreshes the metadata and returns the ids of the running brokers.
     pub(crate) fn running(&mut self) -> Result<Vec<i32>, CliError> {
         self.metadata(Some(&[]))?;

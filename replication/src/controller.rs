@@ -6,6 +6,7 @@
 
 mod acls;
 mod alter_partition;
+pub mod automatic_move;
 mod brokers;
 mod cluster_state;
 mod configs;

@@ -1,5 +1,7 @@
 //! The broker settings that a shard reads for requests and in periodic work, as plain values.
 
+use millrace_balance::balancer::{self, Mode};
+
 use super::View;
 use super::key::setting;
 
@@ -14,6 +16,7 @@ pub(crate) struct RuntimeSettings {
     pub telemetry_advertise: Option<String>,
     pub telemetry_bytes_max: i32,
     pub telemetry_series_max: usize,
+    pub balancer: balancer::Settings,
     pub move_bytes_per_second: u64,
     pub scrub_interval_ms: u64,
     pub scrub_bytes_per_second: u64,
@@ -22,6 +25,20 @@ pub(crate) struct RuntimeSettings {
     pub dead_letter_prefix: String,
     pub creates_dead_letter_topics: bool,
     pub drained_nodes: Vec<String>,
+}
+
+fn balancer_settings(view: &View<'_>) -> balancer::Settings {
+    let mode = match view.text(setting!("millrace.balancer.mode")).as_deref() {
+        Some("off") => Mode::Off,
+        Some("on") => Mode::On,
+        Some(_) | None => Mode::Report,
+    };
+    balancer::Settings {
+        mode,
+        interval_ms: view.unsigned(setting!("millrace.balancer.interval.ms")),
+        down_timeout_ms: view.unsigned(setting!("millrace.balancer.down.timeout.ms")),
+        bytes_per_second: view.unsigned(setting!("millrace.balancer.bytes.per.second")),
+    }
 }
 
 impl RuntimeSettings {
@@ -42,6 +59,7 @@ impl RuntimeSettings {
             telemetry_advertise: view.text(setting!("millrace.telemetry.advertise")),
             telemetry_bytes_max: view.int(setting!("telemetry.max.bytes")),
             telemetry_series_max: view.int(setting!("millrace.telemetry.series.max")) as usize,
+            balancer: balancer_settings(view),
             move_bytes_per_second: view
                 .unsigned(setting!("replica.alter.log.dirs.io.max.bytes.per.second")),
             scrub_interval_ms: view.number(setting!("millrace.scrub.interval.ms")).unsigned_abs(),

@@ -321,6 +321,25 @@ counters! {
     Counter replica_rebuilds,
     /// Fetches from a leader that began with a corrupt batch.
     Counter replica_corrupt_fetches,
+    /// Moves of replicas or leaders that the balancer has planned and not started. Only the active
+    /// controller sets the balancer's gauges.
+    Gauge balancer_moves_planned,
+    /// Bytes that the balancer's planned moves would copy.
+    Gauge balancer_bytes_planned,
+    /// Moves of the balancer that are copying.
+    Gauge balancer_moves_active,
+    /// 1 while the balancer waits for a stable cluster.
+    Gauge balancer_paused,
+    /// Reasons why the balancer cannot replace a lost broker or relieve a disk. The log names them.
+    Gauge balancer_obstacles,
+    /// Moves of replicas that the balancer has started on this controller.
+    Counter balancer_moves,
+    /// Bytes that the balancer's moves had to copy when they started.
+    Counter balancer_move_bytes,
+    /// Moves that the balancer has cancelled.
+    Counter balancer_moves_cancelled,
+    /// Preferred leaders that the balancer has changed without moving a replica.
+    Counter balancer_leader_moves,
     /// Mirrored partitions that this broker leads.
     Gauge mirror_partitions,
     /// Mirrored partitions that have stopped because the source truncated or recreated them.

@@ -363,6 +363,7 @@ impl Supervisor<'_> {
     fn on_checkpoint_due(&mut self) {
         self.replicas.tally_topics(self.cx);
         self.metadata().publish_view();
+        self.metadata().on_tallied();
         self.begin_checkpoints();
         self.lifecycle.truncations.try_again();
         self.retry_postponed();

@@ -2,6 +2,7 @@
 //! this node is the active one, and the broker's registration with the controller.
 
 mod actions;
+mod balancing;
 pub(crate) mod controller;
 mod controller_role;
 mod forward;
@@ -40,6 +41,7 @@ use crate::shard::context::{
     Context, Control, Forwarded, Identity, IsrDecision, MetadataLogRequest, MetadataLogResponse,
     NodeCondition, PartitionId,
 };
+use crate::shard::metadata::balancing::Balancing;
 use crate::shard::metadata::controller::Controller;
 use crate::shard::metadata::forward::RemoteRequest;
 use crate::shard::metadata::health::Health;
@@ -87,6 +89,8 @@ pub(crate) enum MetadataMessage {
     Condition(NodeCondition),
     /// A shard has responded to the check of a witness.
     Witnessed,
+    /// A heartbeat has brought a broker's encoded report for the balancer.
+    Load { broker: BrokerId, epoch: i64, report: Bytes },
 }
 
 /// The response to a [`MetadataMessage`], for the request that waits with the ticket.
@@ -146,6 +150,7 @@ pub(crate) struct Metadata {
     health: Health,
     identity: Arc<Identity>,
     collected: CollectedReports,
+    balancing: Balancing,
     /// The API versions of the active controller, if that is another node.
     controller_apis: Option<Arc<[ApiVersion]>>,
     /// A controlled shutdown has been requested.
@@ -172,6 +177,7 @@ impl Metadata {
             health: Health::new(cx),
             identity: Arc::new(Identity::new(seed)),
             collected: CollectedReports::default(),
+            balancing: Balancing::default(),
             controller_apis: None,
             is_leaving: false,
             deadlines: Deadlines::default(),
@@ -234,6 +240,9 @@ impl MetadataMut<'_> {
             }
             MetadataMessage::MetadataLog { ticket, request } => {
                 self.on_metadata_request(ticket, request);
+            }
+            MetadataMessage::Load { broker, epoch, report } => {
+                self.on_load_report(broker, epoch, report);
             }
             MetadataMessage::ActiveController(id) => self.cx.active_controller = id,
             MetadataMessage::Controls(apis) => self.state.controller_apis = Some(apis),

@@ -134,6 +134,26 @@ impl Node {
     }
 }
 
+#[test]
+fn balance_spreads_a_topic_over_the_disks_of_a_single_node() {
+    let mut node = Node::start(Dirs::new(), &[]);
+    node.client.request(&move_request(&node.dirs.path("a"), "t", (0..6).collect()), 2).unwrap();
+    node.client.create_topic("t", 6, &[]);
+
+    let address = node.broker.address.to_string();
+    let balance = |options: &[&str]| {
+        let arguments = ["cluster", "balance", "--disks", "--bootstrap", &address];
+        let output = Command::new(MILLRACE).args(arguments).args(options).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    wait_until("the plan has all replicas", || balance(&[]).contains("6 -> 2"));
+    balance(&["--execute"]);
+
+    assert!(node.describe().iter().all(|dir| dir.topics[0].partitions.len() == 2));
+    assert!(balance(&[]).contains("nothing to move"));
+}
+
 /// opensource4you/astraea#1325: a redirected move stayed a future replica forever.
 #[test]
 fn a_throttled_move_is_described_redirected_cancelled_and_finished() {

@@ -24,10 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// One request moves at most this many partitions.
 const MOVES_MAX: usize = 1_000;
 
-struct Move {
-    replica: TopicPartition,
-    bytes: u64,
-    to: String,
+pub(super) struct Move {
+    pub replica: TopicPartition,
+    pub bytes: u64,
+    pub to: String,
 }
 
 /// The log directories of a broker.
@@ -128,11 +128,18 @@ pub(crate) fn move_into(
         return output.not_executed();
     }
 
-    for (from, moves) in group_by(moves) {
-        moves.chunks(MOVES_MAX).try_for_each(|chunk| request(client, chunk))?;
-        await_moves(client, from, &moves, output)?;
-    }
-    Ok(())
+    group_by(moves).try_for_each(|(from, moves)| carry_out(output, client, from, &moves))
+}
+
+/// Requests moves out of the log directory `from`, and waits until they have ended.
+pub(super) fn carry_out(
+    output: Output,
+    client: &mut Client,
+    from: &str,
+    moves: &[Move],
+) -> Result<(), CliError> {
+    moves.chunks(MOVES_MAX).try_for_each(|chunk| request(client, chunk))?;
+    await_moves(client, from, moves, output).map(drop)
 }
 
 /// Returns the sizes of the replicas that a directory serves.

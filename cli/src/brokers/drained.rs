@@ -42,7 +42,7 @@ pub(crate) fn exclude(cluster: &mut Cluster, hosts: &mut [Host]) {
     }
 }
 
-fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
+pub(super) fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
     let resource = DescribeConfigsResource {
         resource_type: ResourceType::Broker.id(),
         resource_name: String::new(),

@@ -16,7 +16,7 @@ use super::usage::Sizes;
 use crate::cluster::{Cluster, is_same_node};
 use crate::error::{CliError, Failures, check};
 use crate::outage::retry_for;
-use crate::output;
+use crate::output::{self, Output};
 use crate::partition::{elect, move_json};
 use crate::progress::Progress;
 use crate::selector::{TopicPartition, flatten, group_by};
@@ -64,8 +64,19 @@ impl Execution {
         moves: &[Move],
         wait: Wait,
     ) -> Result<(), CliError> {
+        show(common.output(), moves)?;
+        self.apply(common, cluster, moves, wait)
+    }
+
+    /// Like [`Self::run`], for moves that have been printed.
+    pub(super) fn apply(
+        self,
+        common: &Common,
+        cluster: &mut Cluster,
+        moves: &[Move],
+        wait: Wait,
+    ) -> Result<(), CliError> {
         let output = common.output();
-        output.list(moves.iter().map(move_json).collect(), "nothing to move")?;
         if !self.execute {
             return if moves.is_empty() { Ok(()) } else { output.not_executed() };
         }
@@ -103,6 +114,10 @@ impl Execution {
         }
         Ok(())
     }
+}
+
+pub(super) fn show(output: Output, moves: &[Move]) -> Result<(), CliError> {
+    output.list(moves.iter().map(move_json).collect(), "nothing to move")
 }
 
 /// Sets the target replicas of partitions. A target of `None` cancels the reassignment.

@@ -28,7 +28,7 @@ pub(super) fn plan(
 }
 
 fn nodes(cluster: &mut Cluster) -> Result<Vec<Node>, CliError> {
-    let (mut hosts, assignments) = replicas_of(cluster, None)?;
+    let (mut hosts, assignments) = replicas_of(cluster)?;
     drained::exclude(cluster, &mut hosts);
 
     let mut counts: BTreeMap<i32, usize> = BTreeMap::new();

@@ -15,6 +15,7 @@
 
 use crate::api_key::ApiKey;
 use crate::message::{Message, Request};
+use bytes::Bytes;
 use millrace_wire::field::Form;
 use millrace_wire::{Reader, Uuid, WireError, Writer, field};
 
@@ -43,6 +44,8 @@ pub struct BrokerHeartbeatRequest {
     pub unreachable_brokers: Vec<i32>,
     /// All versions; tag 10010.
     pub nearly_full_log_dirs: Vec<Uuid>,
+    /// All versions; tag 10020.
+    pub load_report: Bytes,
 }
 
 impl Default for BrokerHeartbeatRequest {
@@ -59,6 +62,7 @@ impl Default for BrokerHeartbeatRequest {
             is_sick: false,
             unreachable_brokers: Vec::new(),
             nearly_full_log_dirs: Vec::new(),
+            load_report: Bytes::new(),
         }
     }
 }
@@ -95,6 +99,7 @@ impl BrokerHeartbeatRequest {
                 10001 => it.is_sick = reader.bool()?,
                 10002 => it.unreachable_brokers = field::read_array(reader, Form::Compact, 4, Reader::i32)?,
                 10010 => it.nearly_full_log_dirs = field::read_array(reader, Form::Compact, 16, Reader::uuid)?,
+                10020 => it.load_report = field::read_bytes(reader, Form::Compact)?,
                 _ => {}
             }
             Ok(())
@@ -155,6 +160,11 @@ impl BrokerHeartbeatRequest {
                 field::write_array(writer, Form::Compact, &self.nearly_full_log_dirs, |writer, item| {
                     writer.uuid(*item);
                 });
+            });
+        }
+        if !self.load_report.is_empty() {
+            tagged.add(10020, |writer| {
+                field::write_bytes(writer, Form::Compact, &self.load_report);
             });
         }
         tagged.finish(writer);

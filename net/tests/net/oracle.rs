@@ -91,6 +91,7 @@ fn without_extensions(text: &str) -> String {
 
     // Millrace's own tagged fields are never sampled, and the foreign side lacks them.
     for extension in [
+        "load_report: b\"\"",
         "replica_states: []",
         "mirror: b\"\"",
         "wants_report: false",

@@ -107,6 +107,7 @@ pub fn replaceable_settings(current: &Overrides) -> impl Iterator<Item = &String
     current.keys().filter(|name| {
         !name.starts_with(tier::MANAGED)
             && !name.starts_with(crate::loss::SETTING)
+            && !name.starts_with(super::automatic_move::SETTING)
             && mirror::check_change(current, name).is_ok()
     })
 }

@@ -436,6 +436,14 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Address of the admin port (metrics, health checks and the admin page), as host:port. An empty value disables the port.";
     "millrace.admin.password" Password None, Any, ReadOnly, Used,
         "Password of the admin port, sent by HTTP Basic authentication with any user name or as a bearer token. Health checks do not need it.";
+    "millrace.balancer.bytes.per.second" Long Some("52428800"), AtLeast(1), ClusterWide, Used,
+        "Rate at which each broker copies the existing records of the replicas that the balancer gives it. Records that are written meanwhile do not count.";
+    "millrace.balancer.down.timeout.ms" Long Some("1800000"), AtLeast(1000), ClusterWide, Used,
+        "How long a broker may be down before the balancer replaces its replicas, in milliseconds.";
+    "millrace.balancer.interval.ms" Int Some("30000"), AtLeast(100), ClusterWide, Used,
+        "Interval at which brokers report their load and the balancer starts moves, in milliseconds. Balancing waits for ten intervals after a broker has started or stopped.";
+    "millrace.balancer.mode" String Some("report"), OneOf(&["off", "report", "on"]), ClusterWide, Used,
+        "What the controller does about uneven load, filling disks and lost brokers: off does nothing, report logs and counts the moves that it would make, and on makes them.";
     "millrace.broker.reconnect.grace.ms" Int Some("500"), AtLeast(0), ReadOnly, Used,
         "How long the controller waits for a broker whose connection closed before it fences the broker, in milliseconds; broker.session.timeout.ms is the upper bound.";
     "millrace.discovery.ms" Int Some("250"), AtLeast(0), ReadOnly, Used,

@@ -67,6 +67,8 @@ token_owners! {
     Shares,
     /// Checkpoint writes of a running shard.
     Checkpoints,
+    /// The load reports and the rounds of the balancer.
+    Balancer,
 }
 
 const _: () = assert!(OWNERS.len() <= LOG_OWNER_BASE as usize);

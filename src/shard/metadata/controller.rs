@@ -13,6 +13,7 @@
 //! Only one change is in flight, so every decision sees all earlier changes. With a quorum, the
 //! queued requests are appended as one batch (`lead.rs`). Source: KIP-500, KIP-630, KIP-631.
 
+pub(crate) mod balancer;
 pub(crate) mod brokers;
 pub(crate) mod internal_topics;
 pub(crate) mod lead;
@@ -46,6 +47,7 @@ use crate::setup::Setup;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Charge, MessageBatch, PartitionId, TokenOwner,
 };
+use crate::shard::metadata::controller::balancer::BalancerHost;
 use crate::shard::metadata::controller::brokers::Brokers;
 use crate::shard::metadata::controller::lead::Lead;
 use crate::shard::metadata::history::{Cause, History};
@@ -181,6 +183,7 @@ pub(crate) struct Controller {
     brokers: Option<Box<Brokers>>,
     /// The nearly full log directories of this node's broker, which may send no heartbeats.
     own_full_dirs: FullDirs,
+    balancer: BalancerHost,
     queue: VecDeque<QueuedRequest>,
     /// The token buckets of the controller mutation quota.
     buckets: Buckets,
@@ -214,6 +217,7 @@ impl Controller {
             lead: None,
             brokers: None,
             own_full_dirs: FullDirs::new(),
+            balancer: BalancerHost::default(),
             queue: VecDeque::new(),
             buckets: Buckets::new(View::of(&setup.statics).quota_window(
                 setting!("controller.quota.window.num"),

@@ -39,7 +39,6 @@ use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::rebuild::Mismatch;
 use crate::shard::replicas::reports::Reports;
-use crate::shard::replicas::throttles::Side;
 use crate::shard::replicas::truncation::Divergence;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
@@ -244,7 +243,6 @@ impl Replicas {
 
         // Each active partition is fetched, needs ListOffsets first, or waits until `wake_at`.
         let now = cx.now.mono;
-        let throttle_ms = self.throttles.delay_ms(cx, Side::Follower);
         let mut seeking = Vec::new();
         let mut wake_at = None;
         let mut wake_by = |deadline| wake_at = earliest([wake_at, Some(deadline)]);
@@ -261,7 +259,9 @@ impl Replicas {
 
             match (*state, self.partitions.get(id).filter(|partition| !partition.has_failed())) {
                 (State::Fetching, Some(partition))
-                    if throttle_ms > 0 && partition.is_throttled() =>
+                    if partition.is_throttled()
+                        && let throttle_ms @ 1.. =
+                            self.throttles.follower_delay_ms(cx, partition.replica.as_deref()) =>
                 {
                     wake_by(now.plus_ms(throttle_ms));
                 }
@@ -450,7 +450,7 @@ impl Replicas {
                 *rejected_fetches = 0;
             }
             if replica.throttled_sides.as_follower {
-                self.throttles.charge(cx, Side::Follower, data.records.len());
+                self.throttles.charge_received(cx, replica, data, partition.log.log_end_offset().0);
             }
         }
 

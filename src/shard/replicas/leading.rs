@@ -25,7 +25,7 @@ use crate::shard::context::{
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletion;
-use crate::shard::replicas::throttles::ThrottledSides;
+use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
 /// How often per `replica.lag.time.max.ms` the shards learn that a follower is still fetching.
@@ -74,6 +74,8 @@ pub(crate) struct Replica {
     /// The DeleteRecords requests that wait for the followers.
     pub(super) deletions: Vec<Deletion>,
     pub(super) throttled_sides: ThrottledSides,
+    /// This is set while the balancer adds the replica.
+    pub(super) backlog: Option<Box<Backlog>>,
     pub(super) catch_up: CatchUp,
     /// Whether the partition is in the list of those that the next periodic check examines.
     is_listed: bool,
@@ -90,6 +92,7 @@ impl Replica {
             epoch_start: 0,
             deletions: Vec::new(),
             throttled_sides: ThrottledSides::default(),
+            backlog: None,
             catch_up: CatchUp::default(),
             is_listed: false,
         }
@@ -231,8 +234,7 @@ impl Replicas {
 
         replica.min_isr = min_isr;
         self.reports.request_full_check();
-        let throttled_sides = ThrottledSides::of(&image, &topic.name, id.index, own_id);
-        let was_throttled = std::mem::replace(&mut replica.throttled_sides, throttled_sides);
+        let was_throttled = replica.update_throttles(&image, &topic.name, metadata, own_id);
 
         if metadata.leader == own_id {
             if let Role::Leading(leading) = &mut replica.role

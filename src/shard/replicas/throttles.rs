@@ -4,11 +4,16 @@
 //! `follower.replication.throttled.replicas`, and brokers set the rates. An in-sync replica is
 //! never delayed, but its traffic counts. A rate applies to the whole process, so the shards share
 //! one meter, which only throttled replication accesses. Source: KIP-73.
+//!
+//! A replica that the balancer adds throttles itself by a meter of its own, without these settings.
 
 use std::sync::{Mutex, PoisonError};
 
 use millrace_io::Mono;
+use millrace_net::fetch_response::ReplicaData;
 use millrace_net::quota::{Rate, WindowConfig};
+use millrace_replication::controller::automatic_move;
+use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, Image};
 
 use crate::config::{setting, topic_config};
@@ -21,6 +26,7 @@ use crate::shard::replicas::leading::{Replica, Role};
 pub struct ReplicationUse {
     led: Mutex<Rate>,
     followed: Mutex<Rate>,
+    balanced: Mutex<Rate>,
     /// The time up to which moves between log directories have used their rate.
     moves_until: Mutex<Mono>,
 }
@@ -44,6 +50,8 @@ pub(crate) enum Side {
     Leader,
     /// This broker receives as a follower.
     Follower,
+    /// This broker receives a replica that the balancer adds.
+    Balancer,
 }
 
 /// This broker's throttle rates in bytes per second. `None` means unlimited.
@@ -52,6 +60,7 @@ pub(crate) struct Throttles {
     window: WindowConfig,
     led: Option<u64>,
     followed: Option<u64>,
+    balanced: Option<u64>,
 }
 
 impl Throttles {
@@ -71,6 +80,7 @@ impl Throttles {
             window: WindowConfig { samples, sample_ms },
             led: rate(setting!("leader.replication.throttled.rate")),
             followed: rate(setting!("follower.replication.throttled.rate")),
+            balanced: rate(setting!("millrace.balancer.bytes.per.second")),
         }
     }
 
@@ -78,6 +88,7 @@ impl Throttles {
         match side {
             Side::Leader => self.led,
             Side::Follower => self.followed,
+            Side::Balancer => self.balanced,
         }
     }
 
@@ -94,6 +105,31 @@ impl Throttles {
             let now_ms = cx.now.mono.0 / 1_000_000;
             let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
             with_meter(cx, side, |meter| meter.record(&self.window, now_ms, bytes));
+        }
+    }
+
+    /// Returns how long a follower that is behind and throttled must wait.
+    #[cold]
+    pub(super) fn follower_delay_ms(&self, cx: &Context, replica: Option<&Replica>) -> u64 {
+        let is_automatic = replica.is_some_and(|replica| replica.backlog.is_some());
+        self.delay_ms(cx, if is_automatic { Side::Balancer } else { Side::Follower })
+    }
+
+    /// Charges a throttled follower for a response, after which its log ends at `end`.
+    #[cold]
+    pub(super) fn charge_received(
+        &self,
+        cx: &Context,
+        replica: &mut Replica,
+        data: &ReplicaData,
+        end: i64,
+    ) {
+        let bytes = data.records.len();
+        match &mut replica.backlog {
+            Some(backlog) => {
+                self.charge(cx, Side::Balancer, backlog.reduce(end, data.high_watermark, bytes));
+            }
+            None => self.charge(cx, Side::Follower, bytes),
         }
     }
 
@@ -139,6 +175,28 @@ impl ThrottledSides {
     }
 }
 
+/// How far a replica that the balancer adds is behind. Only a reduction counts against the throttle,
+/// so the move ends even if producers write faster than its rate.
+#[derive(Debug)]
+pub(super) struct Backlog {
+    /// The log end offset after the previous response.
+    end: i64,
+    /// The least lag so far, in offsets.
+    lag: i64,
+}
+
+impl Backlog {
+    const UNKNOWN: Self = Self { end: 0, lag: i64::MAX };
+
+    /// Returns the part of a response's `bytes` that has reduced the lag.
+    fn reduce(&mut self, end: i64, high_watermark: i64, bytes: usize) -> usize {
+        let copied = (end - std::mem::replace(&mut self.end, end)).max(1);
+        let lag = high_watermark.saturating_sub(end).clamp(0, self.lag);
+        let gained = (std::mem::replace(&mut self.lag, lag) - lag).min(copied);
+        usize::try_from(bytes as u128 * gained as u128 / copied as u128).expect("it is a part")
+    }
+}
+
 /// Whether a replica matches a list of `partition:broker` pairs, or `*`.
 fn is_named(list: &str, index: i32, broker: BrokerId) -> bool {
     list.split(',').map(str::trim).any(|entry| {
@@ -148,6 +206,28 @@ fn is_named(list: &str, index: i32, broker: BrokerId) -> bool {
 }
 
 impl Replica {
+    /// Takes the throttles of this broker's replica from the image, and returns the previous ones.
+    pub(super) fn update_throttles(
+        &mut self,
+        image: &Image,
+        topic: &str,
+        partition: &Partition,
+        own_id: BrokerId,
+    ) -> ThrottledSides {
+        let mut sides = ThrottledSides::of(image, topic, partition.index, own_id);
+        let is_automatic = partition.adding_replicas.contains(&own_id)
+            && !partition.isr.contains(&own_id)
+            && automatic_move::is_in_flight(image, topic, partition);
+
+        if is_automatic {
+            sides.as_follower = true;
+            self.backlog.get_or_insert_with(|| Box::new(Backlog::UNKNOWN));
+        } else {
+            self.backlog = None;
+        }
+        std::mem::replace(&mut self.throttled_sides, sides)
+    }
+
     /// Whether a follower must wait while the leader throttle is exceeded.
     pub(super) fn throttles(&self, follower: BrokerId) -> bool {
         let is_in_sync = match &self.role {
@@ -162,6 +242,7 @@ fn with_meter<T>(cx: &Context, side: Side, apply: impl FnOnce(&mut Rate) -> T) -
     let meter = match side {
         Side::Leader => &cx.setup.shared.replication_use.led,
         Side::Follower => &cx.setup.shared.replication_use.followed,
+        Side::Balancer => &cx.setup.shared.replication_use.balanced,
     };
     apply(&mut meter.lock().unwrap_or_else(PoisonError::into_inner))
 }
@@ -169,6 +250,16 @@ fn with_meter<T>(cx: &Context, side: Side, apply: impl FnOnce(&mut Rate) -> T) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_reduction_of_the_backlog_is_charged() {
+        let mut backlog = Backlog::UNKNOWN;
+        assert_eq!(backlog.reduce(100, 1_000, 5_000), 5_000);
+        // Producers add 150 records, so the next 150 are free.
+        assert_eq!(backlog.reduce(200, 1_150, 5_000), 0);
+        assert_eq!(backlog.reduce(300, 1_150, 5_000), 2_500);
+        assert_eq!(backlog.reduce(400, 1_150, 5_000), 5_000);
+    }
 
     #[test]
     fn replica_list_matches_partition_broker_pairs_and_wildcard() {

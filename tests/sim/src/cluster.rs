@@ -9,6 +9,7 @@
 //! and the invariants in `rules.rs` are checked after every turn of every shard. Once the faults
 //! stop, every replica must return to the ISR and every acknowledged record must be read.
 
+pub mod balance;
 pub mod boundaries;
 mod client;
 mod command;

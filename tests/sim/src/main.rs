@@ -12,6 +12,7 @@
 //!   --tier          one or three nodes with tiered storage and a faulty object store
 //!   --mirror        one or three nodes that mirror another cluster and are promoted
 //!   --disaster      tiering, a mirror, transactions and groups under an operator's repairs
+//!   --balance       three nodes grow to five and lose one, with faults during the balancer's moves
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
 //!   --bad-store     boundary values in the objects of a store
@@ -67,6 +68,7 @@ enum Kind {
     Tier,
     Mirror,
     Disaster,
+    Balance,
     Boundaries,
     BadSource,
     BadStore,
@@ -135,6 +137,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--tier" => options.kind = Kind::Tier,
             "--mirror" => options.kind = Kind::Mirror,
             "--disaster" => options.kind = Kind::Disaster,
+            "--balance" => options.kind = Kind::Balance,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
             "--bad-store" => options.kind = Kind::BadStore,
@@ -145,7 +148,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             other => {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
-                             --disaster --bad-source --bad-store --tell --all --plant";
+                             --disaster --balance --bad-source --bad-store --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
         }
@@ -165,6 +168,7 @@ impl Options {
             Kind::Tier => " --tier",
             Kind::Mirror => " --mirror",
             Kind::Disaster => " --disaster",
+            Kind::Balance => " --balance",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
             Kind::BadStore => " --bad-store",
@@ -235,6 +239,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Tier => cluster::tier::play(seed, report),
         Kind::Mirror => cluster::mirror::play(seed, report),
         Kind::Disaster => cluster::disaster::play(seed, options.cluster_plant, report).0,
+        Kind::Balance => cluster::balance::play(seed, report),
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),
         Kind::BadStore => cluster::tier::boundaries::play(seed, report),

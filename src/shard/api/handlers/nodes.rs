@@ -1,6 +1,7 @@
 //! The controller's APIs for nodes: the registration of brokers and controllers, broker heartbeats
 //! and blocks of producer ids. Source: KIP-631, KIP-730, KIP-858, KIP-919.
 
+use millrace_io::ShardId;
 use millrace_net::ErrorCode;
 use millrace_net::messages::allocate_producer_ids::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse,
@@ -34,6 +35,7 @@ use crate::logging::target;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure};
 use crate::shard::context::{AdminResponse, BrokerRequest, Control};
+use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::ReplyTo;
 
 /// Converts a replica's state from the wire. A condition of a later version is skipped.
@@ -116,6 +118,14 @@ impl Handler<'_> {
         let broker = BrokerId(body.broker_id);
         if self.cx.control != Control::Elsewhere {
             self.network.attach_broker(to.client, broker);
+        }
+        if !body.load_report.is_empty() {
+            let load = MetadataMessage::Load {
+                broker,
+                epoch: body.broker_epoch,
+                report: body.load_report,
+            };
+            self.cx.send(ShardId(0), load);
         }
 
         let heartbeat = HeartbeatRequest {

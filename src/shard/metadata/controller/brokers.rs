@@ -341,6 +341,10 @@ impl Controller {
             }
         }
 
+        if let Some(records) = self.balancer.take_records(&brokers.state) {
+            return Some((records, Cause::Balancer));
+        }
+
         let view = View::of(&self.setup.statics);
         if brokers.unclean_ms <= ms(now) {
             brokers.unclean_ms = ms(now) + unclean_wait_ms(&view);

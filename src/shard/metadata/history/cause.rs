@@ -30,6 +30,7 @@ pub(crate) enum Cause {
     Leaderless,
     ReplicaReport,
     InternalTopic,
+    Balancer,
     Unknown,
 }
 
@@ -62,6 +63,7 @@ impl fmt::Display for Cause {
             Self::Leaderless => write!(f, "the partition had no leader"),
             Self::ReplicaReport => write!(f, "the new leader has the most complete log"),
             Self::InternalTopic => write!(f, "an internal topic needs more replicas"),
+            Self::Balancer => write!(f, "the balancer decided so"),
             Self::Unknown => write!(f, "the active controller decided so"),
         }
     }

@@ -17,10 +17,10 @@ use millrace_replication::Image;
 use millrace_wire::Uuid;
 use millrace_world::Rng;
 
-use super::controller::{PARTITIONS, TOPIC};
+use super::controller::TOPIC;
 use super::node::leader_index;
 use super::operator::{Operation, Operator};
-use super::terms::{Control, Parameters};
+use super::terms::{Control, Parameters, Scenario};
 use super::tier::EARLY_MS;
 use super::{MS, Plant, SECOND};
 
@@ -70,14 +70,15 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(rng: &mut Rng, terms: Parameters) -> Self {
+        let has_operator = terms.control != Control::Played && terms.scenario != Scenario::Balance;
         Self {
-            streams: (0..PARTITIONS).map(|_| Stream::default()).collect(),
+            streams: (0..terms.partitions()).map(|_| Stream::default()).collect(),
             in_flight: (0..terms.nodes).map(|_| VecDeque::new()).collect(),
             rng: rng.fork(),
             is_stopped: true,
             hurried_until: 0,
             operator: Operator::default(),
-            operator_at: if terms.control == Control::Played { u64::MAX } else { 0 },
+            operator_at: if has_operator { 0 } else { u64::MAX },
             terms,
         }
     }

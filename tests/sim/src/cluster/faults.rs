@@ -58,7 +58,7 @@ impl Cluster {
                     self.lose_unsynced_records(victim, until);
                     pause += SECOND / 2;
                 }
-                Scenario::Measured => {}
+                Scenario::Measured | Scenario::Balance => {}
                 Scenario::Flapping => self.isolate(victim, until),
             }
             self.run(pause.min(end.saturating_sub(self.now)))?;

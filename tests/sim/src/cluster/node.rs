@@ -10,8 +10,7 @@ use millrace::config::membership::StaticVoter;
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
 use millrace::descriptors::Descriptors;
 use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup};
-use millrace::shard::MessageBatch;
-use millrace::shard::Shard;
+use millrace::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_engine::Log;
 use millrace_io::budget::Budget;
 use millrace_io::{Completion, Mono, Op, ShardId};
@@ -24,7 +23,7 @@ use super::controller::{SESSION_MS, TOPIC};
 use super::cost::Meter;
 use super::terms::{Control, Naming, Parameters, Scenario};
 use super::watchdog::Watchdog;
-use super::{SECOND, boundaries, disaster};
+use super::{SECOND, balance, boundaries, disaster};
 use crate::{moves, setup};
 
 /// The port of the first of [`LISTENERS`]. The second has the next port.
@@ -62,6 +61,8 @@ pub(super) struct Node {
     pub(super) host: String,
     /// The limit on open files of each of its processes.
     pub(super) descriptors_max: Option<usize>,
+    /// How full the shards are told that the disks are. It does not limit writes.
+    pub(super) disk_percent: Option<u64>,
     /// Whether `--join` lists all nodes of an existing cluster, so that an empty disk joins it.
     pub(super) joins_all: bool,
     /// The `CLUSTER_ID` in the environment of its processes.
@@ -116,6 +117,7 @@ impl Node {
             boot_id: 1,
             host: host_of(index),
             descriptors_max: None,
+            disk_percent: None,
             joins_all: false,
             preset_cluster_id: (terms.control == Control::Configured)
                 .then(|| CLUSTER_ID.to_owned()),
@@ -198,6 +200,8 @@ impl Node {
             settings.extend(boundaries::SETTINGS.map(|(name, value)| (name, value.to_owned())));
         } else if self.terms.scenario == Scenario::Disaster {
             settings.extend(disaster::SETTINGS.map(|(name, value)| (name, value.to_owned())));
+        } else if self.terms.scenario == Scenario::Balance {
+            settings.extend(balance::SETTINGS.map(|(name, value)| (name, value.to_owned())));
         } else if self.terms.is_scripted() {
             // A scripted client writes its own transaction markers.
             settings.push(("transaction.partition.verification.enable", "false".to_owned()));
@@ -269,6 +273,9 @@ impl Node {
         if self.terms.scenario == Scenario::Boundaries {
             boundaries::extend_setup(&mut setup);
         }
+        if self.terms.scenario == Scenario::Balance {
+            balance::adjust_setup(&mut setup);
+        }
         if self.terms.scenario == Scenario::Disaster && self.index < self.terms.nodes {
             setup.tier = Some(disaster::tier_settings(&mut self.rng));
         }
@@ -280,6 +287,9 @@ impl Node {
         let seed = self.rng.word();
         let shard = |id| Shard::new(ShardId(id), Arc::clone(&setup), seed);
         self.shards = (0..setup.shards).map(shard).collect();
+        for (slot, shard) in setup.shared.shard_counters.iter().zip(&self.shards) {
+            slot.get_or_init(|| shard.counters());
+        }
         self.deadlines.fill(Some(Mono(0)));
 
         self.watchdog = Watchdog::new(&setup, self.terms.plant);
@@ -432,6 +442,12 @@ impl Node {
         if shard.is_finished() {
             self.deadlines[usize::from(id.0)] = None;
             return self.completions.clear();
+        }
+
+        if let Some(percent) = self.disk_percent {
+            let bytes_usable = (100 - percent) << 30;
+            let space = DiskSpace { bytes_total: 100 << 30, bytes_usable, is_read_only: false };
+            shard.set_disk_space(vec![Some(space); shard.setup().log_dirs.len()]);
         }
 
         let mut turn = |shard: &mut Shard| shard.step(now, &mut self.completions, &mut self.ops);

@@ -18,7 +18,7 @@ use millrace_quorum::{Quorum, RoleName};
 use millrace_replication::{BrokerId, Image};
 
 use super::SECOND;
-use super::controller::{PARTITIONS, partitions_of};
+use super::controller::partitions_of;
 use super::node::{Node, id_of};
 
 /// How long a leader may outlast the election of its successor: a late fetch, and 1.5 fetch timeouts.
@@ -81,7 +81,7 @@ impl Default for Rules {
             metadata_committed: 0,
             voters: BTreeMap::new(),
             image_offsets: BTreeMap::new(),
-            committed: (0..PARTITIONS).map(|index| (index, CommittedPrefix::default())).collect(),
+            committed: BTreeMap::new(),
             watermarks: BTreeMap::new(),
             excused: Vec::new(),
             stale: None,
@@ -277,7 +277,7 @@ impl Rules {
         let id = id_of(node.index);
         for (index, log) in node.logs() {
             let end = log.committed_offset().0;
-            let high_watermark = self.committed[&index].end;
+            let high_watermark = self.committed.get(&index).map_or(0, |prefix| prefix.end);
             if end < high_watermark
                 && partitions_of(&self.newest)
                     .any(|partition| partition.index == index && partition.isr.contains(&id))

@@ -2,7 +2,7 @@
 
 use millrace_world::Rng;
 
-use super::{Plant, REPLICAS, SECOND};
+use super::{Plant, REPLICAS, SECOND, balance, controller};
 
 /// Which nodes are the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,8 @@ pub(super) enum Scenario {
     Measured,
     /// `boundaries.rs` supplies the clients, and there are no faults.
     Boundaries,
+    /// `balance.rs` adds and removes nodes, and supplies the topics and the faults.
+    Balance,
 }
 
 /// The parameters of one cluster simulation.
@@ -137,13 +139,18 @@ impl Parameters {
     pub fn has_overload(&self) -> bool {
         self.seed % 7 == 3
             && self.control != Control::Played
-            && !matches!(self.scenario, Scenario::TroubledStart | Scenario::Sickness)
+            && !matches!(
+                self.scenario,
+                Scenario::TroubledStart | Scenario::Sickness | Scenario::Balance
+            )
             && !self.is_scripted()
     }
 
     pub(super) const fn naming(&self) -> Naming {
         match (self.control, self.seed % 16) {
-            _ if self.is_scripted() => Naming::Complete,
+            _ if self.is_scripted() || matches!(self.scenario, Scenario::Balance) => {
+                Naming::Complete
+            }
             (Control::Joined, 4 | 12) | (Control::Configured, 13 | 15) => Naming::Shortened,
             (Control::Configured, 5 | 11) => Naming::Formatted,
             (Control::First, 11) if self.seed % 32 == 27 => Naming::SoleVoter,
@@ -211,6 +218,15 @@ impl Parameters {
     #[must_use]
     pub const fn with_moves(self) -> Self {
         Self { has_moves: true, ..self }
+    }
+
+    /// Returns the number of partitions that the clients use.
+    pub(super) fn partitions(&self) -> i32 {
+        if self.scenario == Scenario::Balance {
+            balance::BUSY_PARTITIONS
+        } else {
+            controller::PARTITIONS
+        }
     }
 
     /// Returns the number of brokers, which are the first nodes.

@@ -1,6 +1,8 @@
 //! Moves replicas, leaders and votes with the plans and the requests of the command line.
 
-use millrace_cli::plan::{self, Assignment, Host, Move};
+use std::collections::BTreeSet;
+
+use millrace_cli::plan::{self, Assignment, Host, Measurements, Move};
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::alter_partition_reassignments::{
@@ -30,12 +32,13 @@ impl Run {
 
         let host = |index| Host { id: id_of(index).0, rack: None, is_up: true };
         let hosts: Vec<_> = (0..self.site.node_count()).map(host).collect();
-        let mut others = hosts.clone();
-        others.remove(node);
+        let unmeasured = Measurements::default();
 
         self.site.maybe_inject_fault();
         self.site.configure(ResourceType::Broker, "", &[(DRAINED_NODES, &id.to_string())])?;
-        self.site.reassign(&plan::drain(&others, &self.site.placements(), id.0))?;
+        let proposal =
+            plan::drain(&hosts, &self.site.placements(), &unmeasured, &BTreeSet::new(), id.0);
+        self.site.reassign(&proposal.moves)?;
 
         let request =
             RemoveRaftVoterRequest { cluster_id: None, voter_id: id.0, voter_directory_id };
@@ -45,7 +48,8 @@ impl Run {
 
         self.work()?;
 
-        self.site.reassign(&plan::balance(&hosts, &self.site.placements(), hosts.len()))?;
+        let proposal = plan::balance(&hosts, &self.site.placements(), &unmeasured, hosts.len());
+        self.site.reassign(&proposal.moves)?;
         self.site.configure(ResourceType::Broker, "", &[(DRAINED_NODES, "")])?;
         let request = AddRaftVoterRequest {
             cluster_id: None,

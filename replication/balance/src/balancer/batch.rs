@@ -1,0 +1,160 @@
+//! Chooses the moves of a plan that start in this round.
+
+use std::collections::BTreeMap;
+
+use millrace_replication::BrokerId;
+
+use super::history::History;
+use super::survey::Survey;
+use super::{Action, Change, Settings};
+use crate::load::PartitionId;
+use crate::planner::{Move, Reason};
+
+/// The most leaders that change in one round.
+pub(super) const LEADER_CHANGES_MAX: usize = 250;
+/// The most moves in flight in the cluster, which bounds the records of a round.
+const MOVES_MAX: usize = 1_000;
+/// The most moves in flight to or from one node.
+const NODE_MOVES_MAX: usize = 100;
+/// A node may have this many moves in flight, however large they are.
+const LARGE_MOVES_MAX: usize = 2;
+
+/// A planned move that has not started.
+#[derive(Debug)]
+pub(super) struct QueuedMove {
+    id: PartitionId,
+    from: Vec<BrokerId>,
+    to: Vec<BrokerId>,
+    pub(super) bytes: u64,
+    pub(super) reason: Reason,
+}
+
+impl QueuedMove {
+    fn added(&self) -> impl Iterator<Item = BrokerId> {
+        self.to.iter().copied().filter(|id| !self.from.contains(id))
+    }
+
+    pub(super) fn copies(&self) -> bool {
+        self.added().next().is_some()
+    }
+}
+
+/// Returns the moves of a plan, the most urgent first.
+pub(super) fn queue(survey: &Survey<'_>, mut moves: Vec<Move>) -> Vec<QueuedMove> {
+    moves.sort_by_key(|planned| planned.reason);
+    let queued = moves.into_iter().map(|Move { partition, to, bytes, reason }| {
+        let (topic, partition) = survey.partitions[partition];
+        let from = partition.replicas.clone();
+        QueuedMove { id: (topic.id, partition.index), from, to, bytes, reason }
+    });
+    queued.collect()
+}
+
+/// The moves in flight in one direction of a node.
+#[derive(Default)]
+struct Transfers {
+    count: usize,
+    bytes: u64,
+}
+
+/// The moves in flight. A node gets as many as it can copy in two rounds, so that it is never idle.
+struct InFlight {
+    count: usize,
+    bytes_max: u64,
+    sending: BTreeMap<BrokerId, Transfers>,
+    receiving: BTreeMap<BrokerId, Transfers>,
+}
+
+impl InFlight {
+    fn of(survey: &Survey<'_>, settings: &Settings) -> Self {
+        let mut in_flight = Self {
+            count: 0,
+            bytes_max: settings.bytes_per_second.saturating_mul(2 * settings.interval_ms) / 1_000,
+            sending: BTreeMap::new(),
+            receiving: BTreeMap::new(),
+        };
+        for own in &survey.own_moves {
+            let added = &own.partition.adding_replicas;
+            in_flight.add(own.partition.leader, added, own.remaining / added.len() as u64);
+        }
+        in_flight
+    }
+
+    fn admits(&self, leader: BrokerId, added: &[BrokerId], size: u64) -> bool {
+        let has_capacity = |transfers: &Transfers| {
+            transfers.count < LARGE_MOVES_MAX
+                || (transfers.count < NODE_MOVES_MAX
+                    && transfers.bytes.saturating_add(size) <= self.bytes_max)
+        };
+        self.count < MOVES_MAX
+            && self.sending.get(&leader).is_none_or(has_capacity)
+            && added.iter().all(|id| self.receiving.get(id).is_none_or(has_capacity))
+    }
+
+    fn add(&mut self, leader: BrokerId, added: &[BrokerId], size: u64) {
+        self.count += 1;
+        for id in added {
+            for entry in [self.sending.entry(leader), self.receiving.entry(*id)] {
+                let transfers = entry.or_default();
+                transfers.count += 1;
+                transfers.bytes = transfers.bytes.saturating_add(size);
+            }
+        }
+    }
+}
+
+/// Takes the moves that can start now out of `queue`, and drops those that are outdated.
+pub(super) fn start(
+    queue: &mut Vec<QueuedMove>,
+    survey: &mut Survey<'_>,
+    history: &mut History,
+    settings: &Settings,
+) -> Vec<Action> {
+    let image = survey.image;
+    let mut in_flight = InFlight::of(survey, settings);
+    let mut leader_changes = 0;
+    let mut actions = Vec::new();
+
+    for queued in std::mem::take(queue) {
+        let (topic_id, index) = queued.id;
+        let Some(topic) = image.topic_by_id(topic_id) else { continue };
+        let Some(partition) = topic.partition(index) else { continue };
+        let added: Vec<_> = queued.added().collect();
+        let receivers: Vec<_> = added.iter().filter_map(|id| survey.receiver(*id)).collect();
+        if partition.replicas != queued.from || receivers.len() < added.len() {
+            continue;
+        }
+
+        // The partition and the disks may have grown since the plan was made.
+        let size =
+            survey.size(topic, partition).unwrap_or(queued.bytes / added.len().max(1) as u64);
+        let nodes = &mut survey.cluster.nodes;
+        if let Some(&full) = receivers.iter().find(|node| !nodes[**node].has_room(size)) {
+            // The replicas that are arriving may end up on different disks.
+            if nodes[full].arriving > 0 {
+                queue.push(queued);
+            }
+            continue;
+        }
+
+        if added.is_empty() && leader_changes < LEADER_CHANGES_MAX {
+            leader_changes += 1;
+        } else if !added.is_empty() && in_flight.admits(partition.leader, &added, size) {
+            in_flight.add(partition.leader, &added, size);
+        } else {
+            queue.push(queued);
+            continue;
+        }
+
+        for node in receivers {
+            nodes[node].arriving = nodes[node].arriving.saturating_add(size);
+        }
+        for id in queued.from.iter().filter(|id| !queued.to.contains(id)) {
+            history.observe_departure(partition.directory(*id), queued.id, size);
+        }
+        let bytes = size.saturating_mul(added.len() as u64);
+        let change = Change::Move { to: queued.to, bytes, reason: queued.reason };
+        actions.push(Action::new(topic, partition, change));
+    }
+    actions
+}

@@ -1,0 +1,138 @@
+//! What the balancer remembers from earlier rounds.
+
+use std::collections::BTreeMap;
+
+use millrace_replication::BrokerId;
+use millrace_wire::Uuid;
+
+use crate::load::PartitionId;
+
+/// Optional moves wait for this many rounds after a node has started or stopped.
+pub const SETTLING_ROUNDS: u64 = 10;
+/// Traffic is averaged over about this many rounds.
+const SMOOTHING_ROUNDS: u64 = 20;
+/// After a change of the leader, the reports of this many rounds may have a gap, or the burst of
+/// clients that catch up.
+const HANDOVER_ROUNDS: u64 = 5;
+/// A disk gets this many rounds to delete a replica and to report the space.
+const DELETION_ROUNDS: u64 = 5;
+/// A move that copies nothing for this many rounds is stuck.
+const STUCK_ROUNDS: u64 = 40;
+
+/// Since when a node has been in its current state.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Presence {
+    /// The broker epoch, if the node is running.
+    epoch: Option<i64>,
+    pub(super) since_ms: u64,
+    pub(super) rounds: u64,
+    seen_in: u64,
+}
+
+/// A partition's traffic. Averaging by node instead would lag behind each move and overshoot.
+#[derive(Debug)]
+struct Traffic {
+    mean: u64,
+    samples: u64,
+    leader: BrokerId,
+    /// The first round whose reports cover only this leader.
+    valid_from: u64,
+    seen_in: u64,
+}
+
+#[derive(Debug)]
+struct Progress {
+    copied: u64,
+    changed_in: u64,
+    seen_in: u64,
+}
+
+#[derive(Debug)]
+struct Departure {
+    bytes: u64,
+    seen_in: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    round: u64,
+    nodes: BTreeMap<BrokerId, Presence>,
+    traffic: BTreeMap<PartitionId, Traffic>,
+    moves: BTreeMap<PartitionId, Progress>,
+    /// The replicas that are leaving each log directory, or have just left it.
+    departures: BTreeMap<Uuid, BTreeMap<PartitionId, Departure>>,
+}
+
+impl History {
+    /// Forgets what the previous round did not see.
+    pub(super) fn begin_round(&mut self) {
+        let previous = self.round;
+        self.round += 1;
+
+        self.nodes.retain(|_, presence| presence.seen_in == previous);
+        self.traffic.retain(|_, traffic| traffic.seen_in == previous);
+        self.moves.retain(|_, progress| progress.seen_in == previous);
+        self.departures.retain(|_, replicas| {
+            replicas.retain(|_, departure| departure.seen_in + DELETION_ROUNDS > previous);
+            !replicas.is_empty()
+        });
+    }
+
+    /// Records a node's state. `epoch` is `None` unless it is running.
+    pub(super) fn observe_node(
+        &mut self,
+        id: BrokerId,
+        epoch: Option<i64>,
+        now_ms: u64,
+    ) -> Presence {
+        let mut presence = Presence { epoch, since_ms: now_ms, rounds: 0, seen_in: self.round };
+        if let Some(previous) = self.nodes.get(&id).filter(|previous| previous.epoch == epoch) {
+            presence.since_ms = previous.since_ms;
+            presence.rounds = previous.rounds + 1;
+        }
+        self.nodes.insert(id, presence);
+        presence
+    }
+
+    /// Adds a sample of a partition's traffic, and returns the average if there is one.
+    pub(super) fn observe_traffic(
+        &mut self,
+        id: PartitionId,
+        leader: BrokerId,
+        sample: Option<u64>,
+    ) -> Option<u64> {
+        let first = Traffic { mean: 0, samples: 0, leader, valid_from: 0, seen_in: 0 };
+        let traffic = self.traffic.entry(id).or_insert(first);
+        traffic.seen_in = self.round;
+        if std::mem::replace(&mut traffic.leader, leader) != leader {
+            traffic.valid_from = self.round + HANDOVER_ROUNDS;
+        }
+
+        if let Some(sample) = sample
+            && self.round >= traffic.valid_from
+        {
+            traffic.samples = SMOOTHING_ROUNDS.min(traffic.samples + 1);
+            traffic.mean -= traffic.mean.div_ceil(traffic.samples);
+            traffic.mean += sample / traffic.samples;
+        }
+        (traffic.samples > 0).then_some(traffic.mean)
+    }
+
+    /// Records the size of a move's new replicas, and returns whether the move is stuck.
+    pub(super) fn observe_move(&mut self, id: PartitionId, copied: u64) -> bool {
+        let unchanged = self.moves.get(&id).filter(|progress| progress.copied == copied);
+        let changed_in = unchanged.map_or(self.round, |progress| progress.changed_in);
+        self.moves.insert(id, Progress { copied, changed_in, seen_in: self.round });
+        changed_in + STUCK_ROUNDS <= self.round
+    }
+
+    pub(super) fn observe_departure(&mut self, directory: Uuid, id: PartitionId, bytes: u64) {
+        let departure = Departure { bytes, seen_in: self.round };
+        self.departures.entry(directory).or_default().insert(id, departure);
+    }
+
+    pub(super) fn departing_bytes(&self, directory: Uuid) -> u64 {
+        let departures = self.departures.get(&directory).into_iter().flat_map(BTreeMap::values);
+        departures.map(|departure| departure.bytes).fold(0, u64::saturating_add)
+    }
+}

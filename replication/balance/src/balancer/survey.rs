@@ -1,0 +1,237 @@
+//! Joins the metadata, the reports and the history into the planner's input, and decides whether
+//! the balancer must pause.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_replication::controller::automatic_move;
+use millrace_replication::image::{Partition, Topic};
+use millrace_replication::placement::{self, Availability};
+use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
+
+use super::history::{History, SETTLING_ROUNDS};
+use super::{Action, Cancellation, Change, Mode, Pause, Round};
+use crate::cluster::{self, Cluster, Disk, Node, Role};
+use crate::load::LoadReport;
+
+/// One of the balancer's moves in flight.
+pub(super) struct OwnMove<'a> {
+    topic: &'a Topic,
+    pub(super) partition: &'a Partition,
+    /// The bytes that its new replicas still lack.
+    pub(super) remaining: u64,
+    is_stuck: bool,
+}
+
+/// What the partitions place on one node.
+#[derive(Default)]
+struct Holdings {
+    by_directory: BTreeMap<Uuid, Vec<usize>>,
+    arriving: u64,
+}
+
+pub(super) struct Survey<'a> {
+    pub(super) image: &'a Image,
+    /// The nodes are sorted by id.
+    pub(super) cluster: Cluster,
+    /// The metadata of each partition of `cluster`.
+    pub(super) partitions: Vec<(&'a Topic, &'a Partition)>,
+    pub(super) own_moves: Vec<OwnMove<'a>>,
+    pub(super) pause: Option<Pause>,
+    reports: BTreeMap<BrokerId, LoadReport>,
+    holdings: BTreeMap<BrokerId, Holdings>,
+    /// The nodes that have stopped so recently that the moves to them may wait.
+    restarting: BTreeSet<BrokerId>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn take(round: &'a Round, history: &mut History) -> Self {
+        let image = &*round.image;
+        let reports = image.live_brokers().filter_map(|broker| {
+            Some((broker.id, LoadReport::decode(round.reports.get(&broker.id)?)?))
+        });
+        let mut survey = Self {
+            image,
+            cluster: Cluster::default(),
+            partitions: Vec::with_capacity(image.partition_count()),
+            own_moves: Vec::new(),
+            pause: None,
+            reports: reports.collect(),
+            holdings: BTreeMap::new(),
+            restarting: BTreeSet::new(),
+        };
+
+        history.begin_round();
+        for (number, topic) in image.topics().enumerate() {
+            for partition in topic.partitions() {
+                survey.add_partition(number, topic, partition, history);
+            }
+        }
+        survey.add_nodes(round, history);
+        survey
+    }
+
+    fn add_partition(
+        &mut self,
+        topic_number: usize,
+        topic: &'a Topic,
+        partition: &'a Partition,
+        history: &mut History,
+    ) {
+        let id = (topic.id, partition.index);
+        // A replica that a report does not list was created after it.
+        let load_on = |node: &BrokerId| {
+            Some(self.reports.get(node)?.replicas.get(&id).copied().unwrap_or_default())
+        };
+        let bytes = partition.isr.iter().filter_map(load_on).map(|load| load.bytes).max();
+        let sample = load_on(&partition.leader).map(|load| load.traffic);
+        let traffic = history.observe_traffic(id, partition.leader, sample);
+        let size = bytes.unwrap_or(0);
+
+        let mut replicas = Vec::with_capacity(partition.replicas.len());
+        let mut remaining: u64 = 0;
+        for node in &partition.replicas {
+            let directory = partition.directory(*node);
+            let holdings = self.holdings.entry(*node).or_default();
+            if partition.removing_replicas.contains(node) {
+                history.observe_departure(directory, id, size);
+                continue;
+            }
+
+            replicas.push(*node);
+            holdings.by_directory.entry(directory).or_default().push(self.partitions.len());
+            if partition.adding_replicas.contains(node) {
+                let missing = size.saturating_sub(load_on(node).unwrap_or_default().bytes);
+                holdings.arriving = holdings.arriving.saturating_add(missing);
+                remaining = remaining.saturating_add(missing);
+            }
+        }
+
+        if automatic_move::is_in_flight(self.image, &topic.name, partition) {
+            // The progress on a node that sends no reports is unknown.
+            let mut adding = partition.adding_replicas.iter();
+            let copied = adding.try_fold(0, |sum, node| load_on(node)?.bytes.checked_add(sum));
+            let is_stuck = copied.is_some_and(|copied| history.observe_move(id, copied));
+            self.own_moves.push(OwnMove { topic, partition, remaining, is_stuck });
+        } else if partition.is_reassigning() {
+            self.pause.get_or_insert(Pause::OtherMoves);
+        }
+
+        let has_leader = partition.leader != BrokerId::NONE;
+        let is_current =
+            |node| partition.isr.contains(node) || partition.adding_replicas.contains(node);
+        if !has_leader || !partition.replicas.iter().all(is_current) {
+            self.pause = Some(Pause::UnderReplicated);
+        }
+
+        let is_pinned = !has_leader || partition.is_reassigning();
+        let described =
+            cluster::Partition { topic: topic_number, replicas, bytes, traffic, is_pinned };
+        self.cluster.partitions.push(described);
+        self.partitions.push((topic, partition));
+    }
+
+    fn add_nodes(&mut self, round: &Round, history: &mut History) {
+        let drained = placement::drained_nodes(self.image);
+        let epochs: BTreeMap<_, _> =
+            self.image.live_brokers().map(|broker| (broker.id, broker.epoch)).collect();
+
+        // A replica may be assigned to a node that is not registered, as after a restore.
+        let absent = |&id| (id, Node { availability: Availability::Down, ..Node::new(id) });
+        let mut nodes: BTreeMap<_, _> = self.holdings.keys().map(absent).collect();
+        for node in placement::nodes(self.image, &round.full_dirs) {
+            let placement::Node { id, rack, availability, .. } = node;
+            nodes.insert(id, Node { rack, availability, ..Node::new(id) });
+        }
+
+        let mut down = Vec::new();
+        for (id, mut node) in nodes {
+            let presence = history.observe_node(id, epochs.get(&id).copied(), round.now_ms);
+            let holdings = self.holdings.remove(&id);
+            if drained.contains(&id) {
+                node.role = Role::Drained;
+            }
+            if presence.rounds < SETTLING_ROUNDS {
+                self.pause.get_or_insert(Pause::Settling);
+            }
+
+            if epochs.contains_key(&id) {
+                self.add_disks(&mut node, holdings.unwrap_or_default(), history);
+            } else {
+                node.availability = Availability::Down;
+                if round.now_ms - presence.since_ms >= round.settings.down_timeout_ms {
+                    node.role = Role::Leaving;
+                } else if presence.rounds < SETTLING_ROUNDS {
+                    self.restarting.insert(id);
+                }
+                // A node without replicas may stay registered for ever.
+                if holdings.is_some() {
+                    down.push((id, node.role));
+                }
+            }
+            self.cluster.nodes.push(node);
+        }
+
+        match down[..] {
+            [] | [(_, Role::Leaving)] => {}
+            [(id, _)] => self.pause = Some(Pause::Restarting(id)),
+            _ => self.pause = Some(Pause::Outage(down.len())),
+        }
+    }
+
+    fn add_disks(&mut self, node: &mut Node, mut holdings: Holdings, history: &History) {
+        node.arriving = holdings.arriving;
+        let Some(report) = self.reports.get(&node.id) else {
+            self.pause.get_or_insert(Pause::NoReport(node.id));
+            return;
+        };
+
+        let broker = self.image.broker(node.id);
+        let cordoned = broker.and_then(|broker| broker.cordoned_log_dirs.as_deref());
+        node.disks.extend(report.disks.iter().map(|disk| Disk {
+            total: disk.total,
+            free: disk.free,
+            leaving: history.departing_bytes(disk.id),
+            is_cordoned: cordoned.is_some_and(|ids| ids.contains(&disk.id)),
+            partitions: holdings.by_directory.remove(&disk.id).unwrap_or_default(),
+        }));
+    }
+
+    /// Returns the index of a node in the cluster, if it may receive replicas.
+    pub(super) fn receiver(&self, id: BrokerId) -> Option<usize> {
+        let index = self.cluster.nodes.binary_search_by_key(&id, |node| node.id).ok()?;
+        (self.cluster.nodes[index].availability == Availability::Open).then_some(index)
+    }
+
+    /// Returns the current size of a partition's replica on its leader, if that is known.
+    pub(super) fn size(&self, topic: &Topic, partition: &Partition) -> Option<u64> {
+        let report = self.reports.get(&partition.leader)?;
+        Some(report.replicas.get(&(topic.id, partition.index))?.bytes)
+    }
+
+    /// Returns the actions that end the moves which should not or cannot finish.
+    pub(super) fn cancellations(&self, mode: Mode) -> Vec<Action> {
+        let is_unfit =
+            |id: &&BrokerId| self.receiver(**id).is_none() && !self.restarting.contains(id);
+
+        let actions = self.own_moves.iter().filter_map(|own| {
+            let Partition { adding_replicas, isr, .. } = own.partition;
+            // Cancelling must not discard a complete replica if at most one other is in sync.
+            let is_relied_on = adding_replicas.iter().any(|id| isr.contains(id))
+                && isr.iter().filter(|id| !adding_replicas.contains(id)).count() < 2;
+            let cause = if is_relied_on || own.partition.leader == BrokerId::NONE {
+                return None;
+            } else if mode != Mode::On {
+                Cancellation::Disabled
+            } else if let Some(id) = adding_replicas.iter().find(is_unfit) {
+                Cancellation::Destination(*id)
+            } else if own.is_stuck {
+                Cancellation::Stuck
+            } else {
+                return None;
+            };
+            Some(Action::new(own.topic, own.partition, Change::Cancel(cause)))
+        });
+        actions.collect()
+    }
+}

@@ -1,0 +1,4 @@
+//! Tests of the planner and of the automatic balancer.
+
+mod balancer;
+mod planner;

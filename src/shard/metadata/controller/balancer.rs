@@ -1,0 +1,215 @@
+//! Gives the automatic balancer its input, and commits, logs and counts what it decides.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_balance::balancer::{
+    Action, Balancer, Change, Mode, Outcome, Round, Settings, Status,
+};
+use millrace_io::{Now, Work};
+use millrace_replication::controller::ClusterState;
+use millrace_replication::placement::DRAINED_NODES;
+use millrace_replication::{BrokerId, Image, Record};
+use tracing::{debug, info, warn};
+
+use crate::logging::target;
+use crate::metrics::counters::Counters;
+use crate::shard::metadata::controller::Controller;
+use crate::shard::metadata::controller::brokers::ms;
+
+/// A report is used for this many intervals.
+const REPORT_INTERVALS: u64 = 3;
+/// A report may also wait this long for a heartbeat.
+const REPORT_DELAY_MS: u64 = 5_000;
+
+#[derive(Debug)]
+struct ReceivedReport {
+    bytes: Bytes,
+    received_ms: u64,
+}
+
+/// The actions of a round, which wait until no other change is in flight.
+#[derive(Debug)]
+struct PendingActions {
+    actions: Vec<Action>,
+    image: Arc<Image>,
+    counters: Arc<Counters>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct BalancerHost {
+    /// A round takes this with it to the background thread.
+    balancer: Balancer,
+    reports: BTreeMap<BrokerId, ReceivedReport>,
+    /// Whether this controller has begun a round. Otherwise a result is its predecessor's.
+    has_begun: bool,
+    /// The mode and the status of the previous round.
+    logged: Option<(Mode, Status)>,
+    pending: Option<PendingActions>,
+}
+
+/// The result of a round's work.
+pub(crate) struct FinishedRound {
+    balancer: Balancer,
+    round: Round,
+    outcome: Outcome,
+}
+
+impl Controller {
+    /// Keeps a broker's report, unless it comes from a process other than the registered one.
+    pub(crate) fn on_load_report(&mut self, now: Now, broker: BrokerId, epoch: i64, bytes: Bytes) {
+        if self.image.broker(broker).is_some_and(|registered| registered.epoch == epoch) {
+            self.balancer.reports.insert(broker, ReceivedReport { bytes, received_ms: ms(now) });
+        }
+    }
+
+    /// Returns the work of the next round, once the previous one has taken effect. O(brokers).
+    pub(crate) fn begin_round(&mut self, now: Now, settings: Settings) -> Option<Work> {
+        let host = &mut self.balancer;
+        let state = &self.brokers.as_ref()?.state;
+        if host.pending.is_some() {
+            return None;
+        }
+
+        let age_ms_max = REPORT_INTERVALS * settings.interval_ms + REPORT_DELAY_MS;
+        host.reports.retain(|_, report| report.received_ms + age_ms_max > ms(now));
+        let round = Round {
+            now_ms: ms(now),
+            settings,
+            image: Arc::clone(state.image()),
+            full_dirs: state.full_dirs(),
+            reports: host.reports.iter().map(|(id, report)| (*id, report.bytes.clone())).collect(),
+        };
+
+        host.has_begun = true;
+        Some(Work::new((std::mem::take(&mut host.balancer), round), |(mut balancer, round)| {
+            let outcome = balancer.run(&round);
+            FinishedRound { balancer, round, outcome }
+        }))
+    }
+
+    pub(crate) fn end_round(&mut self, finished: FinishedRound, counters: &Arc<Counters>) {
+        let FinishedRound { balancer, round, outcome: Outcome { actions, status } } = finished;
+        let host = &mut self.balancer;
+        if !host.has_begun {
+            return;
+        }
+
+        host.balancer = balancer;
+        publish(counters, &status);
+        host.log_status(round.settings.mode, status);
+        if !actions.is_empty() {
+            let counters = Arc::clone(counters);
+            host.pending = Some(PendingActions { actions, image: round.image, counters });
+        }
+    }
+}
+
+impl BalancerHost {
+    /// Returns the records of the last round's actions, as far as they still apply.
+    pub(super) fn take_records(&mut self, state: &ClusterState) -> Option<Vec<Record>> {
+        let PendingActions { actions, image, counters } = self.pending.take()?;
+        let is_unchanged = |name: &str| {
+            let value = |image: &Image| image.cluster_config()?.get(name).cloned();
+            value(&image) == value(state.image())
+        };
+        if !image.brokers().eq(state.image().brokers())
+            || !is_unchanged(DRAINED_NODES)
+            || !is_unchanged("millrace.balancer.mode")
+        {
+            return None;
+        }
+
+        let mut records = Vec::new();
+        for action in actions {
+            let of_action = action.records(state);
+            if !of_action.is_empty() {
+                report_action(&action, &counters);
+            }
+            records.extend(of_action);
+        }
+        Some(records)
+    }
+
+    /// Logs what has changed since the previous round.
+    fn log_status(&mut self, mode: Mode, status: Status) {
+        debug!(target: target::CONTROLLER, "the balancer's round has ended: {status:?}");
+        let previous = self.logged.take().filter(|(logged_mode, _)| *logged_mode == mode);
+        let previous = previous.map(|(_, status)| status).unwrap_or_default();
+
+        for obstacle in status.obstacles.iter().filter(|new| !previous.obstacles.contains(new)) {
+            if mode == Mode::On {
+                warn!(target: target::CONTROLLER, "the balancer is blocked: {obstacle}");
+            } else {
+                info!(target: target::CONTROLLER, "the balancer would be blocked: {obstacle}");
+            }
+        }
+
+        let is_idle = |status: &Status| *status == Status::default();
+        if mode == Mode::On {
+            if let Some(pause) = status.pause.filter(|pause| Some(*pause) != previous.pause) {
+                info!(target: target::CONTROLLER, "the balancer pauses because {pause}");
+            } else if is_idle(&status) && !is_idle(&previous) {
+                info!(target: target::CONTROLLER, "the balancer has nothing to move");
+            }
+        } else if let Some(reason) = status.reason.filter(|new| Some(*new) != previous.reason) {
+            info!(
+                target: target::CONTROLLER,
+                moves = status.planned,
+                bytes = status.planned_bytes,
+                "the balancer would move partitions because {reason}; set \
+                 millrace.balancer.mode=on to let it"
+            );
+        }
+        self.logged = Some((mode, status));
+    }
+}
+
+fn report_action(action: &Action, counters: &Counters) {
+    let partition = format!("{}-{}", action.topic, action.partition.index);
+    let from = &action.partition.replicas;
+    let list = |ids: &[BrokerId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+
+    match &action.change {
+        Change::Move { to, reason, .. } if to.iter().all(|id| from.contains(id)) => {
+            counters.balancer_leader_moves.add(1);
+            info!(
+                target: target::CONTROLLER,
+                partition,
+                "the balancer makes broker {} the preferred leader because {reason}",
+                to[0]
+            );
+        }
+        Change::Move { to, bytes, reason } => {
+            counters.balancer_moves.add(1);
+            counters.balancer_move_bytes.add(*bytes);
+            info!(
+                target: target::CONTROLLER,
+                partition,
+                bytes,
+                "the balancer moves the replicas from {} to {} because {reason}",
+                list(from),
+                list(to)
+            );
+        }
+        Change::Cancel(cause) => {
+            counters.balancer_moves_cancelled.add(1);
+            info!(
+                target: target::CONTROLLER,
+                partition,
+                "the balancer cancels its move because {cause}"
+            );
+        }
+        Change::Elect | Change::Unmark => {}
+    }
+}
+
+/// Sets the balancer's gauges.
+pub(crate) fn publish(counters: &Counters, status: &Status) {
+    counters.balancer_moves_planned.set(status.planned as u64);
+    counters.balancer_bytes_planned.set(status.planned_bytes);
+    counters.balancer_moves_active.set(status.active as u64);
+    counters.balancer_paused.set(status.pause.is_some().into());
+    counters.balancer_obstacles.set(status.obstacles.len() as u64);
+}

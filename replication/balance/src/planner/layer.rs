@@ -1,7 +1,7 @@
 //! Presents either the replicas or the leaderships as weighted units that nodes hold, so that one
 //! search balances both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_replication::placement::Availability;
 
@@ -30,6 +30,8 @@ pub(super) struct Layer<'a, 'c> {
     pub(super) unit: Unit,
     /// The nodes that are to have equal shares.
     pub(super) nodes: Vec<usize>,
+    /// The racks of those nodes, each as the index of its first node.
+    pub(super) racks: BTreeSet<usize>,
     pub(super) weights: Vec<u64>,
     pub(super) average_weight: u64,
     pub(super) topic_of: Vec<usize>,
@@ -72,8 +74,10 @@ impl<'a, 'c> Layer<'a, 'c> {
             topic_counts.push(vec![0; if range.len() > SMALL_TOPIC { node_count } else { 0 }]);
         }
 
+        let nodes: Vec<_> = (0..node_count).filter(has_share).collect();
         let mut layer = Self {
-            nodes: (0..node_count).filter(has_share).collect(),
+            racks: nodes.iter().map(|node| layout.racks[*node]).collect(),
+            nodes,
             layout,
             unit,
             weights,
@@ -142,6 +146,12 @@ impl<'a, 'c> Layer<'a, 'c> {
         holders.filter(|node| is_selected(**node)).count()
     }
 
+    /// Whether every rack is to have a unit of the topic. That would tie down most leaders of small
+    /// topics, which are the ones that can even out the traffic.
+    pub(super) fn needs_all_racks(&self, topic: usize) -> bool {
+        self.layout.topics[topic].len() >= 2 * self.racks.len()
+    }
+
     /// Whether a shift leaves the topic spread as evenly over the nodes, and over as many racks.
     pub(super) fn keeps_spread(&self, partition: usize, from: usize, to: usize) -> bool {
         let topic = self.topic_of[partition];
@@ -152,6 +162,7 @@ impl<'a, 'c> Layer<'a, 'c> {
         let at_source = self.topic_count(topic, from);
         at_source > self.topic_count(topic, to)
             && (at_source > 1
+                || !self.needs_all_racks(topic)
                 || self.layout.racks[from] == self.layout.racks[to]
                 || self.topic_count_in_rack(topic, from) > 1
                 || self.topic_count_in_rack(topic, to) == 0)

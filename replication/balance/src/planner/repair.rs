@@ -13,7 +13,6 @@ use crate::cluster::{Disk, Role};
 pub(super) fn run(layer: &mut Layer<'_, '_>) -> Vec<Obstacle> {
     let goal = layer.layout().goal;
     let cluster = layer.layout().cluster;
-    let racks: BTreeSet<_> = layer.nodes.iter().map(|node| layer.layout().racks[*node]).collect();
 
     // Large partitions are placed first, so that the small ones can fill the gaps.
     let mut partitions: Vec<_> = (0..cluster.partitions.len()).collect();
@@ -32,7 +31,7 @@ pub(super) fn run(layer: &mut Layer<'_, '_>) -> Vec<Obstacle> {
 
         if goal.scope == Scope::Balance && !layer.layout().is_pinned(partition) {
             raise_factor(layer, partition);
-            while use_another_rack(layer, partition, &racks) {}
+            while use_another_rack(layer, partition) {}
         }
     }
 
@@ -144,11 +143,11 @@ fn raise_factor(layer: &mut Layer<'_, '_>, partition: usize) {
     }
 }
 
-/// Moves a replica that shares its rack into one of `racks` that has none. Returns whether it did.
-fn use_another_rack(layer: &mut Layer<'_, '_>, partition: usize, racks: &BTreeSet<usize>) -> bool {
+/// Moves a replica that shares its rack into one that has none. Returns whether it did.
+fn use_another_rack(layer: &mut Layer<'_, '_>, partition: usize) -> bool {
     let layout = layer.layout();
     let is_unused = |node: usize| layout.replicas_in_rack(partition, node) == 0;
-    if !racks.iter().copied().any(is_unused) {
+    if !layer.racks.iter().copied().any(is_unused) {
         return false;
     }
 

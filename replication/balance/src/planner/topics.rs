@@ -29,8 +29,6 @@ struct Spread<'s, 'a, 'c> {
     order: Vec<usize>,
     /// Whether the topic has any load.
     has_weight: bool,
-    /// One node of each rack.
-    racks: Vec<usize>,
     chain_visits: usize,
 }
 
@@ -40,17 +38,15 @@ pub(super) fn spread(layer: &mut Layer<'_, '_>) {
     let mut topics: Vec<_> = (0..ranges.len()).filter(|topic| ranges[*topic].len() > 1).collect();
     topics.sort_by_cached_key(|topic| Reverse(layer.weights[ranges[*topic].clone()].iter().max()));
 
-    let mut racks = layer.nodes.clone();
-    racks.sort_by_key(|node| layer.layout().racks[*node]);
-    racks.dedup_by_key(|node| layer.layout().racks[*node]);
-
     let shares = vec![Share::default(); layer.layout().nodes.len()];
     let mut spread =
-        Spread { order: Vec::new(), has_weight: false, layer, shares, racks, chain_visits: 0 };
+        Spread { order: Vec::new(), has_weight: false, layer, shares, chain_visits: 0 };
     for topic in topics {
         spread.begin(topic);
         while spread.even_out_pair() {}
-        spread.reach_all_racks(topic);
+        if spread.layer.needs_all_racks(topic) {
+            spread.reach_all_racks(topic);
+        }
     }
 }
 
@@ -211,8 +207,7 @@ impl Spread<'_, '_, '_> {
 
     /// Gives each rack without a unit of the topic one from a rack that has several.
     fn reach_all_racks(&mut self, topic: usize) {
-        for index in 0..self.racks.len() {
-            let rack = self.racks[index];
+        for rack in self.layer.racks.clone() {
             if self.layer.topic_count_in_rack(topic, rack) > 0 {
                 continue;
             }

@@ -115,11 +115,15 @@ fn unknown_size_does_not_count_as_empty() {
 
 #[test]
 fn replicas_and_leaders_reach_every_rack() {
-    let mut cluster = nodes("aab");
-    add_topic(&mut cluster, &[0, 1], [GB; 2]);
+    let mut cluster = nodes("aaaab");
+    add_topic(&mut cluster, &[0, 1], [GB; 4]);
     execute(&mut cluster, BALANCE);
-    assert_eq!(figures(&cluster, |load| load.replicas), [1, 1, 2]);
-    assert_eq!(figures(&cluster, |load| load.leaders)[2], 1);
+    assert_eq!(figures(&cluster, |load| load.replicas), [1, 1, 1, 1, 4]);
+
+    // Each node of the first rack now leads one partition, which is even among the nodes.
+    cluster.partitions.iter_mut().for_each(|partition| partition.replicas.sort());
+    execute(&mut cluster, BALANCE);
+    assert_eq!(figures(&cluster, |load| load.leaders)[4], 1);
 }
 
 #[test]
@@ -311,7 +315,7 @@ proptest! {
             let necessary = total - total * 3 / racks.len() as u64;
             prop_assert!(execute(&mut cluster, BALANCE).bytes() <= necessary / 10 * 12);
             // On six nodes in three racks, spreading each topic leaves few leaders free to move.
-            assert_even(&cluster, if racks.len() == 6 { 20 } else { 10 });
+            assert_even(&cluster, if racks.len() == 6 { 15 } else { 10 });
         }
     }
 

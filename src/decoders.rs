@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use millrace_coordinator::snapshot_file as offsets_snapshot;
-use millrace_coordinator::{GroupRecord, is_valid_pattern, subscription as consumer};
+use millrace_coordinator::{GroupRecord, is_valid_pattern};
+use millrace_net::subscription as consumer;
 use millrace_replication::{Image, Record};
 
 use crate::admin;

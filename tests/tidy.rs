@@ -7,14 +7,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The top-level directories from the lowest to the highest. `.` is the broker, in `src`.
+const LAYERS: &[&str] = &[
+    "io",
+    "net",
+    "engine",
+    "replication",
+    "tier",
+    "bench-harness",
+    "tuning",
+    "cli",
+    ".",
+    "deploy",
+    "tests",
+];
+
 /// Each crate's directory, and the workspace crates that it may import outside tests.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
-    ("engine/io", &[]),
+    ("io", &[]),
     ("net/wire", &[]),
     ("engine", &["millrace-io", "millrace-wire"]),
-    ("engine/store", &["millrace-client", "millrace-io", "millrace-properties", "millrace-tls"]),
+    ("engine/store", &["millrace-io", "millrace-properties", "millrace-tls"]),
     (
-        "engine/tier",
+        "tier",
         &[
             "millrace-coordinator",
             "millrace-engine",
@@ -25,7 +40,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("engine/uring", &["millrace-io"]),
+    ("engine/uring", &["millrace-io", "millrace-tcp"]),
     ("net", &["millrace-io", "millrace-wire"]),
     (
         "cli",
@@ -54,23 +69,23 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     (
         "net/client",
         &[
-            "millrace-coordinator",
+            "millrace-io",
             "millrace-net",
             "millrace-properties",
-            "millrace-replication",
             "millrace-sasl",
+            "millrace-tcp",
             "millrace-text",
             "millrace-tls",
-            "millrace-uring",
             "millrace-wire",
         ],
     ),
     ("net/codegen", &[]),
     ("net/properties", &[]),
     ("net/sasl", &[]),
+    ("net/tcp", &[]),
     ("net/text", &[]),
     ("net/tls", &["millrace-io"]),
-    ("replication", &["millrace-io", "millrace-wire"]),
+    ("replication", &["millrace-io", "millrace-properties", "millrace-wire"]),
     ("replication/authorizer", &["millrace-replication"]),
     ("replication/balance", &["millrace-replication", "millrace-wire"]),
     ("replication/checks", &[]),
@@ -212,10 +227,10 @@ const COMPONENTS: &[(&str, &[&str])] = &[
 
 /// The crates that perform no I/O.
 const PURE_CRATES: &[&str] = &[
-    "engine/io",
+    "io",
     "net/wire",
     "engine",
-    "engine/tier",
+    "tier",
     "net",
     "net/properties",
     "net/sasl",
@@ -241,7 +256,7 @@ const SECRET_COMPARISONS: &[(&str, &str)] = &[
     ("net/sasl/src/client.rs", "pub fn on_challenge("),
 ];
 
-/// The maximum length of a file, not counting tests and generated code.
+/// The maximum length of a file, not counting tests.
 const LINES_MAX: usize = 1200;
 
 fn root() -> PathBuf {
@@ -324,6 +339,26 @@ fn crates_import_only_what_the_table_allows() {
 }
 
 #[test]
+fn no_crate_imports_from_a_higher_directory() {
+    let workspace = read(&root().join("Cargo.toml"));
+    let directory_of = |name: &str| {
+        let (_, rest) = workspace.split_once(&format!("\n{name} = {{ path = \"")).expect(name);
+        before(rest, "\"")
+    };
+    let layer_of = |directory: &str| {
+        let layer = LAYERS.iter().position(|layer| *layer == before(directory, "/"));
+        layer.unwrap_or_else(|| panic!("{directory} is not in LAYERS"))
+    };
+
+    for (importer, allowed) in ALLOWED_IMPORTS {
+        for name in *allowed {
+            let imported = directory_of(name);
+            assert!(layer_of(imported) <= layer_of(importer), "{importer} is below {imported}");
+        }
+    }
+}
+
+#[test]
 fn only_the_driver_crate_uses_unsafe_and_io_uring() {
     for (directory, _) in
         ALLOWED_IMPORTS.iter().filter(|(directory, _)| *directory != "engine/uring")
@@ -401,16 +436,11 @@ fn files_have_a_header_and_a_limited_length() {
             count += 1;
             assert!(text.starts_with("//!"), "{} does not start with `//!`", path.display());
 
-            let is_generated = text.contains("not edited by hand");
             let is_test = path.components().any(|part| part.as_os_str() == "tests")
                 || path.ends_with("tests.rs");
             let code = before(&text, "#[cfg(test)]\nmod tests");
             let lines = code.lines().count();
-            assert!(
-                is_generated || is_test || lines <= LINES_MAX,
-                "{} has {lines} lines",
-                path.display()
-            );
+            assert!(is_test || lines <= LINES_MAX, "{} has {lines} lines", path.display());
         }
     }
 

@@ -28,6 +28,8 @@ const SETTLE_S: f64 = 2.0;
 const WARMUP_RUN_S: f64 = 5.0;
 /// The record copies that a warm-up run may store, which bounds its use of the disk.
 const WARMUP_RECORDS: u64 = 200_000;
+/// The compilers' share of the CPU time at which a broker is warm: half of what a valid run allows.
+const WARM_JIT_SHARE: f64 = COMPILER_SHARE_MAX / 2.0;
 /// The records by which consumers may lag in the closed loop.
 const UNREAD_MAX: u64 = 2_000;
 
@@ -127,9 +129,10 @@ impl Session<'_> {
         let quotas = method.quotas.len();
         // A JVM compiles a method after a number of calls, which smaller batches reach sooner.
         let frequent = Plan { linger_ms: 1.0, ..open.clone() };
+        let warm_ups = [warm_up_plan(&closed, row.nodes), warm_up_plan(&frequent, row.nodes)];
 
         // Each stage reserves time for the runs after it. The warm-up also leaves two runs spare.
-        row.warmup_s = runner.warm_up([&closed, &frequent], row.nodes, time_for(quotas + 3))?;
+        row.warmup_s = runner.warm_up(&warm_ups, time_for(quotas + 3))?;
         runner.repeat(&open, None, time_for(quotas + 1), &mut row.fixed_rate)?;
         for (index, quota) in method.quotas.iter().enumerate() {
             let attempts = row.capacity.push_mut(Vec::new());
@@ -170,6 +173,16 @@ fn plans(method: &Method, row: &Row) -> (Plan, Plan) {
     (Plan { pace, producers: 1, unread_max: None, ..closed.clone() }, closed)
 }
 
+/// Shortens a workload to one warm-up run. Each of the `nodes` stores a copy of every record.
+fn warm_up_plan(plan: &Plan, nodes: u8) -> Plan {
+    Plan {
+        warmup_s: 0.0,
+        duration_s: WARMUP_RUN_S.min(plan.duration_s),
+        records_max: Some(WARMUP_RECORDS / u64::from(nodes)),
+        ..plan.clone()
+    }
+}
+
 /// Runs workloads on the cluster of one row.
 struct Runner<'a> {
     session: &'a Session<'a>,
@@ -188,40 +201,36 @@ impl Runner<'_> {
         self.started.elapsed().as_secs_f64() + seconds < self.budget_s
     }
 
-    /// Alternates the workloads until the compilers are nearly idle or only `reserve_s` is left.
-    /// Returns the time that this took.
-    fn warm_up(&mut self, plans: [&Plan; 2], nodes: u8, reserve_s: f64) -> Result<f64> {
+    /// Runs `plans` in rotation until the brokers' JIT compilers are nearly idle, or only `reserve_s`
+    /// of the row's time is left. Returns the seconds that this took.
+    fn warm_up(&mut self, plans: &[Plan], reserve_s: f64) -> Result<f64> {
         let started = Instant::now();
-        let mut retries = 1..self.session.attempts;
+        let mut retries_left = self.session.attempts.saturating_sub(1);
         // On a small machine, the compilers would otherwise compete with dozens of busy threads.
         self.cluster.set_compiler_nice(-10)?;
-        // This reading starts the interval that the next one covers.
+        // Each reading covers the time since the previous one, so this discards the usage of startup.
         self.cluster.usage()?;
 
-        for plan in plans.into_iter().cycle() {
-            let plan = Plan {
-                warmup_s: 0.0,
-                duration_s: WARMUP_RUN_S.min(plan.duration_s),
-                records_max: Some(WARMUP_RECORDS / u64::from(nodes)),
-                ..plan.clone()
-            };
-            let result = run(&self.target, &plan, self.session.stop, |_| {});
-            let share = compiler_share(&self.cluster.usage()?);
+        for plan in plans.iter().cycle() {
+            let outcome = run(&self.target, plan, self.session.stop, |_| {});
+            let jit_share = compiler_share(&self.cluster.usage()?);
             ensure!(!self.session.stop.load(Ordering::Relaxed), "interrupted");
 
-            let result = match result {
-                Err(error) if retries.next().is_some() && self.has_time(reserve_s) => {
+            let result = match outcome {
+                Ok(result) => result,
+                Err(error) if retries_left > 0 && self.has_time(reserve_s) => {
+                    retries_left -= 1;
                     self.log(&format!("warm-up: {error:#}"));
                     continue;
                 }
-                result => result?,
+                Err(error) => return Err(error),
             };
-
             ensure!(result.integrity.is_intact(), "the warm-up failed the integrity check");
+
             let records = result.totals.acknowledged;
-            let percent = share * 100.0;
+            let percent = jit_share * 100.0;
             self.log(&format!("warm-up: {records} records, {percent:.0} % of the CPU time in JIT"));
-            if share <= COMPILER_SHARE_MAX / 2.0 || !self.has_time(reserve_s) {
+            if jit_share <= WARM_JIT_SHARE || !self.has_time(reserve_s) {
                 break;
             }
         }

@@ -119,7 +119,7 @@ pub fn read_total(result: &RunResult) -> (f64, String) {
 /// Formats a UTC time with a Java `SimpleDateFormat` pattern. Only the fields from years to
 /// milliseconds are supported.
 pub fn date(moment: SystemTime, pattern: &str) -> Result<String> {
-    let moment = time::OffsetDateTime::from(moment);
+    let moment = jiff::tz::Offset::UTC.to_datetime(moment.try_into()?);
     let mut out = String::new();
     let mut symbols = pattern.chars().peekable();
     while let Some(symbol) = symbols.next() {
@@ -131,12 +131,12 @@ pub fn date(moment: SystemTime, pattern: &str) -> Result<String> {
         let value = match symbol {
             'y' if width == 2 => moment.year() % 100,
             'y' => moment.year(),
-            'M' if width < 3 => u8::from(moment.month()).into(),
+            'M' if width < 3 => moment.month().into(),
             'd' => moment.day().into(),
             'H' => moment.hour().into(),
             'm' => moment.minute().into(),
             's' => moment.second().into(),
-            'S' => moment.millisecond().into(),
+            'S' => moment.millisecond(),
             other if other.is_ascii_alphabetic() => {
                 bail!("date formats support only y, M, d, H, m, s and S, not {other}")
             }

@@ -135,7 +135,7 @@ pub fn figures_table(figures: &Figures) -> String {
 pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     let read = || -> Result<T> {
         let text = millrace_properties::decode::decode(&std::fs::read(path)?);
-        Ok(serde_json::from_str(&text.map_err(anyhow::Error::msg)?)?)
+        Ok(serde_json::from_str(&text?)?)
     };
     read().with_context(|| format!("cannot read {}", path.display()))
 }

@@ -17,6 +17,7 @@ mod votes;
 
 use clap::{Args, Subcommand};
 use millrace_net::messages::unregister_broker::UnregisterBrokerRequest;
+use millrace_wire::TopicPartition;
 use serde_json::json;
 
 use super::cluster::Cluster;
@@ -161,7 +162,7 @@ pub(crate) fn replicas_of(cluster: &mut Cluster) -> Result<(Vec<Host>, Vec<Assig
         let name = topic.name.unwrap_or_default();
         for partition in topic.partitions {
             let index = partition.partition_index;
-            let replicas = match moving.get(&(name.clone(), index)) {
+            let replicas = match moving.get(&TopicPartition::new(name.clone(), index)) {
                 Some(reassignment) => reassignment.to.clone(),
                 None => partition.replica_nodes,
             };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use millrace_io::WallMs;
 use millrace_text::units::Unit;
-use millrace_tls::make::{Authority, Purpose};
+use millrace_tls::make::{Authority, MakeError, Purpose};
 
 use super::error::CliError;
 use super::output::line;
@@ -62,7 +62,7 @@ impl Make {
 
         let now = WallMs(crate::now_ms());
         let refused =
-            |error: String| CliError::refused(format!("cannot create the certificate: {error}"));
+            |error: MakeError| CliError::refused(format!("cannot create the certificate: {error}"));
         let authority =
             Authority::new("Millrace test authority", now, self.days).map_err(refused)?;
 

@@ -7,6 +7,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
+use millrace_uring::sys::block_stop_signals;
 
 use super::address::Addresses;
 use super::error::{CliError, check};
@@ -32,7 +33,11 @@ impl Cluster {
     /// Connects to the first address that responds. Waits briefly for a broker that is still
     /// starting.
     pub(crate) fn connect(seeds: &Addresses, security: Security) -> Result<Self, CliError> {
-        Ok(Self::new(Client::bootstrap(&seeds.0, &security, CLIENT_ID)?, seeds.clone(), security))
+        Ok(Self::new(
+            Client::bootstrap(&seeds.0, &security, CLIENT_ID, block_stop_signals)?,
+            seeds.clone(),
+            security,
+        ))
     }
 
     /// Makes one attempt to connect to one address.
@@ -61,7 +66,8 @@ impl Cluster {
         self.nodes.retain(|_, client| !client.is_lost());
         if self.bootstrap.is_lost() {
             let addresses = self.seeds.0.iter().chain(self.addresses.values());
-            let connected = Client::connect_any(addresses, &self.security, CLIENT_ID);
+            let connected =
+                Client::connect_any(addresses, &self.security, CLIENT_ID, block_stop_signals);
             self.bootstrap = connected.map_err(|error| CliError::from(error).after_reconnect())?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
-use millrace_properties::decode::decode;
+use millrace_properties::decode::{DecodeError, decode};
 use tempfile::NamedTempFile;
 
 use crate::error::CliError;
@@ -15,7 +15,7 @@ pub(crate) fn read_text(path: &Path) -> Result<String, CliError> {
 
 fn read_with(
     path: &Path,
-    decode: fn(&[u8]) -> Result<String, &'static str>,
+    decode: fn(&[u8]) -> Result<String, DecodeError>,
 ) -> Result<String, CliError> {
     let bytes = if path.as_os_str() == "-" {
         let mut bytes = Vec::new();
@@ -23,15 +23,17 @@ fn read_with(
     } else {
         std::fs::read(path)
     };
-    let text = bytes.map_err(|error| error.to_string()).and_then(|bytes| Ok(decode(&bytes)?));
-    text.map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
+
+    let unreadable = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
+    let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
+    decode(&bytes).map_err(|error| unreadable(error.to_string()))
 }
 
 /// Returns the first line of a password file. A guessed encoding would silently change the password.
 pub(crate) fn read_password(path: &Path) -> Result<String, CliError> {
     let text = read_with(path, |bytes| match bytes {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => decode(bytes),
-        _ => str::from_utf8(bytes).or(Err("neither UTF-8 nor UTF-16")).and_then(|_| decode(bytes)),
+        _ => str::from_utf8(bytes).or(Err(DecodeError::Malformed)).and_then(|_| decode(bytes)),
     })?;
     let line = text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned);
     line.ok_or_else(|| CliError::usage(format!("{}: the first line is empty", path.display())))

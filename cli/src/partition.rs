@@ -6,6 +6,7 @@ mod replicate;
 
 use clap::{Args, Subcommand};
 use millrace_net::messages::metadata::MetadataResponsePartition;
+use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
 use crate::brokers::moves;
@@ -15,7 +16,7 @@ use crate::brokers::usage::Sizes;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::offsets::{LATEST, offsets};
-use crate::selector::{Partitions, SELECTOR, Selector, TopicPartition, indexes, select};
+use crate::selector::{Partitions, SELECTOR, Selector, indexes, select};
 use crate::start::Start;
 use crate::{Common, byte_rate};
 
@@ -147,7 +148,7 @@ pub(crate) fn partitions_json(partitions: &Partitions) -> Vec<Value> {
 }
 
 fn partition_json(key: &TopicPartition, state: &MetadataResponsePartition) -> Value {
-    let (topic, index) = key;
+    let TopicPartition { topic, index } = key;
     json!({
         "topic": topic,
         "partition": index,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_net::messages::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+use millrace_wire::TopicPartition;
 
 use crate::cluster::Cluster;
 use crate::error::CliError;
@@ -10,8 +11,6 @@ use crate::error::CliError;
 /// The placeholder of a selector in help texts.
 pub(crate) const SELECTOR: &str = "TOPIC[:P,…]";
 
-/// A topic and a partition index.
-pub(crate) type TopicPartition = (String, i32);
 pub(crate) type Partitions = BTreeMap<TopicPartition, MetadataResponsePartition>;
 
 /// Some partitions of a topic.
@@ -79,7 +78,8 @@ pub(crate) fn flatten(topics: Vec<MetadataResponseTopic>) -> Partitions {
     for topic in topics {
         let name = topic.name.unwrap_or_default();
         for partition in topic.partitions {
-            partitions.insert((name.clone(), partition.partition_index), partition);
+            partitions
+                .insert(TopicPartition::new(name.clone(), partition.partition_index), partition);
         }
     }
     partitions
@@ -98,4 +98,11 @@ pub(crate) fn group_by<K: Ord, V>(
         groups.entry(key).or_default().push(value);
     }
     groups.into_iter()
+}
+
+/// Collects the partition indexes of each topic.
+pub(crate) fn group_by_topic(
+    partitions: impl IntoIterator<Item = TopicPartition>,
+) -> impl Iterator<Item = (String, Vec<i32>)> {
+    group_by(partitions.into_iter().map(|partition| (partition.topic, partition.index)))
 }

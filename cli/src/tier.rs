@@ -245,7 +245,7 @@ fn row(topic: &str, manifest: &Manifest) -> Option<Vec<Value>> {
         .entries()
         .next_back()
         .map(|entry| millrace_text::format_timestamp(entry.uploaded_ms));
-    let index = manifest.prefix.partition.1;
+    let index = manifest.prefix.partition.index;
     let start = manifest.start.0;
     let end = manifest.end.0;
     Some(vec![
@@ -321,12 +321,12 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
 
     // Only the tiered partitions that have a replica in this directory are downloaded.
     let directory_of =
-        |topic: &str, prefix: Prefix| root.join(format!("{topic}-{}", prefix.partition.1));
+        |topic: &str, prefix: Prefix| root.join(format!("{topic}-{}", prefix.partition.index));
     partitions.retain(|(topic, prefix)| {
         let id = read_partition_metadata(&read(
             directory_of(topic, *prefix).join(PARTITION_METADATA_FILE),
         ));
-        prefix.tier.is_some() && id.is_ok_and(|id| id == prefix.partition.0)
+        prefix.tier.is_some() && id.is_ok_and(|id| id == prefix.partition.topic)
     });
 
     let mut jobs = Vec::new();

@@ -100,7 +100,7 @@ pub fn decompress_produced(
 ) -> Result<Vec<u8>, CompressionError> {
     if codec == Codec::Lz4 {
         lz4::check_frame(compressed)
-            .map_err(|reason| CompressionError::Corrupt { codec, reason: reason.to_owned() })?;
+            .map_err(|error| CompressionError::Corrupt { codec, reason: error.to_string() })?;
     }
     decompress(codec, compressed, limit_bytes)
 }

@@ -34,12 +34,13 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
+use millrace_wire::PartitionId;
 
 use crate::Offset;
 use crate::in_flight::Outcome;
 use crate::wal::format::{
-    ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, LogId,
-    SegmentPosition, bytes_of,
+    ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, SegmentPosition,
+    bytes_of,
 };
 pub use crate::wal::held::HeldBatches;
 use crate::wal::linger::Linger;
@@ -95,15 +96,15 @@ pub struct Wal {
     linger: Linger,
     /// The responses due when the collected group is durable. `in_flight` has those of the
     /// in-flight group.
-    waiting: Vec<(LogId, WalResponse)>,
-    in_flight: Vec<(LogId, WalResponse)>,
-    responses: Vec<(LogId, WalResponse)>,
+    waiting: Vec<(PartitionId, WalResponse)>,
+    in_flight: Vec<(PartitionId, WalResponse)>,
+    responses: Vec<(PartitionId, WalResponse)>,
     /// The logs with writes in this generation and their end offsets. `previous` has the last
     /// generation's.
-    current: BTreeMap<LogId, Offset>,
-    previous: BTreeMap<LogId, Offset>,
+    current: BTreeMap<PartitionId, Offset>,
+    previous: BTreeMap<PartitionId, Offset>,
     /// The logs that must sync before a half can be reused or the file removed.
-    unsynced_logs: BTreeMap<LogId, Offset>,
+    unsynced_logs: BTreeMap<PartitionId, Offset>,
 }
 
 /// The lifecycle phase of the file. The module documentation lists the transitions.
@@ -217,7 +218,7 @@ impl Wal {
     pub fn append(
         &mut self,
         now: Mono,
-        log: LogId,
+        log: PartitionId,
         target: SegmentPosition,
         end: Offset,
         chunks: &[impl AsRef<[u8]>],
@@ -276,7 +277,7 @@ impl Wal {
 
     /// Invalidates all writes of a log that has synced them or is being deleted. `Voided` follows,
     /// and the log's other pending responses are dropped.
-    pub fn void(&mut self, log: LogId) {
+    pub fn void(&mut self, log: PartitionId) {
         let has_entries = self.current.remove(&log).or(self.previous.remove(&log)).is_some();
         self.unsynced_logs.remove(&log);
         for responses in [&mut self.waiting, &mut self.in_flight, &mut self.responses] {
@@ -327,7 +328,7 @@ impl Wal {
     /// left. Each sync competes with waiting producers for the disk, so a burst would delay every
     /// response during that time. No sync is started while a group is in flight, because the disk
     /// is idle right after one.
-    pub fn request_log_syncs(&mut self, mut has_synced: impl FnMut(LogId, Offset) -> bool) {
+    pub fn request_log_syncs(&mut self, mut has_synced: impl FnMut(PartitionId, Offset) -> bool) {
         if self.is_busy() {
             return;
         }
@@ -434,7 +435,7 @@ impl Wal {
     }
 
     /// Moves the pending responses for partition logs into `responses`, in order.
-    pub fn take_responses(&mut self, responses: &mut Vec<(LogId, WalResponse)>) {
+    pub fn take_responses(&mut self, responses: &mut Vec<(PartitionId, WalResponse)>) {
         responses.append(&mut self.responses);
     }
 
@@ -555,10 +556,10 @@ mod tests {
     use millrace_io::{Mono, Op, Token};
     use millrace_wire::Uuid;
 
-    use super::{LogId, Offset, Phase, SegmentPosition, Wal, WalResponse, WalSpec};
+    use super::{Offset, PartitionId, Phase, SegmentPosition, Wal, WalResponse, WalSpec};
 
-    fn log(index: i32) -> LogId {
-        LogId { topic: Uuid(7), index }
+    fn log(index: i32) -> PartitionId {
+        PartitionId { topic: Uuid(7), index }
     }
 
     /// Creates a write-ahead log with 4,000-byte halves, one of them full with writes of 300 logs.

@@ -9,6 +9,7 @@
 //! - [`api_versions`] lists the versions that a broker advertises.
 //! - [`Connection`] splits bytes into frames and orders replies.
 //! - [`quota`] computes client quotas and throttle times.
+//! - [`subscription`] has the formats that consumers exchange through a classic group.
 //!
 //! Decoding never panics and never allocates more than the frame's size justifies. Encoding a
 //! message in an unsupported version is a bug and panics. This crate knows nothing about logs,
@@ -31,6 +32,7 @@ pub mod messages;
 pub mod produce;
 pub mod quota;
 pub mod share_fetch;
+pub mod subscription;
 pub mod throttle;
 
 pub use api_key::ApiKey;

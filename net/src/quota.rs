@@ -24,6 +24,15 @@ pub use rate::{Rate, WindowConfig};
 pub use rules::{EntityName, Limit, Rules};
 pub use spent::{QuotaEntity, UsageTotals};
 
+/// The names by which quotas apply to a client.
+#[derive(Clone, Copy, Debug)]
+pub struct QuotaClient<'a> {
+    /// The name of the authenticated principal.
+    pub user: &'a str,
+    /// The client id of the request, which may be empty.
+    pub id: &'a str,
+}
+
 /// The resource that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaKind {

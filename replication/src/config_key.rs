@@ -4,6 +4,8 @@
 //! controller validates the values that it stores. Parsing follows Kafka's `ConfigDef`: values are
 //! trimmed, booleans are case-insensitive, and lists are split at commas.
 
+pub use millrace_properties::split_list;
+
 /// The type of a configuration's value. The discriminants are those of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
@@ -109,6 +111,42 @@ pub struct ConfigKey {
     pub doc: &'static str,
 }
 
+/// What a rejected value should have been. The message completes "must be ".
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Expected {
+    #[error("true or false")]
+    Boolean,
+    #[error("an integer")]
+    Integer,
+    #[error("an integer of at most {max}")]
+    IntegerAtMost { max: i64 },
+    #[error("an integer of at least {min}")]
+    IntegerAtLeast { min: i64 },
+    #[error("an integer from {min} to {max}")]
+    IntegerBetween { min: i64, max: i64 },
+    #[error("an integer from {min} to {max}, or {or}")]
+    IntegerBetweenOr { min: i64, max: i64, or: i64 },
+    #[error("a number")]
+    Number,
+    #[error("a number from {min} to {max}")]
+    NumberBetween { min: f64, max: f64 },
+    #[error("a list that is not empty")]
+    NonEmptyList,
+    #[error("a list without empty values")]
+    NonEmptyItems,
+    #[error("a comma-separated list of partition:broker pairs, or *")]
+    ThrottledReplicas,
+    #[error("a list of {}", .0.join(", "))]
+    ListOf(&'static [&'static str]),
+    #[error("{}", .0.join(", "))]
+    OneOf(&'static [&'static str]),
+    #[error("a non-empty string")]
+    NonEmptyString,
+    #[error("unset: it would {0}, which this broker does not support")]
+    Unset(&'static str),
+}
+
 impl ConfigKey {
     /// True when the value must never be shown.
     pub const fn is_sensitive(&self) -> bool {
@@ -151,24 +189,20 @@ impl ConfigKey {
         list.join(",")
     }
 
-    /// Validates a value. The error describes the valid values and completes "must be ".
-    pub fn check(&self, value: &str) -> Result<(), String> {
+    /// Validates a value.
+    pub fn check(&self, value: &str) -> Result<(), Expected> {
         self.check_form(value)?;
         match self.unsupported_feature(value) {
-            Some(unsupported_feature) => Err(format!(
-                "unset: it would {unsupported_feature}, which this broker does not support"
-            )),
+            Some(unsupported_feature) => Err(Expected::Unset(unsupported_feature)),
             None => Ok(()),
         }
     }
 
     /// Like [`ConfigKey::check`], but accepts a value that enables an unsupported feature.
-    pub fn check_form(&self, value: &str) -> Result<(), String> {
+    pub fn check_form(&self, value: &str) -> Result<(), Expected> {
         let value = value.trim();
         match self.kind {
-            ConfigKind::Boolean => {
-                parse_bool(value).map(|_| ()).ok_or_else(|| "true or false".to_owned())
-            }
+            ConfigKind::Boolean => parse_bool(value).map(|_| ()).ok_or(Expected::Boolean),
             ConfigKind::Int => self.check_integer(value, i32::MIN.into(), i32::MAX.into()),
             ConfigKind::Short => self.check_integer(value, i16::MIN.into(), i16::MAX.into()),
             ConfigKind::Long => self.check_integer(value, i64::MIN, i64::MAX),
@@ -180,7 +214,7 @@ impl ConfigKey {
 
     /// Returns Kafka's error message for a value that [`Self::check`] rejected with the error
     /// `expected`.
-    pub fn complaint(&self, value: &str, expected: &str) -> String {
+    pub fn complaint(&self, value: &str, expected: &Expected) -> String {
         let name = self.name;
         let shown = if self.is_sensitive() { "[hidden]" } else { value };
         if self.unsupported_feature(value).is_some() && self.check_form(value).is_ok() {
@@ -234,7 +268,7 @@ impl ConfigKey {
         format!("Invalid value {shown} for configuration {name}: {reason}")
     }
 
-    fn check_integer(&self, value: &str, type_min: i64, type_max: i64) -> Result<(), String> {
+    fn check_integer(&self, value: &str, type_min: i64, type_max: i64) -> Result<(), Expected> {
         let (min, max, or) = match self.rule {
             Rule::AtLeast(min) => (min, type_max, None),
             Rule::Between(min, max) => (min, max, None),
@@ -252,18 +286,16 @@ impl ConfigKey {
         match value.parse::<i64>() {
             Ok(number) if (min..=max).contains(&number) || or == Some(number) => Ok(()),
             Ok(_) | Err(_) => Err(match or {
-                None if max == type_max && is_above(value, max) => {
-                    format!("an integer of at most {max}")
-                }
-                None if (min, max) == (type_min, type_max) => "an integer".to_owned(),
-                None if max == type_max => format!("an integer of at least {min}"),
-                None => format!("an integer from {min} to {max}"),
-                Some(or) => format!("an integer from {min} to {max}, or {or}"),
+                None if max == type_max && is_above(value, max) => Expected::IntegerAtMost { max },
+                None if (min, max) == (type_min, type_max) => Expected::Integer,
+                None if max == type_max => Expected::IntegerAtLeast { min },
+                None => Expected::IntegerBetween { min, max },
+                Some(or) => Expected::IntegerBetweenOr { min, max, or },
             }),
         }
     }
 
-    fn check_double(&self, value: &str) -> Result<(), String> {
+    fn check_double(&self, value: &str) -> Result<(), Expected> {
         let number = value.parse::<f64>().ok().filter(|number| number.is_finite());
         let (min, max) = match self.rule {
             Rule::Fraction(min, max) => (min, max),
@@ -281,32 +313,35 @@ impl ConfigKey {
 
         match number {
             Some(number) if (min..=max).contains(&number) => Ok(()),
-            Some(_) => Err(format!("a number from {min} to {max}")),
-            None => Err("a number".to_owned()),
+            Some(_) => Err(Expected::NumberBetween { min, max }),
+            None => Err(Expected::Number),
         }
     }
 
-    fn check_text(&self, value: &str) -> Result<(), String> {
-        let (is_valid, expected) = match self.rule {
-            Rule::OneOf(allowed) => (allowed.contains(&value), one_of(allowed)),
-            Rule::OneOfAnyCase(allowed) => {
-                (allowed.iter().any(|choice| choice.eq_ignore_ascii_case(value)), one_of(allowed))
+    fn check_text(&self, value: &str) -> Result<(), Expected> {
+        match self.rule {
+            Rule::OneOf(allowed) if !allowed.contains(&value) => Err(Expected::OneOf(allowed)),
+            Rule::OneOfAnyCase(allowed)
+                if !allowed.iter().any(|choice| choice.eq_ignore_ascii_case(value)) =>
+            {
+                Err(Expected::OneOf(allowed))
             }
-            Rule::NotEmpty => (!value.is_empty(), "a non-empty string".to_owned()),
+            Rule::NotEmpty if value.is_empty() => Err(Expected::NonEmptyString),
             Rule::Any
             | Rule::AtLeast(_)
             | Rule::Between(..)
             | Rule::BetweenOr(..)
             | Rule::Fraction(..)
+            | Rule::OneOf(_)
+            | Rule::OneOfAnyCase(_)
+            | Rule::NotEmpty
             | Rule::Set(_)
             | Rule::SetNotEmpty(_)
-            | Rule::ThrottledReplicas => (true, String::new()),
-        };
-
-        if is_valid { Ok(()) } else { Err(expected) }
+            | Rule::ThrottledReplicas => Ok(()),
+        }
     }
 
-    fn check_list(&self, value: &str) -> Result<(), String> {
+    fn check_list(&self, value: &str) -> Result<(), Expected> {
         let values = split_list(value);
         let (allowed, empty_allowed) = match self.rule {
             Rule::Set(allowed) => (allowed, true),
@@ -323,14 +358,14 @@ impl ConfigKey {
         };
 
         if values.is_empty() && !empty_allowed {
-            return Err("a list that is not empty".to_owned());
+            return Err(Expected::NonEmptyList);
         }
         for value in &values {
             if value.is_empty() {
-                return Err("a list without empty values".to_owned());
+                return Err(Expected::NonEmptyItems);
             }
             if !allowed.is_empty() && !allowed.contains(value) {
-                return Err(format!("a list of {}", one_of(allowed)));
+                return Err(Expected::ListOf(allowed));
             }
         }
         Ok(())
@@ -342,11 +377,7 @@ fn is_above(value: &str, max: i64) -> bool {
     value.parse::<i128>().is_ok_and(|number| number > i128::from(max))
 }
 
-fn one_of(allowed: &[&str]) -> String {
-    allowed.join(", ")
-}
-
-fn check_throttled(values: &[&str]) -> Result<(), String> {
+fn check_throttled(values: &[&str]) -> Result<(), Expected> {
     let is_pair = |value: &&str| {
         value.split_once(':').is_some_and(|(partition, broker)| {
             partition.parse::<u32>().is_ok() && broker.parse::<u32>().is_ok()
@@ -355,7 +386,7 @@ fn check_throttled(values: &[&str]) -> Result<(), String> {
     if values.is_empty() || *values == ["*"] || values.iter().all(is_pair) {
         Ok(())
     } else {
-        Err("a comma-separated list of partition:broker pairs, or *".to_owned())
+        Err(Expected::ThrottledReplicas)
     }
 }
 
@@ -383,16 +414,6 @@ pub fn parse_bool(value: &str) -> Option<bool> {
     } else {
         None
     }
-}
-
-/// Parses a list as Kafka does: splits at commas and trims each item. An empty string is an empty
-/// list.
-pub fn split_list(value: &str) -> Vec<&str> {
-    let value = value.trim();
-    if value.is_empty() {
-        return Vec::new();
-    }
-    value.split(',').map(str::trim).collect()
 }
 
 /// The key tables that the controller validates configurations against. Each is sorted by name.

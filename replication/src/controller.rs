@@ -49,9 +49,9 @@ pub use directories::{ReplicaDirectory, assign_directories, assign_replicas, can
 pub use elect_leaders::{ElectionDecision, ElectionType, elect_leaders};
 pub use features::{
     ELR_VERSION, FeatureDecision, FeatureUpdate, GROUP_VERSION, KRAFT_VERSION, METADATA_VERSION,
-    METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UpgradeType, bootstrap,
-    check_metadata_version, feature_level, plan_common_min_isr, supported_features,
-    update_features,
+    METADATA_VERSION_LEVEL, SHARE_VERSION, STREAMS_VERSION, UnsupportedMetadataVersion,
+    UpgradeType, bootstrap, check_metadata_version, feature_level, plan_common_min_isr,
+    supported_features, update_features,
 };
 pub use health::{HealthReport, depends_on, plan_handover, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
@@ -59,9 +59,7 @@ pub use leaderships::{
     ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,
 };
 pub(crate) use names::collision_key;
-pub use names::{
-    CLUSTER_METADATA_TOPIC, TOPIC_NAME_CHARS_MAX, check_topic_name, is_internal_topic,
-};
+pub use names::{TOPIC_NAME_CHARS_MAX, TopicNameError, check_topic_name, is_internal_topic};
 pub use partitions::{NewPartitions, create_partitions};
 pub use quotas::{AlterQuota, CLIENT_ID, IP, USER, alter_client_quotas};
 pub use reassignment::{

@@ -84,6 +84,22 @@ pub struct Leading {
     followers: BTreeMap<BrokerId, Follower>,
 }
 
+/// Decides whether a follower has caught up recently enough.
+#[derive(Clone, Copy, Debug)]
+pub struct LagCheck {
+    /// The monotonic time, which is never 0.
+    pub now_ms: u64,
+    /// The value of `replica.lag.time.max.ms`.
+    pub lag_ms_max: u64,
+}
+
+impl LagCheck {
+    #[inline]
+    const fn allows(self, follower: &Follower) -> bool {
+        self.now_ms.saturating_sub(follower.caught_up_ms) <= self.lag_ms_max
+    }
+}
+
 impl Leading {
     /// Creates the state at the start of a leader epoch.
     ///
@@ -250,7 +266,7 @@ impl Leading {
         image: &Image,
         end: i64,
         min_isr: usize,
-        (now_ms, lag_ms_max): (u64, u64),
+        lag: LagCheck,
     ) -> Option<i64> {
         if self.is_under_min_isr(min_isr) {
             return None;
@@ -259,7 +275,7 @@ impl Leading {
         let mut smallest = end;
         for (id, follower) in &self.followers {
             let is_joining = || {
-                let is_recent = now_ms.saturating_sub(follower.caught_up_ms) <= lag_ms_max;
+                let is_recent = lag.allows(follower);
                 is_recent && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
             };
             if self.maximal_isr().any(|member| member == *id) || is_joining() {
@@ -309,17 +325,18 @@ impl Leading {
     pub fn propose(
         &mut self,
         image: &Image,
-        (end, high_watermark): (i64, i64),
-        (now_ms, lag_ms_max): (u64, u64),
+        end: i64,
+        high_watermark: i64,
+        lag: LagCheck,
     ) -> Option<Proposal> {
         if self.proposed.is_some() || self.is_waiting {
             return None;
         }
 
         let is_lagging = |id: &BrokerId| {
-            self.followers.get(id).is_some_and(|follower| {
-                follower.end != end && now_ms.saturating_sub(follower.caught_up_ms) > lag_ms_max
-            })
+            self.followers
+                .get(id)
+                .is_some_and(|follower| follower.end != end && !lag.allows(follower))
         };
         let joins = |id: &BrokerId, follower: &Follower| {
             // With a stalled high watermark, a follower that was just removed for lagging would
@@ -398,6 +415,10 @@ mod tests {
     const ME: BrokerId = BrokerId(1);
     const LAG: u64 = 100;
 
+    const fn at(now_ms: u64) -> LagCheck {
+        LagCheck { now_ms, lag_ms_max: LAG }
+    }
+
     /// Builds an image with brokers 1 to 3 at epochs 10, 20 and 30. Those in `fenced` are fenced.
     fn image(fenced: &[i32]) -> std::sync::Arc<Image> {
         let mut draft = ImageDraft::new(&Image::empty());
@@ -473,7 +494,7 @@ mod tests {
             fetch(&mut leading, 3, step * 5, step * 10 + 30, now);
         }
 
-        let proposal = leading.propose(&image(&[]), (1030, 500), (1000, LAG));
+        let proposal = leading.propose(&image(&[]), 1030, 500, at(1000));
         assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 2]));
     }
 
@@ -482,9 +503,8 @@ mod tests {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 100, 1);
         fetch(&mut leading, 2, 100, 100, 1);
-        let propose = |leading: &mut Leading| {
-            leading.propose(&image, (150, 100), (500, LAG)).as_ref().map(ids)
-        };
+        let propose =
+            |leading: &mut Leading| leading.propose(&image, 150, 100, at(500)).as_ref().map(ids);
 
         assert_eq!(propose(&mut leading), Some(vec![1]));
         leading.on_partition(&partition(&[1], 1), 500);
@@ -501,11 +521,11 @@ mod tests {
         fetch(&mut leading, 2, 100, 100, 2);
 
         leading.on_partition(&partition(&[1], 1), 3);
-        assert_eq!(leading.propose(&image, (100, 100), (4, LAG)), None);
-        assert_eq!(leading.high_watermark(&image, 150, 1, (4, LAG)), Some(150));
+        assert_eq!(leading.propose(&image, 100, 100, at(4)), None);
+        assert_eq!(leading.high_watermark(&image, 150, 1, at(4)), Some(150));
 
         fetch(&mut leading, 2, 150, 150, 5);
-        assert!(leading.propose(&image, (150, 150), (5, LAG)).is_some());
+        assert!(leading.propose(&image, 150, 150, at(5)).is_some());
     }
 
     #[test]
@@ -517,7 +537,7 @@ mod tests {
         // Broker 2 keeps fetching other partitions, and broker 3 has stalled.
         let propose = |leading: &mut Leading, end, now| {
             leading.on_idle_fetches(end, |id| if id.0 == 2 { now } else { 1 });
-            leading.propose(&image(&[]), (end, 100), (now, LAG)).as_ref().map(ids)
+            leading.propose(&image(&[]), end, 100, at(now)).as_ref().map(ids)
         };
         assert_eq!(propose(&mut leading, 100, 500), None);
         assert_eq!(propose(&mut leading, 101, 900), Some(vec![1, 2]));
@@ -532,7 +552,7 @@ mod tests {
         let image = image(&[]);
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
         let high_watermark =
-            |leading: &Leading, min_isr| leading.high_watermark(&image, 150, min_isr, (2, LAG));
+            |leading: &Leading, min_isr| leading.high_watermark(&image, 150, min_isr, at(2));
         assert_eq!(high_watermark(&leading, 1), None, "no follower has fetched");
 
         fetch(&mut leading, 2, 150, 150, 2);
@@ -553,7 +573,7 @@ mod tests {
         fetch(&mut leading, 2, 150, 150, 3);
         leading.on_partition(&partition(&[1, 2], 1), 3);
 
-        assert_eq!(leading.high_watermark(&image(&[3]), 150, 2, (4, LAG)), Some(150));
+        assert_eq!(leading.high_watermark(&image(&[3]), 150, 2, at(4)), Some(150));
     }
 
     #[test]
@@ -611,39 +631,35 @@ mod tests {
             fetch(&mut leading, 2, end - 10, end, step * 10);
         }
 
-        let proposal = leading.propose(&image, (200, 0), (201, LAG)).expect("3 never came");
+        let proposal = leading.propose(&image, 200, 0, at(201)).expect("3 never came");
         assert_eq!(ids(&proposal), [1, 2]);
         assert_eq!((proposal.leader_epoch, proposal.partition_epoch), (5, 7));
         assert_eq!(proposal.isr[1], (BrokerId(2), 20));
-        assert_eq!(leading.propose(&image, (200, 0), (400, LAG)), None, "one at a time");
+        assert_eq!(leading.propose(&image, 200, 0, at(400)), None, "one at a time");
         // Broker 3 counts until the controller commits its removal.
-        assert_eq!(leading.high_watermark(&image, 200, 1, (201, LAG)), None);
+        assert_eq!(leading.high_watermark(&image, 200, 1, at(201)), None);
     }
 
     #[test]
     fn joining_follower_needs_the_epoch_start_and_a_current_registration() {
         let mut leading = Leading::new(ME, &partition(&[1], 0), 100, 1);
         fetch(&mut leading, 2, 99, 150, 2);
-        assert_eq!(
-            leading.propose(&image(&[]), (150, 50), (2, LAG)),
-            None,
-            "below the epoch's start"
-        );
+        assert_eq!(leading.propose(&image(&[]), 150, 50, at(2)), None, "below the epoch's start");
 
         fetch(&mut leading, 2, 100, 150, 3);
-        assert_eq!(leading.propose(&image(&[2]), (150, 50), (3, LAG)), None, "fenced");
+        assert_eq!(leading.propose(&image(&[2]), 150, 50, at(3)), None, "fenced");
 
         // Broker 2 is registered with epoch 20.
         let stale =
             FollowerFetch { broker: BrokerId(2), broker_epoch: 19, offset: 100, log_start: 0 };
         leading.on_fetch(stale, 150, 3);
-        assert_eq!(leading.propose(&image(&[]), (150, 50), (3, LAG)), None, "an earlier process");
+        assert_eq!(leading.propose(&image(&[]), 150, 50, at(3)), None, "an earlier process");
 
         fetch(&mut leading, 2, 100, 150, 4);
-        let proposal = leading.propose(&image(&[]), (150, 50), (4, LAG)).expect("it may join");
+        let proposal = leading.propose(&image(&[]), 150, 50, at(4)).expect("it may join");
         assert_eq!(ids(&proposal), [1, 2]);
         // The joining replica counts before the controller commits the change.
-        assert_eq!(leading.high_watermark(&image(&[]), 150, 1, (4, LAG)), Some(100));
+        assert_eq!(leading.high_watermark(&image(&[]), 150, 1, at(4)), Some(100));
     }
 
     #[test]
@@ -652,10 +668,10 @@ mod tests {
         let mut leading = Leading::new(ME, &partition(&[1, 2], 0), 7, 1);
         fetch(&mut leading, 2, 7, 3, 2);
         leading.on_log_end_rewound(3);
-        assert_eq!(leading.high_watermark(&image, 5, 2, (3, LAG)), Some(3), "2 has other records");
+        assert_eq!(leading.high_watermark(&image, 5, 2, at(3)), Some(3), "2 has other records");
 
         fetch(&mut leading, 3, 3, 3, 3);
-        let proposal = leading.propose(&image, (3, 3), (3, LAG));
+        let proposal = leading.propose(&image, 3, 3, at(3));
         assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 2, 3]), "the epoch begins at 3");
     }
 
@@ -668,13 +684,13 @@ mod tests {
 
         fetch(&mut leading, 2, 10, 10, 2);
         fetch(&mut leading, 3, 10, 10, 2);
-        assert!(leading.propose(&image, (10, 10), (2, LAG)).is_some());
+        assert!(leading.propose(&image, 10, 10, at(2)).is_some());
         leading.on_refused(4, true);
-        assert_eq!(leading.propose(&image, (10, 10), (3, LAG)), None);
+        assert_eq!(leading.propose(&image, 10, 10, at(3)), None);
 
         leading.on_partition(&partition(&[1, 2], 5), 3);
         leading.on_refused(4, true);
-        let proposal = leading.propose(&image, (10, 10), (3, LAG));
+        let proposal = leading.propose(&image, 10, 10, at(3));
         assert!(proposal.is_some(), "the newer state arrived before the refusal");
     }
 }

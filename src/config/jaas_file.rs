@@ -100,7 +100,7 @@ impl JaasFile {
 fn read_sections(inputs: &Inputs<'_>, path: &Path) -> Result<Sections, JaasConfigError> {
     let read = inputs.read.ok_or(JaasConfigError::NoFileAccess)?;
     let bytes = read(path).map_err(|error| JaasConfigError::Unreadable(error.to_string()))?;
-    let text = decode(&bytes).map_err(|reason| JaasConfigError::Unreadable(reason.to_owned()))?;
+    let text = decode(&bytes).map_err(|reason| JaasConfigError::Unreadable(reason.to_string()))?;
     jaas::parse_file(&text).map_err(JaasConfigError::Syntax)
 }
 

@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use millrace_replication::config_key::split_list;
 use regex::Regex;
 
-use super::decode::decode;
+use super::decode::{DecodeError, decode};
 use super::layers::{ConfigError, Inputs, Statics};
 use super::properties;
 
@@ -52,7 +52,7 @@ enum LookupError {
     #[error("{path}: {error}")]
     Unreadable { path: PathBuf, error: std::io::Error },
     #[error("{path} is {reason}")]
-    Encoding { path: PathBuf, reason: &'static str },
+    Encoding { path: PathBuf, reason: DecodeError },
     #[error("{path}: line {line} is not a valid property")]
     Syntax { path: String, line: usize },
     #[error("{path} has no property '{key}'")]

@@ -1,6 +1,7 @@
 //! Validation of dynamic settings beyond their types, such as the broker's bounds on group settings
 //! and the syntax of client metrics selectors. Sources: KIP-848, KIP-932, KIP-1071, KIP-714.
 
+use millrace_replication::config_key::{ConfigKey, Expected};
 use millrace_replication::controller::tier;
 use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
@@ -101,7 +102,7 @@ pub(crate) enum SettingError {
     #[error("{name}: {error}")]
     Jaas { name: String, error: JaasConfigError },
     #[error("{name} must be {expected}")]
-    Invalid { name: String, expected: String },
+    Invalid { name: String, expected: Expected },
     #[error("{name} is {current}: {number} must be from {min} to {max}")]
     ThreadCount { name: String, current: i64, number: i64, min: i64, max: i64 },
     #[error("{name} is {number}, must be at least {min}")]
@@ -275,30 +276,42 @@ pub(crate) fn check_broker_value(
     value: &str,
 ) -> Result<(), SettingError> {
     if let Some(key) = any_key(name) {
-        if let Some(unsupported_feature) = key.unsupported_feature(value) {
-            return Err(SettingError::Unsupported { name: name.to_owned(), unsupported_feature });
-        }
-
-        // Token settings must not change at run time: a request could otherwise make the broker
-        // read any file or contact any reachable server. The controller rejects the unprefixed
-        // names.
-        if key.name != name && key.name.starts_with("sasl.oauthbearer.") {
-            return Err(SettingError::NotDynamic { name: name.to_owned() });
-        }
-
-        if key.name == "sasl.jaas.config" && !value.trim().is_empty() {
-            check_jaas(value)
-                .map_err(|error| SettingError::Jaas { name: name.to_owned(), error })?;
-        }
-
-        // The controller does not validate listener-prefixed settings.
-        if key.name != name {
-            key.check(value)
-                .map_err(|expected| SettingError::Invalid { name: name.to_owned(), expected })?;
-        }
+        check_against_key(key, name, value)?;
     }
 
-    let Ok(number) = value.trim().parse::<i64>() else { return Ok(()) };
+    let Ok(number) = value.trim().parse() else { return Ok(()) };
+    check_broker_number(view, name, number)
+}
+
+/// Checks a dynamic value of `key`. `name` is the key's name, with or without a listener's prefix.
+fn check_against_key(key: &ConfigKey, name: &str, value: &str) -> Result<(), SettingError> {
+    if let Some(unsupported_feature) = key.unsupported_feature(value) {
+        return Err(SettingError::Unsupported { name: name.to_owned(), unsupported_feature });
+    }
+
+    let has_prefix = key.name != name;
+    // Token settings must not change at run time: a request could otherwise make the broker
+    // read any file or contact any reachable server. The controller rejects the unprefixed
+    // names.
+    if has_prefix && key.name.starts_with("sasl.oauthbearer.") {
+        return Err(SettingError::NotDynamic { name: name.to_owned() });
+    }
+
+    if key.name == "sasl.jaas.config" && !value.trim().is_empty() {
+        check_jaas(value).map_err(|error| SettingError::Jaas { name: name.to_owned(), error })?;
+    }
+
+    // The controller does not validate listener-prefixed settings.
+    if has_prefix {
+        key.check(value)
+            .map_err(|expected| SettingError::Invalid { name: name.to_owned(), expected })?;
+    }
+    Ok(())
+}
+
+/// Checks the limits that apply to a number only when it is changed at run time.
+fn check_broker_number(view: &View<'_>, name: &str, number: i64) -> Result<(), SettingError> {
+    // As in Kafka, one change can at most halve or double a thread count.
     if let Some(key) = THREADS.iter().copied().find(|threads| threads.name() == name) {
         let current = view.number(key);
         let min = (current / 2).max(1);

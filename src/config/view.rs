@@ -82,7 +82,7 @@ impl<'a> View<'a> {
             Source::Default,
         ] {
             for (synonym, unit) in &synonyms {
-                if let Some(written) = self.in_layer(source, synonym) {
+                if let Some(written) = self.written_in(source, synonym) {
                     let value =
                         any_key(synonym).map_or(written.into(), |key| key.normalize(written));
                     let value = unit.convert(&value);
@@ -93,16 +93,16 @@ impl<'a> View<'a> {
         layers
     }
 
-    fn in_layer(&self, source: Source, name: &str) -> Option<&'a str> {
-        let overrides = match source {
-            Source::DynamicBroker => self.broker,
-            Source::DynamicDefaultBroker => self.cluster,
-            Source::StaticBroker => return self.statics.get(name),
-            Source::Default => return broker_key(name).and_then(|key| key.default),
+    /// Returns the value that one layer has for the broker setting `name`, as it was written.
+    fn written_in(&self, layer: Source, name: &str) -> Option<&'a str> {
+        match layer {
+            Source::DynamicBroker => valid_override(self.broker?, name),
+            Source::DynamicDefaultBroker => valid_override(self.cluster?, name),
+            Source::StaticBroker => self.statics.get(name),
+            Source::Default => broker_key(name)?.default,
+            // These layers hold no broker settings.
             Source::Topic | Source::BrokerLogger | Source::ClientMetrics | Source::Group => None,
-        };
-        let value = overrides?.get(name)?.as_str();
-        any_key(name).is_none_or(|key| key.check(value).is_ok()).then_some(value)
+        }
     }
 
     /// Returns the effective value of `listener.name.LISTENER.NAME`.
@@ -225,6 +225,14 @@ impl<'a> View<'a> {
         pairs.pop_if(|last| last.is_empty());
         pairs
     }
+}
+
+/// Returns the dynamic value of a broker setting, unless it is invalid. Apache Kafka or another
+/// version may have stored a value that this broker rejects.
+fn valid_override<'a>(overrides: &'a Overrides, name: &str) -> Option<&'a str> {
+    let value = overrides.get(name)?;
+    let is_invalid = any_key(name).is_some_and(|key| key.check(value).is_err());
+    if is_invalid { None } else { Some(value) }
 }
 
 /// Parses a validated numeric value. A failure indicates a mistake in the tables.

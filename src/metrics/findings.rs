@@ -7,7 +7,7 @@ use millrace_checks::rules::{self, HotShard};
 use millrace_mirror::protocol::Stage;
 use millrace_net::messages::api_versions::{AffectedPartition, FindingReport};
 use millrace_replication::controller::is_internal_topic;
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::metrics::counters::{Counter, Counters};
 use crate::metrics::traffic::{BUSIEST_MAX, sent_rates, traffic};
@@ -92,7 +92,7 @@ pub(crate) fn check_of_fault(summary: &str) -> Option<Check> {
 /// Returns this node's problems.
 pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
     let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
-    let named = |(topic, index)| {
+    let named = |PartitionId { topic, index }| {
         Some(AffectedPartition { topic: view.image.topic_by_id(topic)?.name.to_string(), index })
     };
 
@@ -121,11 +121,14 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
     findings
 }
 
-fn faulty_partitions(shards: &[&Counters]) -> BTreeMap<Check, BTreeSet<(Uuid, i32)>> {
+fn faulty_partitions(shards: &[&Counters]) -> BTreeMap<Check, BTreeSet<PartitionId>> {
     let mut by_check: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for shard in shards {
         for fault in shard.replica_faults.read().iter() {
-            by_check.entry(fault.check).or_default().insert((fault.topic, fault.index));
+            by_check
+                .entry(fault.check)
+                .or_default()
+                .insert(PartitionId::new(fault.topic, fault.index));
         }
 
         let mirrors = shard.mirrors.read();
@@ -133,7 +136,7 @@ fn faulty_partitions(shards: &[&Counters]) -> BTreeMap<Check, BTreeSet<(Uuid, i3
             if progress.error.is_some() {
                 let has_failed = progress.stage == Stage::Failed;
                 let check = if has_failed { Check::MirrorFailed } else { Check::MirrorStalled };
-                by_check.entry(check).or_default().insert((Uuid(*topic), *index));
+                by_check.entry(check).or_default().insert(PartitionId::new(Uuid(*topic), *index));
             }
         }
     }
@@ -141,9 +144,13 @@ fn faulty_partitions(shards: &[&Counters]) -> BTreeMap<Check, BTreeSet<(Uuid, i3
 }
 
 /// Returns the partitions of shard `owner` that have the most traffic, in descending order.
-fn busiest_partitions(shards: &[&Counters], owner: usize) -> Vec<(Uuid, i32)> {
+fn busiest_partitions(shards: &[&Counters], owner: usize) -> Vec<PartitionId> {
     let ranked = traffic(&shards[owner].topics.read(), &sent_rates(shards));
-    ranked.iter().take(BUSIEST_MAX).map(|partition| (partition.topic, partition.index)).collect()
+    ranked
+        .iter()
+        .take(BUSIEST_MAX)
+        .map(|partition| PartitionId::new(partition.topic, partition.index))
+        .collect()
 }
 
 #[cfg(test)]
@@ -180,6 +187,9 @@ mod tests {
 
         let [finding] = &of_node(&shards)[..] else { panic!("expected one finding") };
         assert!(finding.summary.contains("shard 1 uses 95% of a core, and the others 10%"));
-        assert_eq!(busiest_partitions(&shards, 1), [(Uuid(1), 3), (Uuid(1), 2)]);
+        assert_eq!(
+            busiest_partitions(&shards, 1),
+            [PartitionId::new(Uuid(1), 3), PartitionId::new(Uuid(1), 2)]
+        );
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_balance::load::{DiskReport, LoadReport, PartitionId, ReplicaLoad};
+use millrace_balance::load::{DiskReport, LoadReport, ReplicaLoad};
+use millrace_wire::PartitionId;
 
 use crate::metrics::topics::TopicTally;
 use crate::setup::Setup;
@@ -25,7 +26,7 @@ impl LoadMeter {
                     share.replicas.iter().map(|replica| (replica.index, replica.bytes_in_rate));
                 let rates = written.chain(share.sent.iter().copied());
                 for (index, rate) in rates.filter(|(_, rate)| *rate > 0) {
-                    let sum = self.rate_sums.entry((*topic, index)).or_default();
+                    let sum = self.rate_sums.entry(PartitionId::new(*topic, index)).or_default();
                     *sum = sum.saturating_add(rate as u64);
                 }
             }
@@ -39,7 +40,7 @@ impl LoadMeter {
         for tally in tallies(setup) {
             for (topic, share) in &tally.topics {
                 for replica in &share.replicas {
-                    let id = (*topic, replica.index);
+                    let id = PartitionId::new(*topic, replica.index);
                     let traffic = rate_sums.get(&id).map_or(0, |sum| sum / samples);
                     replicas.insert(id, ReplicaLoad { bytes: replica.size as u64, traffic });
                 }

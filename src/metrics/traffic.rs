@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::metrics::counters::Counters;
 use crate::metrics::topics::TopicTally;
@@ -12,7 +12,7 @@ use crate::metrics::topics::TopicTally;
 pub(crate) const BUSIEST_MAX: usize = 5;
 
 /// The bytes per second that consumers get, by topic id and partition index.
-pub(crate) type SentRates = BTreeMap<(Uuid, i32), i64>;
+pub(crate) type SentRates = BTreeMap<PartitionId, i64>;
 
 /// The traffic of a partition's clients, in bytes per second.
 pub(crate) struct Traffic {
@@ -30,7 +30,7 @@ pub(crate) fn sent_rates(shards: &[&Counters]) -> SentRates {
     for shard in shards {
         for (topic, share) in &shard.topics.read().topics {
             for (index, rate) in &share.sent {
-                *rates.entry((*topic, *index)).or_default() += rate;
+                *rates.entry(PartitionId::new(*topic, *index)).or_default() += rate;
             }
         }
     }
@@ -45,7 +45,7 @@ pub(crate) fn traffic(tally: &TopicTally, sent: &SentRates) -> Vec<Traffic> {
             index: replica.index,
             bytes_in: replica.bytes_in_rate,
             records: replica.records_rate,
-            bytes_out: sent.get(&(topic, replica.index)).copied().unwrap_or(0),
+            bytes_out: sent.get(&PartitionId::new(topic, replica.index)).copied().unwrap_or(0),
         })
     });
 

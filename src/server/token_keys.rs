@@ -11,14 +11,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use millrace_sasl::Secret;
-use millrace_sasl::jwt::Keys;
-use millrace_tls::keystore::{KeystoreError, Passwords, read_trusted};
+use millrace_sasl::jwt::{KeySetError, Keys};
+use millrace_tls::keystore::{KeystoreError, Passwords, SYSTEM_STORES, read_trusted};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::config::{BrokerConfig, KeyLocation, KeySource};
 use crate::logging::target;
 use crate::token_keys::TokenKeys;
-use millrace_client::SYSTEM_STORES;
 
 /// The minimum time between fetches, so that forged tokens cannot flood the provider.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -69,7 +68,7 @@ enum FetchError {
     #[error(transparent)]
     Http(#[from] ureq::Error),
     #[error("{0}")]
-    InvalidKeySet(&'static str),
+    InvalidKeySet(KeySetError),
 }
 
 /// Refreshes one key set after [`Refresher::start`] is called.

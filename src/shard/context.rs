@@ -29,11 +29,12 @@ pub(crate) use metadata_log::{
     Identity, MetadataFetch, MetadataLogPayload, MetadataLogRequest, MetadataLogResponse,
     QuorumResponse, QuorumStatus, SnapshotFetch,
 };
+pub(crate) use millrace_wire::{PartitionId, TopicPartition};
 pub(crate) use owners::Owners;
 pub(crate) use partition::{
     Acks, AppendFailure, Appended, EndTransaction, FetchMessage, FutureLog, ListedOffset, LogSize,
-    OffsetSpec, OwnerRequest, OwnerResponse, PartitionId, PartitionRead, ReadDone, ReadRedirect,
-    TopicPartition, Verified, WaiterRef, Watch,
+    OffsetSpec, OwnerRequest, OwnerResponse, PartitionRead, ReadDone, ReadRedirect, Verified,
+    WaiterRef, Watch,
 };
 pub(crate) use recent_append::RecentAppend;
 pub(crate) use startup_state::{

@@ -35,11 +35,11 @@ use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_net::ErrorCode;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_share::{ClosedSession, SHARE_STATE_TOPIC, ShareKey};
-use millrace_transactions::{MarkerResult, TRANSACTION_TOPIC, TopicPartition, TxnCoordinator};
+use millrace_transactions::{MarkerResult, TRANSACTION_TOPIC, TxnCoordinator};
 
 use crate::shard::context::{
     Context, EndTransaction, Message, MessageBatch, OFFSETS_TOPIC, OwnerRequest, OwnerResponse,
-    PartitionId,
+    PartitionId, TopicPartition,
 };
 use crate::shard::coordinators::group_memory::GroupMemory;
 use crate::shard::coordinators::lag::LagRounds;

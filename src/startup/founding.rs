@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Error, Security, Stragglers, race};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
+use millrace_uring::sys::block_stop_signals;
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
 use super::{CLIENT_ID, StartupError, restored, security};
@@ -120,7 +121,7 @@ fn any_node(
         move |address: &str| call(address, &security, &caller).ok().filter(condition).ok_or(());
 
     // A node that overlooked a slow member would run apart from its cluster.
-    race(addresses, Stragglers::Await, probe).is_ok()
+    race(addresses, Stragglers::Await, block_stop_signals, probe).is_ok()
 }
 
 /// A `--join` list that names this node and at least one other.
@@ -180,7 +181,10 @@ fn wait_for_cluster(
     let mut has_logged_wait = false;
 
     loop {
-        let Err(errors) = race(others, Stragglers::Abandon, probe.clone()) else { return Ok(()) };
+        let Err(errors) = race(others, Stragglers::Abandon, block_stop_signals, probe.clone())
+        else {
+            return Ok(());
+        };
         if let Some(error) = errors.iter().flatten().next() {
             let failure = format!("cannot reach the first node of --join: {error}");
             if failure != logged_failure {
@@ -206,7 +210,7 @@ fn wait_for_cluster(
 /// to call with an empty disk.
 fn invite_founder(address: &str, security: &Security, caller: &Caller) {
     // The shards receive these signals, but only if no other thread does.
-    if millrace_uring::sys::block_stop_signals().is_err() {
+    if block_stop_signals().is_err() {
         return;
     }
 

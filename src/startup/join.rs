@@ -12,6 +12,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Feature};
 use millrace_quorum::election::FILE_NAME;
 use millrace_replication::controller::supported_features;
+use millrace_uring::sys::block_stop_signals;
 use millrace_wire::Uuid;
 
 use super::{CLIENT_ID, StartupError, security};
@@ -91,7 +92,7 @@ fn claim_at(
     incarnation: Uuid,
     own: Option<&(String, u16)>,
 ) -> Result<i32, Error> {
-    let mut seed = Client::bootstrap(seeds, security, CLIENT_ID)?;
+    let mut seed = Client::bootstrap(seeds, security, CLIENT_ID, block_stop_signals)?;
     let cluster = seed.describe_cluster()?;
 
     let at_own_address = cluster.brokers.iter().filter(|broker| {

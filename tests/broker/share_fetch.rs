@@ -24,7 +24,7 @@ use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::read_share_group_state::{self as read, ReadShareGroupStateRequest};
 use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::support::{
     Broker, Connection, Resource, batch, now_ms, replicas, wait_until, with_settings,
@@ -107,7 +107,7 @@ impl Worker {
     /// The worker's fetches outlast its read timeout, so a missed wake-up fails the test.
     fn new(broker: &Broker, id: &str, topic: Uuid, partitions: i32) -> Self {
         let mut session = ShareSession::new(GROUP, id);
-        session.assign((0..partitions).map(|index| (topic, index)));
+        session.assign((0..partitions).map(|index| PartitionId { topic, index }));
         session.max_wait_ms = 600_000;
         Self { connection: broker.connect(), session, topic }
     }
@@ -135,7 +135,11 @@ impl Worker {
 
     /// Acknowledges offsets of partition 0, and asserts that the broker confirms all of them.
     fn ack(&mut self, offsets: Range<i64>, kind: Acknowledgement) {
-        self.session.acknowledge((self.topic, 0), offsets.start..=offsets.end - 1, kind);
+        self.session.acknowledge(
+            PartitionId::new(self.topic, 0),
+            offsets.start..=offsets.end - 1,
+            kind,
+        );
         let response =
             self.connection.request(&self.session.acknowledge_request(false), 2).unwrap();
         assert_eq!(self.session.on_acknowledge(response).confirmed, offsets.count() as u64);
@@ -244,7 +248,7 @@ fn a_backlog_of_small_and_large_batches_in_several_segments_is_delivered_in_orde
         worker.session.is_record_limit = !worker.session.is_record_limit;
         for (first, last, count) in worker.fetch() {
             assert_eq!((first, count), (next, 1));
-            worker.session.acknowledge((topic, 0), first..=last, Accept);
+            worker.session.acknowledge(PartitionId::new(topic, 0), first..=last, Accept);
             next = last + 1;
         }
     }
@@ -269,12 +273,12 @@ fn partitions_take_turns_and_a_forgotten_one_still_takes_acknowledgements() {
     worker.session.is_record_limit = true;
     let served: Vec<_> = (0..3)
         .flat_map(|_| worker.poll().deliveries)
-        .map(|delivery| delivery.partition.1)
+        .map(|delivery| delivery.partition.index)
         .collect();
     assert_eq!(served, [0, 1, 2]);
 
     worker.session.assign([]);
-    worker.session.acknowledge((topic, 1), 0..=1, Accept);
+    worker.session.acknowledge(PartitionId::new(topic, 1), 0..=1, Accept);
     let outcome = worker.poll();
     assert_eq!((outcome.confirmed, ranges(&outcome)), (2, vec![]));
 }

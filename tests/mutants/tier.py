@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-CRATE = "engine/tier/src"
+CRATE = "tier/src"
 PARTITION, LEADER, UPLOAD = f"{CRATE}/partition.rs", f"{CRATE}/partition/leader.rs", f"{CRATE}/upload.rs"
 TIER = ("--tier",)
 

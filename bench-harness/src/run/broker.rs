@@ -22,6 +22,7 @@ use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponseBroker,
 };
 use millrace_net::{ErrorCode, Request};
+use millrace_uring::sys::block_stop_signals;
 
 /// The `client.id` of the benchmark.
 pub const CLIENT_ID: &str = "millrace-bench";
@@ -56,7 +57,7 @@ impl Broker {
                 .with_context(|| format!("broker {candidate}"))
         };
 
-        race(&candidates, Stragglers::Abandon, connect).map_err(|mut errors| {
+        race(&candidates, Stragglers::Abandon, block_stop_signals, connect).map_err(|mut errors| {
             errors.pop().unwrap_or_else(|| anyhow::anyhow!("no broker address was given"))
         })
     }

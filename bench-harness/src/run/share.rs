@@ -15,6 +15,7 @@ use millrace_engine::BatchIter;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_uring::sys::{self, Poller};
+use millrace_wire::PartitionId;
 
 use super::broker::{CLIENT_ID, name_of};
 use super::consumer::verify::{Fetched, verify_batch};
@@ -64,7 +65,7 @@ impl Worker {
                 let mut session =
                     ShareSession::new(&shared.groups[group].id, &member_ids[consumer]);
                 let led = (0..).zip(&map.leaders).filter(|(_, leader)| **leader == broker);
-                session.assign(led.map(|(partition, _)| (*topic_id, partition)));
+                session.assign(led.map(|(partition, _)| PartitionId::new(*topic_id, partition)));
                 let link = Link::open(address, &shared.security)?;
                 link.watch(&poller, connections.len() as u64)?;
                 connections.push(Connection { group, link, session });
@@ -171,7 +172,7 @@ impl Worker {
         self.shared.groups[group].confirmed.fetch_add(outcome.confirmed, Ordering::Relaxed);
 
         for delivery in &outcome.deliveries {
-            let partition = delivery.partition.1;
+            let partition = delivery.partition.index;
             let mut consumed = self.shared.groups[group].partition(partition);
             for range in &delivery.acquired {
                 let from = range.first_offset;

@@ -10,6 +10,7 @@ use millrace_net::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
+use millrace_wire::TopicPartition;
 use serde_json::json;
 
 use super::drained::set_list;
@@ -18,7 +19,7 @@ use crate::Common;
 use crate::error::{CliError, check};
 use crate::output::{self, Output};
 use crate::progress::Progress;
-use crate::selector::{TopicPartition, group_by};
+use crate::selector::group_by;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// One request moves at most this many partitions.
@@ -83,7 +84,7 @@ pub(super) fn drain(
 }
 
 fn show<'a>(output: Output, moves: impl Iterator<Item = &'a Move>) -> Result<(), CliError> {
-    let row = |Move { replica: (topic, index), bytes, to }: &Move| {
+    let row = |Move { replica: TopicPartition { topic, index }, bytes, to }: &Move| {
         vec![json!(topic), json!(index), json!(bytes), json!(to)]
     };
     let names = ["topic", "partition", "bytes", "new log dir"];
@@ -109,7 +110,7 @@ pub(crate) fn move_into(
         else {
             return Err(CliError::refused(format!(
                 "the broker has no replica of {}-{}",
-                replica.0, replica.1
+                replica.topic, replica.index
             )));
         };
         if *from != target.log_dir {
@@ -157,7 +158,7 @@ fn replica_sizes(dir: &DescribeLogDirsResult, is_future: bool) -> BTreeMap<Topic
     for topic in &dir.topics {
         for partition in &topic.partitions {
             if partition.is_future_key == is_future {
-                let replica = (topic.name.clone(), partition.partition_index);
+                let replica = TopicPartition::new(topic.name.clone(), partition.partition_index);
                 sizes.insert(replica, partition.partition_size.max(0) as u64);
             }
         }
@@ -224,7 +225,7 @@ impl Disks {
         for (replica, bytes) in unassigned {
             let emptiest = targets.iter_mut().max();
             let Some((free, to)) = emptiest.filter(|(free, _)| *free >= bytes) else {
-                let (topic, index) = replica;
+                let TopicPartition { topic, index } = replica;
                 return Err(refuse(&format!(
                     "no other log directory has room for {topic}-{index}"
                 )));
@@ -241,7 +242,7 @@ impl Disks {
 
 fn request(client: &mut Client, moves: &[Move]) -> Result<(), CliError> {
     let mut dirs: BTreeMap<String, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
-    for Move { replica: (topic, index), to, .. } in moves {
+    for Move { replica: TopicPartition { topic, index }, to, .. } in moves {
         dirs.entry(to.clone()).or_default().entry(topic.clone()).or_default().push(*index);
     }
 
@@ -289,7 +290,7 @@ fn await_moves(
             };
             // The replica is still in the source, so a missing copy means that its move has ended.
             let Some(copy_size) = copies.get(replica) else {
-                let (topic, index) = replica;
+                let TopicPartition { topic, index } = replica;
                 return Err(CliError::refused(format!(
                     "the move of {topic}-{index} to {to} failed or was cancelled"
                 ))

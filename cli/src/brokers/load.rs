@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use millrace_client::Client;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, TopicReport};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
+use millrace_wire::TopicPartition;
 
 use super::usage::log_dirs;
 use crate::cluster::{CLIENT_ID, Cluster};
 use crate::error::CliError;
-use crate::selector::TopicPartition;
 
 /// A broker that hangs must not keep the operator from draining it.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ impl Measurements {
                 let led = replicas.iter().filter_map(|replica| {
                     let name = *leaders.get(&(broker, topic_id, replica.index))?;
                     let rate = replica.bytes_in_rate.saturating_add(replica.bytes_out_rate);
-                    Some(((name.to_owned(), replica.index), u64::try_from(rate).ok()?))
+                    Some((TopicPartition::new(name, replica.index), u64::try_from(rate).ok()?))
                 });
                 measurements.traffic.extend(led);
             }

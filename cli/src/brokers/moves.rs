@@ -9,6 +9,7 @@ use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use millrace_net::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
+use millrace_wire::TopicPartition;
 
 use super::plan::{Assignment, Move};
 use super::throttle::Throttle;
@@ -19,7 +20,7 @@ use crate::outage::retry_for;
 use crate::output::{self, Output};
 use crate::partition::{elect, move_json};
 use crate::progress::Progress;
-use crate::selector::{TopicPartition, flatten, group_by};
+use crate::selector::{flatten, group_by};
 use crate::{Common, byte_rate};
 
 /// The progress of a reassignment is polled at this interval.
@@ -205,7 +206,7 @@ fn verify(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
             let state = partitions.get(&planned.key());
             state.is_some_and(|state| !is_applied(planned, &state.replica_nodes))
         });
-        let Some((topic, index)) = unapplied.map(Move::key) else {
+        let Some(TopicPartition { topic, index }) = unapplied.map(Move::key) else {
             return Ok(());
         };
 

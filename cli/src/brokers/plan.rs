@@ -6,10 +6,10 @@ use millrace_balance::{Cluster, Disk, Goal, Load, Node, Obstacle, Partition, Rol
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_replication::BrokerId;
 use millrace_replication::placement::Availability;
+use millrace_wire::TopicPartition;
 
 use super::disk::{current_replicas, future_replicas};
 pub use super::load::Measurements;
-use crate::selector::TopicPartition;
 
 /// A broker that may hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct Move {
 
 impl Move {
     pub(crate) fn key(&self) -> TopicPartition {
-        (self.from.topic.clone(), self.from.partition)
+        TopicPartition::new(self.from.topic.clone(), self.from.partition)
     }
 
     /// Returns the brokers that get a new replica.
@@ -108,7 +108,7 @@ pub(super) fn balance_disks(dirs: &[DescribeLogDirsResult]) -> Proposal {
     for (dir, id) in dirs.iter().zip(0..) {
         hosts.push(Host { id, rack: None, is_up: true });
         measurements.dirs.insert(id, vec![dir.clone()]);
-        for (topic, partition) in current_replicas(dir).into_keys() {
+        for TopicPartition { topic, index: partition } in current_replicas(dir).into_keys() {
             assignments.push(Assignment { topic, partition, replicas: vec![id] });
         }
     }
@@ -116,7 +116,7 @@ pub(super) fn balance_disks(dirs: &[DescribeLogDirsResult]) -> Proposal {
     // A replica that is already moving counts for its destination.
     let mut model = Model::new(&hosts, &assignments, &measurements);
     for (position, dir) in dirs.iter().enumerate() {
-        for ((topic, index), copied) in future_replicas(dir) {
+        for (TopicPartition { topic, index }, copied) in future_replicas(dir) {
             let Some(index) = model.index_of(&topic, index) else { continue };
             let node = &mut model.cluster.nodes[position];
             let partition = &mut model.cluster.partitions[index];
@@ -152,7 +152,7 @@ impl<'a> Model<'a> {
         }
 
         let mut model = Self { cluster, assignments };
-        for ((topic, index), traffic) in &measurements.traffic {
+        for (TopicPartition { topic, index }, traffic) in &measurements.traffic {
             if let Some(index) = model.index_of(topic, *index) {
                 model.cluster.partitions[index].traffic = Some(*traffic);
             }
@@ -185,7 +185,7 @@ impl<'a> Model<'a> {
         let mut stored: u64 = 0;
         for dir in dirs {
             let mut partitions = Vec::new();
-            for ((topic, index), bytes) in current_replicas(dir) {
+            for (TopicPartition { topic, index }, bytes) in current_replicas(dir) {
                 let Some(index) = self.index_of(&topic, index) else { continue };
                 partitions.push(index);
 

@@ -6,6 +6,7 @@ use millrace_client::Client;
 use millrace_net::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
 };
+use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
 use super::disk::current_replicas;
@@ -13,7 +14,7 @@ use super::plan::Move;
 use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
-use crate::selector::{TopicPartition, group_by};
+use crate::selector::group_by_topic;
 
 /// Returns a broker's log directories, with the replicas of `topics` or all replicas.
 pub(crate) fn log_dirs(
@@ -62,7 +63,7 @@ impl Sizes {
         cluster: &mut Cluster,
         partitions: impl Iterator<Item = &'a TopicPartition>,
     ) -> Self {
-        let topics = group_by(partitions.cloned())
+        let topics = group_by_topic(partitions.cloned())
             .map(|(topic, partitions)| DescribableLogDirTopic { topic, partitions });
         let topics: Vec<_> = topics.collect();
         let mut sizes = Self(BTreeMap::new());

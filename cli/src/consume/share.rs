@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use millrace_client::share::{Acknowledgement, Delivery, Partition, ShareMember, ShareSession};
+use millrace_client::share::{Acknowledgement, Delivery, ShareMember, ShareSession};
 use millrace_engine::{BatchEnd, BatchIter, OpenBatch};
 use millrace_net::ErrorCode;
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::format::{format_record, record_json};
 use super::{Consume, DECOMPRESSED_BYTES_MAX, WAIT_MS, watch_signals};
@@ -119,11 +119,11 @@ impl Worker<'_> {
         }
         self.heartbeat_at = Instant::now() + self.member.interval;
 
-        let mut by_leader: BTreeMap<i32, Vec<Partition>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<i32, Vec<PartitionId>> = BTreeMap::new();
         for topic in self.cluster.metadata(Some(&self.options.topics))?.topics {
             self.names.insert(topic.topic_id, topic.name.unwrap_or_default());
             for partition in &topic.partitions {
-                let key = (topic.topic_id, partition.partition_index);
+                let key = PartitionId::new(topic.topic_id, partition.partition_index);
                 if self.member.assignment.contains(&key) {
                     by_leader.entry(partition.leader_id).or_default().push(key);
                 }
@@ -181,7 +181,7 @@ impl Worker<'_> {
         delivery: &Delivery,
     ) -> Result<(), CliError> {
         let partition = delivery.partition;
-        let (topic_id, index) = partition;
+        let PartitionId { topic: topic_id, index } = partition;
         let topic = self.names.get(&topic_id).map_or("", String::as_str);
         let damaged = |reason: &dyn std::fmt::Display| {
             let first = delivery.acquired.first().map_or(0, |range| range.first_offset);

@@ -6,6 +6,7 @@ use millrace_checks::Check;
 use millrace_checks::rules::{self, PartitionState};
 use millrace_replication::controller::is_internal_topic;
 use millrace_text::format_timestamp;
+use millrace_wire::TopicPartition;
 
 use super::report::Report;
 use super::snapshot::ClusterState;
@@ -24,9 +25,9 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
 
     // The text shows only the first subjects, so the users' topics come first.
     let mut partitions: Vec<_> = cluster.partitions.iter().collect();
-    partitions.sort_by_key(|((topic, _), _)| is_internal_topic(topic));
+    partitions.sort_by_key(|(key, _)| is_internal_topic(&key.topic));
 
-    for (key @ (topic, index), partition) in partitions {
+    for (key @ TopicPartition { topic, index }, partition) in partitions {
         // The replicas that a move adds are expected to lag.
         let moving = cluster.moves.as_ref().ok().and_then(|moves| moves.get(key));
         let replicas = moving.map_or(&partition.replica_nodes, |moving| &moving.from.replicas);
@@ -64,7 +65,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
 pub(super) fn moves(report: &mut Report, cluster: &ClusterState) {
     let dependent = [Check::MoveBlocked, Check::ThrottleLeft];
     let Some(moves) = report.require("moves", &dependent, &cluster.moves) else { return };
-    for ((topic, index), reassignment) in moves {
+    for (TopicPartition { topic, index }, reassignment) in moves {
         for id in reassignment.added().filter(|id| !cluster.brokers.contains_key(id)) {
             report.add(Check::MoveBlocked, format_args!("{topic}:{index} waits for broker {id}"));
         }
@@ -87,7 +88,8 @@ pub(super) fn transactions(report: &mut Report, cluster: &ClusterState, before_m
     let dependent = [Check::HangingTransaction, Check::LongTransaction];
     let open = report.require("transactions", &dependent, &cluster.transactions);
     for transaction in open.into_iter().flatten() {
-        let OpenTransaction { partition: (topic, index), producer, tracked } = transaction;
+        let OpenTransaction { partition: TopicPartition { topic, index }, producer, tracked } =
+            transaction;
         let (check, owner, since) = match tracked {
             Some((id, since)) => (Check::LongTransaction, format!("transactional id {id}"), *since),
             None => (

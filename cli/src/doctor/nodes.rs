@@ -123,7 +123,7 @@ fn disk(report: &mut Report, broker: i32, dir: &DescribeLogDirsResult) {
     let Some(check) = rules::disk(dir.usable_bytes, dir.total_bytes) else { return };
 
     let topics =
-        group_by(current_replicas(dir).into_iter().map(|((topic, _), bytes)| (topic, bytes)));
+        group_by(current_replicas(dir).into_iter().map(|(replica, bytes)| (replica.topic, bytes)));
     let largest = topics.map(|(topic, sizes)| (sizes.iter().sum(), topic)).max();
     let largest = largest
         .map(|(bytes, topic)| format!("; its largest topic is {topic} with {}", HumanBytes(bytes)));

@@ -12,6 +12,7 @@ use millrace_net::messages::list_groups::ListedGroup;
 use millrace_net::messages::metadata::MetadataResponse;
 use millrace_text::host_and_port;
 use millrace_tls::Certificate;
+use millrace_wire::TopicPartition;
 
 use super::faults;
 use super::probe::{Pending, Probe};
@@ -21,7 +22,7 @@ use crate::cluster::is_same_node;
 use crate::config::{self, MIN_ISR, TopicSettings};
 use crate::error::CliError;
 use crate::group;
-use crate::selector::{Partitions, TopicPartition, flatten, select};
+use crate::selector::{Partitions, flatten, select};
 use crate::transaction::producers::{OpenTransaction, open_transactions};
 
 pub(crate) type Outcome<T> = Result<T, CliError>;

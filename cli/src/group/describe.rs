@@ -9,6 +9,7 @@ use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeReques
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
 use millrace_net::messages::share_group_describe::ShareGroupDescribeRequest;
 use millrace_net::messages::streams_group_describe::{StreamsGroupDescribeRequest, TaskIds};
+use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
 use super::{Offsets, committed, coordinator, listed, share};
@@ -17,7 +18,6 @@ use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
 use crate::offsets::{EARLIEST, LATEST, available_offsets};
 use crate::output::{self, objects, table};
-use crate::selector::TopicPartition;
 
 #[derive(Debug, Args)]
 pub struct Describe {
@@ -182,7 +182,7 @@ fn member_rows(members: &[Member]) -> Vec<Vec<Value>> {
 
 /// Returns the cells for [`OFFSET_COLUMNS`].
 fn offset_row(partition: &TopicPartition, position: &Position, members: &[Member]) -> Vec<Value> {
-    let (topic, index) = partition;
+    let TopicPartition { topic, index } = partition;
     // A shared partition names no member here. The table of members shows all its readers.
     let reader = if let [only] = position.readers[..] { members.get(only) } else { None };
     vec![
@@ -397,19 +397,23 @@ fn positions(
     for (topic, partitions) in committed {
         for (index, offset) in partitions {
             let position = Position { committed: Some(*offset), ..Position::default() };
-            positions.insert((topic.clone(), *index), position);
+            positions.insert(TopicPartition::new(topic.clone(), *index), position);
         }
     }
     for (member_index, member) in members.iter().enumerate() {
         for (topic, partitions) in &member.assigned {
             for index in partitions {
-                positions.entry((topic.clone(), *index)).or_default().readers.push(member_index);
+                positions
+                    .entry(TopicPartition::new(topic.clone(), *index))
+                    .or_default()
+                    .readers
+                    .push(member_index);
             }
         }
     }
 
     let mut by_topic: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-    for (topic, index) in positions.keys() {
+    for TopicPartition { topic, index } in positions.keys() {
         by_topic.entry(topic.clone()).or_default().push(*index);
     }
 
@@ -419,7 +423,7 @@ fn positions(
         let (starts, _) = available_offsets(cluster, &topic, &wanted, EARLIEST)?;
         let (ends, _) = available_offsets(cluster, &topic, &wanted, LATEST)?;
         for index in wanted {
-            let position = positions.entry((name.clone(), index)).or_default();
+            let position = positions.entry(TopicPartition::new(name.clone(), index)).or_default();
             let start = starts.get(&index).copied();
             let end = ends.get(&index).copied();
             position.high_watermark = end;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use clap::Args;
 use millrace_client::group::GroupMember;
 use millrace_net::messages::metadata::MetadataResponseTopic;
+use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
 use super::{Offsets, committed, coordinator, listed, share};
@@ -140,7 +141,7 @@ impl Reset {
         let (before, group_partitions) = if is_share {
             let progress = share::progress(cluster, node, name)?;
             let mut group_partitions = PartitionsByTopic::new();
-            for (topic, index) in progress.lags.into_keys() {
+            for TopicPartition { topic, index } in progress.lags.into_keys() {
                 group_partitions.entry(topic).or_default().push(index);
             }
             (progress.starts, group_partitions)

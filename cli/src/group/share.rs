@@ -9,6 +9,7 @@ use millrace_net::messages::alter_share_group_offsets::{
 use millrace_net::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
+use millrace_wire::TopicPartition;
 
 use super::Offsets;
 use crate::cluster::Cluster;
@@ -23,7 +24,7 @@ pub(super) struct Progress {
     /// The start offsets. A partition has none until a member has fetched from it.
     pub starts: Offsets,
     /// The number of unfinished records in each partition, if it is known.
-    pub lags: BTreeMap<(String, i32), Option<i64>>,
+    pub lags: BTreeMap<TopicPartition, Option<i64>>,
 }
 
 pub(super) fn progress(
@@ -51,7 +52,10 @@ pub(super) fn progress(
                         .or_default()
                         .insert(index, partition.start_offset);
                 }
-                progress.lags.insert((name, index), (partition.lag >= 0).then_some(partition.lag));
+                progress.lags.insert(
+                    TopicPartition::new(name, index),
+                    (partition.lag >= 0).then_some(partition.lag),
+                );
             }
         }
     }

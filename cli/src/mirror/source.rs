@@ -7,6 +7,7 @@ use millrace_client::{Client, Properties, Security};
 use millrace_mirror::{Filter, Settings, SourceSecurity, visibility};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
 use millrace_tls::Clock;
+use millrace_uring::sys::block_stop_signals;
 
 use super::access;
 use crate::cluster::CLIENT_ID;
@@ -62,7 +63,8 @@ impl Source {
             )
         };
 
-        let mut client = Client::connect_any(from, &self.security, CLIENT_ID).map_err(failure)?;
+        let mut client = Client::connect_any(from, &self.security, CLIENT_ID, block_stop_signals)
+            .map_err(failure)?;
         if client.versions().of::<MetadataRequest>(i16::MAX)? < METADATA_VERSION_MIN {
             return Err(CliError::refused(
                 "the source must speak the protocol of Kafka 2.4 or later",

@@ -7,6 +7,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::elect_leaders::{
     ElectLeadersRequest, ReplicaElectionResult, TopicPartitions,
 };
+use millrace_wire::TopicPartition;
 use serde_json::json;
 
 use super::partitions_json;
@@ -15,7 +16,7 @@ use crate::brokers::moves;
 use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
-use crate::selector::{Partitions, SELECTOR, Selector, TopicPartition, group_by, select};
+use crate::selector::{Partitions, SELECTOR, Selector, group_by_topic, select};
 use crate::{Common, output};
 
 /// One request names at most this many partitions, because a controller limits the records of one change.
@@ -60,7 +61,7 @@ impl Elect {
             output::warn("an unclean election loses the records that the new leader lacks");
             return output.not_executed();
         }
-        for ((topic, index), state) in &partitions {
+        for (TopicPartition { topic, index }, state) in &partitions {
             if self.unclean && state.leader_id < 0 {
                 output::warn(&format!(
                     "{topic}-{index} loses the records that its new leader lacks; their number is unknown"
@@ -95,7 +96,7 @@ fn prefer(cluster: &mut Cluster, partitions: &Partitions, leader: i32) -> Result
     check_not_moving(cluster, partitions)?;
 
     let mut moves = Vec::new();
-    for ((topic, index), state) in partitions {
+    for (TopicPartition { topic, index }, state) in partitions {
         if !state.isr_nodes.contains(&leader) {
             return Err(CliError::refused(format!(
                 "broker {leader} is not an in-sync replica of {topic}-{index}"
@@ -122,7 +123,7 @@ pub(crate) fn request(
     is_unclean: bool,
 ) -> Result<Vec<ReplicaElectionResult>, CliError> {
     let by_topic = |chunk: &[TopicPartition]| {
-        let topics = group_by(chunk.to_vec());
+        let topics = group_by_topic(chunk.to_vec());
         Some(topics.map(|(topic, partitions)| TopicPartitions { topic, partitions }).collect())
     };
     let selections = match partitions {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use millrace_wire::TopicPartition;
 use serde_json::Value;
 
 use crate::brokers::disk;
@@ -12,7 +13,7 @@ use crate::brokers::moves::{self, Execution, Wait};
 use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::CliError;
-use crate::selector::{Partitions, SELECTOR, Selector, TopicPartition, flatten, group_by, select};
+use crate::selector::{Partitions, SELECTOR, Selector, flatten, group_by_topic, select};
 use crate::{Common, config, files, output};
 
 type Targets = BTreeMap<TopicPartition, Vec<i32>>;
@@ -47,7 +48,7 @@ pub struct Reassign {
 impl Reassign {
     pub(super) fn run(mut self) -> Result<(), CliError> {
         let mut targets = self.from_file.as_deref().map(read_plan).transpose()?.unwrap_or_default();
-        let named = group_by(targets.keys().cloned());
+        let named = group_by_topic(targets.keys().cloned());
         self.partitions.extend(
             named.map(|(topic, indexes)| Selector {
                 topic,
@@ -83,7 +84,7 @@ impl Reassign {
         let mut moves = Vec::new();
         for (key, state) in current {
             let to = targets.remove(&key).unwrap_or_else(|| self.to.clone());
-            let (topic, partition) = key;
+            let TopicPartition { topic, index: partition } = key;
             let planned =
                 Move { from: Assignment { topic, partition, replicas: state.replica_nodes }, to };
             if planned.to != planned.from.replicas {
@@ -117,7 +118,9 @@ pub(crate) fn replicate(
     let moves = super::replicate::plan(&mut cluster, &current, factor)?;
 
     // Without a leader, nothing can be copied, and the replica with the newest records could be removed.
-    if let Some((_, index)) = moves.iter().map(Move::key).find(|key| current[key].leader_id < 0) {
+    if let Some(TopicPartition { index, .. }) =
+        moves.iter().map(Move::key).find(|key| current[key].leader_id < 0)
+    {
         return Err(CliError::refused(format!("{topic}-{index} has no leader"))
             .hint("see `millrace doctor`"));
     }
@@ -130,7 +133,9 @@ pub(super) fn check_not_moving(
     partitions: &Partitions,
 ) -> Result<(), CliError> {
     let moving = moves::in_flight(cluster)?;
-    if let Some((topic, index)) = moving.keys().find(|key| partitions.contains_key(key)) {
+    if let Some(TopicPartition { topic, index }) =
+        moving.keys().find(|key| partitions.contains_key(key))
+    {
         return Err(CliError::refused(format!("{topic}-{index} is already being moved")).hint(
             "wait with `millrace partition moves --wait`, or use `millrace partition cancel`",
         ));
@@ -190,7 +195,7 @@ fn read_plan(path: &Path) -> Result<Targets, CliError> {
             .as_array()
             .filter(|ids| !ids.is_empty())?;
         let replicas = replicas.iter().map(id).collect::<Option<Vec<_>>>()?;
-        Some(((entry["topic"].as_str()?.to_owned(), id(&entry["partition"])?), replicas))
+        Some((TopicPartition::new(entry["topic"].as_str()?, id(&entry["partition"])?), replicas))
     };
 
     let mut targets = Targets::new();

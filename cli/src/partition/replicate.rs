@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::placement::{Availability, Node, Placer, is_nearly_full};
+use millrace_wire::TopicPartition;
 
 use crate::brokers::plan::{Assignment, Move};
 use crate::brokers::{drained, replicas_of, usage};
@@ -77,7 +78,7 @@ fn moves(placer: &mut Placer, partitions: &Partitions, factor: usize) -> Option<
     placer.begin_topic(lists.iter().map(Vec::as_slice));
 
     let mut moves = Vec::new();
-    for (((topic, index), state), mut replicas) in partitions.iter().zip(lists) {
+    for ((TopicPartition { topic, index }, state), mut replicas) in partitions.iter().zip(lists) {
         if replicas.len() == factor {
             continue;
         }
@@ -119,7 +120,7 @@ mod tests {
         });
         let target = |replicas: &[i32], isr: &[i32], factor| {
             let mut partitions = Partitions::new();
-            let state = partitions.entry(("t".to_owned(), 0)).or_default();
+            let state = partitions.entry(TopicPartition::new("t", 0)).or_default();
             state.leader_id = isr[0];
             state.replica_nodes = replicas.to_vec();
             state.isr_nodes = isr.to_vec();

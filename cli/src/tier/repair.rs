@@ -50,7 +50,7 @@ impl Repair {
 
         let (mut opened, mut partitions) = self.selection.open()?;
         if let Some(index) = self.partition {
-            partitions.retain(|(_, prefix)| prefix.partition.1 == index);
+            partitions.retain(|(_, prefix)| prefix.partition.index == index);
             if self.selection.topics.len() != 1 || partitions.is_empty() {
                 return Err(CliError::usage("--partition needs one topic that has this partition"));
             }
@@ -64,7 +64,7 @@ impl Repair {
             let catalog = opened.catalog.clone();
             async move {
                 let plan = repair::plan(&io, &catalog, prefix, skip_to).await?;
-                Ok(Damaged { topic: topic.to_string(), partition: prefix.partition.1, plan })
+                Ok(Damaged { topic: topic.to_string(), partition: prefix.partition.index, plan })
             }
         })?;
         damaged.retain(|partition| !partition.plan.damage.is_empty());

@@ -13,13 +13,14 @@ use millrace_net::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
 use millrace_text::format_timestamp;
+use millrace_wire::TopicPartition;
 use serde_json::json;
 
 use super::{OPEN, list_transactions};
 use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
-use crate::selector::{Partitions, Selector, TopicPartition, flatten, group_by, select};
+use crate::selector::{Partitions, Selector, flatten, group_by, group_by_topic, select};
 
 /// A transaction that is open in a partition.
 pub(crate) struct OpenTransaction {
@@ -38,7 +39,7 @@ fn producers(
     for (leader, keys) in
         group_by(partitions.iter().map(|(key, state)| (state.leader_id, key.clone())))
     {
-        let topics = group_by(keys)
+        let topics = group_by_topic(keys)
             .map(|(name, partition_indexes)| TopicRequest { name, partition_indexes });
         let request = DescribeProducersRequest { topics: topics.collect() };
         for topic in cluster.node(leader)?.call(&request)?.topics {
@@ -48,7 +49,10 @@ fn producers(
                 check(subject, partition.error_code, partition.error_message.as_deref())?;
 
                 for producer in partition.active_producers {
-                    producers.insert(((topic.name.clone(), index), producer.producer_id), producer);
+                    producers.insert(
+                        (TopicPartition::new(topic.name.clone(), index), producer.producer_id),
+                        producer,
+                    );
                 }
             }
         }
@@ -94,13 +98,14 @@ pub(crate) fn open_transactions(
 
     // The transactions of a mirrored topic belong to the coordinators of its source.
     let mirrored = crate::mirror::topics(cluster);
-    open.retain(|((topic, _), _), _| !mirrored.contains(topic));
+    open.retain(|(partition, _), _| !mirrored.contains(&partition.topic));
 
     let mut tracked = BTreeMap::new();
     for transaction in coordinated(cluster)? {
         for topic in &transaction.topics {
             for &index in &topic.partitions {
-                let key = ((topic.topic.clone(), index), transaction.producer_id);
+                let key =
+                    (TopicPartition::new(topic.topic.clone(), index), transaction.producer_id);
                 let id = transaction.transactional_id.clone();
                 tracked.insert(key, (id, transaction.transaction_start_time_ms));
             }
@@ -125,7 +130,7 @@ pub(super) fn show(common: &Common, selectors: &[Selector]) -> Result<(), CliErr
     let partitions = select(&mut cluster, selectors)?;
 
     let rows = producers(&mut cluster, &partitions)?.into_iter().map(
-        |(((topic, index), id), producer)| {
+        |((TopicPartition { topic, index }, id), producer)| {
             json!({
                 "topic": topic,
                 "partition": index,
@@ -166,7 +171,7 @@ pub(super) fn abort_hanging(
         .hint("`millrace transaction abort` aborts it in all its partitions"));
     }
 
-    let (topic, index) = &partition;
+    let TopicPartition { topic, index } = &partition;
     crate::output::warn(&format!(
         "producer {} loses its records in {topic}-{index} from offset {offset} on; whether the \
          transaction was committed in other partitions was not checked",

@@ -112,7 +112,7 @@ fn workload_of(file: &Path) -> Result<Workload, CliError> {
 
     let refuse = |reason: String| CliError::usage(format!("{}: {reason}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| refuse(error.to_string()))?;
-    let text = decode(&bytes).map_err(|reason| refuse(reason.to_owned()))?;
+    let text = decode(&bytes).map_err(|reason| refuse(reason.to_string()))?;
     Workload::parse(&text).map_err(|error| refuse(format!("{error:#}")))
 }
 

@@ -55,7 +55,8 @@ impl Compaction {
         match result {
             Ok(bytes) => {
                 let taken = target.txn_indexes.take(is_first, &bytes);
-                taken.map_err(|reason| RunError::Corrupt { segment, position: 0, reason })?;
+                let reason = "a truncated .txnindex file";
+                taken.map_err(|_truncated| RunError::Corrupt { segment, position: 0, reason })?;
                 Ok(Next::Continue)
             }
             Err(error) if error.kind == IoErrorKind::NotFound => Ok(Next::Continue),

@@ -10,6 +10,10 @@ use crate::txn_index::ENTRY_BYTES;
 /// The position of the last offset within an index entry. Entries are sorted by that field.
 const LAST_OFFSET_AT: usize = 2 + 8 + 8;
 
+/// An index file ends inside an entry.
+#[derive(Debug)]
+pub(super) struct TruncatedIndex;
+
 /// The state of merging the transaction indexes of a segment group.
 #[derive(Debug, Default)]
 pub(super) struct TxnIndexMerge {
@@ -32,10 +36,10 @@ impl TxnIndexMerge {
 
     /// Adds one segment's entries whose markers are kept, and skips exact duplicates. `is_first`
     /// marks the segment whose file receives the result.
-    pub(crate) fn take(&mut self, is_first: bool, bytes: &[u8]) -> Result<(), &'static str> {
+    pub(crate) fn take(&mut self, is_first: bool, bytes: &[u8]) -> Result<(), TruncatedIndex> {
         let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
         if !rest.is_empty() {
-            return Err("a truncated .txnindex file");
+            return Err(TruncatedIndex);
         }
 
         for entry in entries {

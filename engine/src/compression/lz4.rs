@@ -23,26 +23,39 @@ const LENGTH_MASK: u32 = u32::MAX >> 1;
 /// No byte of a block yields more output than this.
 const RATIO_MAX: usize = 255;
 
+/// The reason why Kafka clients cannot read a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FrameError {
+    #[error("the data is not in the LZ4 frame format")]
+    NotLz4,
+    #[error("Kafka clients cannot read linked blocks")]
+    LinkedBlocks,
+    #[error("the frame is truncated")]
+    Truncated,
+}
+
 /// Walks the block lengths up to the end mark. The decoder verifies the data and the checksums.
-pub(super) fn check_frame(frame: &[u8]) -> Result<(), &'static str> {
-    const TRUNCATED: &str = "the frame is truncated";
-    let rest = frame.strip_prefix(&MAGIC).ok_or("the data is not in the LZ4 frame format")?;
-    let flags = *rest.first().ok_or(TRUNCATED)?;
+pub(super) fn check_frame(frame: &[u8]) -> Result<(), FrameError> {
+    let rest = frame.strip_prefix(&MAGIC).ok_or(FrameError::NotLz4)?;
+    let flags = *rest.first().ok_or(FrameError::Truncated)?;
     if flags & INDEPENDENT_BLOCKS == 0 {
-        return Err("Kafka clients cannot read linked blocks");
+        return Err(FrameError::LinkedBlocks);
     }
 
     let optional = |flag: u8, bytes: usize| if flags & flag == 0 { 0 } else { bytes };
     let header_bytes = 3 + optional(CONTENT_SIZE, 8) + optional(DICTIONARY, 4);
-    let mut rest = rest.get(header_bytes..).ok_or(TRUNCATED)?;
+    let mut rest = rest.get(header_bytes..).ok_or(FrameError::Truncated)?;
 
     loop {
-        let (length, data) = rest.split_first_chunk().ok_or(TRUNCATED)?;
+        let (length, data) = rest.split_first_chunk().ok_or(FrameError::Truncated)?;
         let length = (u32::from_le_bytes(*length) & LENGTH_MASK) as usize;
         if length == 0 {
-            return data.get(optional(CONTENT_CHECKSUM, 4)..).map(drop).ok_or(TRUNCATED);
+            return data
+                .get(optional(CONTENT_CHECKSUM, 4)..)
+                .map(drop)
+                .ok_or(FrameError::Truncated);
         }
-        rest = data.get(length + optional(BLOCK_CHECKSUMS, 4)..).ok_or(TRUNCATED)?;
+        rest = data.get(length + optional(BLOCK_CHECKSUMS, 4)..).ok_or(FrameError::Truncated)?;
     }
 }
 

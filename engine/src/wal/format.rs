@@ -15,19 +15,10 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use millrace_wire::Uuid;
+use millrace_wire::PartitionId;
 
 use crate::Offset;
 use crate::crc::crc32c;
-
-/// Identifies a partition's log by values that never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogId {
-    /// The ID of the partition's topic.
-    pub topic: Uuid,
-    /// The zero-based partition index.
-    pub index: i32,
-}
 
 /// The destination of a write within a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +43,7 @@ pub(crate) fn bytes_of(chunks: &[impl AsRef<[u8]>]) -> u64 {
 }
 
 /// The writes to replay for each log. They all go to one segment, in ascending order.
-pub type Tails = BTreeMap<LogId, Vec<Write>>;
+pub type Tails = BTreeMap<PartitionId, Vec<Write>>;
 
 /// The valid content of a write-ahead log file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -169,7 +160,7 @@ impl Group {
 
     pub(crate) fn push(
         &mut self,
-        log: LogId,
+        log: PartitionId,
         target: SegmentPosition,
         chunks: &[impl AsRef<[u8]>],
     ) {
@@ -184,7 +175,7 @@ impl Group {
     }
 
     /// Adds an entry without batches, which invalidates the log's earlier entries.
-    pub(crate) fn push_void(&mut self, log: LogId) {
+    pub(crate) fn push_void(&mut self, log: PartitionId) {
         self.push(log, SegmentPosition { segment: Offset(-1), position: 0 }, &[[]]);
     }
 

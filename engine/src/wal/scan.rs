@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::{Buf as _, Bytes};
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::Offset;
 use crate::crc::{combine, crc32c};
 use crate::wal::format::{
     CRC_BYTES, Content, ENTRY_HEADER_BYTES, FileHeader, FormatError, GROUP_HEADER_BYTES,
-    HEADER_PAGE_BYTES, LogId, SegmentPosition, Write,
+    HEADER_PAGE_BYTES, SegmentPosition, Write,
 };
 
 /// The size of a read, unless it is for one large group.
@@ -49,7 +49,7 @@ impl Entry {
 #[derive(Debug)]
 pub struct Scanner {
     /// The writes to replay for each log. They all go to one segment, in ascending order.
-    pub entries: BTreeMap<LogId, Vec<Entry>>,
+    pub entries: BTreeMap<PartitionId, Vec<Entry>>,
     /// See [`Content::damaged_groups`].
     pub damaged_groups: u32,
     state: State,
@@ -205,7 +205,7 @@ impl Scanner {
 }
 
 /// Returns the entries and the CRC of the group at `position`.
-fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
+fn parse_group(group: &[u8], position: u64) -> (Vec<(PartitionId, Entry)>, u32) {
     let append = |crc, bytes: &[u8]| combine(crc, crc32c(bytes), bytes.len() as u64);
     let mut entries = Vec::new();
     let mut rest = &group[GROUP_HEADER_BYTES..];
@@ -213,7 +213,7 @@ fn parse_group(group: &[u8], position: u64) -> (Vec<(LogId, Entry)>, u32) {
     let mut covered = CRC_BYTES;
 
     while rest.len() >= ENTRY_HEADER_BYTES {
-        let log = LogId { topic: Uuid(rest.get_u128()), index: rest.get_i32() };
+        let log = PartitionId { topic: Uuid(rest.get_u128()), index: rest.get_i32() };
         let target = SegmentPosition { segment: Offset(rest.get_i64()), position: rest.get_u64() };
         let length = rest.get_u32();
         let start = group.len() - rest.len();
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
     use crate::wal::format::{Group, Tails, encode};
 
-    const LOG: LogId = LogId { topic: Uuid(7), index: 3 };
+    const LOG: PartitionId = PartitionId { topic: Uuid(7), index: 3 };
     const HEADER: FileHeader = FileHeader { salt: 99, half_bytes: 1000, oldest: 4 };
 
     fn write(segment: i64, position: u64) -> Write {

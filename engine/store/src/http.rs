@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use millrace_client::SYSTEM_STORES;
-use millrace_tls::keystore::{Passwords, read_trusted};
+use millrace_tls::keystore::{Passwords, SYSTEM_STORES, read_trusted};
 use ureq::http::{HeaderMap, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy, SendBody};

@@ -6,6 +6,10 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr;
 
+use rustix::mm::{MremapFlags, mremap, munmap};
+
+use crate::sys;
+
 /// Larger blocks are mapped. The buffers of ordinary requests and of followers' fetches are not.
 const INNER_BYTES_MAX: usize = 16 << 20;
 /// The alignment that every mapping has.
@@ -22,14 +26,11 @@ const fn is_mapped(bytes: usize, alignment: usize) -> bool {
 
 #[cold]
 fn map(bytes: usize) -> *mut u8 {
-    let protection = libc::PROT_READ | libc::PROT_WRITE;
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-    // SAFETY: the kernel chooses the address, so the mapping replaces nothing.
-    null_if_failed(unsafe { libc::mmap(ptr::null_mut(), bytes, protection, flags, -1, 0) })
+    null_if_failed(sys::map_anonymous(bytes))
 }
 
-fn null_if_failed(mapping: *mut libc::c_void) -> *mut u8 {
-    if mapping == libc::MAP_FAILED { ptr::null_mut() } else { mapping.cast() }
+fn null_if_failed(mapping: rustix::io::Result<*mut libc::c_void>) -> *mut u8 {
+    mapping.unwrap_or(ptr::null_mut()).cast()
 }
 
 // SAFETY: a block's layout decides where it comes from, and callers pass that layout back. An
@@ -57,7 +58,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for MapLargeBlocks<A> {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if is_mapped(layout.size(), layout.align()) {
             // SAFETY: the block is a whole mapping, which the caller no longer uses.
-            unsafe { libc::munmap(block.cast(), layout.size()) };
+            let _leaks_on_error = unsafe { munmap(block.cast(), layout.size()) };
         } else {
             // SAFETY: the block came from the inner allocator.
             unsafe { self.0.dealloc(block, layout) };
@@ -73,9 +74,9 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for MapLargeBlocks<A> {
 
         let kept_bytes = layout.size().min(bytes);
         if is_mapped(kept_bytes, layout.align()) {
-            let flags = libc::MREMAP_MAYMOVE;
+            let flags = MremapFlags::MAYMOVE;
             // SAFETY: the block is a whole mapping. It remains valid if the call fails.
-            let moved = unsafe { libc::mremap(block.cast(), layout.size(), bytes, flags) };
+            let moved = unsafe { mremap(block.cast(), layout.size(), bytes, flags) };
             return null_if_failed(moved);
         }
 

@@ -4,10 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use millrace_io::{Completion, ListenerId, PooledBuffer, SocketId};
+use millrace_io::{Completion, ListenerId, PooledBuffer, SocketId, slab};
 
 use crate::sys;
-use crate::table::Key;
+
+/// Identifies a driver's socket or operation.
+pub(crate) type Key = slab::Key<u32>;
 
 /// How long a listener pauses when the process has run out of file descriptors.
 pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;

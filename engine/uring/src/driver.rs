@@ -10,12 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
+use millrace_tcp::SocketBuffers;
 
 use self::backend::ActiveBackend;
 use crate::alarm::Alarm;
 use crate::background::BackgroundTask;
 use crate::config::{AppendPolicy, DriverConfig};
-use crate::connect::{SocketBuffers, connect};
+use crate::connect::connect;
 use crate::connection::{Connection, NO_LISTENER, Target};
 use crate::counters::Counters;
 use crate::file_pool::{Chore, Job, Task};

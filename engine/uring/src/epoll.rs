@@ -11,23 +11,25 @@ use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::{io, mem};
 
+use millrace_io::slab::Slab;
 use millrace_io::{Chunk, CloseReason, Completion, ListenerId, Mono, SocketId, SocketLimit};
+use rustix::event::epoll::EventFlags;
 
 use crate::alarm::Alarm;
 use crate::config::DriverConfig;
-use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, socket_id};
+use crate::connection::{ACCEPT_PAUSE_MS, Connection, Key, Origin, Target, key_of, socket_id};
 use crate::counters::Counters;
 use crate::low_mark::LowMark;
 use crate::receive_buffers::ReceiveBuffers;
 use crate::send::{Cork, SendStep, Sending};
-use crate::table::{Key, Table};
+use crate::sys::Events;
 use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Epoll {
     instance: OwnedFd,
-    events: Vec<libc::epoll_event>,
-    sockets: Table<Socket>,
+    events: Events,
+    sockets: Slab<Socket, u32>,
     listeners: Vec<Listener>,
     /// The sockets that have work to do. A key may be stale.
     ready: VecDeque<Key>,
@@ -87,13 +89,13 @@ impl Epoll {
     ) -> io::Result<Self> {
         let instance = sys::epoll_create()?;
         for waker in alarm.fd().into_iter().chain([waker]) {
-            sys::epoll_add(instance.as_fd(), waker, libc::EPOLLIN | libc::EPOLLET, WAKER)?;
+            sys::epoll_add(instance.as_fd(), waker, EventFlags::IN | EventFlags::ET, WAKER)?;
         }
 
         Ok(Self {
             instance,
-            events: Vec::with_capacity(EVENTS_MAX),
-            sockets: Table::new(),
+            events: Events(Vec::with_capacity(EVENTS_MAX)),
+            sockets: Slab::new(u32::MAX),
             listeners: Vec::new(),
             ready: VecDeque::new(),
             joined: Vec::new(),
@@ -141,7 +143,7 @@ impl Epoll {
         self.resize_buffers();
 
         let socket = self.sockets.get_mut(key).expect("just inserted");
-        let mask = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
+        let mask = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         counters.other_calls.bump();
         if sys::epoll_add(self.instance.as_fd(), socket.fd.as_fd(), mask, key.pack()).is_err() {
             // The kernel is out of memory. The client sees a closed connection and reconnects.
@@ -265,14 +267,14 @@ impl Epoll {
         counters: &Counters,
     ) {
         let events = mem::take(&mut self.events);
-        for event in &events {
-            let data = event.u64;
+        for event in &events.0 {
+            let data = event.data.u64();
             if data == WAKER {
                 // Each signal is a new edge, so the descriptor need not be read.
             } else if data & LISTENER == LISTENER {
                 self.accept(ListenerId((data & 0xffff) as u16), connections, counters);
             } else {
-                self.on_edge(Key::unpack(data), event.events);
+                self.on_edge(Key::unpack(data), event.flags);
             }
         }
         self.events = events;
@@ -281,17 +283,17 @@ impl Epoll {
     }
 
     /// Records the readiness of a socket, unless it has been closed since the event.
-    fn on_edge(&mut self, key: Key, mask: u32) {
+    fn on_edge(&mut self, key: Key, mask: EventFlags) {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
 
-        let failure = libc::EPOLLHUP | libc::EPOLLERR;
-        let input = libc::EPOLLIN | libc::EPOLLRDHUP | failure;
-        let output = libc::EPOLLOUT | failure;
-        socket.is_hung_up |= mask & (failure | libc::EPOLLRDHUP) as u32 != 0;
-        socket.readable |= mask & input as u32 != 0;
-        socket.writable |= mask & output as u32 != 0;
+        let failure = EventFlags::HUP | EventFlags::ERR;
+        let input = EventFlags::IN | EventFlags::RDHUP | failure;
+        let output = EventFlags::OUT | failure;
+        socket.is_hung_up |= mask.intersects(failure | EventFlags::RDHUP);
+        socket.readable |= mask.intersects(input);
+        socket.writable |= mask.intersects(output);
         self.enqueue(key);
     }
 
@@ -388,7 +390,7 @@ impl Epoll {
 /// Registers a listener as level-triggered, so that connections left by one turn are reported in
 /// the next.
 fn watch_listener(epoll: BorrowedFd<'_>, listener: BorrowedFd<'_>, index: u16) -> io::Result<()> {
-    sys::epoll_add(epoll, listener, libc::EPOLLIN, LISTENER | u64::from(index))
+    sys::epoll_add(epoll, listener, EventFlags::IN, LISTENER | u64::from(index))
 }
 
 impl Socket {

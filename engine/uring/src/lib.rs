@@ -49,7 +49,6 @@ mod spsc;
 mod store_pool;
 mod sync;
 pub mod sys;
-mod table;
 mod uring;
 mod waker;
 
@@ -57,7 +56,6 @@ pub use allocator::MapLargeBlocks;
 pub use append_method::{AppendMethod, keeps_reservations, set_append_method};
 pub use append_probe::{AppendReport, Times, probe_append};
 pub use config::{AppendPolicy, Backend, DriverConfig, UnknownBackend};
-pub use connect::connect_stream;
 pub use containment::abort_on_panic;
 pub use counters::{Counter, CounterValues, Counters};
 pub use driver::Driver;

@@ -2,6 +2,9 @@
 //!
 //! Every function returns the kernel's result, and retries only a blocking call after EINTR. No
 //! function keeps a pointer after it returns.
+//!
+//! The calls go through `rustix`. `libc` serves those that it lacks, such as `preadv2` into
+//! uninitialized memory, and the clocks, which tests shift with libfaketime.
 
 mod poll;
 mod process;
@@ -22,18 +25,26 @@ pub use socket::{
     sendfile, socket_error,
 };
 pub(crate) use socket::{
-    addresses, flush_corked, limit_socket, receive_fill, set_cork, set_low_mark, tcp_socket,
+    addresses, flush_corked, limit_socket, receive_fill, set_cork, set_low_mark,
 };
 pub use tls::probe_kernel_tls;
 pub(crate) use tls::{send_tls_record, set_tls_key};
 
 use std::ffi::c_int;
 use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
 use millrace_io::{IoError, IoErrorKind, Mono, Now, WallMs};
+use rustix::buffer::spare_capacity;
+use rustix::event::{EventfdFlags, epoll};
+use rustix::fs::{FallocateFlags, StatVfsMountFlags};
+use rustix::io::Errno;
+use rustix::mm::{MapFlags, ProtFlags};
+use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 /// Converts the return value of a system call to a result.
 pub(crate) fn check(result: isize) -> io::Result<usize> {
@@ -72,7 +83,8 @@ pub fn mono() -> Mono {
 ///
 /// Source: the kernel's Documentation/block/stat.rst.
 pub fn device_writes(device: u64) -> Option<u64> {
-    let path = format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device));
+    let path =
+        format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
     std::fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
 }
 
@@ -136,10 +148,8 @@ pub fn read_append(
 ) -> io::Result<usize> {
     let spare = buffer.spare_capacity_mut();
     let length = length.min(spare.len());
-    // SAFETY: `spare` is writable for `length` bytes and borrowed for the length of the call.
-    let result =
-        unsafe { libc::pread(fd.as_raw_fd(), spare.as_mut_ptr().cast(), length, offset(position)) };
-    let count = check(result)?;
+    let (filled, _) = rustix::io::pread(fd, &mut spare[..length], position)?;
+    let count = filled.len();
     // SAFETY: the kernel has written `count` bytes to the spare capacity.
     unsafe { grow(buffer, count) };
     Ok(count)
@@ -186,11 +196,7 @@ pub fn write_vectored_at(
     parts: &[IoSlice<'_>],
     position: u64,
 ) -> io::Result<usize> {
-    let count = c_int::try_from(parts.len().min(IOV_MAX)).unwrap_or(c_int::MAX);
-    // SAFETY: `IoSlice` has the layout of `iovec`, and the slices live for the length of the call.
-    let result =
-        unsafe { libc::pwritev(fd.as_raw_fd(), parts.as_ptr().cast(), count, offset(position)) };
-    check(result)
+    Ok(rustix::io::pwritev(fd, parts, position)?)
 }
 
 /// The maximum number of vectors per system call.
@@ -198,36 +204,28 @@ pub const IOV_MAX: usize = 1024;
 
 /// Calls `fdatasync`.
 pub fn sync_data(fd: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
-    check_int(unsafe { libc::fdatasync(fd.as_raw_fd()) }).map(drop)
+    Ok(rustix::fs::fdatasync(fd)?)
 }
 
 /// Calls `fsync` on a file or a directory.
 pub fn sync_all(fd: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
-    check_int(unsafe { libc::fsync(fd.as_raw_fd()) }).map(drop)
+    Ok(rustix::fs::fsync(fd)?)
 }
 
 /// Calls `syncfs`, which flushes the whole filesystem that holds the file.
 pub fn sync_filesystem(fd: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
-    check_int(unsafe { libc::syncfs(fd.as_raw_fd()) }).map(drop)
+    Ok(rustix::fs::syncfs(fd)?)
 }
 
 /// Preallocates blocks without changing the file's length. It fails with EOPNOTSUPP if the
 /// filesystem cannot.
 pub fn allocate(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
-    let position = offset(position);
-    let length = offset(length);
-    let mode = libc::FALLOC_FL_KEEP_SIZE;
-    // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
-    check_int(unsafe { libc::fallocate(fd.as_raw_fd(), mode, position, length) }).map(drop)
+    Ok(rustix::fs::fallocate(fd, FallocateFlags::KEEP_SIZE, position, length)?)
 }
 
 /// Sets the file's length.
 pub fn truncate(fd: BorrowedFd<'_>, length: u64) -> io::Result<()> {
-    // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
-    check_int(unsafe { libc::ftruncate(fd.as_raw_fd(), offset(length)) }).map(drop)
+    Ok(rustix::fs::ftruncate(fd, length)?)
 }
 
 /// Starts writeback of the dirty pages in a range, without waiting for it.
@@ -242,25 +240,17 @@ pub fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Re
 /// Raises the soft limit on open files to the hard limit and returns it. The default soft limit is
 /// meant for programs that use `select` (see getrlimit(2)).
 pub fn raise_open_files() -> io::Result<u64> {
-    let mut limit = open_files_limit()?;
-    if limit.rlim_cur < limit.rlim_max {
-        limit.rlim_cur = limit.rlim_max;
-        // SAFETY: the pointer is to a live `rlimit`, which is read.
-        check_int(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) })?;
+    let mut limit = getrlimit(Resource::Nofile);
+    if limit.current != limit.maximum {
+        limit.current = limit.maximum;
+        setrlimit(Resource::Nofile, limit)?;
     }
-    Ok(limit.rlim_cur)
+    Ok(limit.current.unwrap_or(u64::MAX))
 }
 
 /// Returns the limit on open files that is in effect, if it is known.
 pub fn open_files_max() -> Option<usize> {
-    usize::try_from(open_files_limit().ok()?.rlim_cur).ok()
-}
-
-fn open_files_limit() -> io::Result<libc::rlimit> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer is to a live `rlimit`, which is written.
-    check_int(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
-    Ok(limit)
+    usize::try_from(getrlimit(Resource::Nofile).current?).ok()
 }
 
 /// Grows the descriptor table to `count` entries, which must be within the open file limit. Call
@@ -270,12 +260,7 @@ fn open_files_limit() -> io::Result<libc::rlimit> {
 pub fn reserve_descriptors(count: u16) -> io::Result<()> {
     let any = event()?;
     // Duplicating any descriptor to the last number makes the kernel grow the table.
-    // SAFETY: no memory is passed, and the descriptor is open.
-    let last =
-        unsafe { libc::fcntl(any.as_raw_fd(), libc::F_DUPFD_CLOEXEC, c_int::from(count) - 1) };
-    let last = check_int(last)?;
-    // SAFETY: the descriptor was just created, so it has no other owner.
-    drop(unsafe { owned(last) });
+    drop(rustix::io::fcntl_dupfd_cloexec(&any, c_int::from(count) - 1)?);
     Ok(())
 }
 
@@ -309,20 +294,14 @@ pub enum Advice {
     Random,
 }
 
-/// Calls `posix_fadvise`.
+/// Calls `posix_fadvise`. A `length` of 0 extends to the end of the file.
 pub fn advise(fd: BorrowedFd<'_>, position: u64, length: u64, advice: Advice) -> io::Result<()> {
     let advice = match advice {
-        Advice::Drop => libc::POSIX_FADV_DONTNEED,
-        Advice::WillNeed => libc::POSIX_FADV_WILLNEED,
-        Advice::Random => libc::POSIX_FADV_RANDOM,
+        Advice::Drop => rustix::fs::Advice::DontNeed,
+        Advice::WillNeed => rustix::fs::Advice::WillNeed,
+        Advice::Random => rustix::fs::Advice::Random,
     };
-    let position = offset(position);
-    let length = offset(length);
-    // SAFETY: no memory is passed; the descriptor is borrowed for the length of the call.
-    match unsafe { libc::posix_fadvise(fd.as_raw_fd(), position, length, advice) } {
-        0 => Ok(()),
-        number => Err(errno(number)),
-    }
+    Ok(rustix::fs::fadvise(fd, position, NonZeroU64::new(length), advice)?)
 }
 
 /// Returns the number of cached pages in a range, including dirty ones. It fails with ENOSYS before
@@ -374,11 +353,7 @@ pub struct FsInfo {
 
 /// Describes the filesystem that holds an open file or directory.
 pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
-    let mut info = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the pointer is valid for a write of one `statfs` for the length of the call.
-    check_int(unsafe { libc::fstatfs(fd.as_raw_fd(), info.as_mut_ptr()) })?;
-    // SAFETY: the struct consists of integers, which were zeroed and then filled by the call.
-    let info = unsafe { info.assume_init() };
+    let info = rustix::fs::fstatfs(fd)?;
 
     let kind = match info.f_type as u64 & 0xffff_ffff {
         0xef53 => FsKind::Ext4,
@@ -393,17 +368,8 @@ pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
         bytes_total: info.f_blocks.saturating_mul(block),
         bytes_free: info.f_bavail.saturating_mul(block),
         files_free: (info.f_files > 0).then_some(info.f_ffree),
-        is_read_only: is_read_only(fd)?,
+        is_read_only: rustix::fs::fstatvfs(fd)?.f_flag.contains(StatVfsMountFlags::RDONLY),
     })
-}
-
-fn is_read_only(fd: BorrowedFd<'_>) -> io::Result<bool> {
-    let mut info = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
-    // SAFETY: the pointer is valid for a write of one `statvfs` for the length of the call.
-    check_int(unsafe { libc::fstatvfs(fd.as_raw_fd(), info.as_mut_ptr()) })?;
-    // SAFETY: the struct consists of integers, which were zeroed and then filled by the call.
-    let info = unsafe { info.assume_init() };
-    Ok(info.f_flag & libc::ST_RDONLY != 0)
 }
 
 /// Like [`fs_info`], for a path.
@@ -414,43 +380,31 @@ pub fn fs_info_at(path: &Path) -> io::Result<FsInfo> {
 
 /// Creates a non-blocking eventfd.
 pub fn event() -> io::Result<OwnedFd> {
-    // SAFETY: no memory is passed.
-    let fd = check_int(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) })?;
-    // SAFETY: the descriptor was just created, so it has no other owner.
-    Ok(unsafe { owned(fd) })
+    Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }
 
 /// Signals an eventfd.
 pub fn signal_event(fd: BorrowedFd<'_>) {
-    let one = 1_u64;
-    // SAFETY: eight bytes are read from `one`, which outlives the call.
-    let result = unsafe { libc::write(fd.as_raw_fd(), (&raw const one).cast(), 8) };
+    let result = rustix::io::write(fd, &1_u64.to_ne_bytes());
     // EAGAIN means that the counter is at its maximum, so the reader is being woken anyway.
-    debug_assert!(result == 8 || io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN));
+    debug_assert!(matches!(result, Ok(8) | Err(Errno::AGAIN)));
 }
 
 /// Creates a timerfd on the monotonic clock.
 pub(crate) fn timer() -> io::Result<OwnedFd> {
-    // SAFETY: no memory is passed.
-    let fd = check_int(unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_CLOEXEC) })?;
-    // SAFETY: the descriptor was just created, so it has no other owner.
-    Ok(unsafe { owned(fd) })
+    Ok(rustix::time::timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?)
 }
 
 /// Makes a timerfd expire once, after `ns`, which must not be 0.
 pub(crate) fn set_timer(fd: BorrowedFd<'_>, ns: u64) -> io::Result<()> {
-    let time = libc::itimerspec { it_interval: timespec(0), it_value: timespec(ns) };
-    let none = std::ptr::null_mut();
-    // SAFETY: `time` outlives the call, and a null pointer asks for no previous value.
-    check_int(unsafe { libc::timerfd_settime(fd.as_raw_fd(), 0, &raw const time, none) }).map(drop)
+    let time = Itimerspec { it_interval: timespec(0), it_value: timespec(ns) };
+    rustix::time::timerfd_settime(fd, TimerfdTimerFlags::empty(), &time)?;
+    Ok(())
 }
 
 /// Converts a duration for the kernel.
-pub(crate) const fn timespec(ns: u64) -> libc::timespec {
-    libc::timespec {
-        tv_sec: (ns / 1_000_000_000) as libc::time_t,
-        tv_nsec: (ns % 1_000_000_000) as libc::c_long,
-    }
+pub(crate) const fn timespec(ns: u64) -> Timespec {
+    Timespec { tv_sec: (ns / 1_000_000_000) as i64, tv_nsec: (ns % 1_000_000_000) as i64 }
 }
 
 /// Takes ownership of a descriptor that the kernel has just created.
@@ -464,41 +418,37 @@ pub(crate) unsafe fn owned(fd: usize) -> OwnedFd {
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// Creates an epoll instance.
-pub(crate) fn epoll_create() -> io::Result<OwnedFd> {
-    // SAFETY: no memory is passed.
-    let fd = check_int(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
-    // SAFETY: the descriptor was just created, so it has no other owner.
-    Ok(unsafe { owned(fd) })
+/// The events of one wait. The capacity limits their number.
+#[derive(Default)]
+pub(crate) struct Events(pub(crate) Vec<epoll::Event>);
+
+// SAFETY: the data of an event could be a pointer, but `epoll_add` registers only integers.
+unsafe impl Send for Events {}
+
+impl std::fmt::Debug for Events {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} events", self.0.len())
+    }
 }
 
-/// Registers `fd` for the events in `mask`, which will carry `data`.
+/// Creates an epoll instance.
+pub(crate) fn epoll_create() -> io::Result<OwnedFd> {
+    Ok(epoll::create(epoll::CreateFlags::CLOEXEC)?)
+}
+
+/// Registers `fd` for the events in `flags`, which will carry `data`.
 pub(crate) fn epoll_add(
     epoll: BorrowedFd<'_>,
     fd: BorrowedFd<'_>,
-    mask: c_int,
+    flags: epoll::EventFlags,
     data: u64,
 ) -> io::Result<()> {
-    let mut event = libc::epoll_event { events: mask as u32, u64: data };
-    // SAFETY: `event` is valid for the length of the call.
-    check_int(unsafe {
-        libc::epoll_ctl(epoll.as_raw_fd(), libc::EPOLL_CTL_ADD, fd.as_raw_fd(), &raw mut event)
-    })
-    .map(drop)
+    Ok(epoll::add(epoll, fd, epoll::EventData::new_u64(data), flags)?)
 }
 
 /// Unregisters `fd`.
 pub(crate) fn epoll_remove(epoll: BorrowedFd<'_>, fd: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: removal takes no event.
-    check_int(unsafe {
-        libc::epoll_ctl(
-            epoll.as_raw_fd(),
-            libc::EPOLL_CTL_DEL,
-            fd.as_raw_fd(),
-            std::ptr::null_mut(),
-        )
-    })
-    .map(drop)
+    Ok(epoll::delete(epoll, fd)?)
 }
 
 /// Retries `attempt` for up to `timeout` while another process holds the resource, and returns the
@@ -521,31 +471,21 @@ pub(crate) fn retry_while_held<R>(
     }
 }
 
-/// Waits for events, indefinitely if `timeout_ns` is `None`. EINTR returns no events.
+/// Waits for events, indefinitely if `timeout_ns` is `None`. The timeout is rounded up to
+/// milliseconds. EINTR returns no events.
 pub(crate) fn epoll_wait(
     epoll: BorrowedFd<'_>,
-    events: &mut Vec<libc::epoll_event>,
+    events: &mut Events,
     timeout_ns: Option<u64>,
 ) -> io::Result<()> {
-    events.clear();
-    let capacity = c_int::try_from(events.capacity()).unwrap_or(c_int::MAX);
-    // The timeout is rounded up, because waking early would only cause another wait.
-    let timeout_ms = match timeout_ns {
-        None => -1,
-        Some(ns) => c_int::try_from(ns.div_ceil(1_000_000)).unwrap_or(c_int::MAX),
-    };
+    /// For a longer timeout, `rustix` would use `epoll_pwait2`, which needs Linux 5.11.
+    const TIMEOUT_NS_MAX: u64 = c_int::MAX as u64 * 1_000_000;
 
-    // SAFETY: the spare capacity is writable for `capacity` events for the length of the call.
-    let result =
-        unsafe { libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), capacity, timeout_ms) };
-    match check_int(result) {
-        Ok(count) => {
-            // SAFETY: the kernel filled the first `count` of at most `capacity` events.
-            unsafe { events.set_len(count) };
-            Ok(())
-        }
-        Err(error) if error.raw_os_error() == Some(libc::EINTR) => Ok(()),
-        Err(error) => Err(error),
+    events.0.clear();
+    let timeout = timeout_ns.map(|ns| timespec(ns.min(TIMEOUT_NS_MAX)));
+    match epoll::wait(epoll, spare_capacity(&mut events.0), timeout.as_ref()) {
+        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Err(errno) => Err(errno.into()),
     }
 }
 
@@ -553,6 +493,15 @@ pub(crate) fn epoll_wait(
 /// succeed.
 pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     io_error(error).kind == IoErrorKind::Exhausted
+}
+
+/// Maps zeroed memory, without using the allocator.
+pub(crate) fn map_anonymous(bytes: usize) -> Result<*mut libc::c_void, Errno> {
+    let protection = ProtFlags::READ | ProtFlags::WRITE;
+    // SAFETY: the kernel chooses the address, so the mapping replaces nothing.
+    unsafe {
+        rustix::mm::mmap_anonymous(std::ptr::null_mut(), bytes, protection, MapFlags::PRIVATE)
+    }
 }
 
 /// A zeroed anonymous memory mapping, which is unmapped on drop.
@@ -569,14 +518,7 @@ unsafe impl Sync for Pages {}
 
 impl Pages {
     pub(crate) fn new(bytes: usize) -> io::Result<Self> {
-        let protection = libc::PROT_READ | libc::PROT_WRITE;
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-        // SAFETY: a new anonymous mapping at an address of the kernel's choice touches nothing.
-        let address = unsafe { libc::mmap(std::ptr::null_mut(), bytes, protection, flags, -1, 0) };
-        if address == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Self { address, bytes })
+        Ok(Self { address: map_anonymous(bytes)?, bytes })
     }
 
     pub(crate) const fn address(&self) -> *mut libc::c_void {
@@ -588,7 +530,7 @@ impl Drop for Pages {
     fn drop(&mut self) {
         // SAFETY: this value owns the mapping, and every holder of a pointer into it also holds the
         // `Pages`.
-        let result = unsafe { libc::munmap(self.address, self.bytes) };
-        debug_assert_eq!(result, 0, "a mapping of ours can be unmapped");
+        let result = unsafe { rustix::mm::munmap(self.address, self.bytes) };
+        debug_assert_eq!(result, Ok(()), "a mapping of ours can be unmapped");
     }
 }

@@ -32,6 +32,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use io_uring::cqueue;
+use millrace_io::slab::Slab;
 use millrace_io::{
     BufferPool, Chunk, CloseReason, Completion, FileRef, ListenerId, Mono, SocketId, SocketLimit,
     Token,
@@ -43,12 +44,11 @@ pub(crate) use self::ring::build;
 use self::ring::{Batching, Ring};
 use crate::alarm::Alarm;
 use crate::config::DriverConfig;
-use crate::connection::{ACCEPT_PAUSE_MS, Connection, Origin, Target, key_of, socket_id};
+use crate::connection::{ACCEPT_PAUSE_MS, Connection, Key, Origin, Target, key_of, socket_id};
 use crate::counters::Counters;
 use crate::files::Cursor;
 use crate::low_mark::LowMark;
 use crate::send::{Cork, SendStep, Sending};
-use crate::table::{Key, Table};
 use crate::waker::Inbox;
 use crate::{clock, sys};
 
@@ -61,7 +61,7 @@ pub(crate) struct Uring {
     receive_memory_bytes: usize,
     /// Whether each connection's share of that memory suffices for a multishot receive.
     allows_multishot: bool,
-    sockets: Table<Socket>,
+    sockets: Slab<Socket, u32>,
     listeners: Vec<Rc<OwnedFd>>,
     /// The connections that have work to do. A key may be stale.
     ready: VecDeque<Key>,
@@ -175,7 +175,7 @@ impl Uring {
             buffers,
             receive_memory_bytes: config.receive_memory_bytes,
             allows_multishot: true,
-            sockets: Table::new(),
+            sockets: Slab::new(u32::MAX),
             listeners: Vec::new(),
             ready: VecDeque::new(),
             sends: 0,

@@ -11,11 +11,11 @@ use millrace_net::messages::describe_quorum::{
 };
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
 use millrace_net::{ErrorCode, Request};
-use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
+use millrace_wire::CLUSTER_METADATA_TOPIC;
 
 use crate::connection::{Connection, Sent};
 use crate::error::{Error, ErrorKind};
-use crate::race::{Stragglers, race};
+use crate::race::{Stragglers, ThreadSetup, race};
 use crate::security::{Security, Stream};
 
 /// How long a broker that has just been started may take to listen.
@@ -76,12 +76,13 @@ impl Client {
         addresses: impl IntoIterator<Item = &'a String>,
         security: &Security,
         client_id: &'static str,
+        setup: ThreadSetup,
     ) -> Result<Self, Error> {
         let addresses: Vec<_> = addresses.into_iter().cloned().collect();
         let security = security.clone();
         let connect = move |address: &str| Self::connect(address, &security, client_id);
 
-        race(&addresses, Stragglers::Abandon, connect).map_err(|mut errors| {
+        race(&addresses, Stragglers::Abandon, setup, connect).map_err(|mut errors| {
             let kind = ErrorKind::Connect(io::ErrorKind::InvalidInput);
             errors
                 .pop()
@@ -95,12 +96,13 @@ impl Client {
         addresses: &[String],
         security: &Security,
         client_id: &'static str,
+        setup: ThreadSetup,
     ) -> Result<Self, Error> {
         let refused = ErrorKind::Connect(io::ErrorKind::ConnectionRefused);
         let started = Instant::now();
 
         loop {
-            match Self::connect_any(addresses, security, client_id) {
+            match Self::connect_any(addresses, security, client_id, setup) {
                 Err(error) if error.kind == refused && started.elapsed() < STARTUP_TIMEOUT => {
                     std::thread::sleep(STARTUP_RETRY_INTERVAL);
                 }

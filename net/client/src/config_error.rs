@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use millrace_properties::decode::DecodeError;
 use millrace_sasl::Mechanism;
 use millrace_sasl::jaas::JaasError;
 use millrace_tls::AcceptorError;
@@ -53,7 +54,7 @@ pub enum FileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Encoding(&'static str),
+    Encoding(DecodeError),
     #[error("line {line}: \\u needs four hex digits")]
     BadEscape { line: usize },
 }

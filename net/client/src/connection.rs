@@ -51,7 +51,7 @@ impl Connection {
         security: &Security,
         client_id: &'static str,
     ) -> Result<Self, Error> {
-        let socket = millrace_uring::connect_stream(address).map_err(|error| {
+        let socket = millrace_tcp::connect_stream(address).map_err(|error| {
             let message = format!("cannot connect to {address}: {error}");
             Error::new(ErrorKind::Connect(error.kind()), message)
         })?;

@@ -7,8 +7,6 @@ mod assignor;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millrace_coordinator::subscription::{self, Subscription};
-pub use millrace_coordinator::subscription::{PartitionsByTopic, assigned_partitions};
 use millrace_net::ErrorCode;
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 use millrace_net::messages::join_group::{
@@ -21,6 +19,8 @@ use millrace_net::messages::offset_commit::{
 };
 use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use millrace_net::subscription::{self, Subscription};
+pub use millrace_net::subscription::{PartitionsByTopic, assigned_partitions};
 use millrace_wire::Writer;
 
 use crate::{Client, Error, ErrorKind};

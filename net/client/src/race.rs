@@ -10,6 +10,10 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long [`Stragglers::Abandon`] waits. Kafka's `socket.connection.setup.timeout.ms`.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
+/// Runs first on each thread of a race. These threads can outlive it, so a program that later waits
+/// for stop signals must block them here.
+pub type ThreadSetup = fn() -> std::io::Result<()>;
+
 /// What happens to the attempts that still run after another one has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stragglers {
@@ -24,6 +28,7 @@ pub enum Stragglers {
 pub fn race<T: Send + 'static, E: Send + 'static>(
     addresses: &[String],
     stragglers: Stragglers,
+    setup: ThreadSetup,
     attempt: impl Fn(&str) -> Result<T, E> + Send + Sync + 'static,
 ) -> Result<T, Vec<E>> {
     if let [address] = addresses {
@@ -37,8 +42,8 @@ pub fn race<T: Send + 'static, E: Send + 'static>(
         let attempt = Arc::clone(&attempt);
         let sender = sender.clone();
         thread::spawn(move || {
-            // The caller may later wait for a stop signal, which must not go to this thread instead.
-            let _ = millrace_uring::sys::block_stop_signals();
+            // An attempt also works on a thread that could not be prepared.
+            let _ = setup();
             // The send fails if another attempt has won.
             let _ = sender.send((index, attempt(&address)));
         });
@@ -74,12 +79,17 @@ mod tests {
         let barrier = Barrier::new(2);
         let addresses = ["a", "b", "c"].map(str::to_owned);
 
-        let result: Result<(), _> = race(&addresses, Stragglers::Await, move |address| {
-            if address != "b" {
-                barrier.wait();
-            }
-            Err(address.to_owned())
-        });
+        let result: Result<(), _> = race(
+            &addresses,
+            Stragglers::Await,
+            || Ok(()),
+            move |address| {
+                if address != "b" {
+                    barrier.wait();
+                }
+                Err(address.to_owned())
+            },
+        );
 
         assert_eq!(result.unwrap_err(), addresses);
     }

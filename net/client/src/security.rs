@@ -2,19 +2,17 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::time::UNIX_EPOCH;
 
-use millrace_replication::SecurityProtocol;
-use millrace_replication::config_key::split_list;
-use millrace_tls::keystore::{KeyMaterial, Passwords, read_key, read_trusted};
+use millrace_io::WallMs;
+use millrace_properties::split_list;
+use millrace_tls::keystore::{KeyMaterial, Passwords, SYSTEM_STORES, read_key, read_trusted};
 use millrace_tls::{ClientConnection, Clock, Connector, HostCheck, Settings, StreamOwned};
+use millrace_wire::SecurityProtocol;
 
 use crate::config_error::ConfigError;
 use crate::credentials::Credentials;
 use crate::properties::Properties;
-
-/// The CA bundles of common Linux distributions. A client without a truststore uses the first that exists.
-pub const SYSTEM_STORES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// Returns the content of the file with a path.
 type Load<'a> = &'a mut dyn FnMut(&str) -> io::Result<Vec<u8>>;
@@ -32,7 +30,8 @@ impl Security {
     /// Reads the settings. Only `security.protocol` turns SASL on: credentials alone must not, or a typo
     /// in that name would send the password in clear text.
     pub fn read(properties: &Properties) -> Result<Self, ConfigError> {
-        let clock = Clock::at(millrace_uring::sys::now().wall);
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let clock = Clock::at(WallMs(i64::try_from(now.as_millis()).unwrap_or(i64::MAX)));
         Self::read_with(properties, &mut |path| std::fs::read(path), &clock)
     }
 

@@ -19,10 +19,7 @@ use millrace_net::messages::share_group_heartbeat::{
 };
 pub use millrace_net::share_fetch::Acknowledgement;
 use millrace_net::share_fetch::{CLOSING_EPOCH, OPENING_EPOCH, next_epoch};
-use millrace_wire::Uuid;
-
-/// A topic's id and a partition's index.
-pub type Partition = (Uuid, i32);
+use millrace_wire::{PartitionId, Uuid};
 
 fn error_of(code: i16) -> Option<ErrorCode> {
     if code == ErrorCode::None.code() {
@@ -37,7 +34,7 @@ pub struct ShareMember {
     /// The member's random id.
     pub id: String,
     /// The partitions from which the member should fetch.
-    pub assignment: Vec<Partition>,
+    pub assignment: Vec<PartitionId>,
     /// The time between heartbeats.
     pub interval: Duration,
     group: String,
@@ -96,7 +93,9 @@ impl ShareMember {
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();
             self.assignment = topics
-                .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
+                .flat_map(|topic| {
+                    topic.partitions.iter().map(|index| PartitionId::new(topic.topic_id, *index))
+                })
                 .collect();
         }
         Ok(())
@@ -107,7 +106,7 @@ impl ShareMember {
 #[derive(Clone, Debug)]
 pub struct Delivery {
     /// The records' partition.
-    pub partition: Partition,
+    pub partition: PartitionId,
     /// Whole batches, which may also have records that were not acquired.
     pub records: Bytes,
     /// The acquired offsets in ascending order. Each must be acknowledged, even without a record.
@@ -139,12 +138,12 @@ pub struct ShareSession {
     group: String,
     member_id: String,
     epoch: i32,
-    assigned: BTreeSet<Partition>,
+    assigned: BTreeSet<PartitionId>,
     /// The partitions that the broker has in the session.
-    in_session: BTreeSet<Partition>,
-    queued: BTreeMap<Partition, Vec<share_acknowledge::AcknowledgementBatch>>,
+    in_session: BTreeSet<PartitionId>,
+    queued: BTreeMap<PartitionId, Vec<share_acknowledge::AcknowledgementBatch>>,
     /// The number of offsets that the request in flight acknowledges in each partition.
-    unconfirmed: BTreeMap<Partition, u64>,
+    unconfirmed: BTreeMap<PartitionId, u64>,
 }
 
 impl ShareSession {
@@ -166,14 +165,14 @@ impl ShareSession {
     }
 
     /// Sets the partitions to fetch from.
-    pub fn assign(&mut self, partitions: impl IntoIterator<Item = Partition>) {
+    pub fn assign(&mut self, partitions: impl IntoIterator<Item = PartitionId>) {
         self.assigned = partitions.into_iter().collect();
     }
 
     /// Queues an acknowledgement for the next request. It is dropped if the session has ended.
     pub fn acknowledge(
         &mut self,
-        partition: Partition,
+        partition: PartitionId,
         offsets: RangeInclusive<i64>,
         kind: Acknowledgement,
     ) {
@@ -208,7 +207,8 @@ impl ShareSession {
             ..Default::default()
         };
 
-        for (key @ (topic_id, partition_index), mut batches) in std::mem::take(&mut self.queued) {
+        for (key, mut batches) in std::mem::take(&mut self.queued) {
+            let PartitionId { topic: topic_id, index: partition_index } = key;
             batches.sort_by_key(|batch| batch.first_offset);
             self.unconfirmed.insert(
                 key,
@@ -251,7 +251,7 @@ impl ShareSession {
         let forgotten =
             self.in_session.extract_if(.., |partition| !self.assigned.contains(partition));
         let forgotten =
-            forgotten.map(|(topic_id, index)| ForgottenTopic { topic_id, partitions: vec![index] });
+            forgotten.map(|id| ForgottenTopic { topic_id: id.topic, partitions: vec![id.index] });
         request.forgotten_topics_data = forgotten.collect();
 
         if request.is_renew_ack {
@@ -277,7 +277,7 @@ impl ShareSession {
                 errors.extend(error_of(data.error_code));
                 if !data.acquired_records.is_empty() {
                     deliveries.push(Delivery {
-                        partition: (topic.topic_id, data.partition_index),
+                        partition: PartitionId::new(topic.topic_id, data.partition_index),
                         records: data.records.take().unwrap_or_default(),
                         acquired: std::mem::take(&mut data.acquired_records),
                     });
@@ -304,8 +304,9 @@ impl ShareSession {
                 match error_of(data.error_code) {
                     Some(error) => outcome.errors.push(error),
                     None => {
-                        outcome.confirmed +=
-                            unconfirmed.get(&(topic.topic_id, data.partition_index)).unwrap_or(&0);
+                        outcome.confirmed += unconfirmed
+                            .get(&PartitionId::new(topic.topic_id, data.partition_index))
+                            .unwrap_or(&0);
                     }
                 }
             }

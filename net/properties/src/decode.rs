@@ -4,10 +4,22 @@
 //! write UTF-16. The encoding is detected from the byte order mark or the content. Invalid UTF-8 is
 //! decoded as ISO-8859-1, in which every byte is a character.
 
+/// The reason why a file is not text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The file has a NUL character.
+    #[error("not a text file: it contains NUL bytes")]
+    Binary,
+    /// A UTF-16 file has an odd length.
+    #[error("truncated: it is UTF-16 and ends with half a character")]
+    Truncated,
+    /// The bytes are not valid in their encoding.
+    #[error("neither UTF-8 nor UTF-16")]
+    Malformed,
+}
+
 /// Decodes a file's bytes as text, without the byte order mark.
-///
-/// The error describes why the file is not valid text.
-pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
+pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     let text = match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8_or_latin1(rest),
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
@@ -18,7 +30,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         _ => utf8_or_latin1(bytes),
     };
 
-    if text.contains('\0') { Err("not a text file: it contains NUL bytes") } else { Ok(text) }
+    if text.contains('\0') { Err(DecodeError::Binary) } else { Ok(text) }
 }
 
 fn utf8_or_latin1(bytes: &[u8]) -> String {
@@ -28,14 +40,14 @@ fn utf8_or_latin1(bytes: &[u8]) -> String {
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, &'static str> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
-        return Err("truncated: it is UTF-16 and ends with half a character");
+        return Err(DecodeError::Truncated);
     }
 
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16(&units).map_err(|_| "neither UTF-8 nor UTF-16")
+    String::from_utf16(&units).map_err(|_| DecodeError::Malformed)
 }
 
 #[cfg(test)]
@@ -69,8 +81,10 @@ mod tests {
 
     #[test]
     fn binary_and_truncated_files_are_rejected() {
-        assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("NUL bytes"));
-        assert!(decode(b"\xFF\xFEa\0b").unwrap_err().contains("truncated"));
+        assert!(
+            decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().to_string().contains("NUL bytes")
+        );
+        assert!(decode(b"\xFF\xFEa\0b").unwrap_err().to_string().contains("truncated"));
         assert!(decode(b"\xFF\xFE\0\xD8a\0").is_err(), "half a surrogate pair");
     }
 }

@@ -27,6 +27,16 @@ pub struct BadEscape {
     pub line: usize,
 }
 
+/// Parses a list as Kafka does: splits at commas and trims each item. An empty string is an empty
+/// list.
+pub fn split_list(value: &str) -> Vec<&str> {
+    let value = value.trim();
+    if value.is_empty() {
+        return Vec::new();
+    }
+    value.split(',').map(str::trim).collect()
+}
+
 /// Parses all properties in file order. If a key is repeated, the caller should use the last value.
 pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
     let mut properties = Vec::new();

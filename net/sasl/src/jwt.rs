@@ -132,18 +132,34 @@ enum Curve {
     Ed25519,
 }
 
+/// The reason why a JWK set cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeySetError {
+    /// The text is not JSON.
+    #[error("it is not JSON")]
+    NotJson,
+    /// The document is not a key set.
+    #[error("it has no array named keys")]
+    NoKeys,
+    /// The set exceeds the limit on keys.
+    #[error("it has more than 256 keys")]
+    TooManyKeys,
+    /// Every key was skipped.
+    #[error("it has no usable signing key")]
+    NoUsableKey,
+}
+
 impl Keys {
-    /// Parses a JWK set, skipping keys that are not for signing or use unsupported algorithms. If
-    /// no key is left, it returns an error message for the operator.
-    pub fn parse(text: &[u8]) -> Result<Self, &'static str> {
-        let set: Value = serde_json::from_slice(text).map_err(|_| "it is not JSON")?;
-        let keys = set.get("keys").and_then(Value::as_array).ok_or("it has no array named keys")?;
+    /// Parses a JWK set, skipping keys that are not for signing or use unsupported algorithms.
+    pub fn parse(text: &[u8]) -> Result<Self, KeySetError> {
+        let set: Value = serde_json::from_slice(text).map_err(|_| KeySetError::NotJson)?;
+        let keys = set.get("keys").and_then(Value::as_array).ok_or(KeySetError::NoKeys)?;
         if keys.len() > KEYS_MAX {
-            return Err("it has more than 256 keys");
+            return Err(KeySetError::TooManyKeys);
         }
 
         let keys: Vec<Key> = keys.iter().filter_map(Key::read).collect();
-        if keys.is_empty() { Err("it has no usable signing key") } else { Ok(Self(keys)) }
+        if keys.is_empty() { Err(KeySetError::NoUsableKey) } else { Ok(Self(keys)) }
     }
 
     /// Returns the number of usable keys.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::next_epoch;
 use crate::ErrorCode;
@@ -19,7 +19,7 @@ pub struct ClientSession {
     id: i32,
     epoch: i32,
     /// The state of each partition as it was last sent to the leader.
-    reported: BTreeMap<(Uuid, i32), FetchPartition>,
+    reported: BTreeMap<PartitionId, FetchPartition>,
     request: FetchRequest,
     /// The topic entries of earlier requests, kept for their memory.
     spare: Vec<FetchTopic>,
@@ -51,7 +51,8 @@ impl ClientSession {
 
         for (topic_id, index, state) in changes {
             if let Some(state) = state {
-                let previous = self.reported.insert((topic_id, index), state.clone());
+                let previous =
+                    self.reported.insert(PartitionId { topic: topic_id, index }, state.clone());
                 if previous.as_ref() == Some(state) {
                     continue;
                 }
@@ -64,7 +65,7 @@ impl ClientSession {
                 if let Some(topic) = topics.last_mut() {
                     topic.partitions.push(state.clone());
                 }
-            } else if self.reported.remove(&(topic_id, index)).is_some() {
+            } else if self.reported.remove(&PartitionId { topic: topic_id, index }).is_some() {
                 match forgotten.last_mut().filter(|last| last.topic_id == topic_id) {
                     Some(topic) => topic.partitions.push(index),
                     None => forgotten.push(ForgottenTopic {

@@ -9,11 +9,11 @@
 
 use std::collections::BTreeMap;
 
-use super::QuotaKind;
 use super::meters::{METERS_MAX, key_of};
 use super::rate::WindowConfig;
 use super::rules::{Limit, Rules};
 use super::spent::{QuotaEntity, UsageTotals};
+use super::{QuotaClient, QuotaKind};
 
 /// Billionths in one token.
 const BILLION: i128 = 1_000_000_000;
@@ -91,12 +91,12 @@ impl Buckets {
     /// the request is rejected.
     pub fn take(
         &mut self,
-        (user, client): (&str, &str),
+        client: QuotaClient<'_>,
         debt_policy: DebtPolicy,
         now_ms: u64,
         count: usize,
     ) -> Result<u64, Overdrawn> {
-        let Some(rule) = self.rules.find(user, client) else { return Ok(0) };
+        let Some(rule) = self.rules.find(client.user, client.id) else { return Ok(0) };
         let limit = limit_of(rule.limit);
         let burst = self.burst(limit);
 
@@ -105,7 +105,7 @@ impl Buckets {
         }
         let by_key = &self.by_key;
         let has_room = |key: &str| by_key.len() < METERS_MAX || by_key.contains_key(key);
-        let key = key_of(rule, user, client, has_room);
+        let key = key_of(rule, client.user, client.id, has_room);
         let full = Bucket { tokens: burst, filled_at_ms: now_ms, spent: UsageTotals::default() };
         let bucket = self.by_key.entry(key.into_boxed_str()).or_insert(full);
         bucket.refill(limit, burst, now_ms);
@@ -124,11 +124,11 @@ impl Buckets {
     }
 
     /// Records a throttle time in milliseconds that was sent to a client.
-    pub fn record_throttle(&mut self, (user, client): (&str, &str), wait_ms: u64) {
-        let Some(rule) = self.rules.find(user, client) else { return };
+    pub fn record_throttle(&mut self, client: QuotaClient<'_>, wait_ms: u64) {
+        let Some(rule) = self.rules.find(client.user, client.id) else { return };
         let by_key = &mut self.by_key;
 
-        let key = key_of(rule, user, client, |key| by_key.contains_key(key));
+        let key = key_of(rule, client.user, client.id, |key| by_key.contains_key(key));
         if let Some(bucket) = by_key.get_mut(key.as_str()) {
             bucket.spent.add_wait(wait_ms);
         }
@@ -174,8 +174,9 @@ fn limit_of(limit: Limit) -> i128 {
 mod tests {
     use super::super::EntityName::{Absent, Named};
     use super::*;
+    use crate::quota::tests::client;
 
-    const CLIENT: (&str, &str) = ("u", "c");
+    const CLIENT: QuotaClient<'_> = client("u", "c");
 
     /// Returns buckets in which user `u` gets `limit` tokens per second, and holds 11 times that.
     fn buckets(limit: f64) -> Buckets {
@@ -217,25 +218,25 @@ mod tests {
     fn clients_of_a_user_share_a_bucket_and_other_users_are_unlimited() {
         // Only user `u` has a limit. Its bucket holds 11 tokens, and gains one per second.
         let mut buckets = buckets(1.0);
-        assert_eq!(buckets.take(("u", "a"), DebtPolicy::Reject, 0, 12), Ok(0));
-        assert_eq!(buckets.take(("u", "b"), DebtPolicy::Reject, 0, 1), Err(Overdrawn(1_000)));
-        assert_eq!(buckets.take(("v", "b"), DebtPolicy::Reject, 0, 1_000_000), Ok(0));
-        assert_eq!(buckets.take(("v", "b"), DebtPolicy::Reject, 0, 1), Ok(0));
+        assert_eq!(buckets.take(client("u", "a"), DebtPolicy::Reject, 0, 12), Ok(0));
+        assert_eq!(buckets.take(client("u", "b"), DebtPolicy::Reject, 0, 1), Err(Overdrawn(1_000)));
+        assert_eq!(buckets.take(client("v", "b"), DebtPolicy::Reject, 0, 1_000_000), Ok(0));
+        assert_eq!(buckets.take(client("v", "b"), DebtPolicy::Reject, 0, 1), Ok(0));
     }
 
     #[test]
     fn sweep_removes_full_buckets_and_keeps_debts() {
         let mut buckets = buckets(1.0);
-        buckets.take(("u", "a"), DebtPolicy::Reject, 0, 1_000).unwrap();
+        buckets.take(client("u", "a"), DebtPolicy::Reject, 0, 1_000).unwrap();
         // Usage that is not collected would keep the bucket too, so this leaves only the debt.
         buckets.take_totals();
         buckets.sweep(100_000);
 
-        assert!(buckets.take(("u", "a"), DebtPolicy::Reject, 100_000, 1).is_err());
+        assert!(buckets.take(client("u", "a"), DebtPolicy::Reject, 100_000, 1).is_err());
         buckets.sweep(2_000_000);
         assert_eq!(buckets.by_key.len(), 1);
 
-        buckets.take(("u", "a"), DebtPolicy::Reject, 2_000_000, 1).unwrap();
+        buckets.take(client("u", "a"), DebtPolicy::Reject, 2_000_000, 1).unwrap();
         buckets.sweep(2_011_000);
         assert_eq!(buckets.by_key.len(), 1, "its usage has not been collected yet");
 
@@ -251,7 +252,7 @@ mod tests {
         buckets.take(CLIENT, DebtPolicy::Reject, 0, 12).unwrap();
         let Overdrawn(wait_ms) = buckets.take(CLIENT, DebtPolicy::Reject, 0, 5).unwrap_err();
         buckets.record_throttle(CLIENT, wait_ms);
-        buckets.record_throttle(("v", "c"), 1);
+        buckets.record_throttle(client("v", "c"), 1);
 
         let holder =
             QuotaEntity { kind: QuotaKind::Mutation, user: "u".into(), client: Box::default() };

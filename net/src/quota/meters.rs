@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::rate::{Rate, WindowConfig};
 use super::rules::{MatchedRule, Rules};
 use super::spent::{QuotaEntity, UsageTotals};
-use super::{Limit, QuotaKind};
+use super::{Limit, QuotaClient, QuotaKind};
 
 /// The maximum number of individually metered clients per quota kind. Further clients share one
 /// meter. A client that is idle for a window is removed.
@@ -72,13 +72,13 @@ impl Meters {
     pub fn charge(
         &mut self,
         kind: QuotaKind,
-        (user, client): (&str, &str),
+        client: QuotaClient<'_>,
         now_ms: u64,
         amount: i64,
     ) -> u64 {
-        let Some(rule) = self.rules[kind.index()].find(user, client) else { return 0 };
+        let Some(rule) = self.rules[kind.index()].find(client.user, client.id) else { return 0 };
 
-        write_key(&mut self.key, rule, user, client);
+        write_key(&mut self.key, rule, client.user, client.id);
         let meters = &mut self.by_key[kind.index()];
         if meters.len() >= METERS_MAX && !meters.contains_key(self.key.as_str()) {
             self.key.clear();
@@ -105,9 +105,9 @@ impl Meters {
     }
 
     /// Records a throttle time in milliseconds that was sent to a client.
-    pub fn record_throttle(&mut self, kind: QuotaKind, (user, client): (&str, &str), wait_ms: u64) {
-        let Some(rule) = self.rules[kind.index()].find(user, client) else { return };
-        write_key(&mut self.key, rule, user, client);
+    pub fn record_throttle(&mut self, kind: QuotaKind, client: QuotaClient<'_>, wait_ms: u64) {
+        let Some(rule) = self.rules[kind.index()].find(client.user, client.id) else { return };
+        write_key(&mut self.key, rule, client.user, client.id);
 
         let meters = &mut self.by_key[kind.index()];
         // A client without its own meter is throttled by the shared one.
@@ -135,8 +135,8 @@ impl Meters {
 
     /// Returns the amount that a client may use in a window, excluding the current sample, or
     /// `None` without a limit. A single reply larger than this could never be sent.
-    pub fn window_units(&self, kind: QuotaKind, (user, client): (&str, &str)) -> Option<u64> {
-        let limit: Limit = self.rules[kind.index()].limit(user, client)?;
+    pub fn window_units(&self, kind: QuotaKind, client: QuotaClient<'_>) -> Option<u64> {
+        let limit: Limit = self.rules[kind.index()].limit(client.user, client.id)?;
         let samples = u64::from(self.config.samples.saturating_sub(1).max(1));
         Some(limit.units_in(self.config.sample_ms.saturating_mul(samples)))
     }

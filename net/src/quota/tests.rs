@@ -9,6 +9,10 @@ fn limit(units: f64) -> Limit {
 
 const CONFIG: WindowConfig = WindowConfig { samples: 11, sample_ms: 1000 };
 
+pub(super) const fn client<'a>(user: &'a str, id: &'a str) -> QuotaClient<'a> {
+    QuotaClient { user, id }
+}
+
 #[test]
 fn the_most_specific_of_eight_levels_wins() {
     let levels = [
@@ -93,7 +97,7 @@ fn over_time_a_client_gets_its_limit() {
         let end_ms = 600_000;
         while now_ms < end_ms {
             used += request;
-            now_ms += meters.charge(QuotaKind::Produce, ("u", "c"), now_ms, request).max(1);
+            now_ms += meters.charge(QuotaKind::Produce, client("u", "c"), now_ms, request).max(1);
         }
 
         let allowed = i64::from(limit_units) * i64::try_from(now_ms).unwrap() / 1000;
@@ -112,10 +116,10 @@ fn usage_on_other_shards_counts_toward_the_limit() {
     };
     let mut sender = shard();
     let mut receiver = shard();
-    let client = ("u", "c");
+    let shared = client("u", "c");
 
-    assert_eq!(sender.charge(QuotaKind::Fetch, client, 0, 10_000), 0);
-    assert_eq!(receiver.charge(QuotaKind::Fetch, client, 0, 5_000), 0);
+    assert_eq!(sender.charge(QuotaKind::Fetch, shared, 0, 10_000), 0);
+    assert_eq!(receiver.charge(QuotaKind::Fetch, shared, 0, 5_000), 0);
 
     let usages = sender.take_unreported_usage();
     assert!(
@@ -123,8 +127,12 @@ fn usage_on_other_shards_counts_toward_the_limit() {
         "usage is reported once"
     );
     receiver.add_remote_usage(0, &usages);
-    assert_eq!(receiver.charge(QuotaKind::Fetch, client, 0, 0), 5_000, "15,000 of 10,000");
-    assert_eq!(receiver.charge(QuotaKind::Fetch, ("u", "other"), 0, 1), 0, "it has its own meter");
+    assert_eq!(receiver.charge(QuotaKind::Fetch, shared, 0, 0), 5_000, "15,000 of 10,000");
+    assert_eq!(
+        receiver.charge(QuotaKind::Fetch, client("u", "other"), 0, 1),
+        0,
+        "it has its own meter"
+    );
     assert_eq!(receiver.take_unreported_usage().len(), 2, "received usage is not forwarded");
 }
 
@@ -136,10 +144,14 @@ fn clients_of_a_user_share_its_limit() {
     meters.set_rules(QuotaKind::Produce, rules);
 
     // A first use is averaged over ten seconds, so 10,000 bytes just reach the limit.
-    assert_eq!(meters.charge(QuotaKind::Produce, ("u", "a"), 0, 10_000), 0);
-    assert!(meters.charge(QuotaKind::Produce, ("u", "b"), 0, 10_000) > 0);
-    assert_eq!(meters.charge(QuotaKind::Produce, ("v", "a"), 0, 1 << 40), 0, "no limit applies");
-    assert_eq!(meters.charge(QuotaKind::Fetch, ("u", "a"), 0, 1 << 40), 0, "another kind");
+    assert_eq!(meters.charge(QuotaKind::Produce, client("u", "a"), 0, 10_000), 0);
+    assert!(meters.charge(QuotaKind::Produce, client("u", "b"), 0, 10_000) > 0);
+    assert_eq!(
+        meters.charge(QuotaKind::Produce, client("v", "a"), 0, 1 << 40),
+        0,
+        "no limit applies"
+    );
+    assert_eq!(meters.charge(QuotaKind::Fetch, client("u", "a"), 0, 1 << 40), 0, "another kind");
     assert_eq!(meters.len(), 1);
 }
 
@@ -152,11 +164,11 @@ fn clients_beyond_the_meter_limit_share_one_meter() {
 
     for index in 0..METERS_MAX {
         let name = format!("client-{index}");
-        assert_eq!(meters.charge(QuotaKind::Produce, ("u", &name), 0, 10), 0);
+        assert_eq!(meters.charge(QuotaKind::Produce, client("u", &name), 0, 10), 0);
     }
     // Either client alone stays within the 10,000 bytes that the first ten seconds allow.
-    assert_eq!(meters.charge(QuotaKind::Produce, ("u", "late"), 0, 10_000), 0);
-    assert!(meters.charge(QuotaKind::Produce, ("u", "later"), 0, 10_000) > 0);
+    assert_eq!(meters.charge(QuotaKind::Produce, client("u", "late"), 0, 10_000), 0);
+    assert!(meters.charge(QuotaKind::Produce, client("u", "later"), 0, 10_000) > 0);
     assert_eq!(meters.len(), METERS_MAX + 1);
 
     meters.take_unreported_usage();
@@ -176,12 +188,12 @@ fn metrics_report_local_usage_and_throttle_times() {
     meters.set_rules(QuotaKind::Fetch, rules);
 
     let kind = QuotaKind::Fetch;
-    meters.charge(kind, ("u", "a"), 0, 11_000);
-    let wait_ms = meters.charge(kind, ("u", "b"), 0, 500);
-    meters.record_throttle(kind, ("u", "b"), wait_ms);
+    meters.charge(kind, client("u", "a"), 0, 11_000);
+    let wait_ms = meters.charge(kind, client("u", "b"), 0, 500);
+    meters.record_throttle(kind, client("u", "b"), wait_ms);
     // The reply is over the limit, so it is not sent and its usage is refunded.
-    meters.charge(kind, ("v", "b"), 0, 700);
-    meters.charge(kind, ("v", "b"), 0, -700);
+    meters.charge(kind, client("v", "b"), 0, 700);
+    meters.charge(kind, client("v", "b"), 0, -700);
     meters.add_remote_usage(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
 
     let holder = QuotaEntity { kind, user: "u".into(), client: Box::default() };
@@ -190,7 +202,7 @@ fn metrics_report_local_usage_and_throttle_times() {
     assert_eq!(meters.take_totals(), [(holder, spent)]);
     assert_eq!(meters.take_totals(), [], "usage is reported once");
 
-    meters.charge(kind, ("v", "b\n"), 0, 3);
+    meters.charge(kind, client("v", "b\n"), 0, 3);
     let holder = QuotaEntity { kind, user: Box::default(), client: "b\n".into() };
     assert_eq!(meters.take_totals(), [(holder, UsageTotals { used: 3, ..UsageTotals::default() })]);
 }

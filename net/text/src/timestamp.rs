@@ -1,44 +1,89 @@
 //! Converts between Kafka timestamps (milliseconds since the Unix epoch) and RFC 3339 text.
 
-use time::OffsetDateTime;
-use time::macros::format_description;
-use time::parsing::Parsed;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
 
-const NANOS_PER_MS: i128 = 1_000_000;
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime};
+
+/// Civil times are used because `jiff::Timestamp` lacks the last day of 9999, on which certificates
+/// without an expiry end.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Formats a timestamp in UTC with milliseconds. A timestamp with a year of more than four digits is
 /// formatted as `@MILLISECONDS`.
 pub fn format_timestamp(ms: i64) -> String {
-    let format =
-        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * NANOS_PER_MS).ok();
-    time.and_then(|time| time.format(format).ok()).unwrap_or_else(|| format!("@{ms}"))
+    let Ok(time) = EPOCH.checked_add(SignedDuration::from_millis(ms)) else {
+        return format!("@{ms}");
+    };
+
+    let sign = if time.year() < 0 { "-" } else { "" };
+    let year = time.year().abs();
+    format!("{sign}{year:04}-{}.{:03}Z", time.strftime("%m-%dT%H:%M:%S"), time.millisecond())
 }
 
 /// Parses RFC 3339 text such as `2026-01-31T12:00:00Z`. The time of day, its seconds, leading zeros
 /// and the UTC offset are optional. The defaults are midnight and UTC.
 pub fn parse_timestamp(text: &str) -> Option<i64> {
-    let format = format_description!(
-        version = 2,
-        "[year]-[month padding:none]-[day padding:none]\
-         [optional [T[hour padding:none]:[minute padding:none]\
-         [optional [:[second padding:none][optional [.[subsecond]]]]]\
-         [optional [[first [Z] [[offset_hour padding:none sign:mandatory]:[offset_minute]]]]]]]"
-    );
+    let (date, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
+    let (time, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-']).unwrap_or(rest.len()));
 
-    let text = text.to_ascii_uppercase().replacen(' ', "T", 1);
-    let mut parsed = Parsed::new().with_hour_24(0)?.with_minute(0)?.with_offset_hour(0)?;
-    if !parsed.parse_items(text.as_bytes(), format).ok()?.is_empty() {
+    Some(midnight_ms(date)? + time_of_day_ms(time)? - utc_offset_ms(offset)?)
+}
+
+/// Parses `YEAR-MONTH-DAY`. The year may have a sign.
+fn midnight_ms(text: &str) -> Option<i64> {
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let (year, rest) = text.strip_prefix(['+', '-']).unwrap_or(text).split_once('-')?;
+    let (month, day) = rest.split_once('-')?;
+
+    let year: i16 = number(year, 4..=4)?;
+    let date = Date::new(sign * year, number(month, 1..=2)?, number(day, 1..=2)?).ok()?;
+    Some(date.duration_since(EPOCH.date()).as_secs() * 1_000)
+}
+
+/// Parses `HOUR:MINUTE[:SECOND[.FRACTION]]`, and rounds down to milliseconds.
+fn time_of_day_ms(text: &str) -> Option<i64> {
+    let (hour, rest) = text.split_once(':')?;
+    let (minute, rest) = rest.split_once(':').unwrap_or((rest, "0"));
+    let (second, fraction) = rest.split_once('.').unwrap_or((rest, "0"));
+
+    let hour: i64 = number(hour, 1..=2)?;
+    let minute: i64 = number(minute, 1..=2)?;
+    let second: i64 = number(second, 1..=2)?;
+    // Unix time has no leap seconds, so second 60 is the first second of the next minute.
+    if hour > 23 || minute > 59 || second > 60 || !is_digits(fraction) {
         return None;
     }
 
-    // Unix time has no leap seconds, so second 60 is the first second of the next minute.
-    let is_leap_second = parsed.second() == Some(60);
-    if is_leap_second {
-        parsed.set_second(59)?;
+    // The fraction is truncated or padded to three digits.
+    let millisecond: i64 = format!("{fraction:0<3.3}").parse().ok()?;
+    Some(((hour * 60 + minute) * 60 + second) * 1_000 + millisecond)
+}
+
+/// Parses `+HOURS:MINUTES`, `-HOURS:MINUTES`, `Z` or nothing.
+fn utc_offset_ms(text: &str) -> Option<i64> {
+    if matches!(text, "" | "Z" | "z") {
+        return Some(0);
     }
-    let nanos = OffsetDateTime::try_from(parsed).ok()?.unix_timestamp_nanos();
-    Some(i64::try_from(nanos.div_euclid(NANOS_PER_MS)).ok()? + i64::from(is_leap_second) * 1_000)
+
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_once(':')?;
+    let hours: i64 = number(hours, 1..=2)?;
+    let minutes: i64 = number(minutes, 2..=2)?;
+    if hours > 25 || minutes > 59 {
+        return None;
+    }
+    Some(sign * (hours * 60 + minutes) * 60_000)
+}
+
+/// Parses an unsigned decimal number with the given count of digits.
+fn number<T: FromStr>(text: &str, digits: RangeInclusive<usize>) -> Option<T> {
+    if is_digits(text) && digits.contains(&text.len()) { text.parse().ok() } else { None }
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -50,6 +95,7 @@ mod tests {
         assert_eq!(format_timestamp(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(format_timestamp(951_827_696_789), "2000-02-29T12:34:56.789Z");
         assert_eq!(format_timestamp(-1), "1969-12-31T23:59:59.999Z");
+        assert_eq!(format_timestamp(253_402_300_799_000), "9999-12-31T23:59:59.000Z");
         assert_eq!(format_timestamp(i64::MAX), format!("@{}", i64::MAX));
     }
 

@@ -12,6 +12,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::{Certificate, chain_of};
 
+/// The CA bundles of common Linux distributions. A client without a truststore uses the first that exists.
+pub const SYSTEM_STORES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
 /// The private key and certificate chain with which a server or client authenticates.
 #[derive(Debug)]
 pub struct KeyMaterial {

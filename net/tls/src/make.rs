@@ -36,8 +36,16 @@ pub struct Signed {
     pub pkcs12: Vec<u8>,
 }
 
-/// A message that describes why a key or certificate could not be created.
-pub type MakeError = String;
+/// The reason why a key or certificate could not be created.
+#[derive(Debug, thiserror::Error)]
+pub enum MakeError {
+    /// A name is invalid, or generating or signing failed.
+    #[error(transparent)]
+    Certificate(#[from] rcgen::Error),
+    /// The PKCS12 encoding failed.
+    #[error(transparent)]
+    Keystore(#[from] p12_keystore::error::Error),
+}
 
 impl Authority {
     /// Creates a CA. Its certificates are valid for `days` days, starting one day before `now` to
@@ -48,9 +56,8 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
-        let key = KeyPair::generate().map_err(|error| error.to_string())?;
-        let issuer =
-            CertifiedIssuer::self_signed(params, key).map_err(|error| error.to_string())?;
+        let key = KeyPair::generate()?;
+        let issuer = CertifiedIssuer::self_signed(params, key)?;
         Ok(Self { issuer, from, days })
     }
 
@@ -62,10 +69,9 @@ impl Authority {
     /// Returns the CA certificate as a PKCS12 truststore.
     pub fn pkcs12(&self, password: &str) -> Result<Vec<u8>, MakeError> {
         let mut store = KeyStore::new();
-        let certificate = p12_keystore::Certificate::from_der(self.issuer.der());
-        let certificate = certificate.map_err(|error| error.to_string())?;
+        let certificate = p12_keystore::Certificate::from_der(self.issuer.der())?;
         store.add_entry("authority", KeyStoreEntry::Certificate(certificate));
-        store.writer(password).write().map_err(|error| error.to_string())
+        Ok(store.writer(password).write()?)
     }
 
     /// Generates a key and signs a certificate for it.
@@ -79,7 +85,6 @@ impl Authority {
         purpose: Purpose,
         password: &str,
     ) -> Result<Signed, MakeError> {
-        let to_message = |error: rcgen::Error| error.to_string();
         let mut params = params(name, hosts, self.from, self.days)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match purpose {
@@ -90,21 +95,20 @@ impl Authority {
         };
         params.use_authority_key_identifier_extension = true;
 
-        let key = KeyPair::generate().map_err(to_message)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(to_message)?;
+        let key = KeyPair::generate()?;
+        let certificate = params.signed_by(&key, &self.issuer)?;
 
-        let to_message = |error: p12_keystore::error::Error| error.to_string();
         let chain = [certificate.der(), self.issuer.der()]
             .map(|der| p12_keystore::Certificate::from_der(der));
-        let chain = chain.into_iter().collect::<Result<Vec<_>, _>>().map_err(to_message)?;
-        let private = PrivateKey::from_der(key.serialized_der()).map_err(to_message)?;
+        let chain = chain.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let private = PrivateKey::from_der(key.serialized_der())?;
         let mut store = KeyStore::new();
         let entry = PrivateKeyChain::new("1", private, chain);
         store.add_entry(name, KeyStoreEntry::PrivateKeyChain(entry));
 
         Ok(Signed {
             pem: format!("{}{}{}", key.serialize_pem(), certificate.pem(), self.issuer.pem()),
-            pkcs12: store.writer(password).write().map_err(to_message)?,
+            pkcs12: store.writer(password).write()?,
         })
     }
 }
@@ -115,7 +119,7 @@ fn params(
     from: WallMs,
     days: u32,
 ) -> Result<CertificateParams, MakeError> {
-    let mut params = CertificateParams::new(hosts).map_err(|error| error.to_string())?;
+    let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
 

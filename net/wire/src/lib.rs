@@ -2,7 +2,7 @@
 //!
 //! `net` (requests and responses), `engine` (records) and `replication` (metadata records) share
 //! this crate, and it depends on none of them. It handles integers, varints, strings, bytes, array
-//! counts and tagged fields, but no messages.
+//! counts and tagged fields, and the identifiers that all of them use, but no messages.
 //!
 //! The reader never panics or allocates, and checks every length and count against the remaining
 //! input. Source: Kafka protocol guide, "Protocol Primitive Types"; KIP-482 (compact types, tagged
@@ -11,11 +11,18 @@
 #![forbid(unsafe_code)]
 
 pub mod field;
+mod partition;
 mod read;
+mod security_protocol;
 mod write;
 
+pub use partition::{PartitionId, TopicPartition};
 pub use read::{Reader, WireError};
+pub use security_protocol::SecurityProtocol;
 pub use write::{TooLong, Writer};
+
+/// The name of the metadata log. Clients cannot create a topic with this name.
+pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// A 16-byte identifier, big-endian on the wire; zero means "none".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

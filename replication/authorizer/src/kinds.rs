@@ -111,7 +111,22 @@ kinds! {
     }
 }
 
+/// The object of an operation.
+#[derive(Clone, Copy, Debug)]
+pub struct Resource<'a> {
+    /// The type of the resource.
+    pub kind: ResourceKind,
+    /// Its name, such as a topic's name or a group's id.
+    pub name: &'a str,
+}
+
 impl ResourceKind {
+    /// Returns the resource of this type with the given name.
+    #[inline]
+    pub const fn named(self, name: &str) -> Resource<'_> {
+        Resource { kind: self, name }
+    }
+
     /// Returns the operations that can be reported to clients as authorized for this resource type,
     /// in id order.
     pub const fn operations(self) -> &'static [Operation] {

@@ -26,7 +26,9 @@ use std::net::IpAddr;
 use millrace_replication::image::AccessControlEntry;
 use millrace_replication::{ImageDelta, Principal};
 
-pub use kinds::{CLUSTER_NAME, Operation, PatternType, Permission, ResourceKind, WILDCARD};
+pub use kinds::{
+    CLUSTER_NAME, Operation, PatternType, Permission, Resource, ResourceKind, WILDCARD,
+};
 use rules::{Rules, Verdict};
 
 /// The client whose request is being authorized.
@@ -74,13 +76,13 @@ impl Authorizer {
         &self,
         requester: Requester<'_>,
         operation: Operation,
-        (kind, name): (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> bool {
         if self.is_super_user(requester.principal) {
             return true;
         }
 
-        match self.rules.evaluate(requester, operation, kind, name) {
+        match self.rules.evaluate(requester, operation, resource.kind, resource.name) {
             Verdict::Allowed => true,
             Verdict::Denied => false,
             Verdict::NoEntry => self.config.allows_if_no_entry,
@@ -92,10 +94,13 @@ impl Authorizer {
         &self,
         requester: Requester<'_>,
         operation: Operation,
-        (kind, name): (ResourceKind, &str),
+        resource: Resource<'_>,
     ) -> bool {
         self.is_super_user(requester.principal)
-            || matches!(self.rules.evaluate(requester, operation, kind, name), Verdict::Allowed)
+            || matches!(
+                self.rules.evaluate(requester, operation, resource.kind, resource.name),
+                Verdict::Allowed
+            )
     }
 
     /// Whether the requester may perform an operation on at least one resource of a type. For
@@ -107,16 +112,18 @@ impl Authorizer {
         kind: ResourceKind,
     ) -> bool {
         // As in Kafka, checking a placeholder name detects super users and wildcard permissions.
-        self.allows(requester, operation, (kind, "hardcode"))
+        self.allows(requester, operation, kind.named("hardcode"))
             || self.rules.allows_some(requester, operation, kind)
     }
 
     /// Returns the requester's authorized operations on a resource as the protocol's bit field,
     /// with one bit per operation id.
-    pub fn operations(&self, requester: Requester<'_>, (kind, name): (ResourceKind, &str)) -> i32 {
-        kind.operations()
+    pub fn operations(&self, requester: Requester<'_>, resource: Resource<'_>) -> i32 {
+        resource
+            .kind
+            .operations()
             .iter()
-            .filter(|operation| self.allows(requester, **operation, (kind, name)))
+            .filter(|operation| self.allows(requester, **operation, resource))
             .fold(0, |bits, operation| bits | 1 << operation.id())
     }
 

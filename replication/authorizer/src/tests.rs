@@ -47,7 +47,7 @@ fn authorizer(texts: &[&str]) -> Authorizer {
 fn is_authorized(authorizer: &Authorizer, user: &str, operation: Operation, topic: &str) -> bool {
     let principal = Principal::user(user);
     let requester = Requester { principal: &principal, host: HOST };
-    authorizer.allows(requester, operation, (ResourceKind::Topic, topic))
+    authorizer.allows(requester, operation, ResourceKind::Topic.named(topic))
 }
 
 #[test]
@@ -148,8 +148,8 @@ fn authorized_operations_have_one_bit_each() {
     let requester = Requester { principal: &principal, host: HOST };
 
     // Read has id 3, and implies Describe, which has id 8.
-    assert_eq!(rules.operations(requester, (ResourceKind::Topic, "t")), 1 << 3 | 1 << 8);
-    assert_eq!(rules.operations(requester, (ResourceKind::Topic, "u")), 0);
+    assert_eq!(rules.operations(requester, ResourceKind::Topic.named("t")), 1 << 3 | 1 << 8);
+    assert_eq!(rules.operations(requester, ResourceKind::Topic.named("u")), 0);
 }
 
 /// Applies the rules in the crate documentation by scanning all entries.

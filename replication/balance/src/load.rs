@@ -4,13 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use millrace_wire::{Reader, Uuid, Writer};
+use millrace_wire::{PartitionId, Reader, Uuid, Writer};
 
 /// The first byte of a report. A report with another version counts as missing.
 const VERSION: i8 = 0;
-
-/// A topic's id and a partition's index.
-pub type PartitionId = (Uuid, i32);
 
 /// The load of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,7 +51,7 @@ impl LoadReport {
         }
 
         let mut previous_topic = None;
-        for (&(topic, index), load) in &self.replicas {
+        for (&PartitionId { topic, index }, load) in &self.replicas {
             let begins_topic = previous_topic.replace(topic) != Some(topic);
             writer.bool(begins_topic);
             if begins_topic {
@@ -86,7 +83,7 @@ impl LoadReport {
             if reader.bool().ok()? {
                 topic = Some(reader.uuid().ok()?);
             }
-            let id = (topic?, reader.varint().ok()?);
+            let id = PartitionId::new(topic?, reader.varint().ok()?);
             let load = ReplicaLoad { bytes: read_number(reader)?, traffic: read_number(reader)? };
             replicas.push((id, load));
         }

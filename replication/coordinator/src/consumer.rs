@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use millrace_io::Mono;
 use millrace_replication::Image;
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 pub(crate) use member::{
     ConsumerMember, EPOCH_AWAY, EPOCH_LEFT, HeldPartitions, MemberState, Target, target_of,
@@ -91,7 +91,7 @@ pub(crate) struct ConsumerGroup {
     /// The topics that each subscribed regular expression matches.
     pub regexes: BTreeMap<String, BTreeSet<String>>,
     /// The member that owns each partition or is still revoking it.
-    holders: BTreeMap<(Uuid, i32), Arc<str>>,
+    holders: BTreeMap<PartitionId, Arc<str>>,
     /// Whether the log has a partition metadata record, which only older Kafka versions write.
     has_old_topics: bool,
 
@@ -255,7 +255,7 @@ impl ConsumerGroup {
 
     /// Returns the member that owns a partition, even if it is still revoking it.
     pub(crate) fn holder(&self, topic: Uuid, partition: i32) -> Option<&Arc<str>> {
-        self.holders.get(&(topic, partition))
+        self.holders.get(&PartitionId { topic, index: partition })
     }
 
     /// Returns the static member with this instance id.
@@ -395,8 +395,10 @@ impl ConsumerGroup {
     }
 }
 
-fn partitions(held: &HeldPartitions) -> impl Iterator<Item = (Uuid, i32)> {
-    held.iter().flat_map(|(topic, partitions)| partitions.keys().map(|index| (*topic, *index)))
+fn partitions(held: &HeldPartitions) -> impl Iterator<Item = PartitionId> {
+    held.iter().flat_map(|(topic, partitions)| {
+        partitions.keys().map(|index| PartitionId::new(*topic, *index))
+    })
 }
 
 /// Computes the hash for [`ConsumerGroup::subscription_hash`]: FNV-1a over the name, id and

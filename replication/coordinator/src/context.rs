@@ -8,7 +8,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
 use millrace_replication::Image;
 use millrace_replication::random::Random;
-use millrace_wire::Uuid;
+use millrace_wire::PartitionId;
 use millrace_wire::field::STRING_BYTES_MAX;
 
 use super::config::GroupConfig;
@@ -52,7 +52,7 @@ pub enum Output {
         /// The group id.
         group: Arc<str>,
         /// The topic id and the partition index.
-        partition: (Uuid, i32),
+        partition: PartitionId,
         /// The change to make.
         change: StateChange,
     },

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, WallMs};
-use millrace_net::ErrorCode;
 use millrace_net::messages::join_group::JoinGroupRequestProtocol;
+use millrace_net::{ErrorCode, subscription};
 
 use super::consumer::ConsumerGroup;
 use super::context::{AppendId, Context, Timer};
@@ -36,7 +36,6 @@ use super::record::{GroupRecord, GroupValue};
 use super::request::{GroupResponse, refuse_join, refuse_sync};
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
-use super::subscription;
 
 /// The state of a classic group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -54,7 +54,6 @@ mod snapshot;
 pub mod snapshot_file;
 mod stored;
 mod streams;
-pub mod subscription;
 mod sync;
 mod txn_offsets;
 

@@ -1,14 +1,15 @@
 //! Lists the members of all types of groups with their assignments, for the admin page.
 
 use millrace_net::messages::api_versions::{AssignmentReport, MemberReport};
+use millrace_net::subscription;
 use millrace_replication::Image;
 use millrace_wire::Uuid;
 
+use crate::GroupCoordinator;
 use crate::consumer::ConsumerGroup;
 use crate::group::Group;
 use crate::share::ShareGroup;
 use crate::streams::StreamsGroup;
-use crate::{GroupCoordinator, subscription};
 
 /// A larger assignment of a classic member is not parsed.
 const ASSIGNMENT_BYTES_MAX: usize = 64 << 10;

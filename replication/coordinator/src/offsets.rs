@@ -10,7 +10,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use millrace_io::ticket::Ticket;
-use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -22,6 +21,7 @@ use millrace_net::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
 };
+use millrace_net::{ErrorCode, subscription};
 use millrace_replication::Image;
 use millrace_replication::loss::Losses;
 use millrace_wire::Uuid;
@@ -33,7 +33,6 @@ use super::group::{Group, GroupState};
 use super::record::{GroupRecord, NEVER, OffsetKey, OffsetKeyRef, OffsetValue};
 use super::request::{GroupResponse, Requester, commit_response, refuse_offset_delete};
 use super::streams::StreamsGroup;
-use super::subscription;
 
 /// The first OffsetCommit version in which the generation may be a member epoch.
 const MEMBER_EPOCHS_FROM: i16 = 9;

@@ -8,6 +8,7 @@ mod kafka_logs;
 mod migration;
 mod offsets;
 mod random;
+mod schemas;
 mod shares;
 mod snapshots;
 mod statics;
@@ -33,7 +34,7 @@ use millrace_net::messages::sync_group::{
 };
 use millrace_replication::record::{PartitionRecord, TopicRecord};
 use millrace_replication::{BrokerId, Image, ImageDraft, Record};
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::*;
 
@@ -49,7 +50,7 @@ pub(super) struct Bench {
     pub holds_appends: bool,
     pub responses: BTreeMap<u32, GroupResponse>,
     /// The requests to share coordinators that have no response yet.
-    state_changes: Vec<((Uuid, i32), StateChange)>,
+    state_changes: Vec<(PartitionId, StateChange)>,
     /// The events that no test has taken yet.
     events: Vec<GroupEvent>,
     next_ticket: u32,

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_wire::TopicPartition;
+
 use crate::protocol::{Ends, Health};
 
 /// Group offsets wait this long for a partition that has an error.
@@ -16,7 +18,7 @@ const NORMAL_WAIT_MS: u64 = 4_000;
 const NAMES_MAX: usize = 20;
 
 /// The source's high watermarks by topic name and index, with `None` for an unknown one.
-pub type SourceEnds = BTreeMap<(String, i32), Option<i64>>;
+pub type SourceEnds = BTreeMap<TopicPartition, Option<i64>>;
 
 /// The offsets of groups at the source.
 #[derive(Debug)]
@@ -45,17 +47,17 @@ pub struct OffsetGate<T> {
     held: Option<Snapshot<T>>,
     /// How long each lagging partition has had an error. An outage of the whole source does not
     /// count, because it yields no snapshots.
-    error_ms: BTreeMap<(String, i32), u64>,
+    error_ms: BTreeMap<TopicPartition, u64>,
     /// The time since the last release, if there was one.
     waited_ms: Option<u64>,
     wait_warning: Option<String>,
     /// The stuck partitions that the last released offsets did not wait for.
-    overtaken: BTreeSet<(String, i32)>,
+    overtaken: BTreeSet<TopicPartition>,
 }
 
 impl<T> Snapshot<T> {
     fn remove_reached_ends(&mut self, ends: &Ends) {
-        self.source_ends.retain(|(topic, index), source_end| {
+        self.source_ends.retain(|TopicPartition { topic, index }, source_end| {
             source_end.is_none_or(|source_end| ends.copied(topic, *index).end < source_end)
         });
     }
@@ -91,7 +93,7 @@ impl<T> OffsetGate<T> {
             self.wait_warning = Some(format!(
                 "the latest offsets of group(s) {} are not copied before the earlier records of {}",
                 list(latest.groups.keys().cloned()),
-                list(self.awaited(&latest).map(partition_name))
+                list(self.awaited(&latest).map(ToString::to_string))
             ));
         }
 
@@ -108,7 +110,7 @@ impl<T> OffsetGate<T> {
             format!(
                 "group offsets were copied without waiting for {}; after a forced promotion, a \
                  group that writes there skips the input of the missing records",
-                list(self.overtaken.iter().map(partition_name))
+                list(self.overtaken.iter().map(ToString::to_string))
             )
         });
         self.wait_warning.clone().into_iter().chain(overtaken)
@@ -124,7 +126,7 @@ impl<T> OffsetGate<T> {
     fn count_errors(&mut self, lagging: &SourceEnds, ends: &Ends, interval_ms: u64) {
         let before = std::mem::take(&mut self.error_ms);
         for (partition, source_end) in lagging {
-            let error_ms = match ends.copied(&partition.0, partition.1).health {
+            let error_ms = match ends.copied(&partition.topic, partition.index).health {
                 Health::Working if source_end.is_some() => continue,
                 Health::Failed => STUCK_MS,
                 Health::Working | Health::Stalled => {
@@ -136,7 +138,7 @@ impl<T> OffsetGate<T> {
     }
 
     /// Returns the lagging partitions of a snapshot that are not stuck.
-    fn awaited<'a>(&self, snapshot: &'a Snapshot<T>) -> impl Iterator<Item = &'a (String, i32)> {
+    fn awaited<'a>(&self, snapshot: &'a Snapshot<T>) -> impl Iterator<Item = &'a TopicPartition> {
         let lagging = snapshot.source_ends.keys();
         lagging.filter(|partition| {
             self.error_ms.get(*partition).is_none_or(|error_ms| *error_ms < STUCK_MS)
@@ -162,10 +164,6 @@ impl<T> OffsetGate<T> {
         }
         snapshot.groups
     }
-}
-
-fn partition_name(partition: &(String, i32)) -> String {
-    format!("{}-{}", partition.0, partition.1)
 }
 
 fn list(mut names: impl Iterator<Item = String>) -> String {

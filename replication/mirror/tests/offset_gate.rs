@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use millrace_mirror::offset_gate::{OffsetGate, Release, STUCK_MS, Snapshot};
 use millrace_mirror::protocol::{Copied, Ends, Health};
+use millrace_wire::TopicPartition;
 
 /// The group's offset equals the end of its output.
 type Offset = Option<i64>;
@@ -20,7 +21,7 @@ fn round(
     end: i64,
     health: Health,
 ) -> Release<Offset> {
-    let source_ends = [(("out".to_owned(), 0), source)].into();
+    let source_ends = [(TopicPartition::new("out", 0), source)].into();
     let copied = [("out".to_owned(), [(0, Copied { end, health })].into())].into();
     let ends = Ends { copied, ..Ends::default() };
     gate.advance(Snapshot { groups: groups(source), source_ends }, &ends, STUCK_MS / 2)

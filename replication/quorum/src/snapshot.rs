@@ -16,13 +16,44 @@ use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchIter, BatchSpec, Offset, RecordIter};
 use millrace_io::WallMs;
 use millrace_replication::control::{self, ControlRecord, ControlType};
-use millrace_replication::controller::{METADATA_VERSION, check_metadata_version};
+use millrace_replication::controller::{
+    METADATA_VERSION, UnsupportedMetadataVersion, check_metadata_version,
+};
 use millrace_replication::image::SNAPSHOT_BATCH_RECORDS_MAX;
 use millrace_replication::{Image, ImageDraft, Record};
 
 /// The file with the bootstrap records, which `kafka-storage format` writes beside the metadata
 /// log's directory. Since Kafka 4.4 they follow the voters in the snapshot at offset 0 instead.
 pub const BOOTSTRAP_FILE: &str = "bootstrap.checkpoint";
+
+/// The reason why a snapshot or a batch of the metadata log cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The batch at this position is corrupt.
+    #[error("the batch at byte {0} has a wrong CRC")]
+    WrongCrc(usize),
+    /// The snapshot is incomplete.
+    #[error("the file has no snapshot footer")]
+    NoFooter,
+    /// The bootstrap records set no metadata version.
+    #[error("it has no metadata.version; format the directory again")]
+    NoVersion,
+    /// The metadata version is too new.
+    #[error(transparent)]
+    Version(#[from] UnsupportedMetadataVersion),
+    /// A batch cannot be split into records.
+    #[error(transparent)]
+    Framing(#[from] millrace_engine::RecordError),
+    /// A control record is malformed.
+    #[error(transparent)]
+    Control(#[from] millrace_wire::WireError),
+    /// A metadata record is malformed.
+    #[error(transparent)]
+    Record(#[from] millrace_replication::RecordError),
+    /// A record contradicts the earlier ones.
+    #[error(transparent)]
+    Replay(#[from] millrace_replication::ReplayError),
+}
 
 /// Returns the file name of the snapshot with the exclusive end offset `end`.
 pub fn name(end: i64, epoch: i32) -> String {
@@ -76,17 +107,17 @@ fn control_batch(offset: &mut i64, now: WallMs, records: &[ControlRecord]) -> By
 }
 
 /// Parses a snapshot with the exclusive end offset `end`.
-pub fn read(end: i64, bytes: &Bytes) -> Result<Arc<Image>, String> {
+pub fn read(end: i64, bytes: &Bytes) -> Result<Arc<Image>, ReadError> {
     let (mut records, controls) = parse(bytes)?;
     if end == 0 {
         // These are bootstrap records, which take effect only when the controller appends them.
         records.clear();
     }
 
-    let image = Image::restore(end - 1, &records).map_err(|error| error.to_string())?;
+    let image = Image::restore(end - 1, &records)?;
     let mut draft = ImageDraft::new(&image);
     for (key, value) in controls {
-        draft.replay_control(&key, &value).map_err(|error| error.to_string())?;
+        draft.replay_control(&key, &value)?;
     }
     Ok(draft.finish().0)
 }
@@ -98,28 +129,26 @@ pub fn metadata_version_in(record: &Record) -> Option<i16> {
 }
 
 /// Parses the bootstrap records in a file. Returns `None` if the file has none.
-pub fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, String> {
+pub fn read_bootstrap(bytes: &Bytes) -> Result<Option<Vec<Record>>, ReadError> {
     let (records, _) = parse(bytes)?;
     if records.is_empty() {
         return Ok(None);
     }
 
-    let level = records.iter().find_map(metadata_version_in);
-    match level {
-        Some(level) => check_metadata_version(level).map(|()| Some(records)),
-        None => Err("it has no metadata.version; format the directory again".to_owned()),
-    }
+    let level = records.iter().find_map(metadata_version_in).ok_or(ReadError::NoVersion)?;
+    check_metadata_version(level)?;
+    Ok(Some(records))
 }
 
 /// Replays whole batches of the metadata log into a draft, including the quorum's control records.
 /// Records below `from` are skipped. Returns the offset after the last whole batch.
-pub fn replay(draft: &mut ImageDraft, from: i64, bytes: &Bytes) -> Result<i64, String> {
+pub fn replay(draft: &mut ImageDraft, from: i64, bytes: &Bytes) -> Result<i64, ReadError> {
     let mut next = from;
     for batch in BatchIter::new(bytes) {
         next = batch.header.next_offset().0;
         let base = batch.header.base_offset.0;
         for record in RecordIter::new(batch.records(), batch.header.record_count) {
-            let record = record.map_err(|error| error.to_string())?;
+            let record = record?;
             let offset = base + i64::from(record.offset_delta);
             if offset < from {
                 continue;
@@ -128,11 +157,11 @@ pub fn replay(draft: &mut ImageDraft, from: i64, bytes: &Bytes) -> Result<i64, S
             let value = record.value.unwrap_or_default();
             if batch.header.is_control() {
                 let key = record.key.unwrap_or_default();
-                draft.replay_control(key, value).map_err(|error| error.to_string())?;
+                draft.replay_control(key, value)?;
                 continue;
             }
-            let decoded = Record::decode(value).map_err(|error| error.to_string())?;
-            draft.replay(offset, &decoded).map_err(|error| error.to_string())?;
+            let decoded = Record::decode(value)?;
+            draft.replay(offset, &decoded)?;
         }
     }
     Ok(next)
@@ -142,30 +171,30 @@ pub fn replay(draft: &mut ImageDraft, from: i64, bytes: &Bytes) -> Result<i64, S
 type Controls = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Parses a file in the snapshot format.
-fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), String> {
+fn parse(bytes: &Bytes) -> Result<(Vec<Record>, Controls), ReadError> {
     let mut records = Vec::new();
     let mut controls = Vec::new();
     let mut is_complete = false;
     for batch in BatchIter::new(bytes) {
         if !batch.has_valid_crc() {
-            return Err(format!("the batch at byte {} has a wrong CRC", batch.position));
+            return Err(ReadError::WrongCrc(batch.position));
         }
 
         for record in RecordIter::new(batch.records(), batch.header.record_count) {
-            let record = record.map_err(|error| error.to_string())?;
+            let record = record?;
             let value = record.value.unwrap_or_default();
             if batch.header.is_control() {
                 let key = record.key.unwrap_or_default();
                 is_complete |= control::control_type(key) == Ok(Some(ControlType::SnapshotFooter));
                 controls.push((key.to_vec(), value.to_vec()));
             } else {
-                records.push(Record::decode(value).map_err(|error| error.to_string())?);
+                records.push(Record::decode(value)?);
             }
         }
     }
 
     if !is_complete {
-        return Err("the file has no snapshot footer".to_owned());
+        return Err(ReadError::NoFooter);
     }
     Ok((records, controls))
 }

@@ -8,8 +8,7 @@ pub mod responses;
 
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
-use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
-use millrace_wire::Uuid;
+use millrace_wire::{CLUSTER_METADATA_TOPIC, Uuid};
 
 use crate::message::{Fault, VoterKey};
 

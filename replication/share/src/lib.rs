@@ -22,7 +22,7 @@ mod wire;
 
 pub use coordinator::{CoordinatorConfig, Effect, ShareCoordinator};
 pub use rewind::{Rewind, Rewound};
-pub use sessions::{ClosedSession, ConnectionId, Member, Session, Sessions, TopicPartition};
+pub use sessions::{ClosedSession, ConnectionId, Member, Session, Sessions};
 pub use state::{
     DeliveryState, ShareError, ShareKey, ShareState, StateBatch, StateOperation, StateRequest,
     StateResult,

@@ -11,10 +11,7 @@ use millrace_io::ShardId;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::share_fetch::{CLOSING_EPOCH, next_epoch};
-use millrace_wire::Uuid;
-
-/// A topic's id and a partition's index.
-pub type TopicPartition = (Uuid, i32);
+use millrace_wire::PartitionId;
 
 /// Identifies a connection by its shard and its key there.
 pub type ConnectionId = (ShardId, Key);
@@ -45,7 +42,7 @@ pub struct Session {
     /// The session's member.
     pub member: Arc<Member>,
     /// Each partition, and whether the next response must list it even if it has no records.
-    pub partitions: BTreeMap<TopicPartition, bool>,
+    pub partitions: BTreeMap<PartitionId, bool>,
     next_epoch: i32,
 }
 

@@ -9,12 +9,11 @@ use millrace_net::messages::{
     read_share_group_state as read, read_share_group_state_summary as summary,
     write_share_group_state as write,
 };
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::records::{share_snapshot_value, share_update_value};
 use crate::{
     ShareError, ShareKey, ShareState, StateBatch, StateOperation, StateRequest, StateResult,
-    TopicPartition,
 };
 
 /// A request message that carries one kind of operation for partitions of one group.
@@ -24,9 +23,9 @@ pub trait StateApi: Request {
     /// Splits the message. As in Kafka, an empty group id or an empty topic voids all of it.
     fn into_requests(self) -> Vec<StateRequest>;
     /// Builds the response.
-    fn response(results: impl Iterator<Item = (TopicPartition, StateResult)>) -> Self::Response;
+    fn response(results: impl Iterator<Item = (PartitionId, StateResult)>) -> Self::Response;
     /// Splits the response.
-    fn results(response: Self::Response) -> BTreeMap<TopicPartition, StateResult>;
+    fn results(response: Self::Response) -> BTreeMap<PartitionId, StateResult>;
 }
 
 /// Each schema has its own copy of the state batch.
@@ -104,8 +103,8 @@ macro_rules! state_api {
             }
 
             #[allow(unused_variables, reason = "only the reads return a state")]
-            fn response(results: impl Iterator<Item = (TopicPartition, StateResult)>) -> Self::Response {
-                let partitions = results.map(|((topic, partition), result)| {
+            fn response(results: impl Iterator<Item = (PartitionId, StateResult)>) -> Self::Response {
+                let partitions = results.map(|(PartitionId { topic, index: partition }, result)| {
                     let mut data = $api::PartitionResult { partition, ..Default::default() };
                     match result {
                         Ok(state) => {
@@ -121,7 +120,7 @@ macro_rules! state_api {
                 $api::$response { results: by_topic(partitions).map(topic).collect() }
             }
 
-            fn results(response: Self::Response) -> BTreeMap<TopicPartition, StateResult> {
+            fn results(response: Self::Response) -> BTreeMap<PartitionId, StateResult> {
                 let mut results = BTreeMap::new();
                 for topic in response.results {
                     for data in topic.partitions {
@@ -131,7 +130,7 @@ macro_rules! state_api {
                             ..ShareState::default()
                         };
                         let result = ShareError::check(data.error_code, data.error_message);
-                        results.insert((topic.topic_id, data.partition), result.map(|()| state));
+                        results.insert(PartitionId::new(topic.topic_id, data.partition), result.map(|()| state));
                     }
                 }
                 results

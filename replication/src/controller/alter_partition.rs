@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::cluster_state::ClusterState;
 use super::heartbeats::check_epoch;
@@ -48,7 +48,7 @@ pub fn alter_partitions(
     let mut decision = Decision::with_capacity(changes.len());
     let mut changed = BTreeSet::new();
     for change in changes {
-        let response = if changed.insert((change.topic, change.partition)) {
+        let response = if changed.insert(PartitionId::new(change.topic, change.partition)) {
             alter_partition(state, broker, change, &mut decision.records)
         } else {
             refuse(RefusalKind::InvalidRequest, "the request lists the partition more than once")

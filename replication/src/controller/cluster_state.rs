@@ -8,11 +8,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_wire::PartitionId;
+
 use super::METADATA_VERSION;
 use super::features::{ELR_VERSION, MIN_ISR};
 use super::health::HealthReports;
 use super::recovery::Reports;
-use super::replica_index::{PartitionKey, ReplicaIndex};
+use super::replica_index::ReplicaIndex;
 use crate::image::{
     BrokerRegistration, Image, ImageDelta, ImageDraft, Partition, ReplayError, Topic,
 };
@@ -159,8 +161,8 @@ impl ClusterState {
         }
     }
 
-    pub(super) fn partition(&self, key: PartitionKey) -> Option<(&Topic, &Partition)> {
-        let (topic_id, index) = key;
+    pub(super) fn partition(&self, key: PartitionId) -> Option<(&Topic, &Partition)> {
+        let PartitionId { topic: topic_id, index } = key;
         let topic = self.image.topic_by_id(topic_id)?;
         Some((topic, topic.partition(index)?))
     }
@@ -170,7 +172,7 @@ impl ClusterState {
         &self,
         broker: BrokerId,
         is_selected: impl Fn(&Partition) -> bool,
-    ) -> impl Iterator<Item = PartitionKey> {
+    ) -> impl Iterator<Item = PartitionId> {
         self.replicas.replicas_of(broker).filter(move |key| {
             self.partition(*key).is_some_and(|(_, partition)| is_selected(partition))
         })

@@ -209,7 +209,7 @@ fn check_resource(context: &Context<'_>, resource: &ConfigResource) -> Result<()
                 return Err(invalid_request("a topic configuration requires a topic name"));
             }
             check_topic_name(&resource.name)
-                .map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
+                .map_err(|error| Refusal::new(RefusalKind::InvalidTopic, error.to_string()))?;
 
             if context.image.topic(&resource.name).is_none() {
                 return Err(Refusal::new(

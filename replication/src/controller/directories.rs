@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::cluster_state::ClusterState;
 use super::heartbeats::check_epoch;
@@ -32,9 +32,9 @@ pub(super) const CORDONED_SINCE: i16 = 30;
 pub fn assign_directories(
     image: &Image,
     broker: BrokerId,
-    replicas: impl IntoIterator<Item = ((Uuid, i32), Uuid)>,
+    replicas: impl IntoIterator<Item = (PartitionId, Uuid)>,
 ) -> Vec<Record> {
-    let record = |((topic, index), directory): ((Uuid, i32), Uuid)| {
+    let record = |(PartitionId { topic, index }, directory)| {
         let partition = image.topic_by_id(topic)?.partition(index)?;
         let position = partition.replicas.iter().position(|id| *id == broker)?;
         let mut directories = partition.directories.clone();
@@ -74,7 +74,7 @@ pub fn assign_replicas(
         let replica = find_replica(state.image(), broker, *topic, *partition);
         // If the request lists a replica twice, only its first entry takes effect.
         if let Ok((topic, partition)) = replica
-            && assigned.insert((topic.id, partition.index))
+            && assigned.insert(PartitionId::new(topic.id, partition.index))
         {
             let is_online = registration.is_online(*directory);
             let transition =
@@ -260,7 +260,11 @@ mod tests {
     #[test]
     fn assignment_changes_only_the_reporting_brokers_replicas() {
         // Topic 7 does not exist. The other broker has partition 1 in directory 99.
-        let replicas = [((TOPIC, 1), Uuid(12)), ((TOPIC, 2), Uuid(11)), ((Uuid(7), 0), Uuid(11))];
+        let replicas = [
+            (PartitionId::new(TOPIC, 1), Uuid(12)),
+            (PartitionId::new(TOPIC, 2), Uuid(11)),
+            (PartitionId::new(Uuid(7), 0), Uuid(11)),
+        ];
         let records = assign_directories(&image(), NODE, replicas);
 
         let changes = records.iter().map(|record| {

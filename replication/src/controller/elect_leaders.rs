@@ -1,5 +1,7 @@
 //! ElectLeaders: leader elections that an administrator requests. Source: KIP-183, KIP-460.
 
+use millrace_wire::TopicPartition;
+
 use super::cluster_state::ClusterState;
 use super::partition_plan::{BrokerTransition, Election, PartitionPlan};
 use super::{RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind};
@@ -33,7 +35,7 @@ pub struct ElectionDecision {
     /// The records to append in one atomic batch.
     pub records: Vec<Record>,
     /// The result for each topic and partition.
-    pub responses: Vec<((String, i32), Result<(), Refusal>)>,
+    pub responses: Vec<(TopicPartition, Result<(), Refusal>)>,
 }
 
 /// Handles ElectLeaders.
@@ -43,11 +45,11 @@ pub struct ElectionDecision {
 pub fn elect_leaders(
     state: &ClusterState,
     kind: ElectionType,
-    partitions: Option<&[(String, i32)]>,
+    partitions: Option<&[TopicPartition]>,
 ) -> ElectionDecision {
     let mut decision = ElectionDecision::default();
     if let Some(partitions) = partitions {
-        for (name, index) in partitions {
+        for TopicPartition { topic: name, index } in partitions {
             let topic = state.image().topic(name);
             let partition = topic.and_then(|topic| topic.partition(*index));
             let response = match topic.zip(partition) {
@@ -59,7 +61,7 @@ pub fn elect_leaders(
                     format!("No such partition as {name}-{index}"),
                 )),
             };
-            decision.responses.push(((name.clone(), *index), response));
+            decision.responses.push((TopicPartition::new(name.clone(), *index), response));
         }
         return decision;
     }
@@ -73,7 +75,9 @@ pub fn elect_leaders(
             {
                 continue;
             }
-            decision.responses.push(((topic.name.to_string(), partition.index), response));
+            decision
+                .responses
+                .push((TopicPartition::new(topic.name.to_string(), partition.index), response));
         }
     }
     decision

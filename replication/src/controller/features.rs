@@ -126,8 +126,19 @@ pub(super) fn disabled_by_first_broker(
     OPTIONAL.into_iter().filter(is_disabled).collect()
 }
 
-/// Checks that this broker supports a metadata version. The error explains why it does not.
-pub fn check_metadata_version(level: i16) -> Result<(), String> {
+/// A metadata version that is newer than this broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster's metadata.version is {level}, but this Millrace supports levels up to \
+     {max}: a newer Apache Kafka wrote the metadata; upgrade Millrace"
+)]
+pub struct UnsupportedMetadataVersion {
+    level: i16,
+    max: i16,
+}
+
+/// Checks that this broker supports a metadata version.
+pub fn check_metadata_version(level: i16) -> Result<(), UnsupportedMetadataVersion> {
     let max = FEATURES
         .iter()
         .find(|feature| feature.name == METADATA_VERSION)
@@ -135,10 +146,7 @@ pub fn check_metadata_version(level: i16) -> Result<(), String> {
     if level <= max {
         return Ok(());
     }
-    Err(format!(
-        "the cluster's metadata.version is {level}, but this Millrace supports levels up to \
-         {max}: a newer Apache Kafka wrote the metadata; upgrade Millrace"
-    ))
+    Err(UnsupportedMetadataVersion { level, max })
 }
 
 /// The direction in which an UpdateFeatures request may change a level.
@@ -195,7 +203,8 @@ pub struct FeatureDecision {
 /// If a feature is listed twice, the last entry wins, as in Kafka.
 pub fn update_features(
     image: &Image,
-    (node, min_isr): (i32, &str),
+    node: i32,
+    min_isr: &str,
     updates: &[FeatureUpdate],
     mode: Mode,
 ) -> Result<FeatureDecision, Refusal> {

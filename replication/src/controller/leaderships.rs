@@ -1,8 +1,9 @@
 //! Leader and ISR changes when a broker is fenced or unfenced, and periodic leader elections.
 
+use millrace_wire::PartitionId;
+
 use super::cluster_state::{ClusterState, TopicRules};
 use super::partition_plan::{BrokerTransition, Election, PartitionPlan};
-use super::replica_index::PartitionKey;
 use crate::image::Partition;
 use crate::record::{BrokerRegistrationChangeRecord, Record};
 use crate::types::BrokerId;
@@ -17,7 +18,7 @@ pub(super) fn plan_partitions(
     state: &ClusterState,
     transition: BrokerTransition,
     election: Option<Election>,
-    partitions: impl Iterator<Item = PartitionKey>,
+    partitions: impl Iterator<Item = PartitionId>,
 ) -> impl Iterator<Item = Record> {
     let mut cached: Option<(millrace_wire::Uuid, TopicRules)> = None;
     partitions.filter_map(move |key| {
@@ -108,7 +109,10 @@ pub fn plan_leader_balance(state: &ClusterState) -> Vec<Record> {
             partition.leader != BrokerId::NONE
                 && partition.replicas.first() != Some(&partition.leader)
         };
-        topic.partitions().filter(is_displaced).map(|partition| (topic.id, partition.index))
+        topic
+            .partitions()
+            .filter(is_displaced)
+            .map(|partition| PartitionId::new(topic.id, partition.index))
     });
     let elected =
         plan_partitions(state, BrokerTransition::None, Some(Election::Preferred), displaced);

@@ -4,26 +4,40 @@
 /// name.
 pub const TOPIC_NAME_CHARS_MAX: usize = 249;
 
-/// The name of the metadata log. Clients cannot create a topic with this name.
-pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
+/// The reason why a topic name is invalid. The messages are Kafka's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TopicNameError<'a> {
+    /// The name is empty.
+    #[error("Topic name is invalid: the empty string is not allowed")]
+    Empty,
+    /// The name is `.` or `..`.
+    #[error("Topic name is invalid: '{0}' is not allowed")]
+    Reserved(&'a str),
+    /// The name exceeds [`TOPIC_NAME_CHARS_MAX`].
+    #[error(
+        "Topic name is invalid: the length of '{0}' is longer than the max allowed length \
+         {TOPIC_NAME_CHARS_MAX}"
+    )]
+    TooLong(&'a str),
+    /// The name has a character that is not allowed.
+    #[error(
+        "Topic name is invalid: '{0}' contains one or more characters other than ASCII \
+         alphanumerics, '.', '_' and '-'"
+    )]
+    IllegalCharacter(&'a str),
+}
 
-/// Checks that a topic name is well formed. The error is Kafka's message.
-pub fn check_topic_name(name: &str) -> Result<(), String> {
+/// Checks that a topic name is well formed.
+pub fn check_topic_name(name: &str) -> Result<(), TopicNameError<'_>> {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     if name.is_empty() {
-        Err("Topic name is invalid: the empty string is not allowed".to_owned())
+        Err(TopicNameError::Empty)
     } else if name == "." || name == ".." {
-        Err(format!("Topic name is invalid: '{name}' is not allowed"))
+        Err(TopicNameError::Reserved(name))
     } else if name.len() > TOPIC_NAME_CHARS_MAX {
-        Err(format!(
-            "Topic name is invalid: the length of '{name}' is longer than the max allowed length \
-             {TOPIC_NAME_CHARS_MAX}"
-        ))
+        Err(TopicNameError::TooLong(name))
     } else if !name.bytes().all(is_legal) {
-        Err(format!(
-            "Topic name is invalid: '{name}' contains one or more characters other than ASCII \
-             alphanumerics, '.', '_' and '-'"
-        ))
+        Err(TopicNameError::IllegalCharacter(name))
     } else {
         Ok(())
     }

@@ -13,10 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_wire::PartitionId;
+
 use super::cluster_state::ClusterState;
 use super::leaderships::ELECTIONS_PER_BALANCE_MAX;
 use super::partition_plan::{BrokerTransition, PartitionPlan};
-use super::replica_index::PartitionKey;
 use crate::image::{Partition, Topic};
 use crate::record::{PartitionChangeRecord, Record};
 use crate::report::{Condition, LogSummary, ReplicaReport};
@@ -29,11 +30,11 @@ const CHECK_MS: u64 = 400;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
     /// Each report with the broker epoch of its sender.
-    by_partition: BTreeMap<PartitionKey, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
+    by_partition: BTreeMap<PartitionId, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
     /// Since when an election has waited for missing reports, ms.
-    waiting_since: BTreeMap<PartitionKey, u64>,
+    waiting_since: BTreeMap<PartitionId, u64>,
     /// Partitions without a leader whose last ISR member has restarted uncleanly.
-    suspect: BTreeSet<PartitionKey>,
+    suspect: BTreeSet<PartitionId>,
     next_check_ms: u64,
 }
 
@@ -50,7 +51,7 @@ impl ClusterState {
         });
 
         for report in reports {
-            let key = (report.topic, report.partition);
+            let key = PartitionId::new(report.topic, report.partition);
             if self
                 .partition(key)
                 .is_some_and(|(_, partition)| partition.replicas.contains(&broker))
@@ -74,7 +75,7 @@ impl ClusterState {
     pub(super) fn is_suspect(&self, topic: &Topic, partition: &Partition) -> bool {
         partition.leader == BrokerId::NONE
             && !partition.isr.is_empty()
-            && self.reports.suspect.contains(&(topic.id, partition.index))
+            && self.reports.suspect.contains(&PartitionId::new(topic.id, partition.index))
     }
 
     /// The replicas that are in `condition` in the partition's current leader epoch.
@@ -84,7 +85,12 @@ impl ClusterState {
         partition: &Partition,
         condition: Condition,
     ) -> Vec<(BrokerId, &LogSummary)> {
-        let all = self.reports.by_partition.get(&(topic.id, partition.index)).into_iter().flatten();
+        let all = self
+            .reports
+            .by_partition
+            .get(&PartitionId::new(topic.id, partition.index))
+            .into_iter()
+            .flatten();
         let current = all.filter(|(id, (epoch, report))| {
             report.condition == condition
                 && report.leader_epoch == partition.leader_epoch
@@ -121,13 +127,13 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
 
     // A partition that has a leader again is no longer suspect.
     if !state.reports.suspect.is_empty() {
-        let is_suspect = |key: &PartitionKey| state.reports.suspect.contains(key);
+        let is_suspect = |key: &PartitionId| state.reports.suspect.contains(key);
         state.reports.suspect = state.replicas.leaderless().filter(is_suspect).collect();
     }
 
     // An election's timeout runs only while the partition's last leader is back.
     let since = |key| (key, state.reports.waiting_since.get(&key).copied().unwrap_or(now_ms));
-    let is_waiting = |key: &PartitionKey| {
+    let is_waiting = |key: &PartitionId| {
         state
             .partition(*key)
             .is_some_and(|(_, partition)| returned_leader(state, partition).is_some())
@@ -146,7 +152,7 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     let changes: Vec<PartitionChangeRecord> = changes.take(ELECTIONS_PER_BALANCE_MAX).collect();
 
     for change in &changes {
-        let key = (change.topic_id, change.partition_id);
+        let key = PartitionId::new(change.topic_id, change.partition_id);
         state.reports.by_partition.remove(&key);
         state.reports.waiting_since.remove(&key);
     }

@@ -5,21 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_wire::Uuid;
+use millrace_wire::PartitionId;
 
 use crate::image::{Image, ImageDelta, Partition, Topic};
 use crate::types::BrokerId;
 
-/// Identifies a partition by topic id and index.
-pub(super) type PartitionKey = (Uuid, i32);
-
 /// The replicas and leader count of each broker, and the set of leaderless partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReplicaIndex {
-    replicas: BTreeMap<BrokerId, BTreeSet<PartitionKey>>,
+    replicas: BTreeMap<BrokerId, BTreeSet<PartitionId>>,
     /// The number of partitions that each broker leads. Brokers that lead none have no entry.
     leaderships: BTreeMap<BrokerId, usize>,
-    leaderless: BTreeSet<PartitionKey>,
+    leaderless: BTreeSet<PartitionId>,
 }
 
 impl ReplicaIndex {
@@ -36,7 +33,7 @@ impl ReplicaIndex {
     pub(super) fn follow(&mut self, before: &Image, delta: &ImageDelta) {
         for topic in &delta.deleted_topics {
             for partition in topic.partitions() {
-                self.remove((topic.id, partition.index), partition);
+                self.remove(PartitionId::new(topic.id, partition.index), partition);
             }
         }
         for topic in &delta.created_topics {
@@ -44,7 +41,7 @@ impl ReplicaIndex {
         }
 
         for (topic, index) in delta.created_partitions.iter().chain(&delta.changed_partitions) {
-            let key = (topic.id, *index);
+            let key = PartitionId::new(topic.id, *index);
             let old = before.topic_by_id(topic.id).and_then(|topic| topic.partition(*index));
             if let Some(old) = old {
                 self.remove(key, old);
@@ -56,12 +53,12 @@ impl ReplicaIndex {
     }
 
     /// The partitions of which a broker has a replica.
-    pub(super) fn replicas_of(&self, broker: BrokerId) -> impl Iterator<Item = PartitionKey> + '_ {
+    pub(super) fn replicas_of(&self, broker: BrokerId) -> impl Iterator<Item = PartitionId> + '_ {
         self.replicas.get(&broker).into_iter().flatten().copied()
     }
 
     /// The partitions without a leader.
-    pub(super) fn leaderless(&self) -> impl Iterator<Item = PartitionKey> + '_ {
+    pub(super) fn leaderless(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.leaderless.iter().copied()
     }
 
@@ -72,11 +69,11 @@ impl ReplicaIndex {
 
     fn add_topic(&mut self, topic: &Topic) {
         for partition in topic.partitions() {
-            self.add((topic.id, partition.index), partition);
+            self.add(PartitionId::new(topic.id, partition.index), partition);
         }
     }
 
-    fn add(&mut self, key: PartitionKey, partition: &Partition) {
+    fn add(&mut self, key: PartitionId, partition: &Partition) {
         for broker in &partition.replicas {
             self.replicas.entry(*broker).or_default().insert(key);
         }
@@ -87,7 +84,7 @@ impl ReplicaIndex {
         }
     }
 
-    fn remove(&mut self, key: PartitionKey, partition: &Partition) {
+    fn remove(&mut self, key: PartitionId, partition: &Partition) {
         for broker in &partition.replicas {
             if let Some(replicas) = self.replicas.get_mut(broker) {
                 replicas.remove(&key);

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_wire::Uuid;
+use millrace_wire::{CLUSTER_METADATA_TOPIC, Uuid};
 
 use super::configs::{AlterConfig, AlterOp, plan_overrides};
 use super::directories::choose_directories;
-use super::names::{CLUSTER_METADATA_TOPIC, check_topic_name, collision_key};
+use super::names::{check_topic_name, collision_key};
 use super::partitions::partition_records;
 use super::placement::{Placement, place};
 use super::{
@@ -125,7 +125,8 @@ fn create_topic(
 }
 
 fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
-    check_topic_name(name).map_err(|message| Refusal::new(RefusalKind::InvalidTopic, message))?;
+    check_topic_name(name)
+        .map_err(|error| Refusal::new(RefusalKind::InvalidTopic, error.to_string()))?;
     if name == CLUSTER_METADATA_TOPIC {
         return Err(Refusal::new(
             RefusalKind::InvalidRequest,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::{AccessControlEntry, Image, QuotaEntity, Topic};
 use crate::types::{ConfigResource, ResourceType};
@@ -44,7 +44,7 @@ pub struct ImageDelta {
 pub(super) struct Touched {
     pub(super) topics: BTreeSet<Uuid>,
     pub(super) configs: BTreeSet<ConfigResource>,
-    pub(super) partitions: BTreeSet<(Uuid, i32)>,
+    pub(super) partitions: BTreeSet<PartitionId>,
     pub(super) quotas: BTreeSet<QuotaEntity>,
     pub(super) acls: BTreeSet<Uuid>,
     pub(super) has_broker_setting: bool,
@@ -55,7 +55,9 @@ impl Touched {
     pub(super) fn add_all(&mut self, image: &Image) {
         for topic in image.topics() {
             self.topics.insert(topic.id);
-            self.partitions.extend(topic.partitions().map(|partition| (topic.id, partition.index)));
+            self.partitions.extend(
+                topic.partitions().map(|partition| PartitionId::new(topic.id, partition.index)),
+            );
         }
         self.configs.extend(image.configs().map(|(resource, _)| resource.clone()));
         self.quotas.extend(image.quotas().map(|(entity, _)| entity.clone()));
@@ -107,7 +109,7 @@ impl ImageDelta {
             }
         }
 
-        for &(id, index) in &touched.partitions {
+        for &PartitionId { topic: id, index } in &touched.partitions {
             if let Some((before, after)) = old.topic_by_id(id).zip(new.topic_by_id(id)) {
                 delta.compare_partition(before, after, index);
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::delta::{ImageDelta, Touched};
 use super::{BrokerRegistration, ControllerRegistration, Image, Partition, SharedMap, Topic};
@@ -260,7 +260,7 @@ impl ImageDraft {
     fn store_partition(&mut self, topic: Uuid, partition: Partition) -> Result<(), ReplayError> {
         // The partitions of a new topic are reported with the topic.
         if self.base.topic_by_id(topic).is_some() {
-            self.touched.partitions.insert((topic, partition.index));
+            self.touched.partitions.insert(PartitionId::new(topic, partition.index));
         }
         self.image.topics.set_partition(topic, partition)
     }

@@ -511,7 +511,7 @@ mod tests {
     }
 
     fn update_all(image: &Image, updates: &[FeatureUpdate]) -> Result<FeatureDecision, Refusal> {
-        update_features(image, (1, "1"), updates, Mode::Apply)
+        update_features(image, 1, "1", updates, Mode::Apply)
     }
 
     #[test]
@@ -521,7 +521,7 @@ mod tests {
         let records = update_all(&image, std::slice::from_ref(&down)).unwrap().records;
         assert_eq!(records.len(), 1);
         assert_eq!(
-            update_features(&image, (1, "1"), std::slice::from_ref(&down), Mode::Validate),
+            update_features(&image, 1, "1", std::slice::from_ref(&down), Mode::Validate),
             Ok(FeatureDecision::default())
         );
 
@@ -689,7 +689,7 @@ mod tests {
         assert!(bootstrap(&image, Some(Vec::new()), "1").is_empty(), "it has begun");
 
         assert!(check_metadata_version(33).is_ok());
-        assert!(check_metadata_version(34).unwrap_err().contains("newer"));
+        assert!(check_metadata_version(34).unwrap_err().to_string().contains("newer"));
     }
 
     #[test]

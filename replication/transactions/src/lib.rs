@@ -40,16 +40,14 @@ use std::sync::Arc;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
-use millrace_wire::{Reader, WireError, Writer};
+use millrace_wire::{Reader, TopicPartition, WireError, Writer};
 
 use confirm::Unconfirmed;
 use end::EndAction;
 use init::{INIT_WAIT_MS, InitRequest};
 use records::transaction_log_key::TransactionLogKey;
 use records::transaction_log_value::TransactionLogValue;
-pub use request::{
-    Decision, Producer, Protocol, TopicPartition, TxnDescription, TxnRequest, TxnResponse,
-};
+pub use request::{Decision, Producer, Protocol, TxnDescription, TxnRequest, TxnResponse};
 pub use state::Status;
 use state::{AddRequest, Change, EPOCH_LAST, TimeoutTracking, Txn};
 
@@ -622,7 +620,10 @@ impl TxnCoordinator {
 
         let topics = txn.value.transaction_partitions.iter().flatten();
         let partitions = topics.flat_map(|topic| {
-            topic.partition_ids.iter().map(|index| ((topic.topic.clone(), *index), false))
+            topic
+                .partition_ids
+                .iter()
+                .map(|index| (TopicPartition::new(topic.topic.clone(), *index), false))
         });
         txn.unmarked = partitions.collect();
         self.send_markers(id);

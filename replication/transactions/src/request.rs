@@ -1,11 +1,9 @@
 //! The requests and responses of a transaction coordinator.
 
 use millrace_net::ErrorCode;
+use millrace_wire::TopicPartition;
 
 use crate::Status;
-
-/// Identifies a partition by topic name and index.
-pub type TopicPartition = (String, i32);
 
 /// A producer's id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
+use millrace_wire::TopicPartition;
 
 use crate::records::transaction_log_value::{PartitionsSchema, TransactionLogValue};
-use crate::request::{Decision, Producer, Protocol, TopicPartition, TxnDescription, TxnResponse};
+use crate::request::{Decision, Producer, Protocol, TxnDescription, TxnResponse};
 
 /// The state of a transactional id, with Kafka's names. The discriminants are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,7 +195,7 @@ impl Txn {
     ) -> impl Iterator<Item = &'a TopicPartition> {
         let topics = self.value.transaction_partitions.as_deref().unwrap_or_default();
         let topics = if self.status == Status::Ongoing { topics } else { &[] };
-        partitions.iter().filter(move |(name, index)| {
+        partitions.iter().filter(move |TopicPartition { topic: name, index }| {
             !topics.iter().any(|topic| topic.topic == *name && topic.partition_ids.contains(index))
         })
     }
@@ -213,7 +214,7 @@ impl Txn {
         }
 
         let topics = value.transaction_partitions.get_or_insert_default();
-        for (name, index) in partitions {
+        for TopicPartition { topic: name, index } in partitions {
             let position =
                 topics.iter().position(|topic| topic.topic == *name).unwrap_or_else(|| {
                     let topic = name.clone();

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::*;
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
+use millrace_wire::TopicPartition;
 use proptest::prelude::*;
 
 /// The records that Apache Kafka 4.3.1 wrote for the transactional id `ledger-open`, which timed
@@ -182,7 +183,7 @@ impl Bench {
         self.request(TxnRequest::Add {
             transactional_id: "ledger-open".into(),
             producer,
-            partitions: vec![("ledger".into(), index)],
+            partitions: vec![TopicPartition::new("ledger", index)],
             protocol,
         })
     }
@@ -218,7 +219,7 @@ fn timed_out_transaction_is_aborted_with_kafkas_records() {
 
     bench.complete_in_flight(Ok(()));
     let fenced = Producer { id: 3, epoch: 1 };
-    let partition = |topic: &str, index| (topic.to_owned(), index);
+    let partition = |topic: &str, index| TopicPartition::new(topic, index);
     let expected = [
         (partition("__consumer_offsets", 1), fenced, Decision::Abort),
         (partition("ledger", 0), fenced, Decision::Abort),
@@ -252,7 +253,7 @@ fn verify(producer: Producer, index: i32) -> TxnRequest {
     TxnRequest::Verify {
         transactional_id: "ledger-open".into(),
         producer,
-        partitions: vec![("ledger".into(), index)],
+        partitions: vec![TopicPartition::new("ledger", index)],
     }
 }
 
@@ -261,7 +262,7 @@ fn only_a_coordinator_that_can_commit_refuses_a_producer() {
     let refusals = [
         (verify(producer(3, 1), 0), Err(ErrorCode::ProducerFenced)),
         (verify(producer(4, 0), 0), Err(ErrorCode::InvalidProducerIdMapping)),
-        (verify(producer(3, 0), 1), Ok(vec![("ledger".to_owned(), 1)])),
+        (verify(producer(3, 0), 1), Ok(vec![TopicPartition::new("ledger", 1)])),
     ];
 
     for (request, refusal) in refusals {

@@ -6,6 +6,7 @@ use millrace_net::messages::api_versions::{CommitReport, ReplicaReport};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::image::{Partition, Topic};
+use millrace_wire::PartitionId;
 use serde_json::{Value, json};
 
 use super::query::{Column, Query, QueryError};
@@ -56,7 +57,9 @@ fn selected_partitions<'a>(
     partitions.filter(move |(topic, partition)| {
         query.partition.is_none_or(|index| index == partition.index)
             && query.node.is_none_or(|node| partition.replicas.contains(&node))
-            && affected.as_ref().is_none_or(|set| set.contains(&(topic.id, partition.index)))
+            && affected
+                .as_ref()
+                .is_none_or(|set| set.contains(&PartitionId::new(topic.id, partition.index)))
     })
 }
 

@@ -8,7 +8,7 @@ use millrace_net::messages::api_versions::NodeReport;
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Overrides, Partition};
 use millrace_uring::sys;
-use millrace_wire::Uuid;
+use millrace_wire::PartitionId;
 
 use super::snapshot::Snapshot;
 use crate::admin::peers::Missing;
@@ -16,7 +16,7 @@ use crate::config::topic_config;
 use crate::metrics::findings::check_of_fault;
 
 /// Topic ids with partition indexes.
-type Affected = Vec<(Uuid, i32)>;
+type Affected = Vec<PartitionId>;
 
 /// A message names at most this many groups.
 const GROUPS_MAX: usize = 5;
@@ -85,7 +85,7 @@ impl Finder<'_> {
     fn replicas_of(&self, node: BrokerId) -> Affected {
         let held =
             self.snapshot.partitions().filter(|(_, partition)| partition.replicas.contains(&node));
-        held.map(|(topic, partition)| (topic.id, partition.index)).collect()
+        held.map(|(topic, partition)| PartitionId::new(topic.id, partition.index)).collect()
     }
 
     fn has_several_nodes(&self) -> bool {
@@ -159,7 +159,10 @@ impl Finder<'_> {
                     is_throttle_left.then_some(Check::ThrottleLeft),
                 ];
                 for check in checks.into_iter().flatten() {
-                    failed.entry(check).or_default().push((topic.id, partition.index));
+                    failed
+                        .entry(check)
+                        .or_default()
+                        .push(PartitionId::new(topic.id, partition.index));
                 }
             }
         }
@@ -206,8 +209,8 @@ impl Finder<'_> {
         self.add(Check::GroupRebalancing, None, message, partitions.into_iter().collect());
     }
 
-    fn id_of(&self, topic: &str, index: i32) -> Option<(Uuid, i32)> {
-        Some((self.snapshot.view.image.topic(topic)?.id, index))
+    fn id_of(&self, topic: &str, index: i32) -> Option<PartitionId> {
+        Some(PartitionId::new(self.snapshot.view.image.topic(topic)?.id, index))
     }
 
     fn check_node(&mut self, id: BrokerId, report: &NodeReport) {
@@ -246,7 +249,7 @@ impl Finder<'_> {
             let stored = report.topics.iter().flat_map(|topic| {
                 let replicas =
                     topic.replicas.iter().filter(move |replica| replica.log_dir_index == index);
-                replicas.map(|replica| (topic.topic_id, replica.index))
+                replicas.map(|replica| PartitionId::new(topic.topic_id, replica.index))
             });
             self.add(check, Some(id), message, stored.collect());
         }

@@ -52,7 +52,7 @@ impl Handler<'_> {
         let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
         let refused = names.find_map(|name| {
             let reason = match check_topic_name(name) {
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
                 Ok(()) if is_off => "auto.create.topics.enable is false".to_owned(),
                 Ok(()) => return None,
             };

@@ -21,6 +21,8 @@ use millrace_replication::report::ReplicaReport;
 use millrace_replication::{BrokerId, Principal};
 use millrace_wire::Uuid;
 
+use crate::shard::context::TopicPartition;
+
 /// A request to change cluster metadata.
 #[derive(Debug)]
 pub(crate) enum AdminRequest {
@@ -80,7 +82,7 @@ pub(crate) enum AdminResponse {
     /// Holds the state of each partition after the change.
     AlteredPartitions(Vec<Result<Partition, Refusal>>),
     /// Holds one result for each partition that was considered.
-    Elected(Vec<((String, i32), Result<(), Refusal>)>),
+    Elected(Vec<(TopicPartition, Result<(), Refusal>)>),
     /// Holds the results of items that return no data.
     Items(Vec<Result<(), Refusal>>),
     /// A request that returns no data has succeeded.
@@ -132,7 +134,7 @@ pub(crate) enum BrokerRequest {
     RegisterController(Box<RegisterControllerRecord>),
     UnregisterController(BrokerId),
     /// Elects leaders for the listed partitions, or for all if there is no list.
-    ElectLeaders(ElectionType, Option<Vec<(String, i32)>>),
+    ElectLeaders(ElectionType, Option<Vec<TopicPartition>>),
     /// Reassigns partitions.
     Reassign(Vec<Reassignment>, FactorChange),
 }

@@ -4,9 +4,10 @@
 use std::fmt::Debug;
 
 use millrace_io::ticket::{ITEMS_MAX, Ticket};
+use millrace_wire::PartitionId;
 
 use crate::shard::context::admin::{AdminRequest, AdminResponse, Charge};
-use crate::shard::context::partition::{FetchMessage, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::partition::{FetchMessage, OwnerRequest, OwnerResponse};
 
 /// All messages from one shard to another in one turn, in order.
 #[derive(Debug)]

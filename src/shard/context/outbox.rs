@@ -108,7 +108,7 @@ mod tests {
     use millrace_wire::Uuid;
 
     use super::*;
-    use crate::shard::context::partition::{Acks, PartitionId};
+    use crate::shard::context::{Acks, PartitionId};
     use crate::shard::coordinators::transactions_topic;
 
     fn ticket() -> Ticket {

@@ -12,7 +12,7 @@ use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image, ImageDelta};
 use millrace_wire::Uuid;
 
-use crate::shard::context::partition::PartitionId;
+use crate::shard::context::PartitionId;
 
 /// The owners of the partitions. A node with one shard needs no table, and uses the default.
 #[derive(Clone, Debug, Default)]

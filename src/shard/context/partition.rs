@@ -15,8 +15,6 @@ use millrace_replication::BrokerId;
 use millrace_replication::isr::FollowerFetch;
 use millrace_share::{StateRequest, StateResult};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
-use millrace_wire::Uuid;
-use std::sync::Arc;
 
 use crate::shard::context::recent_append::RecentAppend;
 use crate::shard::context::shares::{ShareRequest, ShareResponse};
@@ -69,20 +67,6 @@ impl OffsetSpec {
             Self::PendingUpload => -6,
         }
     }
-}
-
-/// Identifies a partition by its topic's name and its index. The topic need not exist.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct TopicPartition {
-    pub topic: Arc<str>,
-    pub index: i32,
-}
-
-/// Identifies a partition by its immutable topic id and index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PartitionId {
-    pub topic: Uuid,
-    pub index: i32,
 }
 
 /// A request for one partition.

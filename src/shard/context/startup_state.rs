@@ -7,16 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::shard::context::owners::Owners;
 use millrace_engine::checkpoint_file::{OffsetEntry, read_offsets};
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::{Offset, Opening, OtherReplicas, PartitionCheckpoint, ShardCheckpoint};
 use millrace_io::ShardId;
 use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, Image};
-use millrace_wire::Uuid;
-
-use crate::shard::context::owners::Owners;
-use crate::shard::context::partition::PartitionId;
+use millrace_wire::{PartitionId, Uuid};
 
 /// The offsets in one kind of Kafka checkpoint file, by log directory, topic and partition.
 pub(super) type Offsets = BTreeMap<(usize, String, i32), Offset>;

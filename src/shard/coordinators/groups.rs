@@ -230,8 +230,8 @@ impl CoordinatorsMut<'_> {
                     let work = Work::new(job, resolve);
                     self.cx.ops.push(Op::Compute { token, work });
                 }
-                Output::ShareState { group, partition: (topic, index), change } => {
-                    self.change_share_state(instance, group, PartitionId { topic, index }, change);
+                Output::ShareState { group, partition, change } => {
+                    self.change_share_state(instance, group, partition, change);
                 }
                 Output::Event(event) => group_events::record(self.cx, &event),
                 Output::Reply { ticket, response } => {
@@ -272,7 +272,7 @@ impl CoordinatorsMut<'_> {
         let OwnerResponse::ShareState(result) = response else { return };
         let error = result.err().map_or(ErrorCode::None, |error| error.code);
         if let Some(hosted) = self.state.groups.instance_mut(instance) {
-            hosted.coordinator.on_share_state(self.cx.now, group, (id.topic, id.index), error);
+            hosted.coordinator.on_share_state(self.cx.now, group, id, error);
             self.drain_groups(instance.partition);
         }
     }

@@ -23,7 +23,7 @@ use millrace_replication::BrokerId;
 use millrace_transactions::{Decision, Protocol, TxnRequest, TxnResponse};
 
 use crate::shard::context::{
-    Appended, Context, ListedOffset, OwnerRequest, OwnerResponse, PartitionId,
+    Appended, Context, ListedOffset, OwnerRequest, OwnerResponse, PartitionId, TopicPartition,
 };
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::network::{Channel, InFlightRequest, Network};
@@ -195,9 +195,9 @@ fn membership_response(
         // A partition that is not in the transaction is a valid result, not a failure.
         (_, None) => TxnResponse::Missing(Ok(Vec::new())),
         (_, Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)) => {
-            let missing = failed
-                .into_iter()
-                .map(|(name, partition)| (name.clone(), partition.partition_index));
+            let missing = failed.into_iter().map(|(name, partition)| {
+                TopicPartition::new(name.clone(), partition.partition_index)
+            });
             TxnResponse::Missing(Ok(missing.collect()))
         }
         (_, Some(error)) => TxnResponse::Missing(Err(error)),
@@ -256,9 +256,8 @@ fn send_remote(
         && let TxnRequest::Add { transactional_id, producer, partitions, .. }
         | TxnRequest::Verify { transactional_id, producer, partitions } = &**query
     {
-        let topics = partitions.iter().map(|(name, index)| AddPartitionsToTxnTopic {
-            name: name.clone(),
-            partitions: vec![*index],
+        let topics = partitions.iter().map(|TopicPartition { topic: name, index }| {
+            AddPartitionsToTxnTopic { name: name.clone(), partitions: vec![*index] }
         });
         let transaction = AddPartitionsToTxnTransaction {
             transactional_id: transactional_id.clone(),

@@ -13,7 +13,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
 use millrace_transactions::{
-    Effect, MarkerResult, TRANSACTION_TOPIC, TopicPartition, TxnConfig, TxnCoordinator, TxnRequest,
+    Effect, MarkerResult, TRANSACTION_TOPIC, TxnConfig, TxnCoordinator, TxnRequest,
 };
 use millrace_wire::WireError;
 use tracing::info;
@@ -22,7 +22,7 @@ use crate::config::topic_config;
 use crate::logging::target;
 use crate::shard::context::{
     AdminRequest, AdminResponse, Context, EndTransaction, OwnerRequest, OwnerResponse, PartitionId,
-    Recipient, TokenOwner,
+    Recipient, TokenOwner, TopicPartition,
 };
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, StateMachine};
@@ -237,7 +237,8 @@ impl CoordinatorsMut<'_> {
         topic_partition: TopicPartition,
         end: EndTransaction,
     ) {
-        let Ok(partition) = self.cx.partition_id(&topic_partition.0, topic_partition.1) else {
+        let Ok(partition) = self.cx.partition_id(&topic_partition.topic, topic_partition.index)
+        else {
             self.with_transactions(instance, |coordinator, now, _| {
                 coordinator.on_marked(now, &transactional_id, &topic_partition, MarkerResult::Done);
             });

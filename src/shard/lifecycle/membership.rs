@@ -80,12 +80,18 @@ impl StoredState<'_> {
             None => self.is_sole_static_voter(own_id, quorum.named)?,
         };
 
-        match &quorum.membership {
-            Ok(_) if !is_sole_voter || self.has_observers(own_id) => {
-                Ok(StartMode::ControllerQuorum)
-            }
-            Err(reason) if !is_sole_voter => Err(MembershipError::Unreachable(reason.clone())),
-            Ok(_) | Err(_) => Ok(StartMode::OwnController),
+        // `membership` is an error if the settings do not suffice to run in a quorum.
+        if !is_sole_voter {
+            return match &quorum.membership {
+                Ok(_) => Ok(StartMode::ControllerQuorum),
+                Err(reason) => Err(MembershipError::Unreachable(reason.clone())),
+            };
+        }
+
+        if quorum.membership.is_ok() && self.has_observers(own_id) {
+            Ok(StartMode::ControllerQuorum)
+        } else {
+            Ok(StartMode::OwnController)
         }
     }
 

@@ -71,7 +71,7 @@ impl Supervisor<'_> {
         let mut events = Vec::new();
         if let Some(log) = &mut self.lifecycle.start.log {
             log.on_completion(self.cx.now, completion, &mut self.cx.ops, &mut events);
-            let deadline = log.next_deadline().filter(|_| !log.is_running());
+            let deadline = if log.is_running() { None } else { log.next_deadline() };
             // A deadline that is already due would make the timer loop run forever.
             let deadline = deadline.map(|deadline| deadline.max(self.cx.now.mono.plus_ms(1)));
             self.lifecycle.deadlines.reset(
@@ -227,9 +227,9 @@ impl Supervisor<'_> {
         let from = start.replay_at;
         let Some(draft) = &mut start.draft else { return };
 
-        let replayed = result
-            .map_err(|error| error.to_string())
-            .and_then(|bytes| controller::replay(draft, from, &bytes));
+        let replayed = result.map_err(|error| error.to_string()).and_then(|bytes| {
+            controller::replay(draft, from, &bytes).map_err(|error| error.to_string())
+        });
         match replayed {
             Ok(next) if next > from => {
                 self.lifecycle.start.replay_at = next;

@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use millrace_engine::wal::format::{self, LogId};
+use millrace_engine::wal::format;
 use millrace_engine::wal::scan;
 use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 use tracing::warn;
@@ -44,9 +44,9 @@ pub(super) struct Renewal {
     /// The checkpoints of shards that no longer exist.
     extra: Vec<PathBuf>,
     /// The WALs, and the logs that have entries in each.
-    pub(super) wals: Vec<(PathBuf, BTreeSet<LogId>)>,
+    pub(super) wals: Vec<(PathBuf, BTreeSet<PartitionId>)>,
     /// The logs that could not be opened.
-    failed: BTreeSet<LogId>,
+    failed: BTreeSet<PartitionId>,
     shards_recovered: u16,
 }
 
@@ -95,7 +95,7 @@ impl Supervisor<'_> {
     /// Counts a shard that has replaced its checkpoints, and removes the old files after the last.
     pub(super) fn on_shard_recovered(&mut self, failed: Vec<PartitionId>) {
         let renewal = &mut self.lifecycle.renewal;
-        renewal.failed.extend(failed.into_iter().map(LogId::from));
+        renewal.failed.extend(failed);
         renewal.shards_recovered += 1;
 
         if renewal.shards_recovered == self.cx.setup.shards {

@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use millrace_engine::wal::format::FormatError;
 use millrace_engine::wal::is_wal_name;
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::wal::scan::Scanner;
@@ -16,6 +17,18 @@ use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::start::advice_for;
 
 const TOKEN: Token = TokenOwner::Replay.token(0);
+
+/// The reason why a WAL cannot be scanned.
+#[derive(Debug, thiserror::Error)]
+enum ScanError {
+    #[error("{}", with_advice(*.0))]
+    Io(IoError),
+    #[error(
+        "{0}. To start without it, move it away; the latest records of group-commit topics may \
+         then be lost"
+    )]
+    Format(FormatError),
+}
 
 /// The progress of the scans.
 #[derive(Debug, Default)]
@@ -80,7 +93,7 @@ impl Supervisor<'_> {
         self.lifecycle.renewal.wals.push((path, scanner.entries.keys().copied().collect()));
         for (log, entries) in scanner.entries {
             let tail = Tail { file: file.clone(), entries: entries.into() };
-            start.on_disk.tails.entry(log.into()).or_default().push(tail);
+            start.on_disk.tails.entry(log).or_default().push(tail);
         }
         self.open_next_wal();
     }
@@ -90,18 +103,13 @@ impl Supervisor<'_> {
 fn advance(
     scan: Option<(FileRef, Scanner)>,
     completion: Completion<MessageBatch>,
-) -> Result<(FileRef, Scanner), String> {
+) -> Result<(FileRef, Scanner), ScanError> {
     match (scan, completion) {
         (None, Completion::Opened { result, .. }) => {
-            result.map(|(file, length)| (file, Scanner::new(length))).map_err(with_advice)
+            result.map(|(file, length)| (file, Scanner::new(length))).map_err(ScanError::Io)
         }
         (Some((file, mut scanner)), Completion::Read { result, .. }) => {
-            scanner.feed(&result.map_err(with_advice)?).map_err(|error| {
-                format!(
-                    "{error}. To start without it, move it away; the latest records of \
-                     group-commit topics may then be lost"
-                )
-            })?;
+            scanner.feed(&result.map_err(ScanError::Io)?).map_err(ScanError::Format)?;
             Ok((file, scanner))
         }
         _ => unreachable!("a scan opens its file and then only reads it"),

@@ -190,6 +190,21 @@ impl Start {
     }
 }
 
+/// A failure that ends startup. `path` is the log directory.
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error("{path}: {purpose:?} failed: {reason}")]
+    Io { path: String, purpose: StartupOp, reason: String },
+    #[error("{path}/{META_PROPERTIES_FILE}: {error}")]
+    Properties { path: String, error: millrace_engine::TextError },
+    #[error("{path}/{METADATA_DIRECTORY}/{name}: {error}")]
+    Snapshot { path: String, name: String, error: metadata_snapshot::ReadError },
+    #[error("{path}: cannot read the bootstrap metadata: {error}")]
+    Bootstrap { path: String, error: metadata_snapshot::ReadError },
+    #[error("{0}")]
+    Membership(membership::MembershipError),
+}
+
 impl Supervisor<'_> {
     pub(super) fn begin_start(&mut self) {
         let log_dirs = self.cx.setup.log_dirs.len();
@@ -270,8 +285,8 @@ impl Supervisor<'_> {
                 Ok(outcome) => self.on_start_outcome(purpose, dir, outcome),
                 Err(error) => self.on_start_error(purpose, dir, error),
             };
-            if let Err(reason) = result {
-                return self.cx.fail(reason);
+            if let Err(error) = result {
+                return self.cx.fail(error.to_string());
             }
         }
 
@@ -285,7 +300,7 @@ impl Supervisor<'_> {
         purpose: StartupOp,
         dir: usize,
         outcome: Outcome,
-    ) -> Result<(), String> {
+    ) -> Result<(), StartError> {
         let path = self.cx.setup.dir(dir).path.display().to_string();
         let start = &mut self.lifecycle.start;
         let on_disk = &mut start.on_disk;
@@ -293,7 +308,7 @@ impl Supervisor<'_> {
         match (purpose, outcome) {
             (StartupOp::Properties, Outcome::Read(bytes)) => {
                 let properties = read_meta_properties(&bytes)
-                    .map_err(|error| format!("{path}/{META_PROPERTIES_FILE}: {error}"))?;
+                    .map_err(|error| StartError::Properties { path, error })?;
                 start.scans[dir].properties = Some(properties);
             }
             (StartupOp::Entries, Outcome::Listed(entries)) => {
@@ -337,14 +352,13 @@ impl Supervisor<'_> {
             (StartupOp::Snapshot, Outcome::Read(bytes)) => {
                 let (end, name) = start.snapshots.get(&dir).cloned().unwrap_or_default();
                 let image = metadata_snapshot::read(end, &bytes)
-                    .map_err(|error| format!("{path}/{METADATA_DIRECTORY}/{name}: {error}"))?;
+                    .map_err(|error| StartError::Snapshot { path, name, error })?;
                 start.draft = Some(ImageDraft::new(&image));
                 start.replay_at = end;
             }
             (StartupOp::Bootstrap, Outcome::Read(bytes)) => {
-                let records = metadata_snapshot::read_bootstrap(&bytes).map_err(|error| {
-                    format!("{path}: cannot read the bootstrap metadata: {error}")
-                })?;
+                let records = metadata_snapshot::read_bootstrap(&bytes)
+                    .map_err(|error| StartError::Bootstrap { path, error })?;
                 self.metadata.set_bootstrap_records(records);
             }
             (StartupOp::Election, Outcome::Read(bytes)) => {
@@ -352,7 +366,7 @@ impl Supervisor<'_> {
                 start.election = StoredElection::from_json(&String::from_utf8_lossy(&bytes));
                 if let Some(election) = &start.election {
                     membership::check_static_voters(&self.cx.setup, election)
-                        .map_err(|error| error.to_string())?;
+                        .map_err(StartError::Membership)?;
                 }
             }
             _ => {}
@@ -366,7 +380,7 @@ impl Supervisor<'_> {
         purpose: StartupOp,
         dir: usize,
         error: IoError,
-    ) -> Result<(), String> {
+    ) -> Result<(), StartError> {
         let text = match error.errno {
             0 => error.to_string(),
             errno => failure_text(&std::io::Error::from_raw_os_error(errno)),
@@ -385,8 +399,8 @@ impl Supervisor<'_> {
             return Ok(());
         }
 
-        let path = self.cx.setup.dir(dir).path.display();
-        Err(format!("{path}: {purpose:?} failed: {text}{advice}"))
+        let path = self.cx.setup.dir(dir).path.display().to_string();
+        Err(StartError::Io { path, purpose, reason: format!("{text}{advice}") })
     }
 
     /// Starts the next stage, and the ones after it for as long as they need no operations.

@@ -30,7 +30,7 @@ use millrace_engine::{
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, WallMs};
-use millrace_net::quota::{Buckets, Overdrawn, QuotaEntity, Rules, UsageTotals};
+use millrace_net::quota::{Buckets, Overdrawn, QuotaClient, QuotaEntity, Rules, UsageTotals};
 use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::{
     self, Context, METADATA_VERSION, Refusal, TokenChange, TokenError,
@@ -297,7 +297,7 @@ impl Controller {
         // A level of 0 means that the cluster is new.
         let level = self.image.feature_level(METADATA_VERSION);
         if let Err(error) = controller::check_metadata_version(level) {
-            self.actions.push(ControllerAction::End(error));
+            self.actions.push(ControllerAction::End(error.to_string()));
         } else if level > 0 {
             self.append_registration(now, ops, None);
         } else {
@@ -311,7 +311,7 @@ impl Controller {
     fn on_bootstrap(&mut self, now: Now, ops: &mut Ops, seq: u32, result: Result<Bytes, IoError>) {
         let Some(log) = &self.log else { return };
         let records = match result {
-            Ok(bytes) => snapshot::read_bootstrap(&bytes),
+            Ok(bytes) => snapshot::read_bootstrap(&bytes).map_err(|error| error.to_string()),
             Err(error) if error.kind == IoErrorKind::NotFound => Ok(None),
             Err(error) if error.kind == IoErrorKind::Exhausted => {
                 Err(format!("{error}; raise LimitNOFILE (ulimit -n) and restart"))
@@ -371,7 +371,7 @@ impl Controller {
             rack: self.setup.rack.clone(),
             log_dirs: own.log_dirs,
         };
-        let assigned = own.assigned.into_iter().map(|(id, dir)| ((id.topic, id.index), dir));
+        let assigned = own.assigned;
         let assigned = controller::assign_directories(&self.image, request.id, assigned);
 
         let registration = if self.has_brokers() {
@@ -479,7 +479,8 @@ impl Controller {
         if wait_ms > 0
             && let Some(charge) = charge
         {
-            self.buckets.record_throttle((charge.user.name(), &charge.client_id), wait_ms);
+            let client = QuotaClient { user: charge.user.name(), id: &charge.client_id };
+            self.buckets.record_throttle(client, wait_ms);
         }
         Some((entries, PendingResponse { ticket, response, wait_ms }))
     }
@@ -513,8 +514,8 @@ impl Controller {
         // The meter charges `count` partitions to the quota, and returns whether they are allowed.
         let meter = &mut |count: usize| {
             let Some(Charge { user, client_id, debt_policy }) = charge else { return true };
-            let taken =
-                buckets.take((user.name(), client_id), *debt_policy, brokers::ms(now), count);
+            let client = QuotaClient { user: user.name(), id: client_id };
+            let taken = buckets.take(client, *debt_policy, brokers::ms(now), count);
             *wait_ms = taken.unwrap_or_else(|Overdrawn(wait_ms)| wait_ms);
             taken.is_ok()
         };
@@ -571,8 +572,14 @@ impl Controller {
             }
             AdminRequest::ChangeToken(change) => self.change_token(now.wall, change),
             AdminRequest::UpdateFeatures(updates, mode) => {
-                let own_settings = (self.setup.node_id, &*self.min_isr());
-                let decision = controller::update_features(image, own_settings, &updates, mode)?;
+                let min_isr = self.min_isr();
+                let decision = controller::update_features(
+                    image,
+                    self.setup.node_id,
+                    &min_isr,
+                    &updates,
+                    mode,
+                )?;
                 let mut entries = Entries::from(decision.records);
                 // With a quorum, the Raft layer writes these control records itself.
                 if decision.kraft_version.is_some() && self.lead.is_none() {

@@ -111,7 +111,11 @@ impl Observer {
     }
 
     /// Replays a committed batch of the local log. `end` is its end offset and epoch.
-    pub(super) fn replay_committed(&mut self, end: LogEnd, bytes: &Bytes) -> Result<(), String> {
+    pub(super) fn replay_committed(
+        &mut self,
+        end: LogEnd,
+        bytes: &Bytes,
+    ) -> Result<(), snapshot::ReadError> {
         if end.offset > self.replayed.offset {
             replay(&mut self.draft, self.replayed.offset, bytes)?;
             self.end = end;
@@ -122,7 +126,11 @@ impl Observer {
     }
 
     /// Replaces the state with a snapshot whose end offset and epoch are `end`.
-    pub(super) fn load_snapshot(&mut self, end: LogEnd, bytes: &Bytes) -> Result<(), String> {
+    pub(super) fn load_snapshot(
+        &mut self,
+        end: LogEnd,
+        bytes: &Bytes,
+    ) -> Result<(), snapshot::ReadError> {
         self.draft.reset_to(&*snapshot::read(end.offset, bytes)?);
         self.end = end;
         self.replayed = end;
@@ -171,7 +179,7 @@ impl Observer {
     }
 
     /// Replays the buffered batches below the high watermark.
-    fn advance(&mut self, high_watermark: i64) -> Result<(), String> {
+    fn advance(&mut self, high_watermark: i64) -> Result<(), snapshot::ReadError> {
         self.high_watermark = self.high_watermark.max(high_watermark);
         while let Some((end, bytes)) = self.held.front()
             && end.offset <= self.high_watermark

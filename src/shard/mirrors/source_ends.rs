@@ -12,7 +12,7 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
 
-use crate::shard::context::OffsetSpec;
+use crate::shard::context::{OffsetSpec, TopicPartition};
 use crate::shard::mirrors::env::Env;
 use crate::shard::mirrors::source::metadata_request;
 use crate::shard::network::{InFlightRequest, SourceChannel};
@@ -92,9 +92,9 @@ impl EndsQuery {
             }
 
             // A topic with an error may list none of its partitions.
-            ends.insert((name.clone(), 0), None);
+            ends.insert(TopicPartition::new(name.clone(), 0), None);
             for partition in topic.partitions {
-                ends.insert((name.clone(), partition.partition_index), None);
+                ends.insert(TopicPartition::new(name.clone(), partition.partition_index), None);
                 let topics = by_leader.entry(partition.leader_id).or_default();
                 topics.entry(name.clone()).or_default().push(ListOffsetsPartition {
                     partition_index: partition.partition_index,
@@ -123,7 +123,7 @@ impl EndsQuery {
             for listed in
                 topic.partitions.iter().filter(|entry| entry.error_code == 0 && entry.offset >= 0)
             {
-                let partition = (topic.name.clone(), listed.partition_index);
+                let partition = TopicPartition::new(topic.name.clone(), listed.partition_index);
                 if let Some(end) = self.ends.as_mut().and_then(|ends| ends.get_mut(&partition)) {
                     *end = Some(listed.offset);
                 }

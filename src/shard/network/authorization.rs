@@ -12,7 +12,7 @@ pub(crate) mod nodes;
 use std::cell::RefCell;
 
 use millrace_authorizer::{
-    Authorizer, AuthorizerConfig, CLUSTER_NAME, Operation, Requester, ResourceKind,
+    Authorizer, AuthorizerConfig, CLUSTER_NAME, Operation, Requester, Resource, ResourceKind,
 };
 use millrace_coordinator::{GroupRequest, ShareRequest, StreamsRequest};
 use millrace_io::Mono;
@@ -29,9 +29,6 @@ use crate::shard::network::audit::AuditKind;
 
 /// The most denials that are buffered until they are logged.
 const DENIALS_MAX: usize = 4;
-
-/// The type and the name of a resource.
-type Resource<'a> = (ResourceKind, &'a str);
 
 /// This shard's authorizer and its buffered denials.
 #[derive(Debug)]
@@ -125,7 +122,7 @@ impl Network {
         {
             let mut denied = authorization.denied.borrow_mut();
             if denied.len() < DENIALS_MAX {
-                let (kind, name) = resource;
+                let Resource { kind, name } = resource;
                 denied.push(format!(
                     "{} is denied {} on {} {name:?} from {}",
                     client.principal,
@@ -153,27 +150,27 @@ impl Network {
 
     /// Whether the client may describe a topic. A denial is not logged.
     pub(crate) fn can_see_topic(&self, client: Key, topic: &str) -> bool {
-        self.may_quietly(client, Operation::Describe, (ResourceKind::Topic, topic))
+        self.may_quietly(client, Operation::Describe, ResourceKind::Topic.named(topic))
     }
 
     /// [`Self::may_quietly`], for the cluster.
     pub(crate) fn may_cluster_quietly(&self, client: Key, operation: Operation) -> bool {
-        self.may_quietly(client, operation, (ResourceKind::Cluster, CLUSTER_NAME))
+        self.may_quietly(client, operation, ResourceKind::Cluster.named(CLUSTER_NAME))
     }
 
     /// [`Self::may`], for a topic.
     pub(crate) fn may_topic(&self, client: Key, operation: Operation, topic: &str) -> bool {
-        self.may(client, operation, (ResourceKind::Topic, topic))
+        self.may(client, operation, ResourceKind::Topic.named(topic))
     }
 
     /// [`Self::may`], for the cluster.
     pub(crate) fn may_cluster(&self, client: Key, operation: Operation) -> bool {
-        self.may(client, operation, (ResourceKind::Cluster, CLUSTER_NAME))
+        self.may(client, operation, ResourceKind::Cluster.named(CLUSTER_NAME))
     }
 
     /// [`Self::may`], for a transactional id.
     pub(crate) fn may_transaction(&self, client: Key, operation: Operation, id: &str) -> bool {
-        self.may(client, operation, (ResourceKind::TransactionalId, id))
+        self.may(client, operation, ResourceKind::TransactionalId.named(id))
     }
 
     /// Returns the authorization error for committing a group's offsets in a transaction, if any.
@@ -185,7 +182,7 @@ impl Network {
     ) -> Option<ErrorCode> {
         if !self.may_transaction(client, Operation::Write, transactional_id) {
             Some(ErrorCode::TransactionalIdAuthorizationFailed)
-        } else if !self.may(client, Operation::Read, (ResourceKind::Group, group_id)) {
+        } else if !self.may(client, Operation::Read, ResourceKind::Group.named(group_id)) {
             Some(ErrorCode::GroupAuthorizationFailed)
         } else {
             None
@@ -195,7 +192,7 @@ impl Network {
     /// Authorizes a group request.
     pub(crate) fn may_access_group(&self, client: Key, request: &GroupRequest) -> bool {
         need_of_group(request).zip(request.group_id()).is_none_or(|(operation, group)| {
-            self.may(client, operation, (ResourceKind::Group, group))
+            self.may(client, operation, ResourceKind::Group.named(group))
         })
     }
 
@@ -213,7 +210,7 @@ impl Network {
 
     /// Returns true if the client may obtain a producer id without a transactional id.
     pub(crate) fn may_write_any_topic(&self, client: Key) -> bool {
-        let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
+        let cluster = ResourceKind::Cluster.named(CLUSTER_NAME);
         // The last check repeats the first, only to record the denial for the audit log.
         self.may_quietly(client, Operation::IdempotentWrite, cluster)
             || self.with_requester(client, true, |authorizer, requester| {
@@ -224,8 +221,8 @@ impl Network {
 
     /// Returns the authorized operations on a resource as a bit field; all without an authorizer.
     pub(crate) fn operations(&self, client: Key, resource: Resource<'_>) -> i32 {
-        let (kind, _) = resource;
-        let all = kind.operations().iter().fold(0, |bits, operation| bits | 1 << operation.id());
+        let all =
+            resource.kind.operations().iter().fold(0, |bits, operation| bits | 1 << operation.id());
         self.with_requester(client, all, |authorizer, requester| {
             authorizer.operations(requester, resource)
         })
@@ -233,7 +230,7 @@ impl Network {
 
     /// Returns the authorized operations on the cluster. As in Kafka, this needs Describe.
     pub(crate) fn cluster_operations(&self, client: Key) -> i32 {
-        let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
+        let cluster = ResourceKind::Cluster.named(CLUSTER_NAME);
         if self.may_quietly(client, Operation::Describe, cluster) {
             self.operations(client, cluster)
         } else {

@@ -18,7 +18,8 @@ use millrace_io::slab::Key;
 use millrace_io::{Mono, Op, ShardId, SocketId};
 use millrace_net::Connection;
 use millrace_net::quota::{
-    DebtPolicy, EntityName, Limit, METERS_MAX, Meters, QuotaKind, Rate, Rules, Usage, WindowConfig,
+    DebtPolicy, EntityName, Limit, METERS_MAX, Meters, QuotaClient, QuotaKind, Rate, Rules, Usage,
+    WindowConfig,
 };
 use millrace_net::throttle::throttle_time_leads_from;
 use millrace_replication::controller::{CLIENT_ID, IP, USER};
@@ -208,7 +209,7 @@ impl Network {
         }
 
         let user = self.user_of(key);
-        let client = (user.name(), client_id.unwrap_or_default());
+        let client = QuotaClient { user: user.name(), id: client_id.unwrap_or_default() };
         let wait_ms = self.quotas.meters.charge(kind, client, ms(cx.now.mono), amount);
         if self.quotas.timer.is_none() && !self.quotas.meters.is_empty() {
             self.set_quota_timer(cx.now.mono);
@@ -233,7 +234,7 @@ impl Network {
         wait_ms: u64,
     ) {
         let user = self.user_of(key);
-        let client = (user.name(), client_id.unwrap_or_default());
+        let client = QuotaClient { user: user.name(), id: client_id.unwrap_or_default() };
         self.quotas.meters.record_throttle(kind, client, wait_ms);
         self.throttle_client(cx, key, wait_ms);
     }
@@ -292,7 +293,7 @@ impl Network {
         }
 
         let user = self.user_of(request.to.client);
-        let client = (user.name(), request.client_id().unwrap_or_default());
+        let client = QuotaClient { user: user.name(), id: request.client_id().unwrap_or_default() };
         let units = self.quotas.meters.window_units(QuotaKind::Fetch, client);
         let bytes = units.and_then(|units| u32::try_from(units).ok());
         bytes.unwrap_or(u32::MAX).min(cx.setup.fetch_bytes_max)
@@ -401,7 +402,7 @@ impl Network {
         for TurnRequest { user, client_id, weight } in &turn_requests {
             let share = u128::from(ns) * u128::from(*weight) / u128::from(weights.max(1));
             let share = i64::try_from(share).unwrap_or(i64::MAX);
-            let client = (user.name(), &**client_id);
+            let client = QuotaClient { user: user.name(), id: client_id };
             self.quotas.meters.charge(QuotaKind::Request, client, now_ms, share);
         }
 

@@ -13,7 +13,7 @@ use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;
 use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::image::Partition;
-use millrace_replication::isr::{FollowerFetch, Leading};
+use millrace_replication::isr::{FollowerFetch, LagCheck, Leading};
 use millrace_replication::{BrokerId, Image};
 use tracing::debug;
 
@@ -206,7 +206,7 @@ impl Replicas {
         self.update_rebuild_stage(cx, id);
 
         let own_id = BrokerId(cx.setup.node_id);
-        let (now_ms, _) = lag_time(cx);
+        let now_ms = lag_check(cx).now_ms;
         let image = std::sync::Arc::clone(&cx.image);
         let topic = image.topic_by_id(id.topic);
         let Some((topic, metadata)) =
@@ -317,7 +317,7 @@ impl Replicas {
 
     /// Recomputes the high watermark, responds to replicated appends and proposes ISR changes.
     pub(super) fn advance_replica(&mut self, cx: &mut Context, id: PartitionId) {
-        let times = lag_time(cx);
+        let lag = lag_check(cx);
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
 
@@ -329,13 +329,13 @@ impl Replicas {
                 leading
                     .on_idle_fetches(committed, |id| self.fetched_ms.get(&id).map_or(0, |ms| *ms));
                 let high_watermark =
-                    leading.high_watermark(&cx.image, committed, replica.min_isr, times);
+                    leading.high_watermark(&cx.image, committed, replica.min_isr, lag);
                 if let Some(high_watermark) = high_watermark {
                     partition.log.set_high_watermark(Offset(high_watermark));
                 }
                 let high_watermark = partition.log.high_watermark().0;
                 if !self.losses.delays_isr_change(cx.now.mono, id) {
-                    proposal = leading.propose(&cx.image, (committed, high_watermark), times);
+                    proposal = leading.propose(&cx.image, committed, high_watermark, lag);
                 }
                 if !replica.is_listed && !leading.is_replicated_to(committed) {
                     replica.is_listed = true;
@@ -465,7 +465,7 @@ impl Replicas {
     /// Reports to all shards that a follower is fetching, which keeps it caught up on the idle
     /// partitions of its sessions.
     pub(crate) fn announce_follower_fetch(&self, cx: &mut Context, follower: BrokerId) {
-        let (now_ms, lag_ms_max) = lag_time(cx);
+        let LagCheck { now_ms, lag_ms_max } = lag_check(cx);
         let interval_ms = lag_ms_max / ANNOUNCEMENTS_PER_LAG;
         if self.fetched_ms.get(&follower).is_none_or(|ms| ms + interval_ms < now_ms)
             && cx.image.broker(follower).is_some()
@@ -476,7 +476,7 @@ impl Replicas {
 
     pub(crate) fn on_follower_fetch(&mut self, cx: &mut Context, follower: BrokerId) {
         cx.health.follower_fetched_at = Some(cx.now.mono);
-        self.fetched_ms.insert(follower, lag_time(cx).0);
+        self.fetched_ms.insert(follower, lag_check(cx).now_ms);
     }
 
     /// Records a follower's fetch, which acknowledges all records below the fetch offset.
@@ -486,7 +486,7 @@ impl Replicas {
         id: PartitionId,
         fetched: FollowerFetch,
     ) {
-        let (now_ms, _) = lag_time(cx);
+        let now_ms = lag_check(cx).now_ms;
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.written_offset().0;
         if let Some(Role::Leading(leading)) =
@@ -505,7 +505,7 @@ impl Replicas {
         id: PartitionId,
         decision: IsrDecision,
     ) {
-        let (now_ms, _) = lag_time(cx);
+        let now_ms = lag_check(cx).now_ms;
         // The partition may have been deleted, or may have another leader, since the proposal.
         let Some(mut metadata) = cx.partition_metadata(id).cloned() else { return };
         let Some(partition) = self.partitions.get_mut(id) else { return };
@@ -536,9 +536,9 @@ impl Replicas {
     }
 }
 
-/// Returns the monotonic time, which is never 0, and `replica.lag.time.max.ms`, both in ms.
-pub(super) fn lag_time(cx: &Context) -> (u64, u64) {
-    (cx.now.mono.0 / 1_000_000 + 1, cx.setup.replicas.lag_ms_max)
+/// Returns the current time and the limit by which followers are evaluated.
+pub(super) fn lag_check(cx: &Context) -> LagCheck {
+    LagCheck { now_ms: cx.now.mono.0 / 1_000_000 + 1, lag_ms_max: cx.setup.replicas.lag_ms_max }
 }
 
 fn min_isr_of(cx: &mut Context, id: PartitionId) -> usize {

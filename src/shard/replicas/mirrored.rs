@@ -8,7 +8,7 @@ use millrace_net::ErrorCode;
 use millrace_replication::controller::mirror::mirror_of;
 
 use crate::shard::context::{Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::replicas::leading::{Role, lag_time};
+use crate::shard::replicas::leading::{Role, lag_check};
 use crate::shard::replicas::{Partition, Replicas, refuse};
 
 /// The request of the appends that nothing waits for.
@@ -37,7 +37,7 @@ impl Replicas {
 
         let Some(replica) = &partition.replica else { return true };
         let Role::Leading(leading) = &replica.role else { return false };
-        leading.high_watermark(&cx.image, end.0, replica.min_isr, lag_time(cx)) == Some(end.0)
+        leading.high_watermark(&cx.image, end.0, replica.min_isr, lag_check(cx)) == Some(end.0)
     }
 
     /// Appends batches unchanged, as a follower does, and returns true if the log took all. In that

@@ -90,7 +90,11 @@ pub(crate) struct Moves {
 
 impl Moves {
     pub(super) fn take_preference(&mut self, topic: &Arc<str>, index: i32) -> Option<usize> {
-        self.preferences.remove(&TopicPartition { topic: Arc::clone(topic), index })
+        // This avoids copying the name for each partition that is opened.
+        if self.preferences.is_empty() {
+            return None;
+        }
+        self.preferences.remove(&TopicPartition::new(&**topic, index))
     }
 
     /// Records that a log's segments were rewritten from `offset` on.

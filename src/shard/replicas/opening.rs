@@ -11,7 +11,7 @@ use millrace_replication::image::{Partition, Topic};
 
 use crate::shard::context::{Context, Location, PartitionId, Phase, StartupState, other_replicas};
 use crate::shard::network::Network;
-use crate::shard::replicas::leading::{Replica, lag_time};
+use crate::shard::replicas::leading::{Replica, lag_check};
 use crate::shard::replicas::new_dirs::is_unassigned;
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
@@ -148,7 +148,7 @@ impl Replicas {
     /// true if the partition is replicated.
     fn share_partition(&mut self, cx: &mut Context, id: PartitionId, metadata: &Partition) -> bool {
         let is_shared = cx.is_shared(id);
-        let (now_ms, _) = lag_time(cx);
+        let now_ms = lag_check(cx).now_ms;
         let own_id = BrokerId(cx.setup.node_id);
         let Some(partition) = self.partitions.get_mut(id) else { return false };
         if partition.replica.is_some() || !is_shared {

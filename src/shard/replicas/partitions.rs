@@ -367,6 +367,18 @@ impl Partitions {
         }
     }
 
+    /// Frees the slot of a deleted partition, and returns the partition.
+    fn remove_deleted(&mut self, cx: &Context, slot: u32) -> Option<Box<Partition>> {
+        // A deleted log must no longer count as being on a full disk, or keep shutdown waiting.
+        self.set_full(cx, slot, false);
+        self.end_closing(slot);
+
+        let key = self.slab.key_at(slot)?;
+        let partition = self.slab.remove(key)?;
+        self.deleting.remove(&partition.id);
+        Some(partition)
+    }
+
     /// Lets shutdown stop waiting for a log that has closed or failed.
     fn end_closing(&mut self, slot: u32) {
         if let Some(partition) = self.slab.at_mut(slot)
@@ -702,19 +714,14 @@ impl Replicas {
         }
     }
 
-    /// Frees the slot of a partition whose files are deleted.
-    fn drop_partition(&mut self, cx: &mut Context, slot: u32) {
-        self.partitions.set_full(cx, slot, false);
-        // A topic can be deleted while shutdown is closing its logs.
-        self.partitions.end_closing(slot);
-
-        let key = self.partitions.slab.key_at(slot);
-        let Some(partition) = key.and_then(|key| self.partitions.slab.remove(key)) else { return };
+    /// Forgets a partition whose log has finished deleting its files.
+    fn on_log_deleted(&mut self, cx: &mut Context, slot: u32) {
+        // The slot is empty only if the partition has been removed already.
+        let Some(partition) = self.partitions.remove_deleted(cx, slot) else { return };
         if let Some(deadline) = partition.deadline {
             self.deadlines.remove(deadline, Timer::Log(slot));
         }
 
-        self.partitions.deleting.remove(&partition.id);
         // The replica may have been assigned to this broker again during the deletion.
         self.open_if_wanted(cx, partition.id);
     }

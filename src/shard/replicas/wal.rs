@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use millrace_engine::Offset;
 use millrace_engine::crc::crc32c;
-use millrace_engine::wal::format::{LogId, SegmentPosition};
+use millrace_engine::wal::format::SegmentPosition;
 use millrace_engine::wal::{Wal, WalResponse, WalSpec};
 use millrace_io::deadlines::{Deadlines, earliest};
 use millrace_io::{Completion, Mono, ShardId, Token};
@@ -54,7 +54,7 @@ pub(super) struct Wals {
     /// The log directories whose WAL is closing so that a larger one can replace it.
     outgrown: BTreeSet<usize>,
     /// The results that have not been delivered to their logs yet.
-    responses: Vec<(LogId, WalResponse)>,
+    responses: Vec<(PartitionId, WalResponse)>,
     replies: Replies,
     /// When the first lingering group commit must be written.
     deadline: Option<Mono>,
@@ -151,7 +151,7 @@ impl Wals {
         let dir = partition.log_dir;
         self.maybe_create(cx, dir);
         let now = cx.now.mono;
-        let log = partition.id.into();
+        let log = partition.id;
         let Some((wal, _)) = self.by_dir.get_mut(&dir) else {
             return self.responses.push((log, WalResponse::Refused(end)));
         };
@@ -173,8 +173,8 @@ impl Wals {
     /// Invalidates a log's entries in the WAL, because the log has rolled back those writes.
     pub(super) fn void(&mut self, partition: &Partition) {
         match self.by_dir.get_mut(&partition.log_dir) {
-            Some((wal, _)) => wal.void(partition.id.into()),
-            None => self.responses.push((partition.id.into(), WalResponse::Voided(Ok(())))),
+            Some((wal, _)) => wal.void(partition.id),
+            None => self.responses.push((partition.id, WalResponse::Voided(Ok(())))),
         }
     }
 
@@ -287,12 +287,11 @@ impl Wals {
         for (wal, idle_at) in self.by_dir.values_mut() {
             // The WAL can reuse the space of a log's entries once the log has synced them itself.
             wal.request_log_syncs(|id, end| {
-                let unsynced = partitions
-                    .get_mut(id.into())
-                    .filter(|partition| !partition.log.has_synced(end));
+                let unsynced =
+                    partitions.get_mut(id).filter(|partition| !partition.log.has_synced(end));
                 let Some(partition) = unsynced else { return true };
                 if partition.log.request_sync(end) {
-                    partitions.touch_id(id.into());
+                    partitions.touch_id(id);
                     has_touched = true;
                 }
                 false
@@ -322,7 +321,7 @@ impl Wals {
                 WalResponse::Refused(_) => cx.counters.wal_writes_refused.add(1),
                 WalResponse::Voided(_) => {}
             }
-            if let Some(partition) = partitions.touch_id(id.into()) {
+            if let Some(partition) = partitions.touch_id(id) {
                 if let Some((wal, _)) = self.by_dir.get(&partition.log_dir) {
                     partition.log.set_wal_log_count(wal.log_count());
                 }
@@ -407,18 +406,6 @@ impl Wals {
                 self.unidentified.push(id);
             }
         }
-    }
-}
-
-impl From<PartitionId> for LogId {
-    fn from(id: PartitionId) -> Self {
-        Self { topic: id.topic, index: id.index }
-    }
-}
-
-impl From<LogId> for PartitionId {
-    fn from(id: LogId) -> Self {
-        Self { topic: id.topic, index: id.index }
     }
 }
 

@@ -4,6 +4,7 @@ use millrace_authorizer::{Operation, ResourceKind};
 use millrace_client::share::ShareSession;
 use millrace_net::ErrorCode;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_wire::PartitionId;
 
 use super::{CLUSTER_DENIED, allow, open, start};
 use crate::share_fetch::{GROUP, create_queue, initialization};
@@ -16,7 +17,7 @@ fn a_share_fetch_needs_the_group_and_the_topic_and_the_state_needs_the_cluster()
     let mut user = open(broker.address, "some");
     let topic = create_queue(&mut admin, 1, 0);
     let mut session = ShareSession::new(GROUP, "m");
-    session.assign([(topic, 0)]);
+    session.assign([PartitionId::new(topic, 0)]);
     session.max_wait_ms = 0;
     let mut errors = || {
         let response = user.request(&session.fetch_request(), 2).unwrap();

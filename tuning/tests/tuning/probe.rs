@@ -8,7 +8,8 @@ use millrace_tuning::{DiskSpeed, Kernel, MachineSpeed, PROBE_FILE, PROBE_STEPS, 
 #[test]
 fn probe_measures_everything_and_removes_its_files() {
     if !Kernel::here().has_uring {
-        println!("io_uring is not to be had here, and direct I/O goes by it");
+        assert!(std::env::var_os("CI").is_none(), "CI needs io_uring");
+        println!("skipped: the direct I/O probe needs io_uring, which is not available");
         return;
     }
 

@@ -47,7 +47,7 @@ impl Membership {
 
         let mut broker = await_assignment(shared, id, &mut members[0], stop)
             .with_context(|| format!("cannot join share group {id}"))?;
-        let topic_id = members[0].assignment[0].0;
+        let topic_id = members[0].assignment[0].topic;
         let joined = members.iter_mut().try_for_each(|member| heartbeat(&mut broker, member));
         let member_ids = members.iter().map(|member| member.id.clone()).collect();
 

@@ -50,7 +50,7 @@ impl Traffic {
     pub(super) fn produce(&mut self, requests: u32, records: i32) -> Result<()> {
         let mut frames = Vec::new();
         let mut offsets = Vec::new();
-        let now_ms = time::OffsetDateTime::now_utc().unix_timestamp() * 1000;
+        let now_ms = jiff::Timestamp::now().as_second() * 1000;
 
         for _ in 0..requests {
             let producer =

@@ -4,13 +4,15 @@
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 
-use super::{epoll_add, epoll_create, epoll_remove, epoll_wait};
+use rustix::event::epoll::{Event, EventFlags};
+
+use super::{Events, epoll_add, epoll_create, epoll_remove, epoll_wait};
 
 /// Waits for descriptors to become readable or writable.
 #[derive(Debug)]
 pub struct Poller {
     epoll: OwnedFd,
-    events: Vec<libc::epoll_event>,
+    events: Events,
 }
 
 /// The readiness of one descriptor. An error or a hang-up sets both flags, so that the next call
@@ -28,17 +30,17 @@ pub struct Ready {
 impl Poller {
     /// Creates an empty poller. One wait returns at most `events_max` descriptors.
     pub fn new(events_max: usize) -> io::Result<Self> {
-        Ok(Self { epoll: epoll_create()?, events: Vec::with_capacity(events_max.max(1)) })
+        Ok(Self { epoll: epoll_create()?, events: Events(Vec::with_capacity(events_max.max(1))) })
     }
 
     /// Registers `fd` for reading.
     pub fn add(&self, fd: BorrowedFd<'_>, data: u64) -> io::Result<()> {
-        epoll_add(self.epoll.as_fd(), fd, libc::EPOLLIN, data)
+        epoll_add(self.epoll.as_fd(), fd, EventFlags::IN, data)
     }
 
     /// Registers `fd` for reading and writing, until [`Self::remove`] is called.
     pub fn add_both(&self, fd: BorrowedFd<'_>, data: u64) -> io::Result<()> {
-        epoll_add(self.epoll.as_fd(), fd, libc::EPOLLIN | libc::EPOLLOUT, data)
+        epoll_add(self.epoll.as_fd(), fd, EventFlags::IN | EventFlags::OUT, data)
     }
 
     /// Unregisters `fd`.
@@ -56,15 +58,15 @@ impl Poller {
     /// [`Self::wait`] rounds up to milliseconds.
     pub fn wait_exact(&mut self, timeout_ns: u64) -> io::Result<impl Iterator<Item = Ready>> {
         let timeout = super::timespec(timeout_ns);
-        self.events.clear();
-        let capacity = libc::c_int::try_from(self.events.capacity()).unwrap_or(libc::c_int::MAX);
+        self.events.0.clear();
+        let capacity = libc::c_int::try_from(self.events.0.capacity()).unwrap_or(libc::c_int::MAX);
         // SAFETY: the spare capacity is writable for `capacity` events, and `timeout` outlives the
-        // call. A null signal mask leaves the mask unchanged.
+        // call. Both have the kernel's layout. A null signal mask leaves the mask unchanged.
         let result = unsafe {
             libc::syscall(
                 libc::SYS_epoll_pwait2,
                 self.epoll.as_raw_fd(),
-                self.events.as_mut_ptr(),
+                self.events.0.as_mut_ptr(),
                 capacity,
                 &raw const timeout,
                 std::ptr::null::<libc::sigset_t>(),
@@ -74,7 +76,7 @@ impl Poller {
 
         match super::check_long(result) {
             // SAFETY: the kernel filled the first `count` of at most `capacity` events.
-            Ok(count) => unsafe { self.events.set_len(count) },
+            Ok(count) => unsafe { self.events.0.set_len(count) },
             Err(error) if error.raw_os_error() == Some(libc::EINTR) => {}
             Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
                 epoll_wait(self.epoll.as_fd(), &mut self.events, Some(timeout_ns))?;
@@ -85,11 +87,11 @@ impl Poller {
     }
 
     fn ready(&self) -> impl Iterator<Item = Ready> {
-        let ended = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
-        self.events.iter().map(move |event| Ready {
-            data: event.u64,
-            readable: event.events & (libc::EPOLLIN as u32 | ended) != 0,
-            writable: event.events & (libc::EPOLLOUT as u32 | ended) != 0,
+        let ended = EventFlags::ERR | EventFlags::HUP;
+        self.events.0.iter().map(move |&Event { flags, data }| Ready {
+            data: data.u64(),
+            readable: flags.intersects(EventFlags::IN | ended),
+            writable: flags.intersects(EventFlags::OUT | ended),
         })
     }
 }

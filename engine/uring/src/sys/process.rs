@@ -4,6 +4,9 @@ use std::io;
 use std::os::unix::thread::JoinHandleExt as _;
 use std::thread::JoinHandle;
 
+use rustix::process::{Pid, Signal, kill_process, setpriority_process};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
 use super::{check_int, errno};
 
 /// Pins the calling thread to a CPU.
@@ -13,34 +16,21 @@ pub fn pin_thread(cpu: usize) -> io::Result<()> {
 
 /// Restricts the calling thread and its future children to `cpus`.
 pub fn confine_thread(cpus: &[usize]) -> io::Result<()> {
-    if cpus.iter().any(|cpu| *cpu >= libc::CPU_SETSIZE as usize) {
+    if cpus.iter().any(|cpu| *cpu >= CpuSet::MAX_CPU) {
         return Err(errno(libc::EINVAL));
     }
 
-    // SAFETY: an all-zero cpu_set_t is the empty set.
-    let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
+    let mut set = CpuSet::new();
     for cpu in cpus {
-        // SAFETY: `cpu` was checked against the set's size.
-        unsafe { libc::CPU_SET(*cpu, &mut set) };
+        set.set(*cpu);
     }
-
-    // SAFETY: `set` outlives the call and its size is the one passed; 0 is the calling thread.
-    let result = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
-    check_int(result).map(drop)
+    Ok(sched_setaffinity(None, &set)?)
 }
 
 /// Returns the CPUs that the calling thread may use, in ascending order, or none if the call fails.
 pub fn allowed_cpus() -> Vec<usize> {
-    // SAFETY: an all-zero cpu_set_t is the empty set.
-    let mut set = unsafe { std::mem::zeroed::<libc::cpu_set_t>() };
-    // SAFETY: `set` is valid for a write of the size that is passed; 0 is the calling thread.
-    let result = unsafe { libc::sched_getaffinity(0, size_of_val(&set), &raw mut set) };
-    if result < 0 {
-        return Vec::new();
-    }
-
-    // SAFETY: every `cpu` lies below the set's size.
-    (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
+    let Ok(set) = sched_getaffinity(None) else { return Vec::new() };
+    (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
 }
 
 /// Returns the number of online CPUs regardless of this process's affinity, or 0 if it is unknown.
@@ -56,8 +46,8 @@ pub fn online_cpus() -> usize {
 
 /// Sets the nice value of the calling thread.
 pub(crate) fn set_niceness(niceness: i32) -> io::Result<()> {
-    // SAFETY: no memory is passed. On Linux, 0 means only the calling thread.
-    check_int(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, niceness) }).map(drop)
+    // On Linux, this affects only the calling thread.
+    Ok(setpriority_process(None, niceness)?)
 }
 
 /// Like [`set_niceness`], and also requests a long time slice. A waking thread with a shorter slice
@@ -206,6 +196,7 @@ pub fn resident_bytes() -> u64 {
 
 /// The size of a memory page, in bytes. ARM and POWER kernels may use 16 or 64 KiB.
 pub fn page_bytes() -> usize {
+    // `rustix` would need `prctl` or /proc for this, which a sandbox may deny.
     // SAFETY: no memory is passed. The C library returns a value that it stored at startup.
     let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     usize::try_from(bytes).expect("Linux always has a page size")
@@ -213,17 +204,12 @@ pub fn page_bytes() -> usize {
 
 /// Suspends a child process.
 pub fn suspend(child: &std::process::Child) -> io::Result<()> {
-    signal_child(child, libc::SIGSTOP)
+    Ok(kill_process(Pid::from_child(child), Signal::STOP)?)
 }
 
 /// Resumes a suspended child process.
 pub fn resume(child: &std::process::Child) -> io::Result<()> {
-    signal_child(child, libc::SIGCONT)
-}
-
-fn signal_child(child: &std::process::Child, signal: libc::c_int) -> io::Result<()> {
-    // SAFETY: no memory is passed.
-    check_int(unsafe { libc::kill(child.id().cast_signed(), signal) }).map(drop)
+    Ok(kill_process(Pid::from_child(child), Signal::CONT)?)
 }
 
 fn stop_signals() -> libc::sigset_t {

@@ -8,43 +8,15 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use millrace_io::SocketLimit;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use millrace_tcp::{SocketBuffers, tcp_socket};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, SocketFlags};
+use socket2::{SockRef, Socket};
 
-use super::{check, check_int, grow, offset, owned, retry_while_held};
+use super::{check, grow, retry_while_held};
 
 /// How long `bind` retries an address that is in use. The rings of a killed process were measured
 /// to close within 0.1 s.
 const IN_USE_WAIT: Duration = Duration::from_secs(3);
-
-/// Creates a non-blocking socket for the family of `addr`, with TCP_NODELAY and keepalive.
-pub(crate) fn tcp_socket(
-    addr: SocketAddr,
-    send_buffer_bytes: Option<u32>,
-    receive_buffer_bytes: Option<u32>,
-) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_nonblocking(true)?;
-    socket.set_tcp_nodelay(true)?;
-    set_keepalive(&socket)?;
-
-    if let Some(bytes) = send_buffer_bytes {
-        socket.set_send_buffer_size(bytes as usize)?;
-    }
-    if let Some(bytes) = receive_buffer_bytes {
-        socket.set_recv_buffer_size(bytes as usize)?;
-    }
-    Ok(socket)
-}
-
-/// Turns TCP keepalive on, so that an idle connection to a host that vanished fails after two minutes.
-/// The system's default of two hours would also outlast the idle timeout of most NAT gateways.
-fn set_keepalive(socket: &Socket) -> io::Result<()> {
-    let keepalive = TcpKeepalive::new()
-        .with_time(Duration::from_mins(1))
-        .with_interval(Duration::from_secs(10))
-        .with_retries(6);
-    socket.set_tcp_keepalive(&keepalive)
-}
 
 /// Creates a listening socket. Accepted sockets inherit TCP_NODELAY, keepalive and the buffer sizes
 /// from it.
@@ -57,7 +29,9 @@ pub fn listen(
     send_buffer_bytes: Option<u32>,
     receive_buffer_bytes: Option<u32>,
 ) -> io::Result<(OwnedFd, SocketAddr)> {
-    let socket = tcp_socket(addr, send_buffer_bytes, receive_buffer_bytes)?;
+    let buffers =
+        SocketBuffers { send_bytes: send_buffer_bytes, receive_bytes: receive_buffer_bytes };
+    let socket = tcp_socket(addr, buffers)?;
     socket.set_reuse_address(true)?;
     if addr.is_ipv6() {
         // `[::]` serves IPv4 clients too, as Kafka's default listener does.
@@ -83,13 +57,7 @@ fn bind(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
 
 /// Accepts one connection. It fails with EAGAIN if none is pending.
 pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
-    let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-    let none = std::ptr::null_mut();
-    // SAFETY: null address and length ask for no address.
-    let result = unsafe { libc::accept4(listener.as_raw_fd(), none, std::ptr::null_mut(), flags) };
-    let fd = check_int(result)?;
-    // SAFETY: the descriptor was just created, so it has no other owner.
-    Ok(unsafe { owned(fd) })
+    Ok(rustix::net::accept_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?)
 }
 
 /// Returns the peer and local addresses of a connection. IPv4-mapped IPv6 addresses are converted
@@ -132,9 +100,8 @@ pub(crate) fn receive_fill(fd: BorrowedFd<'_>, buffer: &mut BytesMut) -> io::Res
 }
 
 fn receive(fd: BorrowedFd<'_>, spare: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
-    let flags = libc::MSG_DONTWAIT;
-    // SAFETY: `spare` is writable and borrowed for the length of the call.
-    check(unsafe { libc::recv(fd.as_raw_fd(), spare.as_mut_ptr().cast(), spare.len(), flags) })
+    let (_, count) = rustix::net::recv(fd, spare, RecvFlags::DONTWAIT)?;
+    Ok(count)
 }
 
 /// Receives and discards up to `length` bytes without copying them (MSG_TRUNC), for load
@@ -157,23 +124,17 @@ pub enum More {
 /// Sends at most [`super::IOV_MAX`] `parts`. It fails with EAGAIN instead of blocking, and the send
 /// may be short.
 pub fn send_vectored(fd: BorrowedFd<'_>, parts: &[IoSlice<'_>], more: More) -> io::Result<usize> {
-    let mut flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+    let mut flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
     if more == More::Follows {
-        flags |= libc::MSG_MORE;
+        flags |= SendFlags::MORE;
     }
 
     if let [only] = parts {
-        // SAFETY: the slice is readable for its length for the length of the call.
-        let result = unsafe { libc::send(fd.as_raw_fd(), only.as_ptr().cast(), only.len(), flags) };
-        return check(result);
+        return Ok(rustix::net::send(fd, only, flags)?);
     }
 
-    // SAFETY: an all-zero msghdr is a valid one that names no address, vectors or control data.
-    let mut message = unsafe { std::mem::zeroed::<libc::msghdr>() };
-    message.msg_iov = parts.as_ptr().cast_mut().cast();
-    message.msg_iovlen = parts.len().min(super::IOV_MAX) as _;
-    // SAFETY: `IoSlice` has the layout of `iovec`; sendmsg only reads what the vectors point to.
-    check(unsafe { libc::sendmsg(fd.as_raw_fd(), &raw const message, flags) })
+    let parts = &parts[..parts.len().min(super::IOV_MAX)];
+    Ok(rustix::net::sendmsg(fd, parts, &mut SendAncillaryBuffer::default(), flags)?)
 }
 
 /// Sets or clears TCP_CORK. Clearing it flushes the pending data.
@@ -219,14 +180,10 @@ pub(crate) fn flush_corked(fd: BorrowedFd<'_>) {
 pub fn sendfile(
     socket: BorrowedFd<'_>,
     file: BorrowedFd<'_>,
-    position: u64,
+    mut position: u64,
     length: usize,
 ) -> io::Result<usize> {
-    let mut position = offset(position);
-    // SAFETY: `position` is valid for the length of the call.
-    check(unsafe {
-        libc::sendfile(socket.as_raw_fd(), file.as_raw_fd(), &raw mut position, length)
-    })
+    Ok(rustix::fs::sendfile(socket, file, Some(&mut position), length)?)
 }
 
 /// Sets `TCP_NODELAY` on all TCP sockets of the process, including those that a library does not

@@ -9,11 +9,10 @@ use io_uring::{opcode, squeue, types};
 use millrace_io::{FileRef, PooledBuffer, Token};
 
 use super::buffers::GROUP;
-use crate::connection::Target;
+use crate::connection::{Key, Target};
 use crate::files::{Cursor, handle};
 use crate::send::Sending;
 use crate::sys;
-use crate::table::Key;
 
 /// An operation that has been submitted to the kernel.
 #[derive(Debug)]

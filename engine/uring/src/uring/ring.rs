@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use millrace_io::slab::Slab;
 
 use super::flight::Flight;
 use super::raw::{self, Wait};
+use crate::connection::Key;
 use crate::counters::Counters;
 use crate::sys;
-use crate::table::{Key, Table};
 
 pub(crate) struct Ring {
     io: IoUring,
-    pub(crate) flights: Table<Launched>,
+    pub(crate) flights: Slab<Launched, u32>,
     counters: Arc<Counters>,
     /// The completions that have been read but not yet handled.
     reaped: Vec<cqueue::Entry>,
@@ -107,7 +108,7 @@ impl Ring {
         let registered = raw::register_ring(io.as_raw_fd());
         Ok(Self {
             io,
-            flights: Table::new(),
+            flights: Slab::new(u32::MAX),
             counters,
             reaped: Vec::new(),
             enters: 0,
@@ -314,11 +315,11 @@ impl Ring {
     /// time are leaked, because the kernel may still write to them.
     pub(crate) fn shut_down(&mut self) {
         let deadline = sys::mono().plus_ms(SHUT_DOWN_MS);
-        while self.flights.len() > 0 {
+        while !self.flights.is_empty() {
             let any = opcode::AsyncCancel2::new(types::CancelBuilder::any()).build();
             self.push_cancellation(any);
             if self.enter(Some(SHUT_DOWN_STEP_NS)).is_err() || sys::mono() > deadline {
-                std::mem::forget(std::mem::replace(&mut self.flights, Table::new()));
+                std::mem::forget(std::mem::replace(&mut self.flights, Slab::new(u32::MAX)));
                 return;
             }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace_coordinator::subscription::Subscription;
+use millrace_net::subscription::Subscription;
 
 use super::PartitionCounts;
 

@@ -200,7 +200,7 @@ fn a_set_without_a_key_that_signs_is_an_error() {
         (json!({"keys": [encrypts, secret, 5]}).to_string(), "no usable signing key"),
         (json!({"keys": vec![rsa_jwk("a"); 257]}).to_string(), "more than 256"),
     ] {
-        let error = Keys::parse(text.as_bytes()).unwrap_err();
+        let error = Keys::parse(text.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(part), "{error}");
     }
 }

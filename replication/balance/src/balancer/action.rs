@@ -9,7 +9,7 @@ use millrace_replication::controller::{
 };
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Record};
-use millrace_wire::Uuid;
+use millrace_wire::{TopicPartition, Uuid};
 
 use crate::planner::Reason;
 
@@ -107,7 +107,7 @@ impl Action {
             }
             Change::Cancel(_) => reassign(None),
             Change::Elect => {
-                let partitions = [(self.topic.to_string(), index)];
+                let partitions = [TopicPartition::new(self.topic.to_string(), index)];
                 elect_leaders(state, ElectionType::Preferred, Some(&partitions)).records
             }
             Change::Unmark => vec![automatic_move::mark(&self.topic, index, None)],

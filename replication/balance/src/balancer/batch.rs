@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use millrace_replication::BrokerId;
+use millrace_wire::PartitionId;
 
 use super::history::History;
 use super::survey::Survey;
 use super::{Action, Change, Settings};
-use crate::load::PartitionId;
 use crate::planner::{Move, Reason};
 
 /// The most leaders that change in one round.
@@ -45,7 +45,7 @@ pub(super) fn queue(survey: &Survey<'_>, mut moves: Vec<Move>) -> Vec<QueuedMove
     let queued = moves.into_iter().map(|Move { partition, to, bytes, reason }| {
         let (topic, partition) = survey.partitions[partition];
         let from = partition.replicas.clone();
-        QueuedMove { id: (topic.id, partition.index), from, to, bytes, reason }
+        QueuedMove { id: PartitionId::new(topic.id, partition.index), from, to, bytes, reason }
     });
     queued.collect()
 }
@@ -116,7 +116,7 @@ pub(super) fn start(
     let mut actions = Vec::new();
 
     for queued in std::mem::take(queue) {
-        let (topic_id, index) = queued.id;
+        let PartitionId { topic: topic_id, index } = queued.id;
         let Some(topic) = image.topic_by_id(topic_id) else { continue };
         let Some(partition) = topic.partition(index) else { continue };
         let added: Vec<_> = queued.added().collect();

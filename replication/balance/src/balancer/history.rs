@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use millrace_replication::BrokerId;
-use millrace_wire::Uuid;
-
-use crate::load::PartitionId;
+use millrace_wire::{PartitionId, Uuid};
 
 /// Optional moves wait for this many rounds after a node has started or stopped.
 pub const SETTLING_ROUNDS: u64 = 10;

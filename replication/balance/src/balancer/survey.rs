@@ -7,7 +7,7 @@ use millrace_replication::controller::automatic_move;
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::placement::{self, Availability};
 use millrace_replication::{BrokerId, Image};
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::history::{History, SETTLING_ROUNDS};
 use super::{Action, Cancellation, Change, Mode, Pause, Round};
@@ -78,7 +78,7 @@ impl<'a> Survey<'a> {
         partition: &'a Partition,
         history: &mut History,
     ) {
-        let id = (topic.id, partition.index);
+        let id = PartitionId::new(topic.id, partition.index);
         // A replica that a report does not list was created after it.
         let load_on = |node: &BrokerId| {
             Some(self.reports.get(node)?.replicas.get(&id).copied().unwrap_or_default())
@@ -206,7 +206,7 @@ impl<'a> Survey<'a> {
     /// Returns the current size of a partition's replica on its leader, if that is known.
     pub(super) fn size(&self, topic: &Topic, partition: &Partition) -> Option<u64> {
         let report = self.reports.get(&partition.leader)?;
-        Some(report.replicas.get(&(topic.id, partition.index))?.bytes)
+        Some(report.replicas.get(&PartitionId::new(topic.id, partition.index))?.bytes)
     }
 
     /// Returns the actions that end the moves which should not or cannot finish.

@@ -16,7 +16,7 @@ use millrace_replication::image::Partition;
 use millrace_replication::placement::FullDirs;
 use millrace_replication::record::{PartitionChangeRecord, PartitionRecord, TopicRecord};
 use millrace_replication::{BrokerId, Image, Record};
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 const GB: u64 = 1_000_000_000;
 const TOPIC: Uuid = Uuid(77);
@@ -120,7 +120,7 @@ impl Rig {
     fn report(&self, id: BrokerId) -> LoadReport {
         let replicas = self.partitions().filter(|state| state.isr.contains(&id)).map(|state| {
             let traffic = if state.leader == id { self.traffic[state.index as usize] } else { 0 };
-            ((TOPIC, state.index), ReplicaLoad { bytes: GB, traffic })
+            (PartitionId::new(TOPIC, state.index), ReplicaLoad { bytes: GB, traffic })
         });
         let disk = DiskReport { id: directory(id), total: 100 * GB, free: self.free[&id.0] };
         LoadReport { disks: vec![disk], replicas: replicas.collect() }

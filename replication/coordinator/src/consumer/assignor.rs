@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::member::{Target, target_partitions};
 
@@ -138,16 +138,16 @@ fn uniform_homogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &mut
     // left.
     for (id, member) in members {
         let mut load = 0;
-        for (topic, partition) in member.target.into_iter().flat_map(target_partitions) {
+        for partition in member.target.into_iter().flat_map(target_partitions) {
             if load > quota || (load == quota && extra == 0) {
                 break;
             }
-            if free.remove(&(topic, partition)) {
+            if free.remove(&partition) {
                 if load == quota {
                     extra -= 1;
                 }
                 load += 1;
-                give(targets, id, topic, partition);
+                give(targets, id, partition.topic, partition.index);
             }
         }
         loads.insert(id, load);
@@ -164,8 +164,8 @@ fn uniform_homogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &mut
         } else {
             quota
         };
-        for (topic, partition) in free.by_ref().take(share - load) {
-            give(targets, id, topic, partition);
+        for partition in free.by_ref().take(share - load) {
+            give(targets, id, partition.topic, partition.index);
         }
     }
 }
@@ -185,7 +185,9 @@ fn uniform_heterogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &m
     for (id, member) in members {
         for (topic, partitions) in member.target.into_iter().flatten() {
             for partition in partitions {
-                if member.topics.contains(topic) && free.remove(&(*topic, *partition)) {
+                if member.topics.contains(topic)
+                    && free.remove(&PartitionId::new(*topic, *partition))
+                {
                     give(targets, id, *topic, *partition);
                     *loads.entry(id).or_default() += 1;
                 }
@@ -194,15 +196,18 @@ fn uniform_heterogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &m
     }
 
     // Assign topics with few subscribers first, because they have the fewest options.
-    let mut free: Vec<(Uuid, i32)> = free.into_iter().collect();
-    free.sort_by_key(|(topic, partition)| {
-        (subscribers.get(topic).map_or(0, Vec::len), *topic, *partition)
+    let mut free: Vec<PartitionId> = free.into_iter().collect();
+    free.sort_by_key(|partition| {
+        (subscribers.get(&partition.topic).map_or(0, Vec::len), *partition)
     });
-    for (topic, partition) in free {
-        let least_loaded =
-            subscribers.get(&topic).into_iter().flatten().min_by_key(|id| loads.get(**id));
+    for partition in free {
+        let least_loaded = subscribers
+            .get(&partition.topic)
+            .into_iter()
+            .flatten()
+            .min_by_key(|id| loads.get(**id));
         let Some(id) = least_loaded else { continue };
-        give(targets, id, topic, partition);
+        give(targets, id, partition.topic, partition.index);
         *loads.entry(*id).or_default() += 1;
     }
 
@@ -243,8 +248,11 @@ fn balance<'a>(
     }
 }
 
-fn all_partitions(counts: &Counts) -> BTreeSet<(Uuid, i32)> {
-    counts.iter().flat_map(|(topic, count)| (0..*count).map(move |index| (*topic, index))).collect()
+fn all_partitions(counts: &Counts) -> BTreeSet<PartitionId> {
+    counts
+        .iter()
+        .flat_map(|(topic, count)| (0..*count).map(move |index| PartitionId::new(*topic, index)))
+        .collect()
 }
 
 fn give(targets: &mut Targets, id: &Arc<str>, topic: Uuid, partition: i32) {
@@ -278,14 +286,19 @@ mod tests {
             for (topic, partitions) in target {
                 assert!(members[id].topics.contains(topic), "{id} does not subscribe to {topic}");
                 for partition in partitions {
-                    assert!(seen.insert((*topic, *partition)), "two hold {topic}-{partition}");
+                    assert!(
+                        seen.insert(PartitionId::new(*topic, *partition)),
+                        "two hold {topic}-{partition}"
+                    );
                 }
             }
         }
 
-        let expected: BTreeSet<(Uuid, i32)> = all_partitions(counts)
+        let expected: BTreeSet<PartitionId> = all_partitions(counts)
             .into_iter()
-            .filter(|(topic, _)| members.values().any(|member| member.topics.contains(topic)))
+            .filter(|PartitionId { topic, .. }| {
+                members.values().any(|member| member.topics.contains(topic))
+            })
             .collect();
         assert_eq!(seen, expected);
 

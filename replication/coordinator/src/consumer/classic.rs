@@ -17,6 +17,7 @@ use millrace_net::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
 };
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use millrace_net::subscription::{self, CONSUMER, PartitionsByTopic, Subscription};
 use millrace_replication::Image;
 
 use super::heartbeat::{Change, Planner, Sender, replacing};
@@ -27,7 +28,6 @@ use crate::context::non_negative_ms;
 use crate::join::MEMBER_ID_REQUIRED_FROM;
 use crate::membership::{MemberTimer, TimerUpdate, Timers};
 use crate::request::{Requester, refuse_join, refuse_sync};
-use crate::subscription::{self, CONSUMER, PartitionsByTopic, Subscription};
 
 impl Planner<'_> {
     /// Plans the change for a JoinGroup request. An error holds the response to send. `new_id` is
@@ -170,8 +170,8 @@ impl Planner<'_> {
             MemberState::Unreleased if member.epoch >= group.epoch => {
                 let target = group.targets.get(&member.id).into_iter().flat_map(target_partitions);
                 target
-                    .filter(|&(topic, partition)| member.held_since(topic, partition).is_none())
-                    .all(|(topic, partition)| group.holder(topic, partition).is_none())
+                    .filter(|id| member.held_since(id.topic, id.index).is_none())
+                    .all(|id| group.holder(id.topic, id.index).is_none())
             }
             MemberState::Stable | MemberState::Unreleased | MemberState::Unknown => {
                 member.epoch < group.epoch

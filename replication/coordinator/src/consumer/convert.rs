@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_net::subscription::{self, CONSUMER};
 use millrace_replication::Image;
 
 use super::classic::{assignment, held};
@@ -18,7 +19,6 @@ use super::{ConsumerGroup, ConsumerMember};
 use crate::config::GroupConfig;
 use crate::group::Group;
 use crate::record::{GroupRecord, GroupValue, MemberValue};
-use crate::subscription::{self, CONSUMER};
 
 /// Converts a non-empty classic group to a consumer group.
 ///

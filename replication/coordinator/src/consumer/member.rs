@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::record::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerRecord, CurrentValue, HeldTopic, MemberValue,
@@ -204,8 +204,10 @@ fn held_record(held: &HeldPartitions) -> Vec<HeldTopic> {
 }
 
 /// Returns the topic id and index of each partition in a target.
-pub(crate) fn target_partitions(target: &Target) -> impl Iterator<Item = (Uuid, i32)> {
-    target.iter().flat_map(|(topic, partitions)| partitions.iter().map(|index| (*topic, *index)))
+pub(crate) fn target_partitions(target: &Target) -> impl Iterator<Item = PartitionId> {
+    target.iter().flat_map(|(topic, partitions)| {
+        partitions.iter().map(|index| PartitionId::new(*topic, *index))
+    })
 }
 
 /// Builds a member's target assignment record.

@@ -15,7 +15,7 @@ use millrace_net::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsResponseTopic,
 };
 use millrace_replication::Image;
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::state::{StateChange, StateTask, partitions_of};
 use super::{Metadata, Record, ShareGroup};
@@ -52,7 +52,8 @@ impl ShareGroup {
                         state_epoch,
                         start_offset: partition.start_offset,
                     };
-                    task.changes.insert((topic_id, partition.partition_index), change);
+                    task.changes
+                        .insert(PartitionId::new(topic_id, partition.partition_index), change);
                 }
                 AlterShareGroupOffsetsResponsePartition {
                     partition_index: partition.partition_index,
@@ -160,7 +161,8 @@ pub(super) fn with_results(mut response: GroupResponse, task: &StateTask) -> Gro
     if let GroupResponse::ShareOffsetsAltered(response) = &mut response {
         for topic in &mut response.responses {
             for partition in &mut topic.partitions {
-                let result = task.results.get(&(topic.topic_id, partition.partition_index));
+                let result =
+                    task.results.get(&PartitionId::new(topic.topic_id, partition.partition_index));
                 if let Some(error) = result.filter(|error| !error.is_none()) {
                     partition.error_code = error.code();
                     partition.error_message = Some(message(error));

@@ -7,14 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::consumer::Target;
 use crate::consumer::assignor::{Subscriber, Subscribers};
 
 pub(super) const NAME: &str = "simple";
-
-type Partition = (Uuid, i32);
 
 /// Topics whose partitions are assigned together.
 struct Pool {
@@ -25,9 +23,11 @@ struct Pool {
 
 impl Pool {
     /// Returns the partitions of `target` that belong to the pool's topics.
-    fn partitions_in(&self, target: &Target) -> Vec<Partition> {
+    fn partitions_in(&self, target: &Target) -> Vec<PartitionId> {
         let topics = self.topics.iter().filter_map(|id| target.get_key_value(id));
-        topics.flat_map(|(id, indexes)| indexes.iter().map(|index| (*id, *index))).collect()
+        topics
+            .flat_map(|(id, indexes)| indexes.iter().map(|index| PartitionId::new(*id, *index)))
+            .collect()
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn assign(members: &Subscribers<'_>, assignable: &Target) -> BTreeMap
         let assigned = spread(&pool.partitions_in(assignable), previous.collect());
 
         for (&member, partitions) in pool.members.iter().zip(assigned) {
-            for (topic, index) in partitions {
+            for PartitionId { topic, index } in partitions {
                 targets[member].entry(topic).or_default().insert(index);
             }
         }
@@ -72,12 +72,12 @@ fn pools(members: &[&Subscriber<'_>]) -> Vec<Pool> {
 
 /// Spreads partitions over members that all subscribe to them. `held` has each member's previous
 /// partitions.
-fn spread(partitions: &[Partition], mut held: Vec<Vec<Partition>>) -> Vec<Vec<Partition>> {
+fn spread(partitions: &[PartitionId], mut held: Vec<Vec<PartitionId>>) -> Vec<Vec<PartitionId>> {
     let members_per_partition = held.len().div_ceil(partitions.len().max(1));
     let slots = members_per_partition * partitions.len();
     let quota = slots / held.len();
     let mut extra = slots % held.len();
-    let mut free_slots: BTreeMap<Partition, usize> =
+    let mut free_slots: BTreeMap<PartitionId, usize> =
         partitions.iter().map(|partition| (*partition, members_per_partition)).collect();
 
     // Each member first keeps its partitions up to the quota, plus one while a remainder is left.

@@ -12,7 +12,7 @@ use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_replication::Image;
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::{Record, ShareGroup, Topics, admin};
 use crate::consumer::Target;
@@ -41,8 +41,8 @@ pub enum StateChange {
 /// A set of requests to the share coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct StateTask {
-    pub changes: BTreeMap<(Uuid, i32), StateChange>,
-    pub results: BTreeMap<(Uuid, i32), ErrorCode>,
+    pub changes: BTreeMap<PartitionId, StateChange>,
+    pub results: BTreeMap<PartitionId, ErrorCode>,
     /// The administrator's response, as it is if every change succeeds.
     pub reply: Option<(Ticket, GroupResponse)>,
     /// Whether the group's queue waits for the task.
@@ -54,7 +54,7 @@ impl StateTask {
     pub(super) fn failed_topics(&self) -> BTreeMap<Uuid, ErrorCode> {
         // The order is reversed because the last entry for a key wins.
         let failed = self.results.iter().rev().filter(|(_, error)| !error.is_none());
-        failed.map(|((topic, _), error)| (*topic, *error)).collect()
+        failed.map(|(partition, error)| (partition.topic, *error)).collect()
     }
 }
 
@@ -99,7 +99,7 @@ impl StatePartitions {
 
     /// Records the intent of a task.
     pub(super) fn begin(&mut self, task: &StateTask) {
-        for (&(topic, index), change) in &task.changes {
+        for (&PartitionId { topic, index }, change) in &task.changes {
             if *change == StateChange::Delete {
                 self.initializing.remove(&topic);
                 self.initialized.remove(&topic);
@@ -114,7 +114,7 @@ impl StatePartitions {
     /// Records the results of a task.
     fn end(&mut self, task: &StateTask) {
         let failed = task.failed_topics();
-        for (key @ (topic, index), change) in &task.changes {
+        for (key @ PartitionId { topic, index }, change) in &task.changes {
             // A heartbeat's task initializes a topic as a whole. Otherwise its retry would take the
             // remaining partitions for added ones, and ignore `share.auto.offset.reset`.
             let topic_succeeded = !failed.contains_key(topic);
@@ -145,8 +145,9 @@ impl StatePartitions {
             let start_offset = if initialized.is_some() { 0 } else { OFFSET_UNSET };
             let change = StateChange::Initialize { state_epoch, start_offset };
             let partitions = partitions_of(image, topic);
-            let missing = partitions
-                .filter(|(_, index)| initialized.is_none_or(|indexes| !indexes.contains(index)));
+            let missing = partitions.filter(|PartitionId { index, .. }| {
+                initialized.is_none_or(|indexes| !indexes.contains(index))
+            });
             task.changes.extend(missing.map(|key| (key, change)));
         }
 
@@ -155,9 +156,9 @@ impl StatePartitions {
     }
 }
 
-pub(super) fn partitions_of(image: &Image, topic: Uuid) -> impl Iterator<Item = (Uuid, i32)> {
+pub(super) fn partitions_of(image: &Image, topic: Uuid) -> impl Iterator<Item = PartitionId> {
     let count = image.topic_by_id(topic).map_or(0, |topic| topic.partition_count());
-    (0..i32::try_from(count).unwrap_or(i32::MAX)).map(move |index| (topic, index))
+    (0..i32::try_from(count).unwrap_or(i32::MAX)).map(move |index| PartitionId { topic, index })
 }
 
 impl ShareGroup {
@@ -230,7 +231,7 @@ impl GroupCoordinator {
         &mut self,
         now: Now,
         name: &Arc<str>,
-        partition: (Uuid, i32),
+        partition: PartitionId,
         error: ErrorCode,
     ) {
         self.cx.now = now;

@@ -12,6 +12,7 @@ use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use millrace_replication::random::Random;
+use millrace_wire::PartitionId;
 
 use super::consumers::{heartbeat_request, joining};
 use super::*;
@@ -24,7 +25,7 @@ struct Client {
     instance: Option<String>,
     /// The member epoch, or 0 while the client is not a member.
     epoch: i32,
-    owned: BTreeSet<(Uuid, i32)>,
+    owned: BTreeSet<PartitionId>,
     topics: Vec<&'static str>,
     regex: Option<&'static str>,
     last_response_ms: u64,
@@ -68,7 +69,7 @@ impl Run {
     fn request(&self, index: usize) -> ConsumerGroupHeartbeatRequest {
         let client = &self.clients[index];
         let mut owned: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
-        for (topic, partition) in &client.owned {
+        for PartitionId { topic, index: partition } in &client.owned {
             owned.entry(*topic).or_default().push(*partition);
         }
         let owned = owned
@@ -150,7 +151,10 @@ impl Run {
             let topics = assignment.topic_partitions.iter();
             client.owned = topics
                 .flat_map(|topic| {
-                    topic.partitions.iter().map(|partition| (topic.topic_id, *partition))
+                    topic
+                        .partitions
+                        .iter()
+                        .map(|partition| PartitionId::new(topic.topic_id, *partition))
                 })
                 .collect();
         }

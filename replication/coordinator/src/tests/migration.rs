@@ -1,10 +1,10 @@
 //! Tests online upgrades and downgrades between the classic and consumer protocols.
 
 use millrace_net::messages::heartbeat::HeartbeatRequest;
+use millrace_net::subscription;
 
 use super::consumers::{assigned_partitions, heartbeat_request, joining, owning};
 use super::*;
-use crate::subscription;
 
 /// A version 3 subscription to `t` that owns its partitions 0 and 1 in generation 1.
 const OWNS_TWO: &[u8] = b"\0\x03\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x01\0\0\0\x01\xff\xff";

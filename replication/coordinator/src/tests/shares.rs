@@ -11,6 +11,7 @@ use millrace_net::messages::delete_share_group_offsets::{
 };
 use millrace_net::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use millrace_replication::random::Random;
+use millrace_wire::PartitionId;
 
 use super::*;
 use crate::consumer::Target;
@@ -63,14 +64,16 @@ impl Bench {
         (0..self.state_changes.len()).map(|_| self.complete_state_change(0, error)).collect()
     }
 
-    fn assigned_share_partitions(&self) -> BTreeSet<(Uuid, i32)> {
+    fn assigned_share_partitions(&self) -> BTreeSet<PartitionId> {
         let share = self.coordinator.groups.get("g").and_then(|group| group.share.as_ref());
         let topics = share
             .into_iter()
             .flat_map(|share| share.stored.currents.values())
             .flat_map(|current| &current.assigned_partitions);
         topics
-            .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
+            .flat_map(|topic| {
+                topic.partitions.iter().map(|index| PartitionId::new(topic.topic_id, *index))
+            })
             .collect()
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image};
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::protocol::{
     Copied, Discovery, Ends, GroupSync, Health, Progress, Report, Stage, Status,
@@ -65,7 +66,7 @@ struct Demand {
 pub(super) struct Reports {
     version: i64,
     now_ms: u64,
-    partitions: BTreeMap<(u128, i32), Entry>,
+    partitions: BTreeMap<PartitionId, Entry>,
     discovery: Option<Discovery>,
     groups: BTreeMap<BrokerId, GroupSync>,
     /// Since when a draining mirror has had all topics and records of the source.
@@ -90,10 +91,10 @@ impl Reports {
     pub(super) fn add(&mut self, image: &Image, mirror: &Mirror, report: Report) {
         let Report { sender, partitions, discovery, groups, .. } = report;
         for (topic, index, progress) in partitions {
-            let before = self.partitions.get(&(topic, index));
+            let before = self.partitions.get(&PartitionId::new(Uuid(topic), index));
             if before.is_none_or(|entry| entry.progress.leader_epoch <= progress.leader_epoch) {
                 let entry = Entry { sender, received_ms: self.now_ms, progress };
-                self.partitions.insert((topic, index), entry);
+                self.partitions.insert(PartitionId::new(Uuid(topic), index), entry);
             }
         }
 
@@ -115,7 +116,7 @@ impl Reports {
 
     /// Returns the report of a partition's current leader.
     fn entry(&self, topic: &Topic, partition: &Partition) -> Option<&Entry> {
-        let entry = self.partitions.get(&(topic.id.0, partition.index));
+        let entry = self.partitions.get(&PartitionId::new(topic.id, partition.index));
         entry.filter(|entry| entry.progress.leader_epoch == partition.leader_epoch)
     }
 

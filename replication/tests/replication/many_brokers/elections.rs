@@ -3,6 +3,7 @@
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;
+use millrace_wire::TopicPartition;
 
 use crate::many_brokers::rig::{Cluster, Elr, ids, new_topic};
 
@@ -126,7 +127,7 @@ fn elect_leaders_returns_kafkas_error_codes() {
     cluster.create("stuck", &[&[1]]);
     cluster.fence(1);
 
-    let named = |name: &str| (name.to_owned(), 0);
+    let named = |name: &str| TopicPartition::new(name, 0);
     let all = [named("moved"), named("right"), named("stuck"), named("none")];
     let codes = |decision: &ElectionDecision| -> Vec<(String, i16)> {
         let code =
@@ -134,7 +135,7 @@ fn elect_leaders_returns_kafkas_error_codes() {
         decision
             .responses
             .iter()
-            .map(|((name, _), response)| (name.clone(), code(response)))
+            .map(|(partition, response)| (partition.topic.clone(), code(response)))
             .collect()
     };
     let expect = |codes: &[(&str, i16)]| -> Vec<(String, i16)> {

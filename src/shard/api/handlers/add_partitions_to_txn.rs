@@ -14,6 +14,7 @@ use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::api::handlers::transactions::{BATCH_FROM, code_of};
+use crate::shard::context::TopicPartition;
 use crate::shard::network::ReplyTo;
 
 impl Handler<'_> {
@@ -74,7 +75,7 @@ impl Handler<'_> {
     ) -> AddPartitionsToTxnResult {
         // Topic ACLs are skipped for inter-broker requests. A client that is not authorized for the
         // transactional id must not learn anything about the topics.
-        let id = (ResourceKind::TransactionalId, transaction.transactional_id.as_str());
+        let id = ResourceKind::TransactionalId.named(transaction.transactional_id.as_str());
         let checks_topic_acls =
             version < BATCH_FROM && self.network.may_quietly(client, Operation::Write, id);
         let hides_topics = version < BATCH_FROM && !checks_topic_acls;
@@ -131,7 +132,7 @@ fn request_of(transaction: AddPartitionsToTxnTransaction) -> TxnRequest {
     let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
     let partitions = transaction.topics.into_iter().flat_map(|topic| {
         let name = topic.name;
-        topic.partitions.into_iter().map(move |index| (name.clone(), index))
+        topic.partitions.into_iter().map(move |index| TopicPartition::new(name.clone(), index))
     });
     let partitions = partitions.collect();
     let transactional_id = transaction.transactional_id;
@@ -156,7 +157,8 @@ fn put_codes(result: &mut AddPartitionsToTxnResult, response: &TxnResponse, to: 
             if let TxnResponse::Added(Err(error)) | TxnResponse::Missing(Err(error)) = response {
                 partition.partition_error_code = code_of(*error, to);
             } else if let TxnResponse::Missing(Ok(missing)) = response
-                && missing.contains(&(topic.name.clone(), partition.partition_index))
+                && missing
+                    .contains(&TopicPartition::new(topic.name.clone(), partition.partition_index))
             {
                 partition.partition_error_code = ErrorCode::TransactionAbortable.code();
             }

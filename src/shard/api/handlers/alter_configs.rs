@@ -474,12 +474,12 @@ impl Handler<'_> {
     ) -> Result<(), Outcome> {
         let (resource, error) = match ResourceType::from_id(kind) {
             Some(ResourceType::Topic) => {
-                ((ResourceKind::Topic, name), ErrorCode::TopicAuthorizationFailed)
+                (ResourceKind::Topic.named(name), ErrorCode::TopicAuthorizationFailed)
             }
             Some(ResourceType::Group) => {
-                ((ResourceKind::Group, name), ErrorCode::GroupAuthorizationFailed)
+                (ResourceKind::Group.named(name), ErrorCode::GroupAuthorizationFailed)
             }
-            _ => ((ResourceKind::Cluster, CLUSTER_NAME), ErrorCode::ClusterAuthorizationFailed),
+            _ => (ResourceKind::Cluster.named(CLUSTER_NAME), ErrorCode::ClusterAuthorizationFailed),
         };
 
         if self.network.may(client, operation, resource) {

@@ -75,7 +75,7 @@ impl Handler<'_> {
 
     /// Builds the result for a created topic. Its settings need the DescribeConfigs permission.
     fn created(&self, client: Key, created: CreatedTopic) -> CreatableTopicResult {
-        let topic = (ResourceKind::Topic, created.name.as_str());
+        let topic = ResourceKind::Topic.named(created.name.as_str());
         if !self.network.may_quietly(client, Operation::DescribeConfigs, topic) {
             return CreatableTopicResult {
                 name: created.name,

@@ -139,7 +139,7 @@ impl Handler<'_> {
             .collect();
 
         let may_have = |owner: &Principal| {
-            let user = (ResourceKind::User, owner.as_str());
+            let user = ResourceKind::User.named(owner.as_str());
             *owner == requester || self.network.may(client, Operation::CreateTokens, user)
         };
         let checked = self.may_use_tokens(client).and_then(|()| match (&owner, renewers) {
@@ -262,9 +262,12 @@ impl Handler<'_> {
                 && (is_token_of(token, &requester)
                     || is_allowed(
                         Operation::Describe,
-                        (ResourceKind::DelegationToken, &token.token_id),
+                        ResourceKind::DelegationToken.named(&token.token_id),
                     )
-                    || is_allowed(Operation::DescribeTokens, (ResourceKind::User, &token.owner)))
+                    || is_allowed(
+                        Operation::DescribeTokens,
+                        ResourceKind::User.named(&token.owner),
+                    ))
         });
 
         response.tokens = tokens.map(|token| self.describe_token(token)).collect();

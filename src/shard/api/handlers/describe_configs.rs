@@ -112,7 +112,7 @@ impl Handler<'_> {
 
     fn check_topic(&self, name: &str) -> Result<(), Outcome> {
         if let Err(reason) = check_topic_name(name) {
-            return Err(failure(ErrorCode::InvalidTopicException, &reason));
+            return Err(failure(ErrorCode::InvalidTopicException, reason.to_string()));
         }
         if self.cx.image.topic(name).is_none() {
             return Err(failure(ErrorCode::UnknownTopicOrPartition, "there is no such topic"));

@@ -5,7 +5,7 @@ use millrace_net::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, ResponsePartitionData,
     ResponseTopicData,
 };
-use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
+use millrace_wire::CLUSTER_METADATA_TOPIC;
 
 use crate::shard::api::Handler;
 use crate::shard::context::{MetadataLogPayload, MetadataLogRequest, MetadataLogResponse};

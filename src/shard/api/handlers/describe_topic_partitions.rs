@@ -76,7 +76,7 @@ impl Handler<'_> {
             let mut entry = entry(name, error);
             entry.is_internal = is_internal_topic(name);
             entry.topic_authorized_operations =
-                self.network.operations(client, (ResourceKind::Topic, name));
+                self.network.operations(client, ResourceKind::Topic.named(name));
             let Some(topic) = topic else {
                 response.topics.push(entry);
                 continue;

@@ -11,7 +11,7 @@ use millrace_replication::controller::ElectionType;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure, outcome_of};
 use crate::shard::api::slices::TOPIC_WORK;
-use crate::shard::context::{AdminResponse, BrokerRequest};
+use crate::shard::context::{AdminResponse, BrokerRequest, TopicPartition};
 use crate::shard::network::ReplyTo;
 
 const NOT_NEEDED: i16 = ErrorCode::ElectionNotNeeded.code();
@@ -25,7 +25,9 @@ impl Handler<'_> {
         };
 
         let is_for_all = body.topic_partitions.is_none();
-        let pairs = |entry: TopicPartitions| std::iter::repeat(entry.topic).zip(entry.partitions);
+        let pairs = |entry: TopicPartitions| {
+            entry.partitions.into_iter().map(move |index| TopicPartition::new(&entry.topic, index))
+        };
         let partitions =
             body.topic_partitions.map(|topics| topics.into_iter().flat_map(pairs).collect());
         let query = BrokerRequest::ElectLeaders(kind, partitions);
@@ -36,7 +38,7 @@ impl Handler<'_> {
                 if let AdminResponse::Elected(elected) = reply { elected } else { Vec::new() };
 
             let topics = &mut response.replica_election_results;
-            for ((topic, index), outcome) in elected {
+            for (TopicPartition { topic, index }, outcome) in elected {
                 let partition = result(index, outcome_of(outcome));
                 if is_for_all && partition.error_code == NOT_NEEDED {
                     continue;

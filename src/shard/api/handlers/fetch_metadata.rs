@@ -15,8 +15,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_quorum::VoterKey;
 use millrace_quorum::wire::{TOPIC_ID, responses};
 use millrace_replication::BrokerId;
-use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
-use millrace_wire::{Uuid, WireError};
+use millrace_wire::{CLUSTER_METADATA_TOPIC, Uuid, WireError};
 
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};

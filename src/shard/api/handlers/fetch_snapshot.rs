@@ -8,7 +8,7 @@ use millrace_net::messages::fetch_snapshot::{
 };
 use millrace_quorum::{LogEnd, VoterKey};
 use millrace_replication::BrokerId;
-use millrace_replication::controller::CLUSTER_METADATA_TOPIC;
+use millrace_wire::CLUSTER_METADATA_TOPIC;
 
 use crate::shard::api::Handler;
 use crate::shard::context::{MetadataLogPayload, MetadataLogRequest, SnapshotFetch};

@@ -37,7 +37,7 @@ impl Handler<'_> {
         // A client that may not describe any of the keys must not trigger topic creation.
         let may_describe = |kind, key: &str| {
             let (operation, name) = permission(kind, key);
-            self.network.may_quietly(to.client, operation, (kind, name))
+            self.network.may_quietly(to.client, operation, kind.named(name))
         };
         match kind_of(body.key_type, to.version) {
             Some((kind, topic))
@@ -104,7 +104,7 @@ impl Handler<'_> {
             .ok_or_else(|| failure(ErrorCode::InvalidRequest, MALFORMED))?;
 
         let (operation, name) = permission(kind, key);
-        if !self.network.may(to.client, operation, (kind, name)) {
+        if !self.network.may(to.client, operation, kind.named(name)) {
             return Err(if key_type == KEY_GROUP {
                 failure(ErrorCode::GroupAuthorizationFailed, "Group authorization failed.")
             } else if key_type == KEY_SHARE {

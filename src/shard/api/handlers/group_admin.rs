@@ -48,7 +48,7 @@ impl Handler<'_> {
                 response.groups.clear();
             } else if !handler.network.may_cluster_quietly(to.client, Operation::Describe) {
                 response.groups.retain(|listed| {
-                    let group = (ResourceKind::Group, listed.group_id.as_str());
+                    let group = ResourceKind::Group.named(listed.group_id.as_str());
                     handler.network.may_quietly(to.client, Operation::Describe, group)
                 });
             }
@@ -70,7 +70,7 @@ impl Handler<'_> {
                 if body.include_authorized_operations && group.error_code == 0 {
                     group.authorized_operations = handler
                         .network
-                        .operations(to.client, (ResourceKind::Group, &group.group_id));
+                        .operations(to.client, ResourceKind::Group.named(&group.group_id));
                 }
                 response.groups.push(group);
             }

@@ -213,7 +213,7 @@ impl Handler<'_> {
                     group.set_error_message(HIDDEN.to_owned());
                 } else if with_operations && group.error_code() == 0 {
                     let operations =
-                        handler.network.operations(to.client, (ResourceKind::Group, &id));
+                        handler.network.operations(to.client, ResourceKind::Group.named(&id));
                     group.set_authorized_operations(operations);
                 }
                 groups.push(group);

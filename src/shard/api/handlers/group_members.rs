@@ -114,7 +114,7 @@ impl Handler<'_> {
             return Err(ErrorCode::UnsupportedVersion);
         }
         // A client that is not authorized for the group must not learn anything about the topics.
-        if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, group)) {
+        if !self.network.may(to.client, Operation::Read, ResourceKind::Group.named(group)) {
             return Err(ErrorCode::GroupAuthorizationFailed);
         }
         let may_describe_all =

@@ -81,7 +81,7 @@ impl Handler<'_> {
                     && handler.network.may_quietly(
                         to.client,
                         Operation::Describe,
-                        (ResourceKind::TransactionalId, id),
+                        ResourceKind::TransactionalId.named(id),
                     )
             });
             response.transaction_states.extend(listed.into_iter().map(|transaction| {

@@ -139,7 +139,7 @@ impl Handler<'_> {
                 Ok(id) => gather.add(id, OwnerRequest::Move(dir)),
                 Err(error) => gather.add_result(OwnerResponse::Size(Err(error))),
             }
-            requested.push((TopicPartition { topic: Arc::from(topic), index }, dir));
+            requested.push((TopicPartition::new(topic, index), dir));
             0
         });
 

@@ -117,7 +117,7 @@ impl Handler<'_> {
         let listener_view = self.network.listener_view(self.cx, client);
         let operations = |topic: &str| {
             if body.include_topic_authorized_operations {
-                self.network.operations(client, (ResourceKind::Topic, topic))
+                self.network.operations(client, ResourceKind::Topic.named(topic))
             } else {
                 i32::MIN
             }

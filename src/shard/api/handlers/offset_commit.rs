@@ -19,7 +19,8 @@ impl Handler<'_> {
     /// Sends the offsets of the partitions that exist to the group coordinator.
     pub(crate) fn offset_commit(&mut self, to: &ReplyTo, mut body: OffsetCommitRequest) {
         let by_id = to.version >= TOPIC_IDS_FROM;
-        if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, &body.group_id)) {
+        if !self.network.may(to.client, Operation::Read, ResourceKind::Group.named(&body.group_id))
+        {
             return self.reply(to, &commit_response(&body, ErrorCode::GroupAuthorizationFailed));
         }
 
@@ -81,7 +82,7 @@ impl Handler<'_> {
 
     /// Deletes the committed offsets of the partitions that exist, through the group coordinator.
     pub(crate) fn offset_delete(&mut self, to: &ReplyTo, mut body: OffsetDeleteRequest) {
-        let group = (ResourceKind::Group, body.group_id.as_str());
+        let group = ResourceKind::Group.named(body.group_id.as_str());
         // A client that is not authorized for the group must not learn anything about the topics.
         let may_delete = self.network.may_quietly(to.client, Operation::Delete, group);
 

@@ -233,7 +233,7 @@ impl Handler<'_> {
     ) -> Result<(), ErrorCode> {
         if !self.serves_share_groups() {
             Err(ErrorCode::UnsupportedVersion)
-        } else if !self.network.may(to.client, operation, (ResourceKind::Group, group)) {
+        } else if !self.network.may(to.client, operation, ResourceKind::Group.named(group)) {
             Err(ErrorCode::GroupAuthorizationFailed)
         } else {
             Ok(())

@@ -14,7 +14,7 @@ use millrace_share::StateApi;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::api::table::Handled;
-use crate::shard::context::{OwnerRequest, OwnerResponse};
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::coordinators::shares::share_coordinator_of;
 use crate::shard::network::Request;
 
@@ -46,7 +46,7 @@ impl Handler<'_> {
         let mut gather = Gather::default();
         let mut partitions = Vec::new();
         for request in request.decode::<R>()?.into_requests() {
-            partitions.push((request.key.topic, request.key.partition));
+            partitions.push(PartitionId::new(request.key.topic, request.key.partition));
             let coordinator = match refusal {
                 Some(error) => Err(error),
                 None => {

@@ -5,6 +5,7 @@ use millrace_net::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use millrace_net::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
+use millrace_wire::TopicPartition;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
@@ -141,7 +142,7 @@ impl Handler<'_> {
             let add = TxnRequest::Add {
                 transactional_id: body.transactional_id,
                 producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
-                partitions: vec![(OFFSETS_TOPIC.to_owned(), partition.index)],
+                partitions: vec![TopicPartition::new(OFFSETS_TOPIC, partition.index)],
                 protocol: Protocol::V1,
             };
             handler.request_from_transactions(

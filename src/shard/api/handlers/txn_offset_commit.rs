@@ -16,6 +16,7 @@ use millrace_net::messages::txn_offset_commit::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use millrace_transactions::{Producer, Protocol, TxnRequest, TxnResponse};
+use millrace_wire::TopicPartition;
 
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::offset_commit::{codes_of, put_codes};
@@ -184,7 +185,7 @@ impl Handler<'_> {
         let protocol = protocol_of(waiting.to.version, ADDS_FROM);
         let transactional_id = waiting.transactional_id.clone();
         let producer = waiting.producer;
-        let partitions = vec![(OFFSETS_TOPIC.to_owned(), waiting.partition.index)];
+        let partitions = vec![TopicPartition::new(OFFSETS_TOPIC, waiting.partition.index)];
         let coordinator = transaction_coordinator_of(self.cx, &transactional_id);
 
         let is_checked = self.cx.settings.verifies_transactions;

@@ -20,10 +20,7 @@ use millrace_net::messages::write_share_group_state::WriteShareGroupStateRequest
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::Mode;
-use millrace_share::{
-    ShareError, ShareState, StateApi, StateOperation, StateRequest, StateResult,
-    TopicPartition as ResultKey,
-};
+use millrace_share::{ShareError, ShareState, StateApi, StateOperation, StateRequest, StateResult};
 
 use super::coordinator::{new_topic, partition_exists, share_coordinator_of};
 use super::{ShareTimer, dead_letters};
@@ -92,14 +89,14 @@ struct Call {
     backoff_ms: u64,
 }
 
-type Results = BTreeMap<ResultKey, StateResult>;
+type Results = BTreeMap<PartitionId, StateResult>;
 type Decode = fn(InFlightRequest, &Bytes) -> Option<Results>;
 type Transmit = fn(&mut Context, &mut Network, Channel, u64, &[&StateRequest]) -> Option<Decode>;
 
 /// The calls of one group and operation that go into one request.
 struct CallBatch<'a> {
     transmit: Transmit,
-    keys: BTreeMap<ResultKey, Key>,
+    keys: BTreeMap<PartitionId, Key>,
     requests: Vec<&'a StateRequest>,
 }
 
@@ -108,7 +105,7 @@ struct CallBatch<'a> {
 struct Peer {
     queued: Vec<Key>,
     /// The requests in flight, by number. Each has its calls under the keys of their results.
-    sent: BTreeMap<u64, (Decode, BTreeMap<ResultKey, Key>)>,
+    sent: BTreeMap<u64, (Decode, BTreeMap<PartitionId, Key>)>,
 }
 
 impl Peer {
@@ -235,7 +232,7 @@ impl CoordinatorsMut<'_> {
             let Payload::State(request) = payload else {
                 let decode =
                     produce(self.cx, self.network, channel, attempts.len() as u64, payload);
-                attempts.push((decode, BTreeMap::from([(ResultKey::default(), key)])));
+                attempts.push((decode, BTreeMap::from([(PartitionId::default(), key)])));
                 continue;
             };
 
@@ -247,7 +244,11 @@ impl CoordinatorsMut<'_> {
                     requests: Vec::new(),
                 });
             // A response has one result for each partition, so a second call has to wait.
-            if *keys.entry((request.key.topic, request.key.partition)).or_insert(key) == key {
+            if *keys
+                .entry(PartitionId::new(request.key.topic, request.key.partition))
+                .or_insert(key)
+                == key
+            {
                 requests.push(request);
             } else {
                 peer.queued.push(key);
@@ -371,7 +372,7 @@ fn produce(
             sent.response::<ProduceRequest>(frame)?.responses.pop()?.partition_responses.pop()?;
         let result = ShareError::check(partition.error_code, partition.error_message)
             .map(|()| ShareState::default());
-        Some(Results::from([(ResultKey::default(), result)]))
+        Some(Results::from([(PartitionId::default(), result)]))
     };
     network.call(cx, channel, &request, number, TIMEOUT_MS.into()).then_some(decode)
 }

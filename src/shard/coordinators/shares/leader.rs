@@ -166,7 +166,10 @@ impl CoordinatorsMut<'_> {
             .range(first..)
             .take_while(|(share_key, _)| share_key.group == *group);
         let affected = loaded.filter(|(share_key, _)| {
-            is_last || session.partitions.contains_key(&(share_key.topic, share_key.partition))
+            is_last
+                || session
+                    .partitions
+                    .contains_key(&PartitionId::new(share_key.topic, share_key.partition))
         });
 
         for key in affected.map(|(_, key)| *key).collect::<Vec<_>>() {

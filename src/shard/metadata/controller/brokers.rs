@@ -20,7 +20,7 @@ use tracing::warn;
 use crate::config::{View, setting, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId};
+use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId, PartitionId};
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Ops, Planned, Requester, items,
 };
@@ -390,7 +390,8 @@ impl Controller {
             && !self.has_brokers()
             && self.image.broker(*broker).is_some_and(|own| own.epoch == *epoch)
         {
-            let assignments = [((replica.topic, replica.partition), replica.directory)];
+            let assignments =
+                [(PartitionId::new(replica.topic, replica.partition), replica.directory)];
             let records = controller::assign_directories(&self.image, *broker, assignments);
             if !records.is_empty() {
                 return Ok((records, AdminResponse::Items(vec![Ok(())])));

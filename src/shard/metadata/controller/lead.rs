@@ -122,8 +122,9 @@ impl Controller {
     /// Whether `request` is valid and raises `kraft.version`.
     pub(crate) fn raises_kraft_version(&self, request: &AdminRequest) -> bool {
         let AdminRequest::UpdateFeatures(updates, mode) = request else { return false };
-        let own_settings = (self.setup.node_id, &*self.min_isr());
-        let decision = controller::update_features(&self.image, own_settings, updates, *mode);
+        let min_isr = self.min_isr();
+        let decision =
+            controller::update_features(&self.image, self.setup.node_id, &min_isr, updates, *mode);
         decision.is_ok_and(|decision| decision.kraft_version.is_some())
     }
 

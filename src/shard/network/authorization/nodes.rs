@@ -138,7 +138,7 @@ impl Network {
     /// authorizer. `allow.everyone.if.no.acl.found` declares nothing.
     fn is_declared_node(&self, cx: &Context, key: Key, client: &Client) -> bool {
         let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
-        let cluster = (ResourceKind::Cluster, CLUSTER_NAME);
+        let cluster = ResourceKind::Cluster.named(CLUSTER_NAME);
         listed.split(';').any(|principal| principal.trim() == client.principal.as_str())
             || self.with_requester(key, false, |authorizer, requester| {
                 authorizer.allows_explicitly(requester, Operation::ClusterAction, cluster)

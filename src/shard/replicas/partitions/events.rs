@@ -184,7 +184,7 @@ impl Replicas {
             }
             LogEvent::RemovalFailed { path, error } => log_remains(&path, error),
             LogEvent::Closed => self.partitions.end_closing(slot),
-            LogEvent::Deleted => self.drop_partition(cx, slot),
+            LogEvent::Deleted => self.on_log_deleted(cx, slot),
         }
     }
 

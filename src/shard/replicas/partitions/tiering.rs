@@ -15,8 +15,7 @@ use millrace_replication::controller::tier::store_id;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_tier::format::Prefix;
 use millrace_tier::{
-    Assignment, ClusterView, Event, LogChange, Lookup, LookupResult, PartitionKey, Role, Tier,
-    TieredSize,
+    Assignment, ClusterView, Event, LogChange, Lookup, LookupResult, Role, Tier, TieredSize,
 };
 use tracing::{info, warn};
 
@@ -74,21 +73,13 @@ impl Tiering {
     }
 
     pub(crate) fn size(&self, id: PartitionId, log: &Log) -> Option<TieredSize> {
-        self.tier.size(key_of(id), log)
+        self.tier.size(id, log)
     }
 
     /// Returns the failing partitions, each with whether it has unreadable records.
     pub(crate) fn failing(&self) -> impl Iterator<Item = (PartitionId, bool)> {
-        self.tier.failing().map(|(key, is_unreadable)| (id_of(key), is_unreadable))
+        self.tier.failing()
     }
-}
-
-const fn key_of(id: PartitionId) -> PartitionKey {
-    (id.topic, id.index)
-}
-
-const fn id_of((topic, index): PartitionKey) -> PartitionId {
-    PartitionId { topic, index }
 }
 
 /// Returns whether a topic is tiered or backed up.
@@ -164,7 +155,7 @@ impl Partition {
         };
 
         Some(Assignment {
-            prefix: Prefix { partition: key_of(self.id), tier: config.tier.map(|tier| tier.id) },
+            prefix: Prefix { partition: self.id, tier: config.tier.map(|tier| tier.id) },
             epoch: LeaderEpoch(metadata.leader_epoch),
             role,
             allows_loss: is_unclean || info.allows_unclean_election,
@@ -233,7 +224,7 @@ impl Replicas {
         {
             Some((assignment, log)) => tiering.tier.assign(cx.now, assignment, log),
             None => {
-                tiering.tier.remove(cx.now, key_of(id));
+                tiering.tier.remove(cx.now, id);
                 if partition.is_none_or(Partition::is_open) {
                     tiering.unchecked.remove(&id);
                     tiering.former_ends.remove(&id);
@@ -254,7 +245,7 @@ impl Replicas {
 
         let is_reopening =
             !partition.is_open() && tiering.unchecked.get(&id) == Some(&Origin::Store);
-        let waits = is_reopening || tiering.tier.is_skipping(cx.now, key_of(id));
+        let waits = is_reopening || tiering.tier.is_skipping(cx.now, id);
         let has_waited = std::mem::replace(&mut partition.waits_for_tier, waits);
         if waits || !partition.is_open() {
             return;
@@ -347,11 +338,11 @@ impl Replicas {
         if let Some(tiering) = &mut self.tiering
             && let Some(key) = tiering.tier.next_due()
         {
-            match self.partitions.touch_id(id_of(key)).filter(|partition| partition.is_open()) {
+            match self.partitions.touch_id(key).filter(|partition| partition.is_open()) {
                 Some(partition) => tiering.tier.advance(key, &mut partition.log, &mut cx.ops),
                 None => tiering.tier.remove(cx.now, key),
             }
-            self.update_tier_wait(cx, id_of(key));
+            self.update_tier_wait(cx, key);
             self.handle_tier_events(cx);
         }
 
@@ -365,25 +356,19 @@ impl Replicas {
         while let Some(event) = self.tiering.as_mut().and_then(|tiering| tiering.tier.next_event())
         {
             match event {
-                Event::Readable(key) => self.wake_partition(cx, id_of(key)),
+                Event::Readable(key) => self.wake_partition(cx, key),
                 Event::LookedUp(key, ticket, found) => {
-                    self.on_tier_lookup(cx, id_of(key), Ticket::unpack(ticket), found);
+                    self.on_tier_lookup(cx, key, Ticket::unpack(ticket), found);
                 }
-                Event::Change(key, change) => self.change_log(cx, id_of(key), change),
+                Event::Change(key, change) => self.change_log(cx, key, change),
                 Event::Diverged { key, from, uploaded_ms } => {
-                    self.losses.report_past_loss(
-                        cx,
-                        &mut self.deadlines,
-                        id_of(key),
-                        from,
-                        uploaded_ms,
-                    );
+                    self.losses.report_past_loss(cx, &mut self.deadlines, key, from, uploaded_ms);
                 }
                 Event::Configure(name, value) => {
                     cx.send(ShardId(0), ReplicaNotice::Configure(name, value));
                 }
                 Event::Problem(key, message) => {
-                    let partition = key.and_then(|key| self.partitions.get(id_of(key)));
+                    let partition = key.and_then(|key| self.partitions.get(key));
                     let partition = partition.map(Partition::name);
                     warn!(target: target::STORAGE, partition, "tiered storage: {message}");
                 }
@@ -455,10 +440,10 @@ impl Replicas {
         // Producers do not wait for a replica that is behind the high watermark.
         let end = log.log_end_offset();
         if is_required || (log.local_start_offset() == end && end.0 < data.high_watermark) {
-            tiering.tier.skip(cx.now, key_of(id), is_required);
+            tiering.tier.skip(cx.now, id, is_required);
         }
 
-        let is_skipping = tiering.tier.is_skipping(cx.now, key_of(id));
+        let is_skipping = tiering.tier.is_skipping(cx.now, id);
         self.schedule_tiering(cx);
         is_skipping
     }
@@ -474,8 +459,7 @@ impl Replicas {
         else {
             return ReadOutcome::Failed(ReadError::NotReady);
         };
-        let outcome =
-            tiering.tier.read(cx.now, key_of(id), &mut partition.log, request, &mut cx.ops);
+        let outcome = tiering.tier.read(cx.now, id, &mut partition.log, request, &mut cx.ops);
         self.schedule_tiering(cx);
         outcome
     }
@@ -491,7 +475,7 @@ impl Replicas {
         let Some(tiering) = &mut self.tiering else {
             return self.on_tier_lookup(cx, id, ticket, LookupResult::Unavailable);
         };
-        tiering.tier.look_up(cx.now, key_of(id), lookup, ticket.pack());
+        tiering.tier.look_up(cx.now, id, lookup, ticket.pack());
         self.schedule_tiering(cx);
     }
 

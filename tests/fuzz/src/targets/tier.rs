@@ -7,7 +7,7 @@ use millrace_tier::cluster::Identity;
 use millrace_tier::format::{Index, Manifest, ObjectId, Prefix};
 use millrace_tier::restore::{LAYOUT_FILE, Layout};
 use millrace_tier::task::Tasks;
-use millrace_wire::{Uuid, Writer};
+use millrace_wire::{PartitionId, Uuid, Writer};
 
 use super::split_prefixed;
 
@@ -37,7 +37,7 @@ pub(crate) fn manifest(data: &[u8]) {
 /// prefix, and then the body of the manifest.
 pub(crate) fn load_manifest(data: &[u8]) -> Option<Manifest> {
     let (page_body, manifest_body) = split_prefixed(data)?;
-    let prefix = Prefix { partition: (Uuid(1), 0), tier: Some(1) };
+    let prefix = Prefix { partition: PartitionId::new(Uuid(1), 0), tier: Some(1) };
     let mut tasks = Tasks::new(0, 0);
     tasks.spawn(|io| async move { millrace_tier::manifest::load(&io, prefix, &[]).await });
 

@@ -12,7 +12,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::produce::failure;
 use crate::shard::api::handlers::transactions::{not_in_transaction, protocol_of};
 use crate::shard::api::requests::Pending;
-use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId, Verified};
+use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId, TopicPartition, Verified};
 use crate::shard::coordinators::transaction_coordinator_of;
 
 /// The first version in which the broker, not the client, adds partitions to the transaction.
@@ -82,7 +82,7 @@ impl Handler<'_> {
             return self.refuse_batch(key, item, ErrorCode::UnknownTopicOrPartition);
         };
 
-        let partitions = vec![(topic.name.to_string(), partition.index)];
+        let partitions = vec![TopicPartition::new(topic.name.to_string(), partition.index)];
         let request = match protocol {
             Protocol::V2 => TxnRequest::Add { transactional_id, producer, partitions, protocol },
             Protocol::V1 if !self.cx.settings.verifies_transactions => {

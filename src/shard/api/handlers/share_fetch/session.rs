@@ -52,8 +52,10 @@ impl Part {
 /// Adds the partitions that a fetch lists to its session, and removes the forgotten ones.
 fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareError> {
     for topic in &body.topics {
-        for key in
-            topic.partitions.iter().map(|partition| (topic.topic_id, partition.partition_index))
+        for key in topic
+            .partitions
+            .iter()
+            .map(|partition| PartitionId::new(topic.topic_id, partition.partition_index))
         {
             if session.partitions.len() >= PARTITIONS_MAX && !session.partitions.contains_key(&key)
             {
@@ -67,7 +69,7 @@ fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareEr
     if body.share_session_epoch != OPENING_EPOCH {
         for topic in &body.forgotten_topics_data {
             for index in &topic.partitions {
-                session.partitions.remove(&(topic.topic_id, *index));
+                session.partitions.remove(&PartitionId::new(topic.topic_id, *index));
             }
         }
     }
@@ -118,7 +120,7 @@ impl Handler<'_> {
             .as_deref()
             .filter(|id| !id.is_empty())
             .ok_or(invalid("The group id is missing."))?;
-        if !self.network.may(to.client, Operation::Read, (ResourceKind::Group, group)) {
+        if !self.network.may(to.client, Operation::Read, ResourceKind::Group.named(group)) {
             return Err(ErrorCode::GroupAuthorizationFailed.into());
         }
 
@@ -180,9 +182,7 @@ impl Handler<'_> {
                 parts = session
                     .partitions
                     .iter()
-                    .map(|(&(topic, index), must_list)| {
-                        Part::new(PartitionId { topic, index }, Some(*must_list))
-                    })
+                    .map(|(&id, must_list)| Part::new(id, Some(*must_list)))
                     .collect();
             }
         }
@@ -250,7 +250,7 @@ impl Handler<'_> {
             for Part { id, data, .. } in changed {
                 session
                     .partitions
-                    .entry((id.topic, id.index))
+                    .entry(*id)
                     .and_modify(|must_list| *must_list = data.error_code != 0);
             }
         }

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use millrace_codegen::schema::{Field, Type};
-use millrace_coordinator::subscription::write_assignment;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::ApiKey;
 use millrace_net::header::request_frame;
 use millrace_net::messages::describe_quorum::DescribeQuorumRequest;
+use millrace_net::subscription::write_assignment;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::{Uuid, Writer};
 use millrace_world::Rng;

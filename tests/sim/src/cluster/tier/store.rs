@@ -13,6 +13,7 @@ use millrace_replication::controller::tier::tier_id;
 use millrace_tier::format::{Entry, Manifest, PAGE, Prefix};
 use millrace_tier::task::Io;
 use millrace_tier::{has_group_state, inspect, manifest};
+use millrace_wire::PartitionId;
 
 use super::{CACHE_BYTES, COMPACTED, Checked, PerTopic, Run, TIERED};
 
@@ -89,7 +90,8 @@ impl Run {
 
         let image = self.cluster.image();
         let Some(topic) = image.topic(name) else { return Ok(None) };
-        let prefix = Prefix { partition: (topic.id, 0), tier: tier_id(image, name) };
+        let prefix =
+            Prefix { partition: PartitionId::new(topic.id, 0), tier: tier_id(image, name) };
         let directory = prefix.to_string();
         if !changed.iter().any(|key| key.starts_with(&directory)) {
             return Ok(None);
@@ -123,7 +125,7 @@ impl Run {
             .cluster
             .image()
             .topic(TIERED)
-            .is_some_and(|topic| topic.id == new.prefix.partition.0);
+            .is_some_and(|topic| topic.id == new.prefix.partition.topic);
         let is_skipped = |entry: &Entry| entry.bytes == 0 && !self.checks.may_truncate;
         if is_dense && new.entries().any(is_skipped) {
             return Err(format!("a gap is committed in {new:?}"));

@@ -1,0 +1,5 @@
+//! Generates the `messages` module from the files in `schema/`.
+
+fn main() {
+    millrace_codegen::build();
+}

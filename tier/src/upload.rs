@@ -1,0 +1,403 @@
+//! Writes the objects of a new entry, and adds the entry to a draft of the manifest.
+//!
+//! An entry starts exactly where the tier ends, wherever the leader's segments roll, and may end
+//! inside the active segment. Its producer snapshot is computed from the previous entry's and the
+//! batches, which are read anyway to verify them.
+
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use millrace_engine::crc::crc32c;
+use millrace_engine::{
+    AbortedTxn, BatchEnd, BatchIter, BatchView, Offset, ProducerState, UploadSource, end_txn_of,
+    producer_snapshot,
+};
+use millrace_io::Condition;
+use millrace_io::budget::Reservation;
+
+use crate::format::{Chunk, Entry, Gap, INDEX, Index, LOG, Manifest, ObjectId, PROVISIONAL};
+use crate::settings::reserve;
+use crate::store::{ObjectWriter, PARTS_MAX};
+use crate::task::{Io, Request};
+use crate::{Error, PART_BYTES, Result, Settings, manifest, read};
+
+/// Uploads the start of `source`. Producers that are idle for `expiration_ms` are left out.
+pub(crate) async fn append(
+    io: &Io,
+    settings: &Settings,
+    draft: &mut Manifest,
+    source: UploadSource,
+    expiration_ms: u64,
+    is_provisional: bool,
+) -> Result<()> {
+    let directory = source.snapshot.parent().unwrap_or(&source.snapshot);
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, source.end, is_provisional);
+    let bytes_max = if is_provisional { settings.provisional_bytes } else { settings.object_bytes };
+
+    let mut position = source.position;
+    // Without the previous entry's producers, they are replayed from the start of the segment.
+    if !writer.load_previous_producers(io, draft).await? {
+        writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
+        position = 0;
+    }
+
+    let _memory = reserve_buffers(io, settings, source.length - position).await;
+    let mut read_bytes = settings.chunk_bytes;
+    while !writer.scan.is_done && u64::from(writer.scan.bytes) < bytes_max {
+        let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(read_bytes);
+        if length == 0 {
+            // Compaction has removed the last offsets of the segment.
+            writer.scan.end = source.end;
+            break;
+        }
+
+        settings.upload_quota.take(io, length).await;
+        let bytes = io.read_at(directory, &source.file, position, length).await?;
+        match writer.feed(io, bytes).await? {
+            FeedOutcome::Batches(count) => {
+                position += count as u64;
+                read_bytes = settings.chunk_bytes;
+            }
+            FeedOutcome::TooShort(needed)
+                if needed > read_bytes && position + u64::from(needed) <= source.length =>
+            {
+                read_bytes = needed;
+            }
+            FeedOutcome::TooShort(_) => return Err(writer.scan.corrupt("is incomplete")),
+        }
+    }
+
+    writer.scan.producers.expire(io.now().wall, i64::try_from(expiration_ms).unwrap_or(i64::MAX));
+    writer.finish(io, draft, source.aborted).await
+}
+
+/// Removes the offsets from `end` on, and merges the provisional entries that remain. The records
+/// are copied from the store, because no replica may have them any more.
+pub(crate) async fn seal_at(
+    io: &Io,
+    settings: &Settings,
+    draft: &mut Manifest,
+    end: Offset,
+) -> Result<()> {
+    let from = draft.sealed_end().min(end);
+    let old: Vec<Entry> =
+        draft.entries_from(from).take_while(|entry| entry.id.base < end).copied().collect();
+    if draft.truncate(from).is_none() || end <= draft.end {
+        return Ok(());
+    }
+
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, false);
+    writer.load_previous_producers(io, draft).await?;
+    let _memory =
+        reserve_buffers(io, settings, old.iter().map(|entry| u64::from(entry.bytes)).sum()).await;
+
+    let mut aborted = Vec::new();
+    let mut batches = Vec::new();
+    let mut producers = None;
+    for entry in old {
+        entry.check_gap(draft.prefix)?;
+        if entry.is_lost() {
+            writer.gap = Gap::Lost;
+        }
+
+        let index = read::index(io, draft.prefix, entry).await?;
+        for chunk in index.chunks {
+            batches.extend_from_slice(&read::chunk(io, draft.prefix, entry, chunk).await?);
+            if batches.len() >= settings.chunk_bytes as usize {
+                writer.feed_whole(io, std::mem::take(&mut batches).into()).await?;
+            }
+        }
+        aborted.extend(index.aborted);
+        producers = (entry.end == end).then_some(index.producers);
+    }
+    writer.feed_whole(io, batches.into()).await?;
+
+    aborted.sort_by_key(|txn| txn.last_offset);
+    aborted.dedup_by_key(|txn| txn.last_offset);
+    writer.finish_copy(io, draft, aborted, producers).await
+}
+
+/// Adds an entry up to `end` with these batches. If there are none, it records a loss. `producers`
+/// is the snapshot at `end`, if it is known.
+pub(crate) async fn copy(
+    io: &Io,
+    draft: &mut Manifest,
+    end: Offset,
+    batches: Bytes,
+    aborted: Vec<AbortedTxn>,
+    producers: Option<Bytes>,
+) -> Result<()> {
+    let mut writer = EntryWriter::new(io, PART_BYTES, draft, end, false);
+    writer.gap = Gap::Lost;
+    if !batches.is_empty() {
+        writer.load_previous_producers(io, draft).await?;
+    }
+    writer.feed_whole(io, batches).await?;
+    writer.finish_copy(io, draft, aborted, producers).await
+}
+
+/// Records the loss of the offsets below `end`, which neither the tier nor the leader has.
+/// `snapshot` is the leader's producer snapshot at that offset.
+pub(crate) async fn skip_to(
+    io: &Io,
+    draft: &mut Manifest,
+    end: Offset,
+    snapshot: &Path,
+) -> Result<()> {
+    let producers = read_snapshot(io, snapshot).await?;
+    copy(io, draft, end, Bytes::new(), Vec::new(), Some(producers)).await
+}
+
+/// Reserves the memory for an upload of up to `bytes`: its parts, and the chunk that is being read.
+async fn reserve_buffers(io: &Io, settings: &Settings, bytes: u64) -> Reservation {
+    let buffered_max = PARTS_MAX * settings.part_bytes + settings.chunk_bytes as usize;
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(buffered_max);
+    reserve(io, &settings.upload_memory, bytes).await
+}
+
+/// Reads a producer snapshot, which is empty if the log has none. It fails if the whole directory
+/// is gone, because the log was then moved and its snapshot is elsewhere.
+async fn read_snapshot(io: &Io, path: &Path) -> Result<Bytes> {
+    let snapshot = io.read_file(path).await?;
+    if snapshot.is_empty()
+        && let Some(directory) = path.parent()
+    {
+        io.file(directory, Request::CheckDir(directory.to_owned())).await?;
+    }
+    Ok(snapshot)
+}
+
+/// Writes the objects of one entry, which begins at the end of a draft of the manifest.
+struct EntryWriter {
+    id: ObjectId,
+    is_provisional: bool,
+    /// The cause to record if the entry gets no batches.
+    gap: Gap,
+    object: ObjectWriter,
+    scan: Scan,
+}
+
+/// The result of feeding bytes to a [`Scan`].
+enum FeedOutcome {
+    /// This many bytes were whole batches.
+    Batches(usize),
+    /// The first batch is incomplete, and has this length.
+    TooShort(u32),
+}
+
+impl EntryWriter {
+    fn new(
+        io: &Io,
+        part_bytes: usize,
+        draft: &Manifest,
+        limit: Offset,
+        is_provisional: bool,
+    ) -> Self {
+        let id = manifest::new_id(io, draft, draft.end);
+        let is_first = draft.entries().next().is_none();
+        let suffix = if is_provisional { PROVISIONAL } else { LOG };
+        Self {
+            id,
+            is_provisional,
+            gap: Gap::Compacted,
+            object: ObjectWriter::new(draft.prefix.object(id, suffix), part_bytes),
+            scan: Scan { end: draft.end, limit, is_first, ..Scan::default() },
+        }
+    }
+
+    /// Loads the producer state with which the last entry of `draft` ends, so that this entry's
+    /// batches are applied on top of it. Returns false if that state is not available.
+    async fn load_previous_producers(&mut self, io: &Io, draft: &Manifest) -> Result<bool> {
+        let Some(&previous) = draft.entries().next_back() else { return Ok(false) };
+        if previous.is_lost() {
+            return Ok(false);
+        }
+
+        let index = match read::index(io, draft.prefix, previous).await {
+            Ok(index) => index,
+            // A damaged index must not stop all further uploads.
+            Err(error) if error.is_damage() => return Ok(false),
+            Err(error) => return Err(error),
+        };
+
+        self.scan.load_producers(&index.producers);
+        self.scan.producers_offset = draft.end;
+        Ok(true)
+    }
+
+    /// Uploads the wanted batches in `bytes` as one chunk.
+    async fn feed(&mut self, io: &Io, bytes: Bytes) -> Result<FeedOutcome> {
+        let input = (std::mem::take(&mut self.scan), bytes.clone());
+        let (result, scan) =
+            io.compute(input, |(mut scan, bytes)| (scan.feed(&bytes), scan)).await?;
+        self.scan = scan;
+
+        let (wanted, outcome) = result?;
+        self.object.write(io, bytes.slice(wanted)).await?;
+        Ok(outcome)
+    }
+
+    /// Uploads batches that were read from the store, and are therefore whole.
+    async fn feed_whole(&mut self, io: &Io, batches: Bytes) -> Result<()> {
+        if !self.scan.is_done && !batches.is_empty() {
+            self.feed(io, batches).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the entry at its limit. A known snapshot replaces the computed producers.
+    async fn finish_copy(
+        mut self,
+        io: &Io,
+        draft: &mut Manifest,
+        aborted: Vec<AbortedTxn>,
+        producers: Option<Bytes>,
+    ) -> Result<()> {
+        if let Some(snapshot) = producers {
+            self.scan.load_producers(&snapshot);
+        }
+        self.scan.end = self.scan.limit;
+        self.finish(io, draft, aborted).await
+    }
+
+    /// Completes the upload of the batches, writes the index, and adds the entry to `draft`.
+    async fn finish(
+        mut self,
+        io: &Io,
+        draft: &mut Manifest,
+        mut aborted: Vec<AbortedTxn>,
+    ) -> Result<()> {
+        if self.scan.end <= draft.end {
+            return Err(self.scan.corrupt("is out of order"));
+        }
+
+        let Scan { end, bytes, chunks, producers, .. } = self.scan;
+        aborted.retain(|txn| txn.first_offset < end);
+        let max_timestamp =
+            chunks.iter().map(|chunk| chunk.max_timestamp).max().unwrap_or(self.gap as i64);
+        let producers =
+            io.compute(producers, |state| producer_snapshot::encode(&state)).await?.into();
+        let index = Index { chunks, aborted, producers };
+
+        if self.is_provisional {
+            self.object.write(io, index.encode(&draft.prefix.object(self.id, PROVISIONAL))).await?;
+            self.object.finish(io).await?;
+        } else {
+            self.object.finish(io).await?;
+            let key = draft.prefix.object(self.id, INDEX);
+            io.put(&key, index.encode(&key), Condition::None).await?;
+        }
+
+        draft.recent.push(Entry {
+            id: self.id,
+            end,
+            bytes,
+            max_timestamp,
+            uploaded_ms: io.now().wall.0,
+            is_provisional: self.is_provisional,
+        });
+        draft.end = end;
+        Ok(())
+    }
+}
+
+/// Verifies and indexes the batches of an entry, away from the shard's thread.
+#[derive(Default)]
+struct Scan {
+    /// The offset after the batches so far.
+    end: Offset,
+    /// No batch may end after this offset.
+    limit: Offset,
+    /// Whether the entry starts at the log start, which may lie inside a batch.
+    is_first: bool,
+    is_done: bool,
+    bytes: u32,
+    chunks: Vec<Chunk>,
+    producers: ProducerState,
+    /// The offset below which `producers` reflected all batches when the scan began.
+    producers_offset: Offset,
+}
+
+impl Scan {
+    /// As in recovery, producers are unknown if their snapshot is missing or corrupt.
+    fn load_producers(&mut self, snapshot: &[u8]) {
+        self.producers = producer_snapshot::decode(snapshot).unwrap_or_default();
+    }
+
+    /// Verifies the batches in `bytes`, and indexes them as one chunk. Returns the range that
+    /// belongs to the entry, and how to continue.
+    fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, FeedOutcome)> {
+        let mut batches = BatchIter::new(bytes);
+        let mut wanted = 0..0;
+        let mut max_timestamp = -1;
+        while !self.is_done
+            && let Some(batch) = batches.next()
+        {
+            let header = batch.header;
+            self.is_done = header.next_offset() >= self.limit;
+            if header.next_offset() > self.limit {
+                break;
+            }
+
+            let has_begun = self.bytes > 0 || !wanted.is_empty();
+            wanted.end = batches.position();
+            // Recovery replaces removed segments by an empty batch, which may overlap the tier.
+            let is_overlapping = header.base_offset < self.end;
+            if !has_begun
+                && (header.next_offset() <= self.end || is_overlapping && header.record_count == 0)
+            {
+                wanted.start = wanted.end;
+            } else if is_overlapping && (has_begun || !self.is_first) {
+                return Err(self.corrupt("is out of order"));
+            } else if !batch.has_valid_crc() {
+                return Err(self.corrupt("fails its checksum"));
+            } else if header.record_count > 0 {
+                max_timestamp = header.max_timestamp.max(max_timestamp);
+            }
+
+            self.end = self.end.max(header.next_offset());
+            self.record(&batch);
+        }
+        self.producers.on_high_watermark(self.end);
+
+        if let Ok(length @ 1..) = u32::try_from(wanted.len()) {
+            let crc = crc32c(&bytes[wanted.clone()]);
+            self.chunks.push(Chunk {
+                position: self.bytes,
+                length,
+                crc,
+                end: self.end,
+                max_timestamp,
+            });
+            self.bytes += length;
+        }
+
+        match (batches.position(), batches.end()) {
+            (0, Some(BatchEnd::Torn { batch_bytes: Some(needed), .. })) => {
+                Ok((wanted, FeedOutcome::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))
+            }
+            (0, _) => Err(self.corrupt("has an invalid header")),
+            (count, _) => Ok((wanted, FeedOutcome::Batches(count))),
+        }
+    }
+
+    /// Applies a batch to the producers, unless they already reflect it.
+    fn record(&mut self, batch: &BatchView<'_>) {
+        if batch.header.base_offset < self.producers_offset {
+            return;
+        }
+        if !batch.header.is_control() {
+            self.producers.record(&batch.header);
+        } else if let Ok(Some(marker)) = end_txn_of(batch) {
+            self.producers.record_marker(&batch.header, marker);
+        }
+    }
+
+    fn corrupt(&self, problem: &str) -> Error {
+        Error::corrupt(
+            "the local log",
+            format!("the batch at offset {} {problem}; run `millrace log verify`", self.end),
+        )
+    }
+}

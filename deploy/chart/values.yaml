@@ -11,8 +11,10 @@ imagePullSecrets: []
 
 # The number of nodes: 1, or at least 3. A node's id is the ordinal of its pod.
 replicas: 3
-# The ids that you have drained. An upgrade refuses to remove any other node.
+# The ids that you have drained. An upgrade refuses to remove any other node, and first completes the drain of these.
 drained: []
+# Omits the pod that checks the settings and completes the drains before an upgrade.
+skipUpgradeCheck: false
 
 restore:
   # Stops all nodes, and runs `millrace tier restore` on the volume of pod 0, which must be empty.
@@ -23,7 +25,7 @@ restore:
 # Broker settings by their Kafka names, such as `log.retention.hours: 48`. A change restarts the pods.
 config: {}
 
-# A node has one shard for each requested CPU, unless config sets millrace.shards.
+# A node has one shard for each CPU of its limit, or else of its request, unless config sets millrace.shards.
 # A memory limit also limits the page cache.
 resources:
   requests:
@@ -34,6 +36,8 @@ resources:
 persistence:
   # Without persistence, a pod loses its data whenever it is replaced.
   enabled: true
+  # The number of volumes of each pod, and the size of each. They are mounted at /data, /data1 and so on.
+  disks: 1
   size: 20Gi
   # Empty selects the default class, and "-" selects volumes without a class.
   storageClass: ""
@@ -43,6 +47,12 @@ tls:
   secretName: ""
   # Whether clients must present a certificate: none, requested or required.
   clientAuth: none
+  # With clientAuth and without SASL: the subject of tls.crt, such as CN=millrace. It turns on ACLs.
+  nodeSubject: ""
+  # The subjects of further super users.
+  admins: []
+  # Allows clientAuth without ACLs, which makes every client an administrator.
+  allowAllAsAdmins: false
 
 sasl:
   # A Secret with one key for each user below, whose value is the password. It turns on SASL and ACLs.
@@ -69,6 +79,8 @@ external:
   loadBalancerSourceRanges: []
   # Allows external access without SASL or client certificates.
   allowAnonymous: false
+  # Allows external access with SASL and without TLS.
+  allowPlaintextPasswords: false
 
 rack:
   # The pod label that names the rack. Kubernetes 1.35 copies topology.kubernetes.io/zone from the node to the pod.
@@ -80,10 +92,23 @@ admin:
   # A Secret whose key `password` protects the metrics and the admin page.
   secretName: ""
 
+networkPolicy:
+  # Only the release's own pods reach the port between the nodes. The lists have the form of an ingress rule's `from`.
+  enabled: true
+  # The peers that reach port 9092. Empty admits all.
+  clients: []
+  # The peers that reach the admin port. Empty admits none, or all if admin.secretName is set.
+  admin: []
+
 serviceMonitor:
   # This needs the Prometheus Operator.
   enabled: false
   interval: 30s
+  labels: {}
+
+prometheusRule:
+  # The alert rules, for the Prometheus Operator. They cover all clusters of a Prometheus, so enable them in one release.
+  enabled: false
   labels: {}
 
 podDisruptionBudget:
@@ -125,8 +150,12 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# An existing account, for example for access to S3. The broker does not use the Kubernetes API.
+# The pods' account, for example for access to S3. The broker does not use the Kubernetes API.
 serviceAccountName: ""
+serviceAccount:
+  # Creates that account. By default it has the name of the StatefulSet.
+  create: false
+  annotations: {}
 podLabels: {}
 podAnnotations: {}
 extraEnv: []

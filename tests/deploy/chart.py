@@ -4,6 +4,7 @@ import json
 import re
 import socket
 import ssl
+from pathlib import Path
 
 from control import CHART, KUBECONFIG, NODES, ZONE, certificate
 from host import WORK, get, refused, run, step, until
@@ -12,17 +13,34 @@ from release import Release
 
 
 def single() -> None:
-    step("one node, with the variables of a Service named kafka and a CPU limit")
+    step("one node, with the variables of a Service named kafka, a CPU limit and two disks")
     release = Release("single")
     links = [{"name": name, "value": "tcp://10.96.0.9:9092"} for name in ["KAFKA_PORT", "MILLRACE_PORT_9092_TCP"]]
     config = release.values["config"] | {"log.retention.bytes": 107374182400}
-    release.upgrade(replicas=1, extraEnv=links, config=config, resources={"requests": None, "limits": {"cpu": 2.5}})
+    resources = {"limits": {"cpu": 2.5}}
+    release.upgrade(replicas=1, extraEnv=links, config=config, resources=resources, persistence={"disks": 2})
     release.wait()
     load = Load(release.host)
     assert "\nmillrace_shards 3\n" in release.pod(0).admin("/metrics")[1]
     assert "107374182400" in release.millrace("config describe --broker 0")
     log = release.pod(0).log.read_text()
     assert "driver: epoll" in log and "_PORT" not in log, log
+    disks = [Path(source) for source, target, _ in release.pod(0).mounts if target.startswith("/data")]
+    assert [any(disk.glob("load-*")) for disk in disks] == [True, True]
+    assert release.open_ports() == {9092}
+
+    step("an invalid or misspelled setting changes neither the ConfigMap nor the StatefulSet")
+    for name, value in [("num.partitions", "many"), ("millrace.durabilty", "group-commit")]:
+        refused("pre-upgrade", release.upgrade, config=config | {name: value})
+        assert name in release.check_log()
+        assert f"{name}={value}" not in json.dumps(release.call("GET", f"{release.core}/configmaps/{release.name}"))
+    refused("persistence.disks must stay 2", release.upgrade, persistence={"disks": 1})
+    release.upgrade(networkPolicy={"enabled": False})
+    assert release.call("GET", release.set)["metadata"]["generation"] == 1
+
+    step("the chart does not undo another NetworkPolicy")
+    release.call("POST", release.policies, {"metadata": {"name": "deny-all"}, "spec": {"podSelector": {}}})
+    refused("despite the NetworkPolicy deny-all", release.upgrade, networkPolicy={})
 
     step("the namespace rejects the same pod as root")
     spec = release.call("GET", f"{release.core}/pods/{release.name}-0")["spec"]
@@ -135,9 +153,10 @@ def scaling() -> None:
 
     step("back to three, only after a drain")
     refused("millrace cluster drain 3", release.upgrade, replicas=3, drained=[4])
-    for node in [4, 3]:
-        release.millrace(f"cluster drain {node} --execute")
+    release.millrace("cluster drain 4 --execute")
+    assert json.loads(release.millrace("partition list --json --broker 3")), "node 3 must be listed by mistake"
     release.upgrade(replicas=3, drained=[3, 4])
+    assert json.loads(release.millrace("partition list --json --broker 3")) == []
     release.wait()
     for node in [4, 3]:
         release.millrace(f"cluster leave {node}")
@@ -147,10 +166,17 @@ def scaling() -> None:
 
     step("TLS with client certificates is turned on, with a restart of all pods")
     certificate("ca")
-    release.secret("tls", issue(release, 1))
-    release.upgrade(tls={"secretName": "tls", "clientAuth": "required"}, updateStrategy="OnDelete")
+    release.secret("tls", issue(release, 1) | sign("app", "/CN=app") | sign("admin", "/CN=Doe, Jo"))
+    tls = {"secretName": "tls", "clientAuth": "required", "nodeSubject": "CN=tls", "admins": [r"CN=Doe\, Jo"]}
+    release.upgrade(tls=tls, updateStrategy="OnDelete")
     release.delete(0, 1, 2)
     release.wait()
+
+    step("a certificate alone makes no administrator, on either listener")
+    for address in [f"-b {release.host}", ""]:
+        refused("TOPIC_AUTHORIZATION_FAILED", release.millrace, f"topic create mine {address} {identity('app')}")
+    release.millrace(f"acl allow CN=app --produce mine {identity('admin')}")
+    release.millrace(f"topic create mine {identity('app')}")
 
     step("back to one node")
     release.millrace("config set --broker all min.insync.replicas=1")
@@ -171,22 +197,36 @@ def issue(release: Release, serial: int, pods: str = "*") -> dict[str, str]:
     return {name: (WORK / name).read_text() for name in ["tls.crt", "tls.key", "ca.crt"]}
 
 
+def sign(name: str, subject: str) -> dict[str, str]:
+    """Returns a client's certificate and key, for the TLS Secret."""
+    authority = ["-CA", f"{WORK}/ca.crt", "-CAkey", f"{WORK}/ca.key"]
+    certificate(name, *authority, "-subj", subject, "-addext", "basicConstraints=CA:false")
+    return {file: (WORK / file).read_text() for file in [f"{name}.crt", f"{name}.key"]}
+
+
+def identity(name: str) -> str:
+    """Returns the options with which a command in a pod presents a certificate from `sign`."""
+    chain = f"--property ssl.keystore.certificate.chain.file=/secrets/tls/{name}.crt"
+    return f"{chain} --property ssl.keystore.key.file=/secrets/tls/{name}.key"
+
+
 def served_serial(host: str) -> int:
     context = ssl.create_default_context(cafile=WORK / "ca.crt")
     with context.wrap_socket(socket.create_connection((host, 9094), 60), server_hostname=host) as connection:
         return int(connection.getpeercert()["serialNumber"], 16)
 
 
-def define_service_monitors(release: Release) -> None:
+def define_monitoring_kind(release: Release, kind: str) -> None:
     """Registers the kind without the Prometheus Operator's schema."""
+    plural = f"{kind.lower()}s"
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     spec = {
         "group": "monitoring.coreos.com",
         "scope": "Namespaced",
-        "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "names": {"kind": kind, "plural": plural},
         "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
     }
-    path, name = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "servicemonitors.monitoring.coreos.com"
+    path, name = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"{plural}.monitoring.coreos.com"
     release.call("POST", path, {"metadata": {"name": name}, "spec": spec})
     until("the kind exists", lambda: "InitialNamesAccepted" in json.dumps(release.call("GET", f"{path}/{name}")))
 
@@ -203,6 +243,12 @@ def check_service_monitor(release: Release) -> None:
     assert [(get(it)[0], get(it, Authorization=f"Bearer {password.strip()}")[0]) for it in urls] == [(401, 200)] * 3
 
 
+def check_alert_rules(release: Release) -> None:
+    path = f"/apis/monitoring.coreos.com/v1/namespaces/{release.namespace}/prometheusrules/{release.name}"
+    alerts = [rule["alert"] for group in release.call("GET", path)["spec"]["groups"] for rule in group["rules"]]
+    assert alerts == re.findall(r"- alert: (\w+)", Path("deploy/monitoring/alerts.yml").read_text())
+
+
 def secured() -> None:
     step("TLS and SASL from Secrets, behind load balancers, without persistent volumes")
     release = Release("secured")
@@ -211,7 +257,8 @@ def secured() -> None:
     release.secret("tls", issue(release, 1, pods="wrong"))
     release.secret("users", {"node": f"1{password}\n", "node2": "2", "my.app": f"{password}\r\n"})
     release.secret("admin", {"password": "scraper\n"})
-    define_service_monitors(release)
+    for kind in ["ServiceMonitor", "PrometheusRule"]:
+        define_monitoring_kind(release, kind)
     sasl = {"secretName": "users", "admins": ["node2"], "users": ["my.app"]}
     annotations = {"external-dns.alpha.kubernetes.io/hostname": "{host}"}
     release.upgrade(
@@ -219,6 +266,9 @@ def secured() -> None:
         sasl=sasl,
         admin={"secretName": "admin"},
         serviceMonitor={"enabled": True},
+        prometheusRule={"enabled": True},
+        networkPolicy={"clients": [{"podSelector": {}}]},
+        serviceAccount={"create": True, "annotations": {"role": "logs"}},
         external={"type": "LoadBalancer", "domain": "kafka.test", "annotations": annotations},
         persistence={"enabled": False},
     )
@@ -228,6 +278,10 @@ def secured() -> None:
     release.delete(0, 1, 2)
     release.wait()
     check_service_monitor(release)
+    check_alert_rules(release)
+    assert release.open_ports() == {9094, 9095}
+    account = release.call("GET", release.set)["spec"]["template"]["spec"]["serviceAccountName"]
+    assert release.call("GET", f"{release.core}/serviceaccounts/{account}")["metadata"]["annotations"]["role"] == "logs"
     release.millrace("acl allow my.app --produce load --consume load --group load")
     release.millrace("user create bob --password-file -", "secret")
     hosts = {f"{it}.kafka.test" for it in release.names(0, 1, 2)}
@@ -261,6 +315,7 @@ def restored() -> None:
     url = "file:///shared/store"
     release.upgrade(
         config={"millrace.tier.url": url, "millrace.tier.upload.interval.ms": 300},
+        persistence={"disks": 2},
         extraVolumes=[{"name": "shared", "csi": {"driver": "shared.example.com"}}],
         extraVolumeMounts=[{"name": "shared", "mountPath": "/shared"}],
     )

@@ -70,7 +70,7 @@ class ControlPlane:
             metadata = {"name": name, "labels": {"kubernetes.io/hostname": name, ZONE: name[0]}}
             status = {"capacity": {"cpu": "64", "memory": "256Gi", "pods": "110"}}
             self.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": status})
-        for number in range(24):
+        for number in range(32):
             spec = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/unused"}}
             self.call("POST", "/api/v1/persistentvolumes", {"metadata": {"name": f"volume{number}"}, "spec": spec})
 

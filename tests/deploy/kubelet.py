@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from control import NODES, ControlPlane, Object
-from host import WORK, Container, background, get, image_command, publish, records
+from host import WORK, Container, background, get, image_command, publish, records, until
 
 # DNS returns a pod's previous address, or none, for this many seconds.
 DNS_DELAY = 1
@@ -95,7 +95,8 @@ class Kubelet:
         if "secret" in volume:
             source, decode = self.secrets[namespace, volume["secret"]["secretName"]], base64.b64decode
         elif "configMap" in volume:
-            source, decode = self.maps[namespace, volume["configMap"]["name"]], str.encode
+            key = namespace, volume["configMap"]["name"]
+            source, decode = until("the ConfigMap exists", lambda: self.maps.get(key)), str.encode
         else:
             if claim := volume.get("persistentVolumeClaim"):
                 path = f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim['claimName']}"
@@ -120,18 +121,19 @@ class Kubelet:
                 return NODES[pod["spec"]["nodeName"]]
             case {"fieldRef": {"fieldPath": path}} if path.startswith("metadata.labels"):
                 return metadata["labels"].get(path.split("'")[1], "")
-            case {"resourceFieldRef": {"resource": "requests.cpu", "divisor": "1"}}:
-                cpu = pod["spec"]["containers"][0]["resources"]["requests"]["cpu"]
+            case {"resourceFieldRef": {"resource": "requests.cpu" | "limits.cpu" as resource, "divisor": "1"}}:
+                cpu = pod["spec"]["containers"][0]["resources"][resource.removesuffix(".cpu")]["cpu"]
                 return str(math.ceil(float(cpu.replace("m", "e-3"))))
             case {"secretKeyRef": {"name": name, "key": key}}:
                 return base64.b64decode(self.secrets[metadata["namespace"], name]["data"][key]).decode()
         raise NotImplementedError(source)
 
-    def start(self, pod: Object) -> Container:
+    def start(self, pod: Object, spec: Object) -> Container:
         def expand(text: str) -> str:
             return re.sub(r"\$\((\w+)\)", lambda found: environment.get(found[1], found[0]), text)
 
-        (spec,), security, environment = pod["spec"]["containers"], pod["spec"]["securityContext"], {}
+        security = pod["spec"]["securityContext"]
+        environment = {}
         assert spec["securityContext"]["readOnlyRootFilesystem"] and not pod["spec"]["enableServiceLinks"]
         for it in spec.get("env", []):
             environment[it["name"]] = expand(it["value"]) if "value" in it else self.value_from(pod, it["valueFrom"])
@@ -153,16 +155,17 @@ class Kubelet:
         return get(f"http://{container.address}:{port}{request['path']}")[0] == 200
 
     def run_once(self, pod: Object) -> None:
-        """Runs a pod until its command ends."""
+        """Runs a pod's containers in order, until one fails."""
         path = f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}/status"
-        phase = "Failed" if self.start(pod).process.wait() else "Succeeded"
+        specs = pod["spec"].get("initContainers", []) + pod["spec"]["containers"]
+        phase = "Failed" if any(self.start(pod, spec).process.wait() for spec in specs) else "Succeeded"
         self.api.call("PATCH", path, {"status": {"phase": phase}})
 
     def run_pod(self, pod: Object) -> None:
         """Runs a pod until it is deleted. Whatever would make the kubelet restart it fails the test."""
         key = namespace, name = pod["metadata"]["namespace"], pod["metadata"]["name"]
         path, (spec,) = f"/api/v1/namespaces/{namespace}/pods/{name}", pod["spec"]["containers"]
-        self.containers[name] = container = self.start(pod)
+        self.containers[name] = container = self.start(pod, spec)
         passes = {"livenessProbe": True, "readinessProbe": False}
         due = {kind: time.monotonic() + spec[kind].get("initialDelaySeconds", 0) for kind in passes}
         failures, reported = dict.fromkeys(passes, 0), None

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from control import CHART, Object, helm
-from host import Container, records, until
+from host import LOGS, Container, records, until
 from kubelet import DNS_DELAY, Kubelet
 
 shared_kubelet = functools.cache(Kubelet)
@@ -19,6 +19,7 @@ class Release:
         self.host = f"{self.name}.{namespace}.svc.cluster.local"
         self.core = f"/api/v1/namespaces/{namespace}"
         self.set = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{self.name}"
+        self.policies = f"/apis/networking.k8s.io/v1/namespaces/{namespace}/networkpolicies"
         self.values: Object = {"dnsCacheSeconds": DNS_DELAY + 1, "config": {"offsets.topic.num.partitions": 3}}
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.call("POST", "/api/v1/namespaces", {"metadata": {"name": namespace, "labels": labels}})
@@ -26,6 +27,15 @@ class Release:
     def upgrade(self, chart: str = CHART, **changes: Any) -> None:
         helm("upgrade", "--install", self.namespace, chart, "--namespace", self.namespace, **self.values | changes)
         self.values |= changes
+
+    def check_log(self) -> str:
+        """Returns the log of the last container that checked an upgrade."""
+        return max(LOGS.glob(f"{self.name}-check.*")).read_text()
+
+    def open_ports(self) -> set[int]:
+        """Returns the ports that the NetworkPolicy opens to all peers."""
+        rules = self.call("GET", f"{self.policies}/{self.name}")["spec"]["ingress"]
+        return {port["port"] for rule in rules if not rule.get("from") for port in rule["ports"]}
 
     def secret(self, name: str, data: dict[str, str]) -> None:
         self.call("POST", f"{self.core}/secrets", {"metadata": {"name": name}, "stringData": data})

@@ -18,6 +18,12 @@ MISTAKES = [
     ({"podLabels": {"app.kubernetes.io/name": "a"}}, "selects the pods"),
     ({"tls": {"enabled": True}}, "enabled"),
     ({"tls": {"clientAuth": "required"}}, "needs tls.secretName"),
+    ({"tls": {"secretName": "a", "clientAuth": "required"}}, "with a certificate would be an administrator"),
+    ({"tls": {"secretName": "a", "nodeSubject": "CN=a"}}, "only with tls.clientAuth"),
+    ({"tls": {"admins": ["CN=a"]}}, "needs tls.nodeSubject"),
+    ({"sasl": {"secretName": "a"}, "external": {"type": "NodePort"}}, "passwords unencrypted"),
+    ({"serviceMonitor": {"enabled": True}}, "would keep Prometheus"),
+    ({"serviceAccount": {"annotations": {"a": "b"}}}, "needs serviceAccount.create"),
     ({"sasl": {"users": ["a"]}}, "need sasl.secretName"),
     ({"sasl": {"secretName": "a", "users": ["node"]}}, "super user"),
     ({"sasl": {"secretName": "a", "admins": ["a;b"]}}, "admins"),
@@ -33,12 +39,18 @@ MISTAKES = [
     ({"config": {"min.insync.replicas": 4}}, "must not exceed replicas"),
     ({"config": {"log.retention.ms": 2**63 - 1}}, "quote the value"),
 ]
+# These values accept a risk explicitly, or have their own authorizer.
+EXCEPTIONS = [
+    {"tls": {"secretName": "a", "clientAuth": "required", "allowAllAsAdmins": True}},
+    {"tls": {"secretName": "a", "clientAuth": "required"}, "config": {"authorizer.class.name": "a"}},
+    {"sasl": {"secretName": "a"}, "external": {"type": "NodePort", "allowPlaintextPasswords": True}},
+]
 
 
 def check() -> None:
     version = re.findall(r'(?m)^version = "(.*)"', Path("Cargo.toml").read_text())[0]
     assert f"millrace:{version}}}" in Path("deploy/compose.yaml").read_text()
-    template = ["template", "a", CHART, "--kube-version=1.27.0-eks"]
+    template = ["template", "a", CHART, "--kube-version=1.27.0-eks", "--no-hooks"]
     config = {"a": 1073741824, "b": 0.5, "c": False, "d": ["x", "y"], "e": "1\\2\nf=3", "g": None, "h": ""}
     everything = {
         "config": config,
@@ -46,6 +58,9 @@ def check() -> None:
         "sasl": {"secretName": "no"},
         "external": {"type": "LoadBalancer", "hosts": ["a", "10.0.0.1", "fd00::1"]},
         "serviceMonitor": {"enabled": True, "labels": {"a": "b"}},
+        "prometheusRule": {"enabled": True, "labels": {"a": "b"}},
+        "networkPolicy": {"admin": [{"podSelector": {}}]},
+        "serviceAccount": {"create": True},
         "podSecurityContext": {"runAsUser": None},
         "podLabels": {"a": "b"},
         "podAnnotations": {"a": "b"},
@@ -60,5 +75,7 @@ def check() -> None:
     assert re.findall(r"(?m)^ +(\w=.*)", rendered) == settings, rendered
     assert f"localhost/millrace:{version}" in rendered and "runAsUser" not in rendered
     assert rendered == helm(*template, **everything), "an upgrade without changes would restart the pods"
+    for values in EXCEPTIONS:
+        helm(*template, **values)
     for values, part in MISTAKES:
         refused(part, helm, *template, **values)

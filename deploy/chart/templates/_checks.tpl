@@ -15,6 +15,10 @@
   {{- fail "restore.enabled needs persistence.enabled, because pod 0 starts on the restored volume" }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- $disks := include "millrace.disks" $ | splitList "," }}
+  {{- if and .spec.volumeClaimTemplates (ne (len .spec.volumeClaimTemplates) (len $disks)) }}
+    {{- fail (printf "persistence.disks must stay %d, because a StatefulSet's volumes cannot change" (len .spec.volumeClaimTemplates)) }}
+  {{- end }}
   {{- range untilStep $replicas (int .spec.replicas) 1 }}
     {{- if not (has (toString .) (toStrings $.Values.drained)) }}
       {{- fail (printf "replicas=%d removes node %d: run `millrace cluster drain %d --execute`, then list the id in the value `drained`" $replicas . .) }}
@@ -29,6 +33,18 @@
 
 {{- if and (ne .Values.tls.clientAuth "none") (not .Values.tls.secretName) }}
   {{- fail "tls.clientAuth needs tls.secretName" }}
+{{- end }}
+{{- with .Values.tls }}
+  {{- if and .admins (not .nodeSubject) }}
+    {{- fail "tls.admins needs tls.nodeSubject" }}
+  {{- end }}
+  {{- if and .nodeSubject (or $.Values.sasl.secretName (eq .clientAuth "none")) }}
+    {{- fail "tls.nodeSubject applies only with tls.clientAuth and without sasl.secretName" }}
+  {{- end }}
+  {{- $hasAuthorizer := or .nodeSubject $.Values.sasl.secretName (get $.Values.config "authorizer.class.name") }}
+  {{- if and (ne .clientAuth "none") (not $hasAuthorizer) (not .allowAllAsAdmins) }}
+    {{- fail "every client with a certificate would be an administrator: set tls.nodeSubject, which turns on ACLs, or tls.allowAllAsAdmins=true" }}
+  {{- end }}
 {{- end }}
 {{- with .Values.sasl }}
   {{- if and (or .admins .users) (not .secretName) }}
@@ -54,6 +70,26 @@
   {{- if and .type (not (or .allowAnonymous $.Values.sasl.secretName (eq $.Values.tls.clientAuth "required"))) }}
     {{- fail "every external client would be an administrator: set sasl.secretName, tls.clientAuth=required or external.allowAnonymous=true" }}
   {{- end }}
+  {{- if and .type $.Values.sasl.secretName (not $.Values.tls.secretName) (not .allowPlaintextPasswords) }}
+    {{- fail "external clients would send their passwords unencrypted: set tls.secretName or external.allowPlaintextPasswords=true" }}
+  {{- end }}
+{{- end }}
+
+{{- if (.Values.networkPolicy).enabled }}
+  {{- if and .Values.serviceMonitor.enabled (not .Values.networkPolicy.admin) (not .Values.admin.secretName) }}
+    {{- fail "the NetworkPolicy would keep Prometheus from the admin port: list it in networkPolicy.admin, or set admin.secretName" }}
+  {{- end }}
+  {{- /* Policies add up, so a new one that admits all clients would undo an existing restriction. */}}
+  {{- if not (or .Values.networkPolicy.clients (lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace $name)) }}
+    {{- range (lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace "").items }}
+      {{- if not (hasPrefix "millrace-" (dig "metadata" "labels" "helm.sh/chart" "" .)) }}
+        {{- fail (printf "the chart would admit all clients despite the NetworkPolicy %s: set networkPolicy.clients or networkPolicy.enabled=false" .metadata.name) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- if and (.Values.serviceAccount).annotations (not .Values.serviceAccount.create) }}
+  {{- fail "serviceAccount.annotations needs serviceAccount.create" }}
 {{- end }}
 
 {{- with .Values.rack }}

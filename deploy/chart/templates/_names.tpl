@@ -52,3 +52,23 @@ resources:
   requests:
     storage: {{ .Values.persistence.size }}
 {{- end }}
+
+{{/* The comma-separated names of a pod's data volumes. Each is mounted at /NAME. */}}
+{{- define "millrace.disks" -}}
+data{{ range untilStep 1 (int .Values.persistence.disks) 1 }},data{{ . }}{{ end }}
+{{- end }}
+
+{{/* The pods' ServiceAccount, or nothing for the namespace's default. */}}
+{{- define "millrace.serviceAccount" -}}
+{{- if .Values.serviceAccountName }}
+{{- .Values.serviceAccountName }}
+{{- else if (.Values.serviceAccount).create }}
+{{- include "millrace.name" . }}
+{{- end }}
+{{- end }}
+
+{{/* The labels of the pod that checks an upgrade. No Service selects them. */}}
+{{- define "millrace.checkSelector" -}}
+app.kubernetes.io/name: millrace-check
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}

@@ -2,7 +2,7 @@
 {{- define "millrace.fixedSettings" }}
 {{- $protocol := include "millrace.protocol" . }}
 {{- $external := .Values.external.type }}
-log.dirs=/data
+log.dirs=/{{ include "millrace.disks" . | replace "," ",/" }}
 millrace.admin.listener=[::]:9095
 listeners=CLIENT://:9092,INTERNAL://:9093{{ if $external }},EXTERNAL://:9094{{ end }}
 listener.security.protocol.map=CLIENT:{{ $protocol }},INTERNAL:{{ $protocol }}{{ if $external }},EXTERNAL:{{ $protocol }}{{ end }}
@@ -23,6 +23,9 @@ listener.name.external.ssl.client.auth={{ .Values.tls.clientAuth }}
 {{- end }}
 ssl.truststore.type=PEM
 ssl.truststore.location=/secrets/tls/ca.crt
+{{- end }}
+{{- with .Values.tls.nodeSubject }}
+super.users=User:{{ prepend ($.Values.tls.admins | default list) . | join ";User:" | replace "\\" "\\\\" }}
 {{- end }}
 {{- with .Values.sasl }}
 {{- if .secretName }}
@@ -54,6 +57,8 @@ org.apache.kafka.common.security.plain.PlainLoginModule required
 {{- end }}
 {{- if .Values.sasl.secretName }}
   {{- $_ := set $all "sasl.enabled.mechanisms" "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512" }}
+{{- end }}
+{{- if or .Values.sasl.secretName .Values.tls.nodeSubject }}
   {{- $_ := set $all "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" }}
 {{- end }}
 {{- if or .Values.rack.podLabel .Values.rack.names }}
@@ -65,8 +70,11 @@ org.apache.kafka.common.security.plain.PlainLoginModule required
   {{- end }}
 {{- end }}
 {{- range $key, $value := $all }}
-{{- /* toJson keeps large numbers out of scientific notation. */}}
-{{- $text := kindIs "float64" $value | ternary (toJson $value) (join "," $value) }}
-{{ $key }}={{ $text | replace "\\" "\\\\" | replace "\n" "\\n" | replace "\r" "\\r" }}
+{{ $key }}={{ include "millrace.value" $value | replace "\\" "\\\\" | replace "\n" "\\n" | replace "\r" "\\r" }}
 {{- end }}
+{{- end }}
+
+{{/* A value of `config` as text. toJson keeps large numbers out of scientific notation. */}}
+{{- define "millrace.value" -}}
+{{ kindIs "float64" . | ternary (toJson .) (join "," .) }}
 {{- end }}

@@ -23,10 +23,13 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
 spec:
   restartPolicy: Never
+  {{- with include "millrace.serviceAccount" . }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
   automountServiceAccountToken: false
   enableServiceLinks: false
   securityContext: {{- toYaml .Values.podSecurityContext | nindent 4 }}
-  {{- range $key, $value := pick .Values "affinity" "imagePullSecrets" "nodeSelector" "serviceAccountName" "tolerations" }}
+  {{- range $key, $value := pick .Values "affinity" "imagePullSecrets" "nodeSelector" "tolerations" }}
   {{- if $value }}{{ dict $key $value | toYaml | nindent 2 }}{{ end }}
   {{- end }}
   containers:

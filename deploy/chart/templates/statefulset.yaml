@@ -1,15 +1,5 @@
-{{- include "millrace.check" . }}
 {{- $name := include "millrace.name" . }}
-{{- $host := print "$(POD_NAME)." (include "millrace.domain" .) }}
-{{- /* The image has no shell. The kubelet expands $(...), and then the broker resolves ${...}. */}}
-{{- $own := "${file:/etc/millrace/pods.properties:$(POD_NAME).%s}" }}
-{{- $advertised := printf "CLIENT://%s:9092,INTERNAL://%s:9093" $host $host }}
-{{- with .Values.external }}
-  {{- if .type }}
-    {{- $outside := empty (or .hosts .domain) | ternary "$(HOST_IP)" (printf $own "host") }}
-    {{- $advertised = printf "%s,EXTERNAL://[%s]:%s" $advertised $outside (printf $own "port") }}
-  {{- end }}
-{{- end }}
+{{- $disks := include "millrace.disks" . | splitList "," }}
 {{- $addresses := pick .Values.external "type" "hosts" "domain" "port" "firstNodePort" }}
 {{- $selector := dict "matchLabels" (include "millrace.selector" . | fromYaml) -}}
 apiVersion: apps/v1
@@ -34,11 +24,14 @@ spec:
         checksum/config: {{ list (include "millrace.settings" .) $addresses .Values.rack | toJson | sha256sum | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
+      {{- with include "millrace.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       # The broker reads KAFKA_* and MILLRACE_* variables as settings.
       enableServiceLinks: false
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- range $key, $value := pick .Values "affinity" "imagePullSecrets" "nodeSelector" "priorityClassName" "serviceAccountName" "terminationGracePeriodSeconds" "tolerations" "topologySpreadConstraints" }}
+      {{- range $key, $value := pick .Values "affinity" "imagePullSecrets" "nodeSelector" "priorityClassName" "terminationGracePeriodSeconds" "tolerations" "topologySpreadConstraints" }}
       {{- if $value }}{{ dict $key $value | toYaml | nindent 6 }}{{ end }}
       {{- end }}
       {{- if and (not .Values.affinity) (ne .Values.antiAffinity "none") }}
@@ -59,35 +52,11 @@ spec:
         - name: millrace
           {{- include "millrace.image" . | nindent 10 }}
           args:
-            - --config=/etc/millrace/server.properties
-            - --set=node.id={{ printf $own "id" }}
-            - --set=advertised.listeners={{ $advertised }}
-            {{- if .Values.rack.names }}
-            - --set=broker.rack={{ printf $own "rack" }}
-            {{- end }}
+            {{- include "millrace.args" . | trim | nindent 12 }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: HOST_IP
-              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-            - name: MILLRACE_BOOTSTRAP
-              value: {{ $host }}:9093
-            - name: MILLRACE_COMMAND_CONFIG
-              value: /etc/millrace/client.properties
-            {{- if not (hasKey .Values.config "millrace.shards") }}
-            # Without a CPU limit, the broker would count all CPUs of the machine.
-            - name: MILLRACE_SHARDS
-              valueFrom: {resourceFieldRef: {resource: requests.cpu, divisor: "1"}}
-            {{- end }}
-            {{- with .Values.rack.podLabel }}
-            - name: KAFKA_BROKER_RACK
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ . }}']"}}
-            {{- end }}
-            {{- with .Values.admin.secretName }}
-            - name: MILLRACE_ADMIN_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}
-            {{- end }}
-            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- include "millrace.env" . | nindent 12 }}
           ports:
             - {name: client, containerPort: 9092}
             - {name: internal, containerPort: 9093}
@@ -112,34 +81,28 @@ spec:
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
           volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: config, mountPath: /etc/millrace, readOnly: true}
-            {{- range $key, $value := pick .Values "sasl" "tls" }}
-            {{- if $value.secretName }}
-            - {name: {{ $key }}, mountPath: /secrets/{{ $key }}, readOnly: true}
+            {{- range $disks }}
+            - {name: {{ . }}, mountPath: /{{ . }}}
             {{- end }}
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- include "millrace.mounts" . | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
-        {{- range $key, $value := pick .Values "sasl" "tls" }}
-        {{- if $value.secretName }}
-        - name: {{ $key }}
-          secret: {secretName: {{ quote $value.secretName }}}
-        {{- end }}
-        {{- end }}
-        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with include "millrace.volumes" . }}{{ trim . | nindent 8 }}{{ end }}
   {{- if not .Values.persistence.enabled }}
-        - name: data
-          emptyDir: {sizeLimit: {{ .Values.persistence.size }}}
+        {{- range $disks }}
+        - name: {{ . }}
+          emptyDir: {sizeLimit: {{ $.Values.persistence.size }}}
+        {{- end }}
   {{- else }}
   # This part is immutable, so it has no label with a version.
   volumeClaimTemplates:
+    {{- range $disks }}
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:
-        name: data
+        name: {{ . }}
       spec:
-        {{- include "millrace.claim" . | nindent 8 }}
+        {{- include "millrace.claim" $ | nindent 8 }}
+    {{- end }}
   {{- end }}

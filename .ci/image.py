@@ -50,8 +50,6 @@ for line in Path("deploy/Containerfile").read_text().splitlines():
             pattern, target = rest.split()
             (archive,) = context.glob(pattern)
             subprocess.run(["tar", "-xzf", archive, "-C", root / target.lstrip("/")], check=True)
-        case "WORKDIR":
-            (root / rest.lstrip("/")).mkdir(parents=True)
         case "COPY":
             copy(rest.split())
         case "ENTRYPOINT" | "CMD":

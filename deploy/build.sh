@@ -5,6 +5,7 @@
 # usage: deploy/build.sh
 # Needs the Rust toolchain, git, a C compiler with the static C library, and dpkg-deb for the package (without
 # it there is none). The same commit, toolchain and home folder give the same bytes.
+# CA_BUNDLE names a PEM file with the CA certificates for the image. The default is the distribution's.
 set -euo pipefail
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
 built=${CARGO_TARGET_DIR:-target}
@@ -76,9 +77,23 @@ package() {
     SOURCE_DATE_EPOCH=$epoch dpkg-deb --root-owner-group --build "$root" "$out/millrace_${version}_$architecture.deb" >/dev/null
 }
 
+# The distribution's own list is preferred, because this machine's bundle may include private CAs.
+certificates() {
+    if [ -n "${CA_BUNDLE:-}" ]; then
+        cat "$CA_BUNDLE"
+    elif [ -d /usr/share/ca-certificates/mozilla ]; then
+        awk 1 /usr/share/ca-certificates/mozilla/*.crt
+    else
+        cat /etc/ssl/certs/ca-certificates.crt 2>/dev/null || cat /etc/pki/tls/certs/ca-bundle.crt ||
+            { echo "no CA certificates were found: set CA_BUNDLE" >&2 && return 1; }
+    fi
+}
+
 rm -rf "$out"
 mkdir -p "$out"
 tarball
 if command -v dpkg-deb >/dev/null; then package; else echo "no Debian package: there is no dpkg-deb"; fi
 cp deploy/container.properties "$out"
+mkdir -p "$out/volume/data"
+certificates >"$out/ca-certificates.crt"
 ls -l "$out"

@@ -111,6 +111,8 @@ def build_image(program: str) -> None:
         run("install", "-D", "/dev/null", WORK / "millrace-0" / name)
     run("tar", "-czf", WORK / "millrace-0-linux-0.tar.gz", "-C", WORK, "millrace-0")
     shutil.copy("deploy/container.properties", WORK)
+    (WORK / "ca-certificates.crt").touch()
+    (WORK / "volume/data").mkdir(parents=True)
     image_command.extend(run(sys.executable, ".ci/image.py", WORK, IMAGE).split())
     shutil.copy(program, IMAGE / "bin/millrace")
     for library in re.findall(r"/\S+", subprocess.run(["ldd", program], capture_output=True, text=True).stdout):

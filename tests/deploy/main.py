@@ -7,6 +7,7 @@ import traceback
 
 import chart
 import compose
+import containers
 import host
 import values
 
@@ -18,11 +19,15 @@ SCENARIOS = {
     "scaling": chart.scaling,
     "secured": chart.secured,
     "restored": chart.restored,
+    "podman-image": containers.image,
+    "podman-compose": containers.compose,
+    "podman-pod": containers.pod,
+    "podman-testcontainers": containers.testcontainers,
 }
 
 
 def main() -> int:
-    names = sys.argv[1:] or list(SCENARIOS)
+    names = sys.argv[1:] or [name for name in SCENARIOS if not name.startswith("podman")]
     if os.getpid() != 1 or not set(names) <= set(SCENARIOS):
         print(f"usage: tests/deploy/run.sh [{'|'.join(SCENARIOS)}]...", file=sys.stderr)
         return 2
@@ -33,7 +38,7 @@ def main() -> int:
             SCENARIOS[name]()
             assert not host.faults, host.faults
         except Exception:
-            for log in sorted(host.LOGS.glob(f"{name}*")):
+            for log in sorted(host.LOGS.glob(f"{name.partition('-')[0]}*")):
                 print(f"--- {log}", *log.read_text().splitlines()[-12:], sep="\n")
             traceback.print_exc()
             print(f"deploy-{name} FAILED {time.monotonic() - started:.0f}")

@@ -1,17 +1,21 @@
 #!/usr/bin/env bash
-# Tests the Helm chart and the Compose file without a container engine. It needs root and libseccomp.
+# Tests the Helm chart, the Compose file and the image. It needs root and libseccomp.
 #
-# usage: tests/deploy/run.sh [SCENARIO...]     scenarios: values compose single cluster scaling secured restored (default: all)
-# MILLRACE names the broker. The logs stay in target/deploy-tests.
+# usage: tests/deploy/run.sh [SCENARIO...]
+#   values compose single cluster scaling secured restored: the default. They run MILLRACE without a container engine.
+#   podman-image podman-compose podman-pod podman-testcontainers: they build the image from DEPLOY_FILES (target/deploy).
+# CONTAINER_STARTS is the number of starts with Testcontainers (3). The logs stay in target/deploy-tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 MILLRACE=$(realpath -e "${MILLRACE:-target/debug/millrace}")
 export MILLRACE
 tests/interop/install.sh python
+[[ $* != *podman* ]] || tests/interop/install.sh podman
+[[ $* != *testcontainers* ]] || tests/interop/install.sh testcontainers
 for tool in helm docker-compose etcd kube-apiserver; do
     path=$(.ci/tool "$tool")
     PATH=${path%/*}:$PATH
 done
 # The namespaces have no route to the outside, and take every process, mount and interface with them.
-exec unshare --mount --net --pid --fork --kill-child --mount-proc \
+exec unshare --cgroup --mount --net --pid --fork --kill-child --mount-proc \
     "${INTEROP_CACHE:-target/interop-cache}/python/bin/python" -u tests/deploy/main.py "$@"

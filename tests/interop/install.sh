@@ -3,7 +3,7 @@
 #
 # usage: install.sh [parts...]
 #   parts: python node go java kcat shippers oldjava frameworks prometheus     (default: all of these)
-#          telegraf rust, which take minutes to build; flink chromium
+#          telegraf rust, which take minutes to build; flink chromium podman testcontainers
 # The cache is $INTEROP_CACHE (default target/interop-cache); Kafka's jars go to $KAFKA_HOME
 # (default: kafka/ in the cache). What is there already is kept. Needs python3 with venv, npm, go,
 # Java 17 with Maven, and apt-get for kcat.
@@ -149,6 +149,18 @@ install_flink() {
     # shellcheck disable=SC2086
     maven "$INTEROP_CACHE/flink" $FLINK
     compile "$INTEROP_CACHE/flink" FlinkCopy
+}
+
+install_podman() {
+    local packages=(podman runc netavark aardvark-dns catatonit iptables)
+    dpkg --status "${packages[@]}" >/dev/null 2>&1 && return
+    (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}") >/dev/null
+}
+
+install_testcontainers() {
+    maven "$INTEROP_CACHE/testcontainers" org.testcontainers:testcontainers-kafka:2.0.5 \
+        "org.apache.kafka:kafka-clients:$KAFKA_VERSION" org.slf4j:slf4j-simple:1.7.36
+    compile "$INTEROP_CACHE/testcontainers" ContainerStarts
 }
 
 install_rust() {

@@ -6,6 +6,7 @@ usage: replicas.py [SITUATION...]
 import glob
 import json
 import os
+import re
 import signal
 import socket
 import struct
@@ -17,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
 
-from broker import Process, java, run
+from broker import INTEROP, Process, java, run
 from nodes import MILLRACE, numbers, play
 
 
@@ -285,6 +286,33 @@ def the_near_replica_is_not_in_sync(it):
     it.holds(numbers(0, 10), client_rack="r3", bootstrap_servers=healthy)
 
 
+def consumers_read_in_their_own_zone(cluster):
+    """Follows docs/CLIENTS.md, with the settings that it prints."""
+    with open(f"{INTEROP}/../../docs/CLIENTS.md") as page:
+        blocks = re.findall(r"(?s)```properties\n(.*?)```", page.read())
+    producer_settings, node_settings = (dict(line.split("=") for line in block.split()) for block in blocks)
+    cluster.settings.update(node_settings)
+    first, second, third = cluster.grow(3)
+    cluster.topic([first, second, third], [second, third, first], [third, first, second])
+    cluster.write(numbers(0, 1000), partitions=3, **producer_settings)
+    cluster.await_whole()
+
+    def sent_bytes():
+        return [node.metric('topic_bytes_out_total{topic="t"}') or 0 for node in cluster.nodes]
+
+    def read_all(**settings):
+        for partition in range(3):
+            cluster.holds(numbers(0, 1000), partition=partition, **settings)
+
+    sizes = [os.path.getsize(f"{node.data}/t-{index}/{0:020}.log") for index, node in enumerate(cluster.nodes)]
+    read_all(client_rack="r3")
+    cluster.wait("the reads are counted", lambda: sum(sent_bytes()) >= sum(sizes))
+    cluster.checks.equal("the bytes from other zones", sent_bytes()[:2], [0, 0])
+
+    read_all()
+    cluster.wait("each leader serves a consumer without a rack", lambda: all(sent_bytes()))
+
+
 def a_batch_is_larger_than_followers_fetch(it):
     # https://github.com/apache/kafka/pull/6321
     it.settings.update({"replica.fetch.max.bytes": 10_000, "replica.fetch.response.max.bytes": 20_000})
@@ -525,7 +553,7 @@ SITUATIONS = [a_replica_comes_back_without_its_disk, sequences_go_on_when_leader
               a_new_leader_does_not_know_the_end_yet, all_are_killed_in_a_transaction, a_silent_partition_moves_twice,
               a_replica_that_stays_is_dead, a_move_is_asked_for_again_while_it_waits, only_the_order_of_replicas_changes,
               fewer_replicas_under_load, list_offsets_returns_the_log_end_to_a_follower,
-              consume_follow_starts_while_a_partition_has_no_leader,
+              consume_follow_starts_while_a_partition_has_no_leader, consumers_read_in_their_own_zone,
               a_topic_is_made_by_its_first_record, the_last_in_sync_goes_too, a_reader_without_a_group_commits_on,
               a_node_dies_as_a_topic_is_deleted, a_topic_is_given_to_the_dead_alone, a_partition_without_a_leader_is_not_unknown]
 

@@ -65,7 +65,8 @@ class ControlPlane:
         common = [KUBECONFIG, "--leader-elect=false", "--secure-port=0"]
         controllers = "statefulset,disruption,endpointslice,persistentvolume-binder,pvc-protection"
         spawn("kube-controller-manager", *common, f"--controllers={controllers}")
-        spawn("kube-scheduler", *common)
+        # A pod that arrives before its volume is bound can otherwise wait five minutes for its next attempt.
+        spawn("kube-scheduler", *common, "--pod-max-in-unschedulable-pods-duration=5s")
         for name in NODES:
             metadata = {"name": name, "labels": {"kubernetes.io/hostname": name, ZONE: name[0]}}
             status = {"capacity": {"cpu": "64", "memory": "256Gi", "pods": "110"}}

@@ -8,6 +8,8 @@ use super::tables::{BROKER, CLIENT_METRICS, GROUP, TOPIC, group_synonym, topic_s
 
 const HEAD: &str = "# Configuration
 
+Start with the [settings that matter most](SETTINGS.md).
+
 This file is generated from the tables in `src/config/tables/`, and a test fails if it is out of date.
 To regenerate it, run `BLESS=1 cargo test --workspace --lib config_md`.
 

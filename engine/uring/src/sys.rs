@@ -473,6 +473,8 @@ pub(crate) fn retry_while_held<R>(
 
 /// Waits for events, indefinitely if `timeout_ns` is `None`. The timeout is rounded up to
 /// milliseconds. EINTR returns no events.
+// `millrace-bench budgets` ends a profile at this symbol.
+#[inline(never)]
 pub(crate) fn epoll_wait(
     epoll: BorrowedFd<'_>,
     events: &mut Events,

@@ -18,7 +18,7 @@ use crate::suites::trio::wait_for;
 /// shard is about to wait.
 const LAUNCHER: &str = r#"#!/bin/sh
 exec chrt --batch 0 valgrind --quiet --tool=callgrind --collect-systime=yes --compress-strings=no \
-    --dump-before='epoll_*wait*' --vgdb=no --callgrind-out-file="${0%/*}/profile" "${0%/*}/millrace" "$@"
+    --dump-before='*epoll_wait*' --vgdb=no --callgrind-out-file="${0%/*}/profile" "${0%/*}/millrace" "$@"
 "#;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 

@@ -835,7 +835,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "socket.request.max.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
         "Maximum size of a request, in bytes.";
     "socket.send.buffer.bytes" Int Some("102400"), Any, ReadOnly, Used,
-        "Socket send buffer size (SO_SNDBUF), in bytes. If it is not set, the broker requests 1 MiB. With -1, the kernel chooses.";
+        "Socket send buffer size (SO_SNDBUF), in bytes. If this is -1 or not set, the broker requests 1 MiB.";
     "ssl.allow.dn.changes" Boolean Some("false"), Any, ReadOnly, Used,
         "Whether a reloaded certificate may have a different distinguished name.";
     "ssl.allow.san.changes" Boolean Some("false"), Any, ReadOnly, Used,

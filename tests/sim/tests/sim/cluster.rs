@@ -4,8 +4,8 @@
 use millrace_sim::cluster::{Parameters, Plant, exhaustion, play};
 
 const SEEDS: u64 = 60;
-/// How many seeds a planted bug may survive.
-const PLANT_SEEDS: u64 = 500;
+/// How many seeds a planted bug may survive. The rarest one shows in about one seed of 500.
+const PLANT_SEEDS: u64 = 4_000;
 
 /// Runs the first seeds of a mode. `flag` selects that mode on the command line.
 fn assert_clean(terms: fn(u64, Plant) -> Parameters, flag: &str) {

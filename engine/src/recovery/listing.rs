@@ -12,7 +12,8 @@ use crate::partition_metadata::PARTITION_METADATA_FILE;
 use crate::recovery::removed::check_not_missing;
 use crate::recovery::state::{Failure, Progress, Recovery, Step};
 use crate::recovery::{INDEXED_FROM_BYTES, SMALL_FILE_BYTES_MAX};
-use crate::retention::start_marker::{StartMarker, start_markers};
+use crate::retention::deletions::StartMarker;
+use crate::retention::start_marker::start_markers;
 use crate::segment::list::SegmentList;
 use crate::segment::{
     CLEANED_SUFFIX, DELETED_SUFFIX, DeletionMode, IndexBytes, LOG_SUFFIX, OFFSET_INDEX_SUFFIX,

@@ -15,32 +15,6 @@ use crate::in_flight::Pending;
 use crate::log::Log;
 use crate::segment::{START_SUFFIX, file_name, parse_file_name};
 
-/// The state of a log's start marker. Offset 0 needs no marker.
-#[derive(Debug, Default)]
-pub(crate) struct StartMarker {
-    /// The offset of the marker on disk.
-    stored: Offset,
-    /// The offset of the last write that has ended, even if it failed.
-    attempted: Offset,
-    is_writing: bool,
-}
-
-impl StartMarker {
-    pub(crate) const fn stored_at(base: Offset) -> Self {
-        Self { stored: base, attempted: base, is_writing: false }
-    }
-
-    /// Returns whether the segments below `end` may be deleted.
-    pub(super) fn allows_deletion_below(&self, end: Offset) -> bool {
-        !self.is_writing || end <= self.attempted
-    }
-
-    /// Allows a failed write to be repeated.
-    pub(super) const fn forget_failure(&mut self) {
-        self.attempted = self.stored;
-    }
-}
-
 /// Returns the offsets of the start markers in a directory.
 pub(crate) fn start_markers(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
     let files = entries.iter().filter(|entry| entry.name.ends_with(START_SUFFIX));

@@ -27,8 +27,8 @@ use crate::{Offset, index};
 
 /// The size in bytes of unflushed index entries that triggers a flush.
 pub const INDEX_FLUSH_BYTES: usize = 4096;
-/// The minimum preallocation in bytes. Between the limits it equals the segment's current size, so
-/// small partitions waste little space and large ones rarely preallocate.
+/// The minimum preallocation in bytes. Between the limits it is a sixteenth of the segment's size.
+/// Up to one and a half windows are unused, and they count as used disk space.
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
 /// The maximum preallocation in bytes. See [`RESERVE_BYTES_MIN`].
 pub const RESERVE_BYTES_MAX: u64 = 64 << 20;
@@ -271,7 +271,7 @@ impl Log {
         let is_small = active.bytes < RESERVE_FROM_BYTES;
         let window = match fixed_window {
             0 if is_small => RESERVE_FROM_BYTES,
-            0 => active.bytes.clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX),
+            0 => reserve_window(active.bytes),
             bytes => bytes,
         };
         let is_due = (!is_small || wants_to_hold || fixed_window > 0)
@@ -416,5 +416,21 @@ impl Log {
                 self.spec.dir.display()
             ));
         }
+    }
+}
+
+/// Returns how many bytes a segment of this size preallocates at a time.
+fn reserve_window(segment_bytes: u64) -> u64 {
+    (segment_bytes / 16).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reserve_window;
+
+    #[test]
+    fn reservations_are_a_small_part_of_a_segment() {
+        let windows_mib = [1_u64, 8, 64, 1024, 2047].map(|mib| reserve_window(mib << 20) >> 20);
+        assert_eq!(windows_mib, [1, 1, 4, 64, 64]);
     }
 }

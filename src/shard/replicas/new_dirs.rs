@@ -11,7 +11,7 @@ use millrace_replication::placement::{Availability, Disk, DiskPlacer};
 use millrace_replication::{BrokerId, ImageDelta, directory};
 use millrace_wire::Uuid;
 
-use crate::shard::context::{Context, PartitionId};
+use crate::shard::context::{Context, DiskSpace, PartitionId};
 
 /// The choices that the metadata may not show yet.
 #[derive(Debug, Default)]
@@ -83,7 +83,15 @@ impl NewDirs {
 
     fn disks(&self, cx: &Context) -> Vec<Disk> {
         let node = BrokerId(cx.setup.node_id);
-        let dirs = cx.directory_ids.iter().zip(cx.log_dir_availability(&cx.image));
+        let mut availability = cx.log_dir_availability(&cx.image);
+        for (state, id) in availability.iter_mut().zip(&cx.directory_ids) {
+            if id.is_none() {
+                *state = Availability::Closed;
+            }
+        }
+        avoid_filling_disks(&mut availability, &cx.disk_space);
+
+        let dirs = cx.directory_ids.iter().zip(availability);
         let disks = dirs.filter_map(|(id, availability)| {
             let id = (*id)?;
             let unrecorded = self.chosen.values().filter(|chosen| **chosen == id).count();
@@ -97,4 +105,44 @@ impl NewDirs {
 pub(super) fn is_unassigned(partition: &Partition, node: BrokerId) -> bool {
     partition.replicas.contains(&node)
         && [directory::MIGRATING, directory::UNASSIGNED].contains(&partition.directory(node))
+}
+
+/// Treats the filling disks as nearly full if another disk is open, because a reassigned replica
+/// brings its data. The balancer plans with the same limit of 75%.
+fn avoid_filling_disks(availability: &mut [Availability], spaces: &[Option<DiskSpace>]) {
+    let is_filling = |dir: usize| {
+        let space = spaces.get(dir).copied().flatten();
+        space.is_some_and(|space| space.bytes_usable < space.bytes_total / 4)
+    };
+    let open = (0..availability.len()).filter(|dir| availability[*dir] == Availability::Open);
+    let (filling, roomy): (Vec<usize>, Vec<usize>) = open.partition(|dir| is_filling(*dir));
+
+    if !roomy.is_empty() {
+        for dir in filling {
+            availability[dir] = Availability::NearlyFull;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_replication::placement::Availability::{Closed, NearlyFull, Open};
+
+    use super::{DiskSpace, avoid_filling_disks};
+
+    #[test]
+    fn a_filling_disk_is_avoided_only_if_a_better_one_is_open() {
+        let space =
+            |bytes_usable| Some(DiskSpace { bytes_total: 100, bytes_usable, is_read_only: false });
+
+        for (free, mut availability, expected) in [
+            ([14, 100], [Open, Open], [NearlyFull, Open]),
+            ([25, 100], [Open, Open], [Open, Open]),
+            ([14, 5], [Open, NearlyFull], [Open, NearlyFull]),
+            ([14, 100], [Open, Closed], [Open, Closed]),
+        ] {
+            avoid_filling_disks(&mut availability, &free.map(space));
+            assert_eq!(availability, expected, "{free:?}");
+        }
+    }
 }

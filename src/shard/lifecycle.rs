@@ -53,6 +53,7 @@ use millrace_engine::{LeaderEpoch, ShardCheckpoint};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_replication::{Image, ImageDelta};
+use millrace_wire::Uuid;
 use tracing::debug;
 
 use crate::logging::target;
@@ -128,6 +129,8 @@ pub(crate) struct Lifecycle {
     stop: stop::Stop,
     /// Read-only log directories, which get no new partitions (shard 0 only).
     avoided: BTreeSet<usize>,
+    /// The log directories that were missing at startup and still have replicas (shard 0 only).
+    missing_dirs: Vec<Uuid>,
     metadata_log_deadline: Option<Mono>,
     /// The log directories with which the broker will register (shard 0 only).
     registration: Registration,

@@ -151,6 +151,22 @@ fn log_dirs_are_found_in_any_order_and_with_a_new_one() {
 }
 
 #[test]
+fn a_removed_log_dir_is_offline_only_while_it_has_partitions() {
+    let dirs = Dirs::new();
+    let broker = dirs.start(&["a", "b"]);
+    fill(&mut broker.connect(), "t");
+    assert!(broker.stop());
+
+    let broker = dirs.start(&["a"]);
+    let mut connection = broker.connect();
+    connection.create_topic("u", 1, &[]);
+    assert_eq!(broker.sample("millrace_log_dirs_offline"), 1);
+
+    connection.delete_topic("t");
+    wait_until("no log dir is offline", || broker.sample("millrace_log_dirs_offline") == 0);
+}
+
+#[test]
 fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
     for (cleanly, is_unmounted) in [(true, false), (true, true), (false, false), (false, true)] {
         let dirs = Dirs::new();

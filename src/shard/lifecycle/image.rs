@@ -87,6 +87,7 @@ impl Supervisor<'_> {
         }
 
         if self.cx.id == ShardId(0) {
+            self.forget_unneeded_dirs();
             self.metadata().publish_view();
             self.metadata().report_cordoned();
             if delta.configs.iter().any(|resource| resource.kind == ResourceType::ClientMetrics) {

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use millrace_io::ShardId;
+use millrace_replication::{BrokerId, directory};
 use tracing::{error, warn};
 
 use crate::logging::target;
@@ -55,6 +56,22 @@ impl Supervisor<'_> {
         );
         self.register_log_dirs();
         self.metadata().report_lost_dir(id);
+    }
+
+    /// Stops counting a missing log directory as offline once its replicas are replaced, moved or
+    /// deleted. An unusable entry of `log.dirs` still counts.
+    pub(super) fn forget_unneeded_dirs(&mut self) {
+        let node = BrokerId(self.cx.setup.node_id);
+        let image = &self.cx.image;
+        let missing = &mut self.lifecycle.missing_dirs;
+        let count_before = missing.len();
+        // The metadata may not show yet which replicas are in an unknown directory.
+        missing.retain(|id| *id == directory::LOST || image.replica_count(node, *id) > 0);
+
+        if missing.len() < count_before {
+            let unusable = self.cx.directory_ids.iter().filter(|id| id.is_none()).count();
+            self.cx.counters.log_dirs_offline.set(missing.len().max(unusable) as u64);
+        }
     }
 
     /// Keeps new partitions out of read-only log directories, unless all of them are read-only.

@@ -287,6 +287,7 @@ impl Supervisor<'_> {
             error!(target: target::STORAGE, "{failure}");
         }
         self.cx.counters.log_dirs_offline.set(locations.offline.len().max(failures.len()) as u64);
+        self.lifecycle.missing_dirs = locations.offline.keys().copied().collect();
 
         for (id, partitions) in &locations.offline {
             let cause = if *id == directory::LOST {

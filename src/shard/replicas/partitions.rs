@@ -444,6 +444,9 @@ impl Replicas {
         let key = self.partitions.slab.insert(Box::new(partition));
         assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
         self.partitions.by_id.insert(id, key);
+        if self.partitions.offline.remove(&id) {
+            cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
+        }
         self.partitions.opening += 1;
         self.partitions.have_offsets_changed = true;
         self.partitions.touch(key.slot);

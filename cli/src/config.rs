@@ -182,7 +182,7 @@ impl Config {
                 known.prepare(&mut set.pairs);
 
                 let mut cluster = set.common.connect()?;
-                crate::irreversible::list_settings(&set.pairs);
+                crate::irreversible::list_settings(&cluster, &resource, &set.pairs, &[]);
                 change(&mut cluster, &resource, &set.pairs, &[])?;
 
                 let shown = known.redacted(&set.pairs);
@@ -196,7 +196,10 @@ impl Config {
             Self::Delete(delete) => {
                 let resource = delete.target.resource()?;
                 KnownSettings::of(tables, resource.kind).check_names(&delete.keys);
-                change(&mut delete.common.connect()?, &resource, &[], &delete.keys)?;
+
+                let mut cluster = delete.common.connect()?;
+                crate::irreversible::list_settings(&cluster, &resource, &[], &delete.keys);
+                change(&mut cluster, &resource, &[], &delete.keys)?;
 
                 // A name may have been pasted together with its value.
                 let names: Vec<_> = delete.keys.iter().map(|name| redact::text(name)).collect();

@@ -10,6 +10,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 
 use crate::cluster::{Cluster, check_topic};
+use crate::config::{self, Resource};
 use crate::error::CliError;
 use crate::offsets::{EARLIEST, LATEST, offsets};
 use crate::selector::{Selector, indexes};
@@ -114,17 +115,79 @@ pub(crate) fn list_acls(cluster: &Cluster, user: &str, only_denying: bool) {
     });
 }
 
-/// Warns of the new settings that make brokers delete records.
-pub(crate) fn list_settings(settings: &[(String, String)]) {
-    for (name, value) in settings {
-        let lost = match (name.trim_start_matches("log."), value.trim()) {
-            ("retention.ms" | "retention.bytes", limit) if limit != "-1" => {
-                "records beyond that limit"
-            }
-            ("cleanup.policy", _) => "records that this policy does not keep",
-            ("remote.log.delete.on.disable", "true") => "tiered records once tiering is disabled",
-            _ => continue,
-        };
-        output::warn(&format!("{name}={value} deletes any {lost}; their number was not checked"));
+/// Warns of the new and the reset settings that can make brokers delete records.
+pub(crate) fn list_settings(
+    cluster: &Cluster,
+    resource: &Resource,
+    set: &[(String, String)],
+    unset: &[String],
+) {
+    let set = set.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+    let mut changes: Vec<_> = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
+    changes.retain(|(name, value)| setting_warning(name, None, value.as_deref()).is_some());
+    if changes.is_empty() {
+        return;
+    }
+
+    let resource = resource.clone();
+    list(cluster, "whether the change deletes any records", move |cluster| {
+        // Without the current values, each of these changes causes a warning.
+        let entries = config::describe(cluster, &resource, None).unwrap_or_default();
+        let lines = changes.iter().filter_map(|(name, value)| {
+            let entry = entries.iter().find(|entry| entry.name == *name);
+            let current = entry.and_then(|entry| entry.value.as_deref());
+            setting_warning(name, current, value.as_deref())
+        });
+        Ok(lines.collect())
+    });
+}
+
+/// Returns a warning if a change can delete records. `current` is `None` if it is unknown, and `new`
+/// is `None` for a reset.
+fn setting_warning(name: &str, current: Option<&str>, new: Option<&str>) -> Option<String> {
+    let new = new.map(str::trim);
+    let is_unchanged = new.is_some() && new == current;
+    let limit = |value: Option<&str>| value?.parse::<u64>().ok();
+    let is_raised = limit(current).zip(limit(new)).is_some_and(|(from, to)| from <= to);
+
+    let lost = match name.trim_start_matches("log.") {
+        "retention.ms" | "retention.bytes" if new != Some("-1") && !is_raised => {
+            "records beyond that limit"
+        }
+        "cleanup.policy" if !is_unchanged => "records that this policy does not keep",
+        "remote.log.delete.on.disable" if new == Some("true") => {
+            "tiered records once tiering is disabled"
+        }
+        _ => return None,
+    };
+
+    let change = match new {
+        Some(value) => format!("{name}={value}"),
+        None => format!("the default {name}"),
+    };
+    Some(format!("{change} deletes any {lost}; their number was not checked"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resets_and_lower_limits_cause_warnings() {
+        for (name, current, new, warns) in [
+            ("retention.ms", Some("-1"), None, true),
+            ("retention.ms", Some("-1"), Some("8"), true),
+            ("retention.ms", Some("7"), Some("6"), true),
+            ("retention.ms", Some("7"), Some("8"), false),
+            ("retention.ms", None, Some("8"), true),
+            ("retention.ms", None, Some("-1"), false),
+            ("log.retention.bytes", None, None, true),
+            ("cleanup.policy", Some("compact"), None, true),
+            ("cleanup.policy", Some("compact"), Some("compact"), false),
+            ("segment.ms", Some("7"), None, false),
+        ] {
+            let warning = setting_warning(name, current, new);
+            assert_eq!(warning.is_some(), warns, "{name}: {current:?} to {new:?}");
+        }
     }
 }

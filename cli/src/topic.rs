@@ -112,6 +112,7 @@ pub struct Alter {
     partitions: Option<i32>,
     /// Change a setting; may be repeated.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(alias = "config", short_alias = 'c')]
     set: Vec<(String, String)>,
     /// Reset a setting to its default; may be repeated.
     #[arg(long, value_name = "KEY")]
@@ -420,8 +421,9 @@ impl Alter {
             changed.push(format!("{count} partitions"));
         }
         if !(self.set.is_empty() && self.unset.is_empty()) {
-            crate::irreversible::list_settings(&self.set);
-            config::change(&mut cluster, &Resource::topic(name), &self.set, &self.unset)?;
+            let resource = Resource::topic(name);
+            crate::irreversible::list_settings(&cluster, &resource, &self.set, &self.unset);
+            config::change(&mut cluster, &resource, &self.set, &self.unset)?;
             changed.extend(self.set.iter().map(|(key, value)| format!("{key}={value}")));
             changed.extend(self.unset.iter().map(|key| format!("the default {key}")));
         }
@@ -490,6 +492,11 @@ impl Delete {
             let subject = format!("topic {name} cannot be deleted");
             match check(subject, result.error_code, result.error_message.as_deref()) {
                 Ok(()) => deleted.push(name),
+                Err(error) if is_gone => {
+                    let hint =
+                        "see `millrace topic list`, or use --if-exists to ignore a missing topic";
+                    failures.record(CliError::refused(error.message()).hint(hint))?;
+                }
                 Err(error) => failures.record(error)?,
             }
         }

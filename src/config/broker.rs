@@ -1,6 +1,7 @@
 //! The typed broker configuration, with the checks that involve several settings.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use millrace_authorizer::AuthorizerConfig;
 use millrace_replication::BrokerId;
@@ -105,6 +106,7 @@ impl BrokerConfig {
             )));
         }
 
+        let admin = admin(view, &listeners)?;
         Ok(Self {
             node_id,
             membership: Membership::resolve(view, &listeners, BrokerId(node_id))?,
@@ -124,7 +126,7 @@ impl BrokerConfig {
             shards: Some(shards).filter(|shards| *shards > 0),
             wants_kernel_tls: view.flag(setting!("millrace.tls.kernel")),
             logging: super::logging::resolve(view)?,
-            admin: admin(view)?,
+            admin,
             admin_allowed_hosts: admin_allowed_hosts(view)?,
             admin_password: admin_password(view)?,
             admin_is_default: view.statics.get("millrace.admin.listener").is_none(),
@@ -358,18 +360,31 @@ fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
     }
 }
 
-fn admin(view: &View<'_>) -> Result<Option<(String, u16)>, ConfigError> {
+fn admin(view: &View<'_>, listeners: &Listeners) -> Result<Option<(String, u16)>, ConfigError> {
     const NAME: TextKey = setting!("millrace.admin.listener");
     let Some(text) = view.text_not_empty(NAME) else {
         return Ok(None);
     };
 
-    let parsed = text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    match parsed {
-        Some((host, port)) => {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            Ok(Some((host.to_owned(), port)))
-        }
-        None => Err(view.statics.refuse(NAME.name(), "host:port, or empty")),
+    let parsed =
+        text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let (host, port) =
+        parsed.ok_or_else(|| view.statics.refuse(NAME.name(), "host:port, or empty"))?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+
+    // A wildcard address overlaps with the addresses of its own family.
+    let covers = |wide: &str, other: &str| {
+        wide == other || matches!(wide, "" | "0.0.0.0") && other.parse::<Ipv4Addr>().is_ok()
+    };
+    let conflict = listeners.broker_listeners().find(|listener| {
+        listener.port == port && (covers(&listener.host, host) || covers(host, &listener.host))
+    });
+    if let Some(listener) = conflict
+        && port != 0
+        && view.statics.get(NAME.name()).is_some()
+    {
+        let expected = format!("an address that listener {} does not use", listener.name);
+        return Err(view.statics.refuse(NAME.name(), &expected));
     }
+    Ok(Some((host.to_owned(), port)))
 }

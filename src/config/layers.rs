@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use millrace_replication::config_key::{ConfigKey, Status, find_key};
+use millrace_replication::placement::DRAINED_NODES;
 use millrace_text::units::setting_number;
 
 use super::authorization::open_listeners;
@@ -449,9 +450,17 @@ fn check_values(statics: &Statics) -> Result<(), ConfigError> {
         if let Some(key) = any_key(name) {
             key.check_form(&setting.value).map_err(|expected| {
                 let quotes = if is_quoted(&setting.value) { ", without the quotes" } else { "" };
-                statics.refuse(name, &format!("{expected}{quotes}"))
+                let units = match setting_number(key.name, &setting.value) {
+                    Some(Err(error)) if quotes.is_empty() => format!("; {error}"),
+                    _ => String::new(),
+                };
+                statics.refuse(name, &format!("{expected}{quotes}{units}"))
             })?;
         }
+    }
+
+    if !statics.get(DRAINED_NODES).is_none_or(super::resources::is_id_list) {
+        return Err(statics.refuse(DRAINED_NODES, "comma-separated broker ids"));
     }
     check_supported(statics)
 }

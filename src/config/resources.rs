@@ -4,6 +4,7 @@
 use millrace_replication::config_key::{ConfigKey, Expected};
 use millrace_replication::controller::tier;
 use millrace_replication::image::Overrides;
+use millrace_replication::placement::DRAINED_NODES;
 use millrace_replication::{Image, ResourceType};
 
 use super::jaas_file::JaasConfigError;
@@ -99,6 +100,10 @@ pub(crate) enum SettingError {
     Unsupported { name: String, unsupported_feature: &'static str },
     #[error("Cannot update these configs dynamically: [{name}]")]
     NotDynamic { name: String },
+    #[error("{name} applies to the whole cluster; set it for all brokers")]
+    NotPerBroker { name: String },
+    #[error("{DRAINED_NODES} must be comma-separated broker ids")]
+    DrainedNodes,
     #[error("{name}: {error}")]
     Jaas { name: String, error: JaasConfigError },
     #[error("{name} must be {expected}")]
@@ -281,6 +286,29 @@ pub(crate) fn check_broker_value(
 
     let Ok(number) = value.trim().parse() else { return Ok(()) };
     check_broker_number(view, name, number)
+}
+
+/// Checks a value that is set or appended for the balancer or for replica placement. `broker` is
+/// empty for all brokers.
+pub(crate) fn check_cluster_value(
+    broker: &str,
+    name: &str,
+    value: &str,
+) -> Result<(), SettingError> {
+    // One broker's value would apply only while that broker is the controller.
+    if !broker.is_empty() && name.starts_with("millrace.balancer.") {
+        return Err(SettingError::NotPerBroker { name: name.to_owned() });
+    }
+    if name == DRAINED_NODES && !is_id_list(value) {
+        return Err(SettingError::DrainedNodes);
+    }
+    Ok(())
+}
+
+/// Whether a comma-separated list has only broker ids.
+pub(super) fn is_id_list(list: &str) -> bool {
+    let is_id = |entry: &str| entry.parse::<i32>().is_ok_and(|id| id >= 0);
+    list.split(',').map(str::trim).all(|entry| entry.is_empty() || is_id(entry))
 }
 
 /// Checks a dynamic value of `key`. `name` is the key's name, with or without a listener's prefix.
@@ -529,6 +557,16 @@ mod tests {
             let warnings =
                 overridden_settings(&View { cluster: Some(&cluster), ..View::of(&statics) });
             assert_eq!(warnings.len(), count, "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn cluster_settings_need_the_right_scope_and_broker_ids() {
+        assert!(check_cluster_value("", "millrace.balancer.mode", "on").is_ok());
+        assert!(check_cluster_value("2", "millrace.balancer.mode", "on").is_err());
+
+        for (list, is_valid) in [("", true), ("0, 2", true), ("1,abc", false), ("-1", false)] {
+            assert_eq!(check_cluster_value("", DRAINED_NODES, list).is_ok(), is_valid, "{list}");
         }
     }
 

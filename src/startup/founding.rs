@@ -18,11 +18,13 @@ use std::time::{Duration, Instant};
 use millrace_client::{Client, Error, Security, Stragglers, race};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
 use millrace_uring::sys::block_stop_signals;
+use tracing::warn;
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
 use super::{CLIENT_ID, StartupError, restored, security};
 use crate::config::membership::{NamedController, bootstrap_server, host_and_port};
 use crate::config::{BrokerConfig, Listener, Loaded, View};
+use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::network::channels::greeting;
 
@@ -148,6 +150,10 @@ impl JoinList {
         })?;
         entries.remove(position);
         if entries.is_empty() {
+            warn!(target: target::CLUSTER,
+                "--join names only this node, so there is no cluster to join; list the other nodes \
+                 too, or start the first node without --join"
+            );
             return None;
         }
 

@@ -80,7 +80,11 @@ fn node(snapshot: &Snapshot, id: BrokerId, outcome: &Outcome) -> Value {
     let dirs = dirs.map(
         |dir| json!({ "path": dir.path, "bytes": if_known(dir.size), "bytes_free": if_known(dir.free) }),
     );
-    let figures = snapshot.nodes.get(&id).copied().unwrap_or_default();
+
+    // The sums of a node without replicas are known as soon as it reports.
+    let zero = report.is_some().then_some(0);
+    let empty = Figures { disk: zero, bytes_in: zero, bytes_out: zero, ..Figures::default() };
+    let figures = snapshot.nodes.get(&id).copied().unwrap_or(empty);
 
     json!({
         "node": id.0,

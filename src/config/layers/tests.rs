@@ -293,7 +293,10 @@ fn error_names_the_setting_its_origin_and_the_valid_values() {
 
     for (setting, expected) in [
         ("log.segment.bytes=3000000000", "an integer of at most 2147483647"),
-        ("log.retention.ms=7GB", "an integer"),
+        (
+            "log.retention.ms=7GB",
+            "an integer; expected a number of milliseconds, or a duration such as 90s, 1h30m or 7d",
+        ),
     ] {
         let error = file(setting).unwrap_err().to_string();
         assert!(error.ends_with(&format!("must be {expected}")), "{error}");
@@ -544,6 +547,9 @@ fn values_that_do_not_fit_together_are_refused() {
         ("socket.send.buffer.bytes=0", "the OS default"),
         ("millrace.admin.allowed.hosts=https://ops.example", "host names"),
         ("millrace.admin.listener=here", "host:port"),
+        ("millrace.admin.listener=127.0.0.1:9092", "listener PLAINTEXT"),
+        ("millrace.drained.nodes=abc", "broker ids"),
+        ("log.retention.bytes=10G", "10MB"),
         ("log.cleaner.min.compaction.lag.ms=9\nlog.cleaner.max.compaction.lag.ms=8", "exceed"),
     ] {
         let message = file(text).unwrap_err().to_string();

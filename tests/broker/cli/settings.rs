@@ -40,6 +40,10 @@ fn mistakes_cause_warnings() {
         ("config delete --topic t retension.ms", 0, "mean retention.ms?"),
         ("config describe --topic t retension.ms", 1, "mean retention.ms?"),
         ("topic alter t --unset log.retention.ms", 0, "mean retention.ms?"),
+        ("topic alter t --config retention.ms=1d", 0, "deletes any records"),
+        ("config delete --topic t retention.ms", 0, "the default retention.ms deletes"),
+        ("config set --broker 1 millrace.balancer.mode=on", 1, "for all brokers"),
+        ("topic delete nope", 1, "--if-exists"),
         ("topic create u -c cleanup.polcy=compact", 1, "mean cleanup.policy?"),
         ("topic alter __consumer_offsets -p 51", 0, "loses the committed offsets"),
         ("topic delete __consumer_offsets", 0, "loses the committed offsets"),
@@ -86,6 +90,9 @@ fn checking_a_configuration_needs_no_port_and_creates_nothing() {
         "listeners=SSL://{address}\ninter.broker.listener.name=SSL\nssl.keystore.password=x"
     );
 
+    let taken_admin = TcpListener::bind(ANY_PORT).unwrap();
+    let admin = taken_admin.local_addr().unwrap().to_string();
+
     for (lines, status, part) in [
         (format!("millrace.join={address}\nmillrace.tier.url=file://{root}/tier"), 0, "is valid"),
         ("num.partitons=3".to_owned(), 0, "did you mean num.partitions?"),
@@ -97,7 +104,7 @@ fn checking_a_configuration_needs_no_port_and_creates_nothing() {
         let content = format!("listeners=PLAINTEXT://{address}\nlog.dirs={root}/data\n{lines}");
         std::fs::write(&file, content).unwrap();
 
-        let output = run(&["--check-config", "--config", &file, "--admin", &address], b"");
+        let output = run(&["--check-config", "--config", &file, "--admin", &admin], b"");
 
         let printed = [text(&output.stdout), text(&output.stderr)].concat();
         assert!(

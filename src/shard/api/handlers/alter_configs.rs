@@ -23,7 +23,8 @@ use tracing::info;
 
 use crate::config::cordon::{self, CORDONED};
 use crate::config::resources::{
-    check_broker_value, check_client_match, check_group_times, check_group_value,
+    check_broker_value, check_client_match, check_cluster_value, check_group_times,
+    check_group_value,
 };
 use crate::config::{ListenerSecurity, View, base_name, connections};
 use crate::logging::{LogLevel, LogLevels, target};
@@ -335,6 +336,15 @@ impl Handler<'_> {
         if let Some(name) = names().find(is_fixed) {
             let reason = format!("'{name}' is read at startup and cannot be changed dynamically");
             return Err(invalid_request(&reason));
+        }
+
+        for Change { name, op, value } in broker_changes {
+            if let (Some(AlterOp::Set | AlterOp::Append), Some(value)) =
+                (AlterOp::from_id(*op), value)
+            {
+                check_cluster_value(&resource.name, name, value)
+                    .map_err(|error| invalid_request(&error.to_string()))?;
+            }
         }
 
         for change in resource.changes.iter().filter(|change| change.op == AlterOp::SET_ID) {

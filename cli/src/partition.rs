@@ -5,7 +5,9 @@ pub(crate) mod reassign;
 mod replicate;
 
 use clap::{Args, Subcommand};
+use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::metadata::MetadataResponsePartition;
+use millrace_replication::ResourceType;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
@@ -211,11 +213,34 @@ fn show_moves(common: &Common, selectors: &[Selector], wait: bool) -> Result<(),
     Ok(())
 }
 
+/// Whether a running broker reports `millrace.balancer.mode=on`, from its file or from the cluster.
+fn is_balancer_on(cluster: &mut Cluster) -> bool {
+    const MODE: &str = "millrace.balancer.mode";
+    let Some(id) = cluster.brokers().keys().next().copied() else { return false };
+    let resource = DescribeConfigsResource {
+        resource_type: ResourceType::Broker.id(),
+        resource_name: id.to_string(),
+        configuration_keys: Some(vec![MODE.to_owned()]),
+    };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+
+    let Ok(client) = cluster.node(id) else { return false };
+    let Ok(response) = client.call(&request) else { return false };
+    let mut configs = response.results.iter().flat_map(|result| &result.configs);
+    configs.any(|config| config.name == MODE && config.value.as_deref() == Some("on"))
+}
+
 fn cancel(common: &Common, selectors: &[Selector]) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let moving: Vec<_> = selected_moves(&mut cluster, selectors)?.into_values().collect();
     // A target of `None` cancels a reassignment.
     moves::submit(&mut cluster, &moving, |_| None)?;
+    if !moving.is_empty() && is_balancer_on(&mut cluster) {
+        crate::output::warn(
+            "the balancer may start these moves again; to stop it, run `millrace config set \
+             --broker all millrace.balancer.mode=report`",
+        );
+    }
 
     let names: Vec<_> = moving
         .iter()
@@ -232,6 +257,13 @@ fn cancel(common: &Common, selectors: &[Selector]) -> Result<(), CliError> {
 /// Throttles the moves in progress to `rate`, or removes all throttles if it is `None`.
 fn set_throttle(common: &Common, rate: Option<i64>) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
+    if is_balancer_on(&mut cluster) {
+        crate::output::warn(
+            "the balancer's moves have their own limit; to change it, run `millrace config set \
+             --broker all millrace.balancer.bytes.per.second=RATE`",
+        );
+    }
+
     let Some(rate) = rate else {
         let value = json!({ "rate": null, "topics": throttle::clear(&mut cluster)? });
         return common.output().json_or_text(&value, "the replication throttles were removed");

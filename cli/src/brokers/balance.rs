@@ -32,6 +32,12 @@ pub(super) fn balance(
     for obstacle in &proposal.obstacles {
         output.note(&obstacle.to_string())?;
     }
+    for id in &proposal.short_of_space {
+        output.note(&format!(
+            "broker {id} gets less than its share, because a disk would be too full; see \
+             `millrace cluster log-dirs`"
+        ))?;
+    }
     execution.apply(common, &mut cluster, &proposal.moves, Wait::All)?;
     if !execution.execute {
         return Ok(());
@@ -40,7 +46,12 @@ pub(super) fn balance(
     // The running brokers have replicas again, so they no longer count as drained.
     let is_up = |id: &i32| hosts.iter().any(|host| host.id == *id && host.is_up);
     let were_drained = drained::update(&mut cluster, |ids| ids.retain(|id| !is_up(id)));
-    were_drained.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))
+    were_drained.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))?;
+
+    if let Some(third) = votes::plan_third(&mut cluster, None) {
+        votes::add_third(output, &mut cluster, &third)?;
+    }
+    Ok(())
 }
 
 /// Plans to even out the log directories of each broker, and does so with `execute`.
@@ -128,8 +139,15 @@ pub(super) fn drain(common: &Common, broker: i32, execution: Execution) -> Resul
         ));
     }
 
+    // This comes first, because a new controller does not know the observers at once.
+    let third = votes::plan_third(&mut cluster, Some(broker));
     if let Some(voter_change) = voter_change {
         voter_change.show_or_apply(common, &mut cluster, execution.execute)?;
+    }
+    if execution.execute
+        && let Some(third) = third
+    {
+        votes::add_third(output, &mut cluster, &third)?;
     }
     Ok(())
 }

@@ -64,6 +64,8 @@ pub struct Proposal {
     /// The load of each broker before and after them.
     pub(super) loads: BTreeMap<i32, (Load, Load)>,
     pub(super) obstacles: Vec<Obstacle>,
+    /// The brokers that would get more if their disks had room.
+    pub(super) short_of_space: Vec<i32>,
 }
 
 /// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
@@ -215,11 +217,12 @@ impl<'a> Model<'a> {
     }
 
     fn propose(mut self, scope: Scope, replicas_min: usize) -> Proposal {
-        let plan =
-            millrace_balance::plan(&self.cluster, Goal { scope, replicas_min, is_manual: true });
+        let goal = Goal { scope, replicas_min, is_manual: true };
+        let plan = millrace_balance::plan(&self.cluster, goal);
         let before = self.cluster.loads();
         plan.apply(&mut self.cluster);
         let mut after = self.cluster.loads();
+        let short_of_space = short_of_space(&self.cluster, goal, &before);
 
         let loads = before
             .into_iter()
@@ -233,6 +236,53 @@ impl<'a> Model<'a> {
             bytes: plan.bytes(),
             loads: loads.collect(),
             obstacles: plan.obstacles,
+            short_of_space,
+        }
+    }
+}
+
+/// Returns the nodes of a planned cluster that would get more if disks had no limit. The figures of
+/// the disks belong to the loads `before` the plan.
+fn short_of_space(planned: &Cluster, goal: Goal, before: &BTreeMap<BrokerId, Load>) -> Vec<i32> {
+    if goal.scope != Scope::Balance {
+        return Vec::new();
+    }
+
+    let mut unlimited = planned.clone();
+    for node in &mut unlimited.nodes {
+        node.disks.clear();
+    }
+    millrace_balance::plan(&unlimited, goal).apply(&mut unlimited);
+
+    let shares = unlimited.loads();
+    let after = planned.loads();
+    let limited = planned.nodes.iter().filter(|node| {
+        let share = shares[&node.id];
+        let load = after[&node.id];
+        let added = share.bytes.saturating_sub(before[&node.id].bytes);
+        (share.bytes, share.replicas) > (load.bytes, load.replicas)
+            && node.disks.iter().any(|disk| !disk.is_roomy(added))
+    });
+    limited.map(|node| node.id.0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broker_without_room_for_its_share_is_named() {
+        let hosts = [1, 2].map(|id| Host { id, rack: None, is_up: true });
+        let assignments = [0, 1, 2, 3].map(|partition| Assignment {
+            topic: "t".to_owned(),
+            partition,
+            replicas: vec![1],
+        });
+
+        for (free, expected) in [(22 << 30, vec![2]), (90 << 30, Vec::new())] {
+            let mut model = Model::new(&hosts, &assignments, &Measurements::default());
+            model.cluster.nodes[1].disks.push(Disk { total: 100 << 30, free, ..Disk::default() });
+            assert_eq!(model.propose(Scope::Balance, 1).short_of_space, expected);
         }
     }
 }

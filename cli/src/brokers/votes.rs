@@ -10,8 +10,10 @@ use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use millrace_quorum::VOTERS_MAX;
 use millrace_wire::Uuid;
 
+use super::drained;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
+use crate::output::Output;
 use crate::{Common, output};
 
 /// How long a reply from the controller may take. A broker holds the request while there is no controller.
@@ -133,6 +135,54 @@ pub(super) fn restore(cluster: &mut Cluster, broker: i32) -> Result<(), CliError
     }
 }
 
+/// Returns a running broker that is not drained and can vote, if two voters remain without `leaving`.
+pub(super) fn plan_third(cluster: &mut Cluster, leaving: Option<i32>) -> Option<ReplicaState> {
+    let quorum = quorum(cluster).ok()??;
+    let drained = drained::read(cluster).ok()?;
+    let brokers = cluster.bootstrap.describe_cluster().ok()?.brokers;
+    let running = brokers.iter().filter(|broker| !broker.is_fenced).map(|broker| broker.broker_id);
+    let eligible: Vec<_> = running.filter(|id| !drained.contains(id)).collect();
+    choose_third(quorum, &eligible, leaving)
+}
+
+fn choose_third(
+    quorum: ResponsePartitionData,
+    eligible: &[i32],
+    leaving: Option<i32>,
+) -> Option<ReplicaState> {
+    let stays = |node: &ReplicaState| {
+        Some(node.replica_id) != leaving && eligible.contains(&node.replica_id)
+    };
+    let mut voters = quorum.current_voters;
+    voters.retain(|voter| Some(voter.replica_id) != leaving);
+
+    // No broker joins dedicated controllers, or voters that controller.quorum.voters fixes.
+    let is_open =
+        voters.iter().any(|voter| stays(voter) && voter.replica_directory_id != Uuid::ZERO);
+    if voters.len() != 2 || !is_open {
+        return None;
+    }
+    let candidates = quorum.observers.into_iter().filter(|observer| {
+        stays(observer) && voters.iter().all(|voter| voter.replica_id != observer.replica_id)
+    });
+    candidates.max_by_key(|observer| observer.last_fetch_timestamp)
+}
+
+/// Adds the third voter. A failure is only a warning, because the replicas have moved.
+pub(super) fn add_third(
+    output: Output,
+    cluster: &mut Cluster,
+    third: &ReplicaState,
+) -> Result<(), CliError> {
+    let id = third.replica_id;
+    match add(cluster, third) {
+        Ok(true) => output.note(&format!("broker {id} is now a voter in the metadata quorum"))?,
+        Ok(false) => {}
+        Err(error) => output::warn(&format!("only two nodes vote: {}", error.message())),
+    }
+    Ok(())
+}
+
 /// Adds a broker as a voter. Returns false if only controllers may vote in this cluster.
 fn add(cluster: &mut Cluster, observer: &ReplicaState) -> Result<bool, CliError> {
     let request = AddRaftVoterRequest {
@@ -173,6 +223,8 @@ fn retry(
         ErrorCode::NotController,
         // A leader that removes its own vote resigns, and the request is repeated at its successor.
         ErrorCode::VoterNotFound,
+        // The node has requested its vote at the same time.
+        ErrorCode::DuplicateVoter,
     ];
 
     let started = Instant::now();
@@ -203,4 +255,33 @@ fn quorum(cluster: &mut Cluster) -> Result<Option<ResponsePartitionData>, CliErr
 
     cluster.bootstrap.set_timeout(Duration::from_mins(1))?;
     Ok(quorum?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_remaining_voters_get_an_eligible_third() {
+        let node = |replica_id: i32| ReplicaState {
+            replica_id,
+            replica_directory_id: Uuid(7),
+            ..ReplicaState::default()
+        };
+        let third = |voters: &[i32], eligible: &[i32], leaving: Option<i32>| {
+            let quorum = ResponsePartitionData {
+                current_voters: voters.iter().copied().map(node).collect(),
+                observers: vec![node(4)],
+                ..ResponsePartitionData::default()
+            };
+            choose_third(quorum, eligible, leaving).map(|chosen| chosen.replica_id)
+        };
+
+        assert_eq!(third(&[1, 3], &[1, 3, 4], None), Some(4));
+        assert_eq!(third(&[1, 2, 3], &[1, 3, 4], Some(2)), Some(4));
+        assert_eq!(third(&[1, 2, 3], &[1, 2, 3, 4], None), None);
+        assert_eq!(third(&[1, 3], &[1, 3, 4], Some(4)), None);
+        assert_eq!(third(&[1, 3], &[1, 3], None), None);
+        assert_eq!(third(&[1, 3], &[4], None), None);
+    }
 }

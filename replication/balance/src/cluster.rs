@@ -6,6 +6,9 @@ use std::ops::Range;
 use millrace_replication::BrokerId;
 use millrace_replication::placement::{Availability, is_nearly_full};
 
+/// An optional move leaves its destination below this, so that the replica need not move again.
+pub(crate) const ROOMY_PERCENT: u64 = 75;
+
 /// A cluster as it is once the moves in flight have ended.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
@@ -156,8 +159,9 @@ impl Node {
     /// Returns the disks among which the node chooses for a new replica.
     pub(crate) fn receiving_disks(&self) -> impl Iterator<Item = &Disk> {
         let open = self.disks.iter().filter(|disk| !disk.is_cordoned);
-        let has_choice = open.clone().any(|disk| disk.has_room(0));
-        open.filter(move |disk| !has_choice || disk.has_room(0))
+        let rank = |disk: &Disk| (disk.has_room(0), disk.is_roomy(0));
+        let best = open.clone().map(rank).max();
+        open.filter(move |disk| Some(rank(disk)) == best)
     }
 
     /// Whether no disk becomes nearly full, even if it gets `bytes` and all that is arriving.
@@ -170,6 +174,11 @@ impl Disk {
     /// Whether the disk is not nearly full with `bytes` more.
     pub const fn has_room(&self, bytes: u64) -> bool {
         !is_nearly_full(self.total, self.free.saturating_sub(bytes))
+    }
+
+    /// Whether the disk stays below the limit for optional moves with `bytes` more.
+    pub fn is_roomy(&self, bytes: u64) -> bool {
+        self.percent(self.used().saturating_add(bytes)) < ROOMY_PERCENT
     }
 
     pub(crate) const fn used(&self) -> u64 {

@@ -122,7 +122,8 @@ checks! {
          cluster quorum`.";
     FewVoters "few-voters" Warning Cluster,
         "The loss of one voter would leave the cluster without a controller.",
-        "Run three voters. With --join, a third node makes all three vote.";
+        "Run three voters. With --join, a third node makes all three vote. After a drain, \
+         `millrace cluster balance --execute` gives a running node its vote back.";
     CertificateExpired "certificate-expired" Error Cluster,
         "A certificate has expired, so new connections fail.",
         "Replace the listener's key store.";

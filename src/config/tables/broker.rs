@@ -441,7 +441,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.balancer.down.timeout.ms" Long Some("1800000"), AtLeast(1000), ClusterWide, Used,
         "How long a broker may be down before the balancer replaces its replicas, in milliseconds.";
     "millrace.balancer.interval.ms" Int Some("30000"), AtLeast(100), ClusterWide, Used,
-        "Interval at which brokers report their load and the balancer starts moves, in milliseconds. Balancing waits for ten intervals after a broker has started or stopped.";
+        "Interval at which brokers report their load and the balancer starts moves, in milliseconds. It is at least 5 seconds, unless log.flush.start.offset.checkpoint.interval.ms is shorter. Balancing waits for ten intervals after a broker has started or stopped.";
     "millrace.balancer.mode" String Some("report"), OneOf(&["off", "report", "on"]), ClusterWide, Used,
         "What the controller does about uneven load, filling disks and lost brokers: off does nothing, report logs and counts the moves that it would make, and on makes them.";
     "millrace.broker.reconnect.grace.ms" Int Some("500"), AtLeast(0), ReadOnly, Used,

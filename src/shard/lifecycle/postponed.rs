@@ -57,7 +57,7 @@ impl Supervisor<'_> {
                 let parent = self.cx.setup.log_dirs[*dir].path.display();
                 warn!(
                     target: target::STORAGE,
-                    "{parent}: {directory} belongs to no partition of the cluster and cannot be \
+                    "{parent}: {directory} is not a replica of this node and cannot be \
                      renamed because the disk is full; a new partition of that name stays offline \
                      until there is space"
                 );

@@ -174,8 +174,8 @@ impl Supervisor<'_> {
             let name = stray_name(&directory, self.cx.random.uuid().0);
             warn!(
                 target: target::STORAGE,
-                "{}: {directory} belongs to no partition of the cluster; it is renamed to \
-                 {name}",
+                "{}: {directory} is not a replica of this node, as after a move or a deletion; it \
+                 is renamed to {name}, which you can delete if its records are not needed",
                 parent.display()
             );
 

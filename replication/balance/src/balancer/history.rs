@@ -9,6 +9,8 @@ use millrace_wire::{PartitionId, Uuid};
 pub const SETTLING_ROUNDS: u64 = 10;
 /// Traffic is averaged over about this many rounds.
 const SMOOTHING_ROUNDS: u64 = 20;
+/// The average takes the median of this many reports, so that a burst does not enter it.
+const RECENT_REPORTS: usize = 7;
 /// After a change of the leader, the reports of this many rounds may have a gap, or the burst of
 /// clients that catch up.
 const HANDOVER_ROUNDS: u64 = 5;
@@ -32,10 +34,32 @@ pub(super) struct Presence {
 struct Traffic {
     mean: u64,
     samples: u64,
+    /// The latest reported rates, as a ring.
+    recent: [u64; RECENT_REPORTS],
+    reports: usize,
     leader: BrokerId,
     /// The first round whose reports cover only this leader.
     valid_from: u64,
     seen_in: u64,
+}
+
+impl Traffic {
+    fn add(&mut self, rate: u64) {
+        self.recent[self.reports % RECENT_REPORTS] = rate;
+        self.reports += 1;
+        if self.reports < RECENT_REPORTS {
+            return;
+        }
+
+        let mut sorted = self.recent;
+        sorted.sort_unstable();
+        self.samples = SMOOTHING_ROUNDS.min(self.samples + 1);
+        self.mean -= self.mean.div_ceil(self.samples);
+        self.mean += sorted[RECENT_REPORTS / 2] / self.samples;
+
+        // Traffic that has ended would otherwise stay in the average long enough to move leaders.
+        self.mean = self.mean.min(sorted[RECENT_REPORTS - 1]);
+    }
 }
 
 #[derive(Debug)]
@@ -99,7 +123,15 @@ impl History {
         leader: BrokerId,
         sample: Option<u64>,
     ) -> Option<u64> {
-        let first = Traffic { mean: 0, samples: 0, leader, valid_from: 0, seen_in: 0 };
+        let first = Traffic {
+            mean: 0,
+            samples: 0,
+            recent: [0; RECENT_REPORTS],
+            reports: 0,
+            leader,
+            valid_from: 0,
+            seen_in: 0,
+        };
         let traffic = self.traffic.entry(id).or_insert(first);
         traffic.seen_in = self.round;
         if std::mem::replace(&mut traffic.leader, leader) != leader {
@@ -109,9 +141,7 @@ impl History {
         if let Some(sample) = sample
             && self.round >= traffic.valid_from
         {
-            traffic.samples = SMOOTHING_ROUNDS.min(traffic.samples + 1);
-            traffic.mean -= traffic.mean.div_ceil(traffic.samples);
-            traffic.mean += sample / traffic.samples;
+            traffic.add(sample);
         }
         (traffic.samples > 0).then_some(traffic.mean)
     }

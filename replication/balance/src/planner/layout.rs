@@ -8,12 +8,10 @@ use std::ops::Range;
 use millrace_replication::placement::Availability;
 
 use super::{Goal, Move, Reason, Scope};
-use crate::cluster::{Cluster, Disk, Node, Role};
+use crate::cluster::{Cluster, Disk, Node, ROOMY_PERCENT, Role};
 
 /// Replicas leave a disk that is at least this full.
 pub(super) const FILLING_PERCENT: u64 = 80;
-/// An optional move leaves its destination below this, so that the replica need not move again.
-pub(super) const ROOMY_PERCENT: u64 = 75;
 
 /// The disk space of a node during the plan.
 struct Space<'a> {

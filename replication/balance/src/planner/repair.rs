@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layer::Layer;
-use super::layout::{FILLING_PERCENT, ROOMY_PERCENT};
+use super::layout::FILLING_PERCENT;
 use super::{Obstacle, Reason, Scope, Shortage};
-use crate::cluster::{Disk, Role};
+use crate::cluster::{Disk, ROOMY_PERCENT, Role};
 
 /// Makes the repairs in a layer of replicas, and returns those that are impossible.
 pub(super) fn run(layer: &mut Layer<'_, '_>) -> Vec<Obstacle> {

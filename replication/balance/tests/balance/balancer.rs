@@ -314,6 +314,22 @@ fn lasting_traffic_moves_only_leaders_and_a_burst_moves_nothing() {
 }
 
 #[test]
+fn large_burst_in_an_idle_cluster_moves_nothing() {
+    let mut rig = Rig::balanced();
+    let mut burst = [0; 20];
+    for state in rig.partitions().filter(|state| state.leader == BrokerId(1)) {
+        burst[state.index as usize] = GB;
+    }
+
+    for rounds in [0, 1, 5] {
+        rig.traffic = burst;
+        assert_eq!(rig.run(rounds), []);
+        rig.traffic = [0; 20];
+        assert_eq!(rig.run(30), []);
+    }
+}
+
+#[test]
 fn action_is_void_once_its_partition_has_changed() {
     let mut rig = Rig::grown();
     let action = rig.plan_round().actions.remove(0);

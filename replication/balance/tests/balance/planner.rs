@@ -166,6 +166,17 @@ fn small_disk_is_not_filled_and_moves_in_flight_count() {
 }
 
 #[test]
+fn filling_disk_does_not_close_a_node_that_has_a_roomy_one() {
+    let mut cluster = nodes("aaaa");
+    add_topic(&mut cluster, &[0, 1, 2], [4 * GB; 12]);
+    (0..4).for_each(|node| add_disk(&mut cluster, node, 100 * GB));
+    cluster.nodes[3].disks.push(Disk { total: 100 * GB, free: 14 * GB, ..Disk::default() });
+
+    execute(&mut cluster, BALANCE);
+    assert_eq!(figures(&cluster, |load| load.replicas), [9; 4]);
+}
+
+#[test]
 fn load_does_not_return_to_a_relieved_disk() {
     let mut cluster = nodes("aaa");
     add_topic(&mut cluster, &[0], [GB; 255]);

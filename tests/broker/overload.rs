@@ -42,9 +42,20 @@ struct Node {
 
 impl Node {
     fn start(arguments: &[&str]) -> Self {
+        Self::with_environment(&[], arguments)
+    }
+
+    /// Starts a node with 16 shards whose peak counts only memory in use. By default, the allocator
+    /// returns freed memory after a delay, so the peak would depend on the speed of the machine.
+    fn with_exact_peak() -> Self {
+        Self::with_environment(&[("MIMALLOC_PURGE_DELAY", "0")], &["--shards", "16"])
+    }
+
+    fn with_environment(variables: &[(&str, &str)], arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let memory = ["--set", "millrace.memory.bytes=134217728"];
-        let broker = Broker::start(directory.path(), &[&memory, arguments].concat());
+        let arguments = [&memory, arguments].concat();
+        let broker = Broker::start_with_environment(variables, directory.path(), &arguments);
         Self { broker, _directory: directory }
     }
 
@@ -281,7 +292,7 @@ fn unread_administrative_responses_are_bounded_and_leave_room_for_other_clients(
 
 #[test]
 fn many_large_administrative_requests_need_little_more_memory_than_one() {
-    let node = Node::start(&["--shards", "16"]);
+    let node = Node::with_exact_peak();
     node.await_coordinators();
 
     let groups = (0..40_000).map(|number| format!("{number}")).collect();
@@ -302,7 +313,8 @@ fn many_large_administrative_requests_need_little_more_memory_than_one() {
 
 #[test]
 fn shards_do_not_decode_very_large_fetches_at_the_same_time() {
-    let node = Node::with_topic("16", 1);
+    let node = Node::with_exact_peak();
+    node.connect().create_topic(TOPIC, 1, &[]);
     let partitions: Vec<i32> = (0..40_000).collect();
     let request = fetch_request(TOPIC, &partitions, 0, 0);
     let fetch =

@@ -77,6 +77,9 @@ fn refuse_config(error: &dyn std::fmt::Display) -> ExitCode {
 
 fn check_config(loaded: &Loaded) -> ExitCode {
     log_config_warnings(loaded);
+    if let Err(error) = loaded.config.check_admin_address() {
+        return refuse_config(&error);
+    }
     if let Err(error) = Server::check(loaded, available_cpus()) {
         return refuse_config(&error);
     }

@@ -85,6 +85,30 @@ pub struct BrokerConfig {
 }
 
 impl BrokerConfig {
+    /// Fails if a broker listener has the admin port's address. A start finds that when it binds.
+    pub fn check_admin_address(&self) -> Result<(), ConfigError> {
+        let Some((host, port)) = &self.admin else { return Ok(()) };
+        if *port == 0 || self.admin_is_default {
+            return Ok(());
+        }
+
+        // A wildcard address overlaps with the addresses of its own family.
+        let covers = |wide: &str, other: &str| {
+            wide == other || matches!(wide, "" | "0.0.0.0") && other.parse::<Ipv4Addr>().is_ok()
+        };
+        let conflict = self.listeners.broker_listeners().find(|listener| {
+            listener.port == *port && (covers(&listener.host, host) || covers(host, &listener.host))
+        });
+
+        match conflict {
+            Some(listener) => Err(ConfigError::Invalid(format!(
+                "millrace.admin.listener has the address of listener {}",
+                listener.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Resolves every value over the layers of `view` and checks their consistency.
     pub fn resolve(view: &View<'_>) -> Result<Self, ConfigError> {
         let node_id = node_id(view)?;
@@ -106,7 +130,6 @@ impl BrokerConfig {
             )));
         }
 
-        let admin = admin(view, &listeners)?;
         Ok(Self {
             node_id,
             membership: Membership::resolve(view, &listeners, BrokerId(node_id))?,
@@ -126,7 +149,7 @@ impl BrokerConfig {
             shards: Some(shards).filter(|shards| *shards > 0),
             wants_kernel_tls: view.flag(setting!("millrace.tls.kernel")),
             logging: super::logging::resolve(view)?,
-            admin,
+            admin: admin(view)?,
             admin_allowed_hosts: admin_allowed_hosts(view)?,
             admin_password: admin_password(view)?,
             admin_is_default: view.statics.get("millrace.admin.listener").is_none(),
@@ -360,31 +383,18 @@ fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
     }
 }
 
-fn admin(view: &View<'_>, listeners: &Listeners) -> Result<Option<(String, u16)>, ConfigError> {
+fn admin(view: &View<'_>) -> Result<Option<(String, u16)>, ConfigError> {
     const NAME: TextKey = setting!("millrace.admin.listener");
     let Some(text) = view.text_not_empty(NAME) else {
         return Ok(None);
     };
 
-    let parsed =
-        text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    let (host, port) =
-        parsed.ok_or_else(|| view.statics.refuse(NAME.name(), "host:port, or empty"))?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-
-    // A wildcard address overlaps with the addresses of its own family.
-    let covers = |wide: &str, other: &str| {
-        wide == other || matches!(wide, "" | "0.0.0.0") && other.parse::<Ipv4Addr>().is_ok()
-    };
-    let conflict = listeners.broker_listeners().find(|listener| {
-        listener.port == port && (covers(&listener.host, host) || covers(host, &listener.host))
-    });
-    if let Some(listener) = conflict
-        && port != 0
-        && view.statics.get(NAME.name()).is_some()
-    {
-        let expected = format!("an address that listener {} does not use", listener.name);
-        return Err(view.statics.refuse(NAME.name(), &expected));
+    let parsed = text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    match parsed {
+        Some((host, port)) => {
+            let host = host.trim_start_matches('[').trim_end_matches(']');
+            Ok(Some((host.to_owned(), port)))
+        }
+        None => Err(view.statics.refuse(NAME.name(), "host:port, or empty")),
     }
-    Ok(Some((host.to_owned(), port)))
 }

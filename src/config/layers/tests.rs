@@ -547,7 +547,6 @@ fn values_that_do_not_fit_together_are_refused() {
         ("socket.send.buffer.bytes=0", "the OS default"),
         ("millrace.admin.allowed.hosts=https://ops.example", "host names"),
         ("millrace.admin.listener=here", "host:port"),
-        ("millrace.admin.listener=127.0.0.1:9092", "listener PLAINTEXT"),
         ("millrace.drained.nodes=abc", "broker ids"),
         ("log.retention.bytes=10G", "10MB"),
         ("log.cleaner.min.compaction.lag.ms=9\nlog.cleaner.max.compaction.lag.ms=8", "exceed"),

@@ -97,6 +97,7 @@ fn checking_a_configuration_needs_no_port_and_creates_nothing() {
         (format!("millrace.join={address}\nmillrace.tier.url=file://{root}/tier"), 0, "is valid"),
         ("num.partitons=3".to_owned(), 0, "did you mean num.partitions?"),
         ("num.partitions=many".to_owned(), 78, "line 3"),
+        (format!("listeners=PLAINTEXT://{admin}"), 78, "address of listener PLAINTEXT"),
         ("millrace.tier.url=bucket".to_owned(), 78, "millrace.tier.url"),
         (format!("log.dirs={root}/a,{root}/a/"), 78, "the same directory"),
         (format!("{tls}\nssl.keystore.location={root}/missing.p12"), 78, "missing.p12"),

@@ -85,9 +85,10 @@ impl Run {
         self.heal();
         self.produce(2)?;
         self.produce_keyed(1)?;
-        self.configure(&[("unclean.leader.election.enable", "true")])?;
         // If machine 2 left the ISR, the compacted topic would rightly wait for machine 1.
         self.wait_for_stable_replicas()?;
+        // Before that, an earlier fault could cause an election that the model does not expect.
+        self.configure(&[("unclean.leader.election.enable", "true")])?;
 
         // The replicas are on machines 1 and 2. Machine 1 misses the following records.
         self.cluster.nodes[1].kill(u64::MAX);

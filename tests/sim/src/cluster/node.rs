@@ -61,7 +61,7 @@ pub(super) struct Node {
     pub(super) host: String,
     /// The limit on open files of each of its processes.
     pub(super) descriptors_max: Option<usize>,
-    /// How full the shards are told that the disks are. It does not limit writes.
+    /// The disk usage that is reported to the shards. It does not limit writes.
     pub(super) disk_percent: Option<u64>,
     /// Whether `--join` lists all nodes of an existing cluster, so that an empty disk joins it.
     pub(super) joins_all: bool,

@@ -6,7 +6,7 @@
 name: millrace
 
 x-node: &node
-  image: ${MILLRACE_IMAGE:-localhost/millrace:0.1.0}
+  image: ${MILLRACE_IMAGE:-localhost/millrace:0.2.0}
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]

@@ -11,6 +11,7 @@
 )]
 #![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test that called it")]
 
+mod authorization;
 mod bearer;
 mod bench;
 mod cli;
@@ -29,6 +30,7 @@ mod groups;
 mod history;
 mod hostile;
 mod idle_polls;
+mod inter_broker_tls;
 mod kill9;
 mod live_configs;
 mod log_dirs;
@@ -43,8 +45,6 @@ mod offset_files;
 mod overload;
 mod oversized;
 mod restart;
-mod rights;
-mod secured_nodes;
 mod settings;
 mod shard_addresses;
 mod share_fetch;

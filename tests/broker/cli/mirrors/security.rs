@@ -15,7 +15,7 @@ const AUTHORIZER: &str =
 
 /// Starts a broker that requires a client certificate, a login and ACLs, and writes the properties of
 /// its users into `dir`.
-fn secured_source(dir: &Path) -> Broker {
+fn tls_source(dir: &Path) -> Broker {
     let path = dir.display();
     let output =
         std::process::Command::new(MILLRACE).args(["certs", "make"]).current_dir(dir).output();
@@ -74,10 +74,10 @@ fn content_below(dir: &Path) -> String {
 }
 
 #[test]
-fn a_secured_source_is_mirrored_and_its_password_is_shown_nowhere() {
+fn a_tls_source_is_mirrored_and_its_password_is_shown_nowhere() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().display();
-    let source = secured_source(root.path());
+    let source = tls_source(root.path());
     let from = source.address.to_string();
     let admin = |line: &str, input: &str| {
         let output = run(

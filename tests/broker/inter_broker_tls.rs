@@ -62,7 +62,7 @@ fn refusal(dir: &Path, login: &str, first: &Broker) -> String {
 }
 
 #[test]
-fn secured_nodes_replicate_and_reconnect_after_all_were_killed() {
+fn tls_nodes_replicate_and_reconnect_after_all_were_killed() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     prepare(dir);
@@ -109,7 +109,7 @@ fn a_node_without_inter_broker_credentials_rejects_joins_with_the_reason() {
 }
 
 #[test]
-fn a_secured_node_rejoins_while_its_address_may_have_no_clients() {
+fn a_tls_node_rejoins_while_its_address_may_have_no_clients() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     prepare(dir);

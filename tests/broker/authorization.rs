@@ -1,6 +1,6 @@
 //! The response of each API to a user without ACLs.
 //!
-//! Apache Kafka 4.3.1 responds in the same way. `MILLRACE_RIGHTS_AT=HOST:PORT` runs the checks against a running
+//! Apache Kafka 4.3.1 responds in the same way. `MILLRACE_ACL_BROKER=HOST:PORT` runs the checks against a running
 //! broker. That broker needs a topic `there` and the PLAIN users `admin` (in `super.users`) and `nobody`, whose
 //! passwords are their names.
 
@@ -293,7 +293,7 @@ fn assert_cluster_administration_is_denied(client: &mut Connection) {
 #[test]
 fn a_user_without_acls_gets_only_authorization_errors() {
     let dir = tempfile::tempdir().unwrap();
-    let (_broker, address) = match std::env::var("MILLRACE_RIGHTS_AT") {
+    let (_broker, address) = match std::env::var("MILLRACE_ACL_BROKER") {
         Ok(address) => (None, address.parse().expect("HOST:PORT")),
         Err(_) => {
             let broker = start(dir.path(), &[]);

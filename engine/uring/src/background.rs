@@ -6,6 +6,7 @@
 //! - The idle thread uses `SCHED_IDLE`. A shard that wakes preempts it immediately, whereas it
 //!   could wait several milliseconds for a thread of equal priority.
 //! - The nice thread takes over while the idle thread is starved, on a machine without idle time.
+//!   A running job cannot change threads, so the idle thread checks for idle time before each job.
 //!
 //! Work that a client waits for has a separate queue and thread, at the priority of the nice
 //! thread. In the shared queue it would wait behind writes to a slow disk, and for a long time on a
@@ -37,10 +38,14 @@ use crate::{containment, sys};
 const NICENESS: i32 = 10;
 /// The time slice of the preemptible thread, which is several times the default.
 const SLICE_NS: u64 = 20_000_000;
-/// The idle thread counts as starved if a computation takes this much longer than its CPU time.
+/// A thread counts as starved if it waits this long for a CPU during a yield or a computation.
 const STARVED_NS: u64 = 25_000_000;
-/// How long the nice thread works before the idle thread is tried again.
+/// The minimum time for which a starved thread gets no jobs.
 const STARVED_FOR_NS: u64 = 1_000_000_000;
+/// The maximum of that time.
+const STARVED_FOR_NS_MAX: u64 = 60_000_000_000;
+/// The nice thread works this many times as long as a failed check for idle time has taken.
+const STARVED_FOR_FACTOR: u64 = 20;
 
 /// The maximum size of one read or write. A non-preemptible kernel keeps the CPU while it copies,
 /// so a shard that wakes must wait for the copy and for the allocation of new pages. In a virtual
@@ -236,10 +241,10 @@ impl Shared {
     fn run(self: &Arc<Self>, lane: Lane) {
         // If the priority cannot be lowered, the thread runs at normal priority.
         match lane {
-            Lane::Idle => drop(sys::become_idle().or_else(|_| sys::set_niceness(NICENESS))),
             Lane::Nice => drop(sys::set_niceness(NICENESS)),
-            // The thread keeps the priority of the process.
-            Lane::Normal => {}
+            // The idle thread lowers its priority only when it has work. At idle priority, it delays
+            // the exit of the process on a busy machine.
+            Lane::Idle | Lane::Normal => {}
             Lane::Preemptible => {
                 drop(
                     sys::become_preemptible(NICENESS, SLICE_NS)
@@ -251,6 +256,7 @@ impl Shared {
         // The time that a job waits for earlier ones does not count as starvation of the
         // preemptible thread. Otherwise a burst of handshakes would raise its own priority.
         let mut free_since = Mono(0);
+        let mut has_idle_time = false;
         let mut queue = self.lock();
         loop {
             if queue.is_closing {
@@ -264,10 +270,16 @@ impl Shared {
             }
             if queue.lane() != lane {
                 // The active lane may have changed while this thread was waking.
-                self.job_queued(queue.lane()).notify_one();
-                queue = self.wait(lane, queue);
+                queue = self.defer_to_active_lane(lane, queue);
                 continue;
             }
+            if lane == Lane::Idle && !has_idle_time {
+                drop(queue);
+                has_idle_time = self.check_idle_time();
+                queue = self.lock();
+                continue;
+            }
+            has_idle_time = false;
 
             let Some(job) = queue.jobs.pop_front() else { continue };
             queue.is_normal_busy = lane == Lane::Normal;
@@ -292,6 +304,38 @@ impl Shared {
         }
     }
 
+    /// Returns whether the calling thread gets a CPU at idle priority, which it keeps afterwards.
+    /// If it does not, the nice thread becomes the active one.
+    fn check_idle_time(&self) -> bool {
+        // Lowering the priority may already give up the CPU.
+        let before = sys::mono();
+        drop(sys::become_idle().or_else(|_| sys::set_niceness(NICENESS)));
+        files::yield_to_shards();
+        let waited_ns = sys::mono().since(before);
+        if waited_ns <= STARVED_NS {
+            return true;
+        }
+
+        let pause_ns = (waited_ns * STARVED_FOR_FACTOR).clamp(STARVED_FOR_NS, STARVED_FOR_NS_MAX);
+        self.lock().starved_until = Mono(sys::mono().0 + pause_ns);
+        false
+    }
+
+    /// Wakes the active thread, and waits as the thread of `lane`.
+    fn defer_to_active_lane<'a>(
+        &'a self,
+        lane: Lane,
+        queue: MutexGuard<'a, Queue>,
+    ) -> MutexGuard<'a, Queue> {
+        // The woken thread may preempt this one for seconds. Shards need the lock meanwhile.
+        let active = queue.lane();
+        drop(queue);
+        self.job_queued(active).notify_one();
+
+        let queue = self.lock();
+        if queue.is_closing || queue.lane() == lane { queue } else { self.wait(lane, queue) }
+    }
+
     const fn job_queued(&self, lane: Lane) -> &Condvar {
         &self.job_queued[lane as usize]
     }
@@ -311,7 +355,7 @@ impl Shared {
                     // with the previous range.
                     let from = position - position % sys::page_bytes() as u64;
                     for (position, length) in slices(from, position + length, EVICT_BYTES) {
-                        files::yield_to_shards();
+                        files::yield_unless_saturated();
                         drop(sys::advise(handle.as_fd(), position, length, sys::Advice::Drop));
                     }
                 }
@@ -370,7 +414,7 @@ impl Shared {
         let mut buffer = self.pool.take(length);
         let bytes = buffer.as_mut_vec();
         loop {
-            files::yield_to_shards();
+            files::yield_unless_saturated();
             let until = length.min(bytes.len() + PIECE_BYTES);
             file.read_ahead(position + bytes.len() as u64..position + until as u64);
             files::read_rest(file.as_fd(), position, until, bytes)?;
@@ -402,7 +446,7 @@ fn write(fd: BorrowedFd<'_>, chunks: &[Bytes], mut position: u64) -> io::Result<
 }
 
 fn write_piece(fd: BorrowedFd<'_>, piece: &mut Vec<Bytes>, position: u64) -> io::Result<()> {
-    files::yield_to_shards();
+    files::yield_unless_saturated();
     let result = files::write_all(fd, piece, position);
     piece.clear();
     result
@@ -493,7 +537,10 @@ mod tests {
             }
         }
         background.close();
-        assert_eq!(thread_names, ["millrace-nice", "millrace-idle"]);
+        assert_eq!(thread_names[0], "millrace-nice");
+        // On a busy machine, the idle thread really is starved.
+        let was_starved = background.shared.lock().starved_until > Mono(0);
+        assert!(thread_names[1] == "millrace-idle" || was_starved, "{thread_names:?}");
 
         let awaited = Background::start_awaited(BufferPool::new(1 << 20)).expect("a thread");
         awaited.submit(

@@ -1,5 +1,6 @@
 //! File operations as direct system calls, which run inline on a shard or on a helper thread.
 
+use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write as _};
 use std::ops::Range;
@@ -82,7 +83,7 @@ impl FileHandle {
             drop(sys::advise(self.as_fd(), 0, 0, sys::Advice::Random));
             let parts = slices(0, self.bytes_at_open, CACHESTAT_BYTES);
             let pages = parts.map(|(position, length)| {
-                yield_to_shards();
+                yield_unless_saturated();
                 sys::cached_pages(self.as_fd(), position, length).unwrap_or(0)
             });
             pages.sum::<u64>() > self.bytes_at_open / sys::page_bytes() as u64 / 2
@@ -97,7 +98,7 @@ impl FileHandle {
         let end = self.bytes_at_open.min(whole_steps);
         let from = self.ahead.fetch_max(end, Ordering::Relaxed).max(range.start);
         for (position, length) in slices(from, end, AHEAD_STEP_BYTES) {
-            yield_to_shards();
+            yield_unless_saturated();
             drop(sys::advise(self.as_fd(), position, length, sys::Advice::WillNeed));
         }
     }
@@ -144,6 +145,30 @@ const CACHESTAT_BYTES: u64 = 16 << 20;
 /// the next tick.
 pub(crate) fn yield_to_shards() {
     thread::yield_now();
+}
+
+/// Like [`yield_to_shards`], but does nothing for a while after a slow yield. On a saturated CPU,
+/// each yield forfeits a time slice, so the thread would make only one system call per slice.
+pub(crate) fn yield_unless_saturated() {
+    /// A yield that takes longer has waited for more than a turn of a shard.
+    const SLOW_NS: u64 = 2_000_000;
+    const PAUSE_FACTOR: u64 = 10;
+    const PAUSE_NS_MAX: u64 = 2_000_000_000;
+    thread_local! {
+        static PAUSED_UNTIL: Cell<Mono> = const { Cell::new(Mono(0)) };
+    }
+
+    let before = sys::mono();
+    if before < PAUSED_UNTIL.get() {
+        return;
+    }
+
+    yield_to_shards();
+    let waited_ns = sys::mono().since(before);
+    if waited_ns > SLOW_NS {
+        let pause_ns = (waited_ns * PAUSE_FACTOR).min(PAUSE_NS_MAX);
+        PAUSED_UNTIL.set(Mono(sys::mono().0 + pause_ns));
+    }
 }
 
 /// Splits a range at every multiple of `bytes` and returns the positions and lengths.

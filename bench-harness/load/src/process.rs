@@ -1,10 +1,14 @@
 //! Launches a server as a child process, with a temporary directory, a log file and free ports.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -168,11 +172,30 @@ pub fn free_port() -> Result<u16> {
     for _ in 0..PORT_PAIRS {
         let pair = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % PORT_PAIRS;
         let port = PORTS_FROM + 2 * pair;
-        if is_free(port) && is_free(port + 1) {
+        if claim(port) && is_free(port) && is_free(port + 1) {
             return Ok(port);
         }
     }
     bail!("no free port from {PORTS_FROM} to {}", PORTS_FROM + 2 * PORT_PAIRS)
+}
+
+/// Keeps other benchmarks from choosing `port` while its server starts or restarts. Returns false if
+/// one of them has claimed it. A claim is an abstract socket, which ends with the process.
+fn claim(port: u16) -> bool {
+    /// Older claims are released, because each one takes a file descriptor.
+    const CLAIMS_MAX: usize = 64;
+    static CLAIMS: Mutex<VecDeque<UnixDatagram>> = Mutex::new(VecDeque::new());
+
+    let name = unix::SocketAddr::from_abstract_name(format!("millrace-port-{port}"));
+    match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
+        Ok(socket) => {
+            let mut claims = CLAIMS.lock().unwrap_or_else(PoisonError::into_inner);
+            claims.push_front(socket);
+            claims.truncate(CLAIMS_MAX);
+            true
+        }
+        Err(error) => error.kind() != std::io::ErrorKind::AddrInUse,
+    }
 }
 
 /// Runs `start` on a thread that is confined to `cpus`, which its child processes inherit. An empty

@@ -146,13 +146,8 @@ fn generator_check_fails_without_a_dedicated_cpu() {
 fn stall_shows_in_the_latency_of_all_records_due_during_it() {
     const STALL_MS: u32 = 100;
     const RATE: f64 = 4_000.0;
-    let plan = Plan {
-        pace: Pace::constant(RATE),
-        duration_s: 2.0,
-        records_max: None,
-        linger_ms: 0.0,
-        ..plan()
-    };
+    let plan =
+        Plan { pace: Pace::constant(RATE), records_max: Some(8_000), linger_ms: 0.0, ..plan() };
 
     let result = run_on_mock(&plan, Fault::Stall { after: 2_000, ms: STALL_MS.into() });
 
@@ -291,7 +286,14 @@ fn run_without_producers_reads_existing_records_up_to_its_limit() {
 #[test]
 fn paper_workload_has_fifty_records_per_batch() {
     let load = millrace_load::workloads::named("paper-50").unwrap().load(1);
-    let plan = Plan { warmup_s: 0.0, duration_s: 600.0, records_max: Some(5_000), ..load.plan };
+    // The linger lets every batch fill, however long the producer is preempted.
+    let plan = Plan {
+        warmup_s: 0.0,
+        duration_s: 600.0,
+        records_max: Some(5_000),
+        linger_ms: 60_000.0,
+        ..load.plan
+    };
     let result = run_on_mock(&plan, Fault::None);
 
     assert!(result.totals.batches >= 100, "{:?}", result.totals);

@@ -1,6 +1,11 @@
 //! Runs the comparisons at a tiny size against the baselines, to check that they still work. No
 //! assertion depends on timing.
 
+use std::io::{self, Read as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
+
 use millrace_bench::baseline::{Files, Kind, Loop};
 use millrace_bench::compare::{ArmResult, Workload, compare};
 use millrace_bench::plot;
@@ -100,6 +105,22 @@ fn a_damaged_batch_is_refused_by_crcsink() {
     assert!(generator::run(server.addr(), &mut plan, run(1, 1, 3)).is_err());
 }
 
+/// Forwards one connection to `server`, and pauses for 100 ms after the first 10 kB of requests.
+fn forward_with_pause(listener: &TcpListener, server: SocketAddr) -> io::Result<u64> {
+    let (mut client, _) = listener.accept()?;
+    let mut server = TcpStream::connect(server)?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+
+    let mut from_server = server.try_clone()?;
+    let mut to_client = client.try_clone()?;
+    thread::spawn(move || io::copy(&mut from_server, &mut to_client));
+
+    io::copy(&mut (&client).take(10_000), &mut server)?;
+    thread::sleep(Duration::from_millis(100));
+    io::copy(&mut client, &mut server)
+}
+
 #[test]
 fn an_open_loop_counts_latency_from_when_a_request_was_due() {
     let dir = tempfile::tempdir().unwrap();
@@ -108,21 +129,14 @@ fn an_open_loop_counts_latency_from_when_a_request_was_due() {
     let shape = ProduceShape { topic: "toy".into(), partitions: 1, batch: SMALL, acks: 1 };
     let mut plan = ProducePlan::new(&shape).unwrap();
     let pace = Pace::Open(2_000.0);
-    let options = RunOptions { connections: 2, depth: 1, requests: 400, pace };
+    let options = RunOptions { connections: 1, depth: 1, requests: 400, pace };
 
-    // The server pauses for 100 ms, which delays all requests that are due meanwhile.
-    let pid = server.pid().to_string();
-    let stall = std::thread::spawn(move || {
-        let signal = |name: &str| {
-            std::process::Command::new("kill").args([name, &pid]).status().unwrap();
-        };
-        std::thread::sleep(std::time::Duration::from_millis(50));
-        signal("-STOP");
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        signal("-CONT");
-    });
-    let outcome = generator::run(server.addr(), &mut plan, options).unwrap();
-    stall.join().unwrap();
+    // The pause delays all requests that are due meanwhile.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy_addr = listener.local_addr().unwrap();
+    let server_addr = server.addr();
+    thread::spawn(move || forward_with_pause(&listener, server_addr));
+    let outcome = generator::run(proxy_addr, &mut plan, options).unwrap();
 
     let waited = outcome.latency.count_between(40_000_000, outcome.latency.max());
     // 100 ms at 2,000 a second are 200 requests; those due in the first 60 ms waited 40 ms or more.

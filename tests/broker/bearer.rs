@@ -93,10 +93,10 @@ fn a_token_authenticates_its_subject_until_it_expires() {
     let provider = Provider::new("a");
     let broker = start_with_key_file(dir.path(), &provider);
 
-    let (mut alice, response) = log_in(&broker, &provider.token("alice", 2));
+    let (mut alice, response) = log_in(&broker, &provider.token("alice", 7));
     assert_eq!(response.error_code, 0, "{:?}", response.error_message);
     let lifetime = response.session_lifetime_ms;
-    assert!((1..=2000).contains(&lifetime), "{lifetime} ms of a token with 2 s");
+    assert!((1..=7000).contains(&lifetime), "{lifetime} ms of a token with 7 s");
     alice.metadata().unwrap();
 
     let refusal = "{\"status\":\"invalid_token\"}";

@@ -226,27 +226,27 @@ fn a_transactional_workload_is_committed_and_read_completely() {
 
     let plan = Plan {
         pace: Pace::constant(500.0),
-        duration_s: 1.0,
-        records_max: None,
+        records_max: Some(500),
         transaction_records: 0,
         transaction_ms: 100.0,
         ..plan
     };
+    let started = std::time::Instant::now();
     let result = load(&server, &plan, |_| {});
-    // Each of the three producers commits every 100 ms for a second, and once more at the end.
-    let maximum = 3 * 11;
+    // Each of the three producers commits every 100 ms, and once more at the end.
+    let maximum = 3 * (u64::try_from(started.elapsed().as_millis()).unwrap() / 100 + 1);
     assert!((3..=maximum).contains(&result.totals.transactions), "{}", result.totals.transactions);
     server.stop().unwrap();
 }
 
 #[test]
-fn a_pause_of_100_ms_shows_in_the_latency_of_all_records_that_were_due() {
-    let result = run_with_fault(Fault::Halt { ms: 100 }, |_| {});
+fn a_pause_shows_in_the_latency_of_all_records_that_were_due() {
+    let result = run_with_fault(Fault::Halt { ms: 1_000 }, |_| {});
     assert_eq!(event_kinds(&result), [EventKind::Halted, EventKind::Resumed]);
-    // One record is due per millisecond, and 30 of 3,000 are above the 99th percentile, which is thus about 70 ms.
+    // One record is due per millisecond, and 30 of 3,000 are above the 99th percentile, which is thus about 970 ms.
     // On a busy machine, the broker stops some time after the signal, which shortens the pause.
     let report = text::report(&result);
-    assert!(result.publish.p99 / 1e3 >= 35.0, "{report}");
+    assert!(result.publish.p99 / 1e3 >= 500.0, "{report}");
 }
 
 /// Runs for 3 s on a new broker while injecting a fault, and checks that no acknowledged record is lost.

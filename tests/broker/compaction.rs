@@ -26,7 +26,7 @@ use millrace_replication::random::Random;
 
 use crate::support::{
     Broker, Connection, PRODUCE_VERSION, Resource, batch, batch_with_body, env_or, file_names,
-    now_ms, produce_request, single_record, wait_until,
+    now_ms, produce_request, single_record, wait_with_backoff,
 };
 
 /// Tombstones of this topic outlive the test.
@@ -257,7 +257,7 @@ fn produce_and_kill(producers: &mut [Producer], broker: Broker, dir: &Path, rand
 
         let started = Instant::now();
         while unfinished_files(dir) == 0 && started.elapsed() < Duration::from_mins(1) {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
         std::thread::sleep(delay);
         broker.kill();
@@ -309,12 +309,12 @@ fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
         BatchIter::new(&records).next().map_or(0, |view| view.header.base_offset.0)
     };
 
-    wait_until("compaction of the corrupt topic is disabled", || {
+    wait_with_backoff("compaction of the corrupt topic is disabled", || {
         append_and_get_first_offset("corrupt");
         broker.has_logged("corrupt-0: compaction failed and is disabled")
     });
     let first = append_and_get_first_offset("good");
-    wait_until("the other topic is still compacted", || {
+    wait_with_backoff("the other topic is still compacted", || {
         append_and_get_first_offset("good") > first + 1
     });
 
@@ -362,11 +362,6 @@ fn the_last_record_of_each_key_survives_kills_in_the_middle_of_compactions() {
     let refused = connection.produce(KEPT, 0, keyless).unwrap();
     assert_eq!(refused.error_code, INVALID_RECORD, "{:?}", refused.error_message);
 
-    // Each batch now rolls the previous segment. The tombstones then expire in one topic and stay in the other.
-    connection.set_configs(Resource::AllBrokers, &[("log.cleaner.io.max.bytes.per.second", None)]);
-    for producer in &producers {
-        connection.set_configs(Resource::Topic(producer.topic), &[("segment.ms", Some("1"))]);
-    }
     let never = AtomicBool::new(false);
     for producer in &mut producers {
         while producer.acknowledged < tail_start() {
@@ -374,16 +369,22 @@ fn the_last_record_of_each_key_survives_kills_in_the_middle_of_compactions() {
         }
     }
 
+    // Each batch now rolls the previous segment. The tombstones then expire in one topic and stay in the other.
+    connection.set_configs(Resource::AllBrokers, &[("log.cleaner.io.max.bytes.per.second", None)]);
+    for producer in &producers {
+        connection.set_configs(Resource::Topic(producer.topic), &[("segment.ms", Some("1"))]);
+    }
+
     let tail_started = Instant::now();
     let mut tombstones = BTreeMap::new();
-    wait_until("both are compacted, and the short-lived tombstones are gone", || {
+    wait_with_backoff("both are compacted, and the short-lived tombstones are gone", || {
         let mut is_compacted = true;
         for producer in &mut producers {
             producer.run(broker.address, 2, &never).unwrap();
             let present = producer.check(broker.address);
             tombstones.insert(producer.topic, producer.tombstones_before(tail_started, &present));
-            // Records that are newer than the last pass may not be compacted yet.
-            is_compacted &= present.len() < usize::try_from(8 * KEYS).unwrap();
+            // The tail keeps growing, so only the records before it are counted.
+            is_compacted &= present.range(..tail_start()).count() <= usize::try_from(KEYS).unwrap();
         }
         is_compacted && tombstones[SHORT] == 0
     });

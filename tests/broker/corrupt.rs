@@ -254,12 +254,12 @@ fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
         &[("millrace.scrub.bytes.per.second", Some("100000000"))],
     );
     broker.wait_for_log(&format!("t-0: segment {base:020}.log is corrupt at offset {base},"));
-    assert_eq!(broker.metric("millrace_segments_corrupt"), 1);
+    broker.await_metric("millrace_segments_corrupt", 1);
 
     // Inverting the byte again repairs it.
     corrupt(&file, 5_000);
     broker.wait_for_log("is intact again");
-    assert_eq!(broker.metric("millrace_segments_corrupt"), 0);
+    broker.await_metric("millrace_segments_corrupt", 0);
     assert!(broker.stop());
 }
 
@@ -309,5 +309,5 @@ fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
 
     assert!(files.iter().all(|file| std::fs::read(file).unwrap() == intact));
     assert!(fetch_each_offset(&mut connection, "t").iter().all(|result| *result == GOOD));
-    assert_eq!(leader.metric("millrace_segment_repairs_total"), 1);
+    leader.await_metric("millrace_segment_repairs_total", 1);
 }

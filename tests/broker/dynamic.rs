@@ -11,8 +11,8 @@ use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
 
 use crate::support::{
-    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, batch, fetch_request, metrics,
-    produce_request, wait_until,
+    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, TIMEOUT, batch, fetch_request,
+    metrics, produce_request, wait_until,
 };
 
 /// The quota in bytes per second. Kafka's window holds ten seconds of it.
@@ -55,19 +55,22 @@ fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
     connection.set_quota("client-id", Some("test"), "producer_byte_rate", RATE);
     let started = Instant::now();
     let wait = produce(&mut connection, "t", WINDOW_BYTES + 10_000);
-    let responded = started.elapsed();
+
     // The excess of 10,000 bytes takes one second at this rate.
     assert!((1_000..1_100).contains(&wait), "{wait} ms");
 
     connection.metadata().unwrap();
     let unmuted = started.elapsed();
     assert!(unmuted >= millis(wait), "muted for {unmuted:?} instead of {wait} ms");
-    assert!(responded + millis(wait) / 2 < unmuted, "the response took {responded:?}");
 
     // With its own quota raised, the client is not throttled by the quota of another client.
     connection.set_quota("client-id", Some("test"), "producer_byte_rate", 1e9);
     connection.set_quota("client-id", Some("other"), "producer_byte_rate", 1.0);
     assert_eq!(produce(&mut connection, "t", WINDOW_BYTES), 0);
+
+    // A response that waited for the end of this throttle time would exceed the socket's timeout.
+    let mut other = Connection::open_as(broker.address, "other").unwrap();
+    assert!(millis(produce(&mut other, "t", 1_000)) > TIMEOUT);
 }
 
 #[test]
@@ -139,13 +142,14 @@ fn the_request_quota_throttles_for_at_most_one_sample() {
     connection.set_quota("user", Some("ANONYMOUS"), "request_percentage", 0.001);
 
     let mut wait = 0;
+    let mut started = Instant::now();
     wait_until("requests are throttled", || {
+        started = Instant::now();
         wait = connection.metadata().unwrap().throttle_time_ms;
         wait > 0
     });
     assert!(wait <= 1_000, "{wait} ms");
 
-    let started = Instant::now();
     connection.metadata().unwrap();
     assert!(started.elapsed() >= millis(wait / 2), "the connection is muted");
 }
@@ -193,18 +197,25 @@ fn the_partition_creation_rate_of_a_client_is_limited() {
         (codes, response.throttle_time_ms)
     };
 
+    // The debt shrinks while the test runs. One second allows for rounding.
+    let started = Instant::now();
+    let assert_rest_of = |debt_ms: i32, wait: i32| {
+        let is_long_enough = millis(wait + 1_000) + started.elapsed() >= millis(debt_ms);
+        assert!(wait <= debt_ms && is_long_enough, "{wait} of {debt_ms} ms");
+    };
+
     // The bucket holds eleven. The request that overdraws it succeeds, and the next one fails.
     let (codes, wait) = create(&[("first", 11), ("second", 20), ("third", 1)], 6);
     assert_eq!(codes, [0, 0, THROTTLING_QUOTA_EXCEEDED]);
-    assert!((15_000..=20_000).contains(&wait), "{wait} ms");
+    assert_rest_of(20_000, wait);
 
     let (codes, wait) = create(&[("third", 1)], 6);
     assert_eq!(codes, [THROTTLING_QUOTA_EXCEEDED]);
-    assert!((10_000..=20_000).contains(&wait), "{wait} ms");
+    assert_rest_of(20_000, wait);
 
     let (codes, wait) = create(&[("fourth", 3)], 5);
     assert_eq!(codes, [0], "a version that does not know the error");
-    assert!((10_000..=23_000).contains(&wait), "{wait} ms");
+    assert_rest_of(23_000, wait);
     connection.metadata().expect("other connections are not muted");
 }
 
@@ -229,7 +240,8 @@ fn metrics_show_the_throttled_clients_and_their_throttle_time() {
     // Quotas for an unused name that needs escaping in labels, and for the client's own name.
     connection.set_quota("client-id", Some("a\"b\\\n"), "producer_byte_rate", RATE);
     connection.set_quota("client-id", Some("test"), "producer_byte_rate", RATE);
-    connection.set_quota("user", None, "controller_mutation_rate", 1.0);
+    connection.set_quota("user", None, "controller_mutation_rate", 0.1);
+
     let wait = produce(&mut connection, "t", WINDOW_BYTES + 10_000);
     assert!(wait > 0);
 
@@ -239,7 +251,7 @@ fn metrics_show_the_throttled_clients_and_their_throttle_time() {
         let mut connection = broker.connect();
         connection.request(&request, 6).unwrap().throttle_time_ms
     };
-    // Twelve partitions overdraw the bucket of eleven, so the next request is throttled.
+    // Twelve partitions overdraw the bucket for over 100 s, so the next request is throttled.
     assert_eq!(create(vec![CreatableTopic { num_partitions: 12, ..one_partition("more") }]), 0);
     let mutation_wait = create(["x", "y"].map(one_partition).to_vec());
     let mut escaped = Connection::open_as(broker.address, "a\"b\\\n").unwrap();

@@ -42,7 +42,7 @@ fn a_waiting_fetch_on_any_shard_gets_a_small_append_from_memory_on_each_driver()
             }
         }
         // In each of the two partitions, all appends except the one of 30,000 bytes are small.
-        assert_eq!(broker.metric("millrace_fetches_from_memory_total"), 6, "{backend}");
+        broker.await_metric("millrace_fetches_from_memory_total", 6);
     }
 }
 

@@ -356,7 +356,7 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
     let arguments = [
         "--shards",
         "2",
-        "--set=replica.lag.time.max.ms=2000",
+        "--set=replica.lag.time.max.ms=5000",
         "--set=replica.fetch.wait.max.ms=20",
         "--set=broker.session.timeout.ms=600000",
     ];
@@ -366,7 +366,7 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
     produce(&mut producer, 0);
 
     let before = leader.metric(READS);
-    std::thread::sleep(std::time::Duration::from_millis(2_500));
+    std::thread::sleep(std::time::Duration::from_millis(5_500));
     assert!(leader.metric(READS) <= before + 3, "the follower's idle partition is read");
 
     produce(&mut producer, 0);
@@ -380,5 +380,5 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
 
     follower.signal("CONT");
     await_state(leader.address, 1, 2);
-    assert_eq!(leader.metric("millrace_isr_shrinks_total"), 1);
+    leader.await_metric("millrace_isr_shrinks_total", 1);
 }

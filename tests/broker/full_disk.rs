@@ -12,7 +12,9 @@ use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerStamp, RecordIter};
 use millrace_net::ErrorCode;
 
-use crate::support::{Broker, Connection, MILLRACE, backends, batch, replicas, wait_until};
+use crate::support::{
+    Broker, Connection, MILLRACE, backends, batch, replicas, wait_until, with_settings,
+};
 
 /// Size of the filesystem, MiB.
 const DISK_MIB: u32 = 64;
@@ -198,17 +200,18 @@ fn mount_or_skip(filesystem: Filesystem) -> Option<Disk> {
 
 fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, contract: &str) {
     let Some(disk) = mount_or_skip(filesystem) else { return };
-    let arguments = [
-        "--io-backend",
-        backend,
-        "--set",
-        "log.initial.task.delay.ms=4000",
-        "--set",
-        "log.retention.check.interval.ms=4000",
-        "--set",
-        "millrace.wal.bytes=1048576",
-    ];
-    let mut broker = Broker::start(disk.path(), &arguments);
+    let common = ["--io-backend", backend, "--set", "millrace.wal.bytes=1048576"];
+    let arguments = with_settings(
+        &common,
+        &["log.initial.task.delay.ms=1000", "log.retention.check.interval.ms=1000"],
+    );
+
+    // Retention begins only after the restart, so that the disk fills however slow the producer is.
+    let without_retention = with_settings(
+        &common,
+        &["log.initial.task.delay.ms=3600000", "log.retention.check.interval.ms=3600000"],
+    );
+    let mut broker = Broker::start(disk.path(), &without_retention);
     let mut connection = broker.connect();
 
     let retention = if remedy == Remedy::Retention { "33554432" } else { "-1" };

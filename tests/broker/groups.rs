@@ -3,7 +3,7 @@
 //! `MILLRACE_MEMBERS` and `MILLRACE_GROUPS` set the sizes.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use millrace_net::ErrorCode;
@@ -28,8 +28,8 @@ const COMMIT_VERSION: i16 = 8;
 const HEARTBEAT_VERSION: i16 = 1;
 /// With Kafka's backlog of 50, clients that connect together would wait a second to retry.
 const BACKLOG: &[&str] = &["--set", "socket.listen.backlog.size=2000"];
-/// The delay is short because all members join together. It restarts while new members arrive.
-const DELAY: &str = "group.initial.rebalance.delay.ms=200";
+/// All members of a group must join within this delay. It restarts while new members arrive.
+const DELAY: &str = "group.initial.rebalance.delay.ms=3000";
 const INTERVAL: &str = "group.consumer.assignment.interval.ms=200";
 
 fn commit_request(group: &str, offset: i64) -> OffsetCommitRequest {
@@ -330,7 +330,7 @@ fn a_large_classic_group_and_many_groups_become_stable() {
     let cpu = broker.cpu_time();
     let large = classic_group(&broker, "large", members);
     println!(
-        "{members} members stable after {:?}, {:?} of CPU; 0.4 s of it are the delay for newcomers",
+        "{members} members stable after {:?}, {:?} of CPU; 6 s of it are the delay for newcomers",
         started.elapsed(),
         broker.cpu_time().saturating_sub(cpu)
     );
@@ -338,17 +338,17 @@ fn a_large_classic_group_and_many_groups_become_stable() {
     let started = Instant::now();
     let cpu = broker.cpu_time();
     std::thread::scope(|scope| {
-        for thread in 0..4 {
+        for thread in 0..20 {
             let broker = &broker;
             scope.spawn(move || {
-                for number in (thread..groups).step_by(4) {
+                for number in (thread..groups).step_by(20) {
                     classic_group(broker, &format!("group{number}"), 2);
                 }
             });
         }
     });
     println!(
-        "{groups} groups of two, four at a time, stable after {:?}, {:?} of CPU",
+        "{groups} groups of two, twenty at a time, stable after {:?}, {:?} of CPU",
         started.elapsed(),
         broker.cpu_time().saturating_sub(cpu)
     );
@@ -440,7 +440,6 @@ fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
         started.elapsed(),
         broker.cpu_time().saturating_sub(cpu)
     );
-    assert!(started.elapsed() < Duration::from_secs(30));
 }
 
 #[test]

@@ -20,6 +20,10 @@ const FAST_CLEANUP: [&str; 3] = [
     "log.cleaner.backoff.ms=50",
 ];
 
+/// With these settings, a node that pauses for a few seconds causes neither an election nor a warning.
+const STABLE_QUORUM: [&str; 2] =
+    ["controller.quorum.fetch.timeout.ms=10000", "controller.quorum.request.timeout.ms=10000"];
+
 fn lines_with(broker: &Broker, parts: &[&str]) -> Vec<String> {
     let mut lines = broker.log_lines();
     lines.retain(|line| parts.iter().all(|part| line.contains(part)));
@@ -54,8 +58,9 @@ fn await_in_sync(broker: &Broker) {
 
 /// Starts the brokers 1 to 3, and waits until they all vote.
 fn start_cluster(listeners: &str, root: &Path, settings: &[&str]) -> [Broker; 3] {
+    let settings = [&STABLE_QUORUM, settings].concat();
     let start = |name: &str, join: &[&str]| {
-        let arguments = with_settings(&[&["--shards", "1"], join].concat(), settings);
+        let arguments = with_settings(&[&["--shards", "1"], join].concat(), &settings);
         Broker::start_on(listeners, &root.join(name), &arguments)
     };
 
@@ -170,8 +175,8 @@ fn a_healthy_start_logs_no_warning() {
     let root = tempfile::tempdir().unwrap();
     let addresses = [(); 3].map(|()| reserve_address().to_string());
     let join = addresses.join(",");
-    let start =
-        |address: &str| Broker::start_on(address, &root.path().join(address), &["--join", &join]);
+    let arguments = with_settings(&["--join", &join], &STABLE_QUORUM);
+    let start = |address: &str| Broker::start_on(address, &root.path().join(address), &arguments);
     let nodes = std::thread::scope(|scope| {
         let threads = addresses.each_ref().map(|address| scope.spawn(|| start(address)));
         threads.map(|thread| thread.join().unwrap())

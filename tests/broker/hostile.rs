@@ -198,6 +198,9 @@ impl Bystander {
             let ms = u64::try_from(started.elapsed().as_millis()).unwrap();
             self.slowest_ms.fetch_max(ms, Ordering::Relaxed);
             self.served.fetch_add(1, Ordering::Relaxed);
+
+            // Without a pause, this client would use most of the CPU time of the test.
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
 }

@@ -41,9 +41,11 @@ fn idle_long_polls_cost_little_memory_and_no_cpu() {
         connections.push(connection);
     }
 
-    // Requests need not be handled in order of arrival, so wait until the broker is idle.
+    broker.await_metric("millrace_fetch_waiters", polls);
+
+    // The creation of the partitions may still cause work in the background.
     let mut last = broker.cpu_time();
-    wait_until("the polls are parked", || {
+    wait_until("the broker is idle", || {
         std::thread::sleep(Duration::from_millis(500));
         let is_quiet = broker.cpu_time().saturating_sub(last) < Duration::from_millis(30);
         last = broker.cpu_time();

@@ -14,7 +14,7 @@ use millrace_replication::config_key::{Status, UpdateMode};
 
 use crate::support::{
     Broker, Connection, HEADER_BYTES, Resource, batch, file_names, now_ms, single_record,
-    update_crc, wait_until, with_settings,
+    update_crc, wait_until, wait_with_backoff, with_settings,
 };
 
 /// The default record timestamp. It is far in the past, so that tests can choose later ones.
@@ -319,7 +319,7 @@ fn delete_retention(case: &mut Case<'_>) {
     for (key, value) in [("old", Some(&b"v"[..])), ("old", None), ("x", Some(b"y"))] {
         put(case, key, value);
     }
-    wait_until("the tombstone is compacted", || {
+    wait_with_backoff("the tombstone is compacted", || {
         put(case, "x", Some(b"y"));
         case.tombstone_keys().contains(&Bytes::from_static(b"old"))
             && case.record_count() < usize::try_from(case.batches).unwrap()
@@ -328,7 +328,7 @@ fn delete_retention(case: &mut Case<'_>) {
     case.change();
     put(case, "new", Some(b"v"));
     put(case, "new", None);
-    wait_until("only the new tombstone has expired", || {
+    wait_with_backoff("only the new tombstone has expired", || {
         put(case, "x", Some(b"y"));
         case.tombstone_keys() == [Bytes::from_static(b"old")]
     });

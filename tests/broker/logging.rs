@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use millrace_net::ErrorCode;
+use millrace_net::messages::metadata::MetadataRequest;
 use serde_json::Value;
 
 use crate::support::{
@@ -113,12 +114,12 @@ fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
 fn a_client_id_can_neither_split_nor_reorder_a_line() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start_with_environment(&[("RUST_LOG", "debug")], dir.path(), &[]);
-    for client_id in ["a\u{202e}b", "a\u{2028}\u{85}\0b", "last"] {
+    for client_id in ["a\u{202e}b", "a\u{2028}\u{85}\0b"] {
         Connection::open_as(broker.address, client_id).unwrap().metadata().unwrap();
     }
 
-    let log = broker.wait_for_log("client_id=last");
-    assert!(log.contains(r"=a\u202eb ") && log.contains(r#"="a\u2028\u0085\x00b" "#), "{log}");
+    broker.wait_for_log(r"=a\u202eb ");
+    broker.wait_for_log(r#"="a\u2028\u0085\x00b" "#);
 }
 
 /// stacklok/toolhive-registry-server#93: text lines were mixed into a JSON log.
@@ -184,12 +185,19 @@ fn requests_are_served_while_standard_error_is_blocked() {
 
     // Nothing reads the pipe from here on. A blocked shard would make a request time out.
     let mut connection = Connection::open(address).unwrap();
-    let served = (0..30_000).take_while(|_| connection.metadata().is_ok()).count();
+    for _ in 0..300 {
+        for _ in 0..100 {
+            connection.send(&MetadataRequest::default(), 8).unwrap();
+        }
+        for _ in 0..100 {
+            connection.receive::<MetadataRequest>(8).unwrap();
+        }
+    }
     let has_dropped = !metrics(&admin).contains("\nmillrace_log_lines_dropped_total 0\n");
 
     process.signal("TERM");
     let rest: Vec<String> = lines.collect();
     assert!(process.wait().success());
-    assert_eq!((served, has_dropped), (30_000, true));
+    assert!(has_dropped);
     assert!(rest.iter().any(|line| line.contains("too slowly dropped=")), "{:?}", rest.last());
 }

@@ -153,16 +153,16 @@ fn raw_sasl_tokens_are_accepted_after_handshake_v0() {
 #[test]
 fn an_expiring_session_is_reauthenticated_or_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let lifetime = "listener.name.sasl_plaintext.plain.connections.max.reauth.ms=1500";
+    let lifetime = "listener.name.sasl_plaintext.plain.connections.max.reauth.ms=4000";
     let broker = start(dir.path(), &[lifetime]);
     let mut renewed = broker.connect();
     let response = renewed.log_in("PLAIN", "admin", PASSWORD).expect("the login succeeds");
-    assert_eq!(response.session_lifetime_ms, 1500);
+    assert_eq!(response.session_lifetime_ms, 4000);
 
-    let started = Instant::now();
     let mut silent = admin(&broker);
+    let started = Instant::now();
     // The loop outlasts two session lifetimes, and renews each session before it ends.
-    while started.elapsed() < Duration::from_millis(3200) {
+    while started.elapsed() < Duration::from_millis(8200) {
         renewed.metadata().expect("the connection is still served");
         std::thread::sleep(Duration::from_millis(1100));
         assert_eq!(renewed.log_in("PLAIN", "admin", PASSWORD).unwrap().error_code, 0);

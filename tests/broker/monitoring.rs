@@ -111,14 +111,19 @@ fn a_request_behind_a_long_poll_has_no_queue_time() {
     let (broker, mut connection) = start(&dir);
     connection.create_topic("t", 1, &[]);
 
-    connection.send(&fetch_request("t", &[0], 0, 500), FETCH_VERSION).unwrap();
+    connection.send(&fetch_request("t", &[0], 0, 4_000), FETCH_VERSION).unwrap();
     connection.send(&MetadataRequest::default(), 9).unwrap();
     connection.receive::<FetchRequest>(FETCH_VERSION).unwrap();
     connection.receive::<MetadataRequest>(9).unwrap();
 
+    // A request that was preempted may be listed, but not with the wait of the poll.
     let slowest = json(&broker, "/slowest");
     assert!(
-        slowest.as_array().unwrap().iter().all(|request| request["api"] != "Metadata"),
+        slowest
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|request| request["queue_us"].as_u64().unwrap() < 3_000_000),
         "{slowest}"
     );
 }

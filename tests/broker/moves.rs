@@ -18,6 +18,7 @@ use millrace_net::messages::describe_log_dirs::{DescribeLogDirsRequest, Describe
 use crate::log_dirs::Dirs;
 use crate::support::{
     Broker, Connection, MILLRACE, Resource, batch, now_ms, replicas, single_record, wait_until,
+    wait_with_backoff,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -89,6 +90,13 @@ impl Node {
     /// Waits until this is the only directory of a user topic, so that no copy is left.
     fn await_only(&self, directory: &str) {
         wait_until(directory, || self.directories() == [directory]);
+    }
+
+    /// Waits until two more nodes have become voters, in either order.
+    fn await_three_voters(&self) {
+        wait_until("all nodes vote", || {
+            ["voters: 1, 2, 3", "voters: 1, 3, 2"].iter().any(|text| self.broker.has_logged(text))
+        });
     }
 
     /// Waits until a move from an earlier log directory has created its copy in `dir`.
@@ -250,7 +258,7 @@ fn a_failed_move_resumes_compaction_and_can_be_repeated() {
     let mut await_compaction = |node: &mut Node| {
         let removed = || node.broker.metric("millrace_compaction_records_removed_total");
         let before = removed();
-        wait_until("records are compacted", || {
+        wait_with_backoff("records are compacted", || {
             timestamp += 10;
             node.client.append("t", 0, single_record(timestamp, Some(b"key"), Some(b"value")));
             removed() > before
@@ -436,7 +444,7 @@ fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
     let address = first.broker.address;
     let [mut second, mut third] =
         [(); 2].map(|()| Node::start(Dirs::new(), &["--join", &address.to_string()]));
-    first.broker.wait_for_log("quorum voters: 1, 2, 3");
+    first.await_three_voters();
     wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
 
     replicas::create(address, &[2, 1]);
@@ -475,7 +483,7 @@ fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
 #[test]
 fn a_copy_drops_what_the_replica_truncates_during_the_move() {
     let settings = [
-        "--set=broker.session.timeout.ms=3000",
+        "--set=broker.session.timeout.ms=5000",
         "--set=broker.heartbeat.interval.ms=300",
         "--set=unclean.leader.election.enable=true",
     ];
@@ -484,7 +492,7 @@ fn a_copy_drops_what_the_replica_truncates_during_the_move() {
     let seed = address.to_string();
     let [mut mover, other] =
         [(); 2].map(|()| Node::start(Dirs::new(), &[&["--join", &seed], &settings[..]].concat()));
-    first.broker.wait_for_log("quorum voters: 1, 2, 3");
+    first.await_three_voters();
     wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
 
     // The broker remembers the directory for the partition that is created next.

@@ -193,10 +193,14 @@ fn partly_received_batches_stay_within_the_budget_and_are_all_acknowledged() {
     let (head, rest) = frame.split_at(20_000);
     let before = node.broker.peak_bytes();
 
-    let streams: Vec<_> = (0..200).map(|_| node.send_only(head)).collect();
+    // Connecting can take seconds, in which the broker would close the first senders as stalled.
+    let streams: Vec<_> = (0..200).map(|_| node.send_only(&[])).collect();
+    for mut stream in &streams {
+        stream.write_all(head).unwrap();
+    }
     wait_until("the budget is used up", || node.backpressure("request_memory") > 0);
     // Incomplete requests may hold half of the 16 MiB for requests.
-    assert_eq!(node.reserved("slow_requests"), 8 * MIB);
+    wait_until("that half is reserved", || node.reserved("slow_requests") == 8 * MIB);
     std::thread::scope(|scope| {
         for mut stream in &streams {
             scope.spawn(move || stream.write_all(rest).unwrap());

@@ -1,6 +1,6 @@
 //! Startup time with small and large partitions and with many partitions, after a kill and after a clean stop.
 //!
-//! Times run from process creation to the client's response. The bounds are generous, for busy machines.
+//! Times run from process creation to the client's response. They are printed, and the work of recovery is asserted.
 //! `MILLRACE_RESTART_MIB` sets the size of the large partition.
 
 use std::path::Path;
@@ -32,7 +32,7 @@ struct StartupTimes {
 /// Starts a broker and times ApiVersions, Metadata and a fetch from `offset` of partition 0.
 fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, StartupTimes) {
     let started = Instant::now();
-    let broker = Broker::start(dir, &[]);
+    let broker = Broker::start(dir, &["--shards", "1"]);
     let mut connection = broker.connect();
     if let Err(error) = connection.request(&ApiVersionsRequest::default(), 0) {
         panic!("{error}; the broker's log: {:#?}", broker.log_lines());
@@ -90,13 +90,21 @@ fn wait_for_checkpoint(dir: &Path) {
     wait_until("a checkpoint is written", || newest().is_some_and(|time| time > before));
 }
 
+/// Returns how many bytes of the logs recovery has read.
+fn verified_bytes(broker: &Broker) -> u64 {
+    const SUFFIX: &str = " bytes) were verified";
+    let log = broker.wait_for_log(SUFFIX);
+    let (before, _) = log.split_once(SUFFIX).unwrap();
+    before.rsplit('(').next().unwrap().parse().unwrap()
+}
+
 #[test]
-fn a_start_after_a_kill_takes_as_long_with_much_data_as_with_little() {
-    let large_mib = env_or("MILLRACE_RESTART_MIB", 256);
-    let mut after_checkpoint = Vec::new();
+fn a_start_after_a_kill_verifies_only_the_tail_of_a_log() {
+    let large_mib = env_or("MILLRACE_RESTART_MIB", 32);
+
     for mib in [large_mib / 50, large_mib] {
         let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start(dir.path(), &[]);
+        let broker = Broker::start(dir.path(), &["--shards", "1"]);
         let mut connection = broker.connect();
         connection.create_topic("t", 1, &[]);
         let records = fill(&mut connection, "t", mib);
@@ -112,27 +120,20 @@ fn a_start_after_a_kill_takes_as_long_with_much_data_as_with_little() {
         broker.kill();
         let (broker, times) = start(dir.path(), "t", records / 2);
         println!("{mib} MiB in one partition, killed after a checkpoint: {times:?}");
-        after_checkpoint.push(times);
+        let verified = verified_bytes(&broker);
+        assert!(verified < 3 * BATCH_BYTES, "{verified} bytes of {mib} MiB were verified");
 
         assert!(broker.stop());
         let (broker, times) = start(dir.path(), "t", records / 2);
         println!("{mib} MiB in one partition, stopped: {times:?}");
         drop(broker);
     }
-
-    let bound = after_checkpoint[0].fetch * 4 + Duration::from_secs(2);
-    assert!(
-        after_checkpoint[1].fetch < bound,
-        "{:?} is not as fast as {:?}",
-        after_checkpoint[1],
-        after_checkpoint[0]
-    );
 }
 
 #[test]
-fn a_thousand_partitions_start_at_once() {
+fn a_thousand_partitions_are_served_from_the_first_request_after_a_start() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::start(dir.path(), &["--shards", "1"]);
     let mut connection = broker.connect();
     let started = Instant::now();
     connection.create_topic("many", PARTITIONS, &[]);
@@ -148,21 +149,14 @@ fn a_thousand_partitions_start_at_once() {
     assert!(broker.stop());
     println!("stopped in {:?}", started.elapsed());
 
-    for round in 0..3 {
-        let (broker, times) = start(dir.path(), "many", 0);
-        println!("{round}: stopped: {times:?}, {} MiB", broker.memory_bytes() >> 20);
-        assert!(times.fetch < Duration::from_secs(5), "{times:?}");
-        assert!(broker.stop());
-    }
+    let (broker, times) = start(dir.path(), "many", 0);
+    println!("stopped: {times:?}, {} MiB", broker.memory_bytes() >> 20);
+    assert!(!broker.has_logged("recover"), "{}", broker.log());
+    broker.kill();
 
-    for round in 0..3 {
-        let (broker, _) = start(dir.path(), "many", 0);
-        broker.kill();
-        let (broker, times) = start(dir.path(), "many", 0);
-        println!("{round}: killed: {times:?}, {} MiB", broker.memory_bytes() >> 20);
-        assert!(times.fetch < Duration::from_secs(20), "{times:?}");
-        assert!(broker.stop());
-    }
+    let (broker, times) = start(dir.path(), "many", 0);
+    println!("killed: {times:?}, {} MiB", broker.memory_bytes() >> 20);
+    assert!(broker.stop());
 }
 
 #[test]

@@ -102,7 +102,7 @@ fn per_broker_admin_responses_are_consistent() {
         ..CreatableTopic::default()
     };
     let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
     assert_eq!(first.request(&request, 5).unwrap().topics[0].error_code, 0);
 
     let mut partitions = Vec::new();

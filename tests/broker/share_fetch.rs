@@ -178,7 +178,7 @@ fn a_record_wakes_one_of_many_waiting_workers() {
         worker.send();
     }
     // All workers share one waiter on the log.
-    assert_eq!(broker.metric("millrace_fetch_waiters"), 1);
+    broker.await_metric("millrace_fetch_waiters", 1);
 
     for _ in 0..WORKERS / 3 {
         produce(&mut admin, 0, 3, 10);

@@ -26,14 +26,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Calls `poll` until it returns a value. Panics with `description` after [`TIMEOUT`].
 #[track_caller]
-pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_for<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
+    poll_with_pauses(description, |_| POLL_INTERVAL, poll)
+}
+
+/// Like [`wait_until`], with growing pauses. It suits a condition that gives the broker more work at
+/// each poll, which a slow broker would otherwise never finish.
+#[track_caller]
+pub(crate) fn wait_with_backoff(description: &str, mut condition: impl FnMut() -> bool) {
+    poll_with_pauses(
+        description,
+        |elapsed| POLL_INTERVAL + elapsed / 8,
+        || condition().then_some(()),
+    );
+}
+
+#[track_caller]
+fn poll_with_pauses<T>(
+    description: &str,
+    pause_after: fn(Duration) -> Duration,
+    mut poll: impl FnMut() -> Option<T>,
+) -> T {
     let started = Instant::now();
     loop {
         if let Some(value) = poll() {
             return value;
         }
         assert!(started.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {description}");
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(pause_after(started.elapsed()));
     }
 }
 

@@ -403,7 +403,7 @@ fn an_acknowledged_commit_can_be_repeated() {
 fn a_producer_with_an_expired_id_gets_an_error_and_can_initialize_again() {
     let dir = tempfile::tempdir().unwrap();
     let settings = [
-        "transactional.id.expiration.ms=300",
+        "transactional.id.expiration.ms=5000",
         "transaction.remove.expired.transaction.cleanup.interval.ms=100",
     ];
     let broker = Broker::start(dir.path(), &["--set", settings[0], "--set", settings[1]]);
@@ -539,6 +539,6 @@ fn decided_kafka_transactions_complete_and_unknown_ones_abort_after_their_timeou
     }
     ends.sort_by_key(|(producer, _)| *producer);
     assert_eq!(ends, [(DECIDED, TxnOutcome::Committed), (UNKNOWN, TxnOutcome::Aborted)]);
-    assert_eq!(broker.metric("millrace_transactions_hanging_total"), 1);
+    broker.await_metric("millrace_transactions_hanging_total", 1);
     assert!(broker.stop());
 }

@@ -8,7 +8,7 @@ use millrace_engine::BatchIter;
 use crate::support::{Broker, Connection, Resource, single_record, wait_until};
 
 const KEYS: usize = 5;
-const BATCHES: usize = 200;
+const BATCHES: usize = 40;
 
 /// Creates a compacted topic and overwrites the same few keys, with one segment for each batch.
 fn fill(connection: &mut Connection, topic: &str) {

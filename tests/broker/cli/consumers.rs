@@ -31,7 +31,7 @@ struct Member(Process);
 
 impl Member {
     fn start(broker: &CliBroker) -> Self {
-        Self::start_with(broker, &["--property=session.timeout.ms=3000"])
+        Self::start_with(broker, &["--property=session.timeout.ms=6000"])
     }
 
     fn start_with(broker: &CliBroker, options: &[&str]) -> Self {
@@ -129,7 +129,7 @@ fn a_blocked_output_keeps_the_session_and_a_signal_loses_nothing() {
     BufReader::with_capacity(1, member.stdout()).read_line(&mut printed).unwrap();
 
     // The pipe stays full for longer than the session timeout.
-    std::thread::sleep(std::time::Duration::from_secs(4));
+    std::thread::sleep(std::time::Duration::from_secs(7));
     printed += &member.stop();
 
     assert_eq!(committed(&broker), json!([printed.lines().count()]));

@@ -306,8 +306,9 @@ fn group_offsets_stay_within_the_copy_and_spare_this_clusters_consumers() {
         commit(&source, group, "t", offset);
     }
 
-    let status = await_status(&copy, |status| status["groups_copied"] == 2);
-    assert_eq!(status["groups_skipped"].as_array().unwrap().len(), 2, "{status}");
+    await_status(&copy, |status| {
+        status["groups_copied"] == 2 && status["groups_skipped"].as_array().unwrap().len() == 2
+    });
 
     commit(&source, "rewound", "t", 0);
     ok(&copy, "mirror promote");
@@ -332,7 +333,7 @@ fn deleted_records_are_counted_and_a_recreated_topic_stops() {
     ok(&copy, "mirror resume");
     await_ends(&copy, &[6, 0]);
     // The source deleted offsets 3 and 4 before they were copied.
-    assert_eq!(copy.metric("millrace_mirror_skipped_records_total"), Some(2.0));
+    copy.await_metric("millrace_mirror_skipped_records_total", Some(2.0));
 
     source.connect().delete_topic("t");
     await_error(&copy, "no longer has it");

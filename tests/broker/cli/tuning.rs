@@ -1,6 +1,7 @@
 //! The `millrace tune` commands that do not change the host.
 
 use super::broker::{CliBroker, run, text};
+use crate::support::wait_until;
 
 #[test]
 fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
@@ -34,6 +35,7 @@ fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
     assert!(measured.as_array().unwrap().len() >= 10, "{measured}");
     assert!(text(&probe.stdout).contains("peer: there and back"), "{measured}");
     let times_logged = |broker: &CliBroker, text: &str| {
+        wait_until(text, || broker.log().contains(text));
         broker.log().lines().filter(|line| line.contains(text)).count()
     };
 

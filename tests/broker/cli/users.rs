@@ -79,8 +79,8 @@ fn a_new_user_can_do_only_what_its_acls_allow() {
 
     let anonymous = broker.run(&["topic", "list"], b"");
     assert!(text(&anonymous.stderr).contains("--command-config"), "{}", text(&anonymous.stderr));
+    wait_until("the ACL is logged", || broker.log().contains("added an ACL: User:alice"));
     let log = broker.log();
-    assert!(log.contains("added an ACL: User:alice"), "{log}");
     assert!(!log.contains("change me") && !log.contains(password), "a secret in the log: {log}");
 }
 

@@ -39,7 +39,7 @@ fn node_with_frozen_disk_gives_up_its_partitions_and_returns() {
 
     let nodes = Nodes::start(2);
     let healthy = nodes.addresses[0];
-    let arguments = ["--join", &healthy.to_string(), "--set", "millrace.stall.timeout.ms=3000"];
+    let arguments = ["--join", &healthy.to_string()];
     let stalled = Broker::start(&disk.path().join("data"), &arguments);
     nodes.await_voters(3);
     create(healthy, &[3, 1, 2]);

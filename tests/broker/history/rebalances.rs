@@ -8,7 +8,7 @@ use millrace_net::messages::streams_group_heartbeat::{
 };
 
 use super::{await_line, flush_log, lines_with, start_cluster, stop};
-use crate::support::{ANY_PORT, Broker, Connection, wait_for, with_settings};
+use crate::support::{ANY_PORT, Broker, Connection, wait_for, wait_until, with_settings};
 
 const TYPES: [&str; 4] = ["classic", "consumer", "share", "streams"];
 
@@ -112,7 +112,8 @@ fn check_rebalances(nodes: &[Broker]) {
         ] {
             await_line(node, &[message, &group, "member=m", "client_id=worker address=127.0.0.1"]);
         }
-        assert_eq!(node.sample(&format!(r#"millrace_group_rebalances_total{{type="{kind}"}}"#)), 2);
+        let series = format!(r#"millrace_group_rebalances_total{{type="{kind}"}}"#);
+        wait_until(&series, || node.sample(&series) == 2);
     }
     await_line(coordinators[0], &[r#"client_reason="just started""#]);
 }

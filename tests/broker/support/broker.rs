@@ -157,6 +157,12 @@ impl Broker {
         series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 
+    /// Waits until a metric has this sum. It may change after the response or the log line of its cause.
+    #[track_caller]
+    pub(crate) fn await_metric(&self, name: &str, value: u64) {
+        wait_until(&format!("{name} is {value}"), || self.metric(name) == value);
+    }
+
     /// Returns the value of a series that must exist. Its name includes any labels.
     pub(crate) fn sample(&self, series: &str) -> u64 {
         let text = metrics(&self.admin());

@@ -318,7 +318,7 @@ fn io_error(error: millrace_client::Error) -> std::io::Error {
 pub(crate) fn produce_request(topic: &str, partition: i32, records: Bytes) -> ProduceRequest {
     ProduceRequest {
         acks: -1,
-        timeout_ms: 10_000,
+        timeout_ms: 30_000,
         topic_data: vec![TopicProduceData {
             name: topic.to_owned(),
             partition_data: vec![PartitionProduceData { index: partition, records: Some(records) }],

@@ -91,5 +91,12 @@ impl Drop for Broker {
 
 /// Returns a loopback port that is currently unused.
 fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+
+    // The side that closes first stays in TIME_WAIT. For that minute, the kernel assigns the port to
+    // no other socket, but a server that names it can listen on it.
+    let _client = TcpStream::connect(address)?;
+    drop(listener.accept()?);
+    Ok(address.port())
 }

@@ -1,7 +1,7 @@
 //! Servers on the loopback interface: a scripted one, and MinIO.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -81,7 +81,7 @@ impl Minio {
     fn spawn() -> Result<Self, Box<dyn std::error::Error>> {
         let program = Command::new(format!("{ROOT}/.ci/tool")).arg("minio").output()?.stdout;
         let root = tempfile::tempdir()?;
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let port = reserve_port()?;
 
         let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         std::fs::create_dir_all(root.path().join("data/bucket"))?;
@@ -114,6 +114,18 @@ impl Minio {
         ];
         crate::open(&[overrides, &values].concat()).expect("the settings are valid")
     }
+}
+
+/// Returns a loopback port for a server that is about to start.
+fn reserve_port() -> std::io::Result<u16> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+
+    // The side that closes first stays in TIME_WAIT. For that minute, the kernel assigns the port to
+    // no other socket, but a server that names it can listen on it.
+    let _client = TcpStream::connect(address)?;
+    drop(listener.accept()?);
+    Ok(address.port())
 }
 
 impl Drop for Minio {

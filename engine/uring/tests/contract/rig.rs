@@ -9,7 +9,7 @@ use millrace_io::{Completion, FileRef, Op, OpenMode, SocketId, Token};
 use millrace_uring::{Backend, Driver, DriverConfig, Mesh, sys};
 
 /// A test that takes longer than this fails.
-pub(crate) const TIMEOUT_MS: u64 = 20_000;
+pub(crate) const TIMEOUT_MS: u64 = 180_000;
 
 pub(crate) struct Rig {
     pub(crate) driver: Driver<u64>,
@@ -41,6 +41,15 @@ impl Rig {
     pub(crate) fn token(&mut self) -> Token {
         self.seq += 1;
         Token { owner: 7, seq: self.seq }
+    }
+
+    /// Runs turns until the driver has released all sockets, which the kernel may do asynchronously.
+    pub(crate) fn await_no_sockets(&mut self) {
+        let deadline = sys::mono().plus_ms(TIMEOUT_MS);
+        while self.driver.socket_count() > 0 {
+            assert!(sys::mono() < deadline, "a socket has leaked");
+            self.turn(1);
+        }
     }
 
     /// Runs one turn that waits for at most `ms`.

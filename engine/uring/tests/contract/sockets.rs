@@ -418,8 +418,7 @@ pub(crate) fn closed_sockets_are_silent(backend: Backend) {
         assert!(rest.len() < 50_000_000);
     }
 
-    rig.turn(0);
-    assert_eq!(rig.driver.socket_count(), 0, "all given back");
+    rig.await_no_sockets();
 }
 
 pub(crate) fn a_closing_peer_is_seen(backend: Backend) {

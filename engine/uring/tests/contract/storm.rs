@@ -221,9 +221,7 @@ fn storm(backend: Backend, seed: u64) {
         "{stayed} stayed, {closed_by_server} cut off"
     );
 
-    rig.turn(0);
-    rig.turn(0);
-    assert_eq!(rig.driver.socket_count(), 0);
+    rig.await_no_sockets();
 }
 
 fn socket_of(completion: &Completion<u64>) -> Option<SocketId> {

@@ -91,7 +91,7 @@ fn an_unknown_lag_is_not_zero_and_a_forced_promotion_lists_it() {
     copy.start_again();
     await_status(&copy, |status| status["partitions"][0]["end_offset"] == 3);
     for name in ["millrace_mirror_lag_seconds", "millrace_mirror_lag_records"] {
-        assert_eq!(copy.metric(name), Some(f64::INFINITY));
+        copy.await_metric(name, Some(f64::INFINITY));
     }
 
     warns(&copy, "mirror promote --force", &["t-0: the source's end is unknown", "offset 3 on"]);

@@ -18,7 +18,7 @@ use millrace_world::{Rng, World};
 
 use crate::consumer::{EARLIEST, LATEST, list_offsets, listed_offset};
 use crate::link::{Link, error_of};
-use crate::oracle::{Contract, Oracle, Place};
+use crate::oracle::{Contract, Oracle, TopicPartition};
 
 /// A topic to create.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub enum Task {
     /// Check that a deleted topic no longer exists.
     SeeDeleted(usize),
     /// Delete the records below an offset.
-    DeleteRecords(Place, i64),
+    DeleteRecords(TopicPartition, i64),
     /// Check that the latest offsets cover all acknowledged records.
     ListEnds,
     /// Check that the earliest offsets reflect all acknowledged deletions.
@@ -64,7 +64,7 @@ pub enum AdminResult {
     /// The topic with this index in the oracle has been created.
     Created(usize),
     /// The log end offsets after a power loss.
-    Inspected(Vec<(Place, i64)>),
+    Inspected(Vec<(TopicPartition, i64)>),
 }
 
 /// A model admin client that executes a queue of tasks.
@@ -74,7 +74,7 @@ pub struct Admin {
     link: Option<Link>,
     tasks: VecDeque<Task>,
     /// Set while the first task is in flight. It holds the offsets to check the response against.
-    in_flight: Option<Vec<(Place, i64)>>,
+    in_flight: Option<Vec<(TopicPartition, i64)>>,
     wake: u64,
     /// Whether the task was sent before.
     is_repeat: bool,
@@ -157,7 +157,7 @@ impl Admin {
         }
 
         // A deleted topic has no records, and a new topic of the same name must keep its own.
-        let is_obsolete = |task: &Task| matches!(task, Task::DeleteRecords(place, _) if oracle.topics[place.topic].is_being_deleted);
+        let is_obsolete = |task: &Task| matches!(task, Task::DeleteRecords(tp, _) if oracle.topics[tp.topic].is_being_deleted);
         while self.in_flight.is_none() && self.tasks.front().is_some_and(is_obsolete) {
             self.tasks.pop_front();
         }
@@ -206,7 +206,7 @@ impl Admin {
         world: &mut World<M>,
         oracle: &mut Oracle,
         task: &Task,
-    ) -> Vec<(Place, i64)> {
+    ) -> Vec<(TopicPartition, i64)> {
         let Some(link) = &mut self.link else { return Vec::new() };
         match task {
             Task::Versions => link.send(world, &ApiVersionsRequest::default(), 2),
@@ -227,34 +227,34 @@ impl Admin {
                 };
                 link.send(world, &request, 5);
             }
-            Task::DeleteRecords(place, offset) => {
-                oracle.on_delete_requested(*place, *offset);
-                link.send(world, &delete_records_request(oracle, *place, *offset), 2);
+            Task::DeleteRecords(tp, offset) => {
+                oracle.on_delete_requested(*tp, *offset);
+                link.send(world, &delete_records_request(oracle, *tp, *offset), 2);
                 // Producers may write more while the response is in flight.
-                return vec![(*place, oracle.partition(*place).acked_end())];
+                return vec![(*tp, oracle.partition(*tp).acked_end())];
             }
             Task::ListEnds => {
-                let places = oracle.places();
-                let expected = places
+                let topic_partitions = oracle.topic_partitions();
+                let expected = topic_partitions
                     .iter()
-                    .map(|&place| (place, oracle.partition(place).acked_end()))
+                    .map(|&tp| (tp, oracle.partition(tp).acked_end()))
                     .collect();
-                link.send(world, &list_offsets(oracle, &places, LATEST), 5);
+                link.send(world, &list_offsets(oracle, &topic_partitions, LATEST), 5);
                 return expected;
             }
             Task::ListStarts => {
-                let places = oracle.places();
-                let expected = places
+                let topic_partitions = oracle.topic_partitions();
+                let expected = topic_partitions
                     .iter()
-                    .map(|&place| (place, oracle.partition(place).log_start()))
+                    .map(|&tp| (tp, oracle.partition(tp).log_start()))
                     .collect();
-                link.send(world, &list_offsets(oracle, &places, EARLIEST), 5);
+                link.send(world, &list_offsets(oracle, &topic_partitions, EARLIEST), 5);
                 return expected;
             }
             Task::Inspect => {
-                let places = oracle.places();
-                link.send(world, &list_offsets(oracle, &places, LATEST), 5);
-                return places.into_iter().map(|place| (place, 0)).collect();
+                let topic_partitions = oracle.topic_partitions();
+                link.send(world, &list_offsets(oracle, &topic_partitions, LATEST), 5);
+                return topic_partitions.into_iter().map(|tp| (tp, 0)).collect();
             }
         }
         Vec::new()
@@ -325,7 +325,7 @@ impl Admin {
                     return Err(format!("deleting topic {number}: {}", error.name()));
                 }
             }
-            Task::DeleteRecords(place, offset) => {
+            Task::DeleteRecords(tp, offset) => {
                 let response = link.take::<DeleteRecordsRequest>(frame)?;
                 let result = response.topics.first().and_then(|topic| topic.partitions.first());
                 let result = result.ok_or("no partition in the answer")?;
@@ -333,17 +333,17 @@ impl Admin {
                 if error.is_none() {
                     if result.low_watermark < *offset {
                         let low = result.low_watermark;
-                        return Err(format!("{place:?}: deleted to {low}, not {offset}"));
+                        return Err(format!("{tp:?}: deleted to {low}, not {offset}"));
                     }
-                    oracle.on_deleted(*place, result.low_watermark, self.crashes);
+                    oracle.on_deleted(*tp, result.low_watermark, self.crashes);
                 } else if is_transient(error) {
                     next_task = Some(task.clone());
                 } else if error == ErrorCode::OffsetOutOfRange
                     && expected.iter().any(|(_, acked_end)| *offset > *acked_end)
                 {
                     // A power loss took those records meanwhile.
-                } else if !oracle.topics[place.topic].is_being_deleted {
-                    return Err(format!("{place:?}: deleting to {offset}: {}", error.name()));
+                } else if !oracle.topics[tp.topic].is_being_deleted {
+                    return Err(format!("{tp:?}: deleting to {offset}: {}", error.name()));
                 }
             }
             Task::ListEnds | Task::ListStarts => {
@@ -402,10 +402,14 @@ fn metadata_request(name: Option<&str>) -> MetadataRequest {
     }
 }
 
-fn delete_records_request(oracle: &Oracle, place: Place, offset: i64) -> DeleteRecordsRequest {
-    let partition_index = i32::try_from(place.partition).expect("few partitions");
+fn delete_records_request(
+    oracle: &Oracle,
+    tp: TopicPartition,
+    offset: i64,
+) -> DeleteRecordsRequest {
+    let partition_index = i32::try_from(tp.partition).expect("few partitions");
     let topic = DeleteRecordsTopic {
-        name: oracle.topics[place.topic].name.clone(),
+        name: oracle.topics[tp.topic].name.clone(),
         partitions: vec![DeleteRecordsPartition { partition_index, offset }],
     };
     DeleteRecordsRequest { topics: vec![topic], timeout_ms: 10_000 }
@@ -468,17 +472,17 @@ fn check_topics(oracle: &Oracle, response: &MetadataResponse) -> Result<(), Stri
 /// Checks that no listed offset is below the expected one.
 fn check_offsets(
     oracle: &Oracle,
-    expected: &[(Place, i64)],
+    expected: &[(TopicPartition, i64)],
     response: &ListOffsetsResponse,
 ) -> Result<(), String> {
-    for &(place, offset_min) in expected {
-        if oracle.topics[place.topic].is_being_deleted {
+    for &(tp, offset_min) in expected {
+        if oracle.topics[tp.topic].is_being_deleted {
             continue;
         }
-        if let Some(offset) = listed_offset(response, oracle, place)?
+        if let Some(offset) = listed_offset(response, oracle, tp)?
             && offset < offset_min
         {
-            return Err(format!("{place:?}: {offset} is listed, at least {offset_min} is due"));
+            return Err(format!("{tp:?}: {offset} is listed, at least {offset_min} is due"));
         }
     }
     Ok(())
@@ -488,24 +492,24 @@ fn check_offsets(
 /// topics, which may have lost records. Returns `None` if an end is not available yet.
 fn apply_inspection(
     oracle: &mut Oracle,
-    expected: &[(Place, i64)],
+    expected: &[(TopicPartition, i64)],
     response: &ListOffsetsResponse,
 ) -> Result<Option<AdminResult>, String> {
     let mut ends = Vec::new();
-    for &(place, _) in expected {
-        match listed_offset(response, oracle, place)? {
-            Some(end) => ends.push((place, end)),
+    for &(tp, _) in expected {
+        match listed_offset(response, oracle, tp)? {
+            Some(end) => ends.push((tp, end)),
             None => return Ok(None),
         }
     }
 
-    ends.retain(|&(place, end)| match oracle.topics[place.topic].contract {
+    ends.retain(|&(tp, end)| match oracle.topics[tp.topic].contract {
         Contract::Durable => {
-            oracle.on_end(place, end);
+            oracle.on_end(tp, end);
             false
         }
         Contract::PageCache => {
-            oracle.on_loss(place, end);
+            oracle.on_loss(tp, end);
             true
         }
     });

@@ -11,7 +11,7 @@ use millrace_net::messages::list_offsets::{
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, error_of};
-use crate::oracle::{Oracle, Place};
+use crate::oracle::{Oracle, TopicPartition};
 use crate::record;
 
 /// The ListOffsets timestamp that selects the log start offset.
@@ -74,7 +74,7 @@ pub struct Consumer {
 /// The consumer's progress in one partition.
 #[derive(Debug)]
 struct Cursor {
-    place: Place,
+    tp: TopicPartition,
     position: i64,
     /// The position that was last sent in the fetch session.
     reported: Option<i64>,
@@ -95,10 +95,15 @@ enum InFlight {
 }
 
 impl Consumer {
-    /// Creates a consumer for the partitions in `places`.
-    pub fn new(name: String, profile: Profile, places: &[Place], rng: Rng) -> Self {
-        let cursor = |&place: &Place| Cursor {
-            place,
+    /// Creates a consumer for the partitions in `topic_partitions`.
+    pub fn new(
+        name: String,
+        profile: Profile,
+        topic_partitions: &[TopicPartition],
+        rng: Rng,
+    ) -> Self {
+        let cursor = |&tp: &TopicPartition| Cursor {
+            tp,
             position: 0,
             reported: None,
             acked_end: 0,
@@ -111,7 +116,7 @@ impl Consumer {
             profile,
             rng,
             link: None,
-            cursors: places.iter().map(cursor).collect(),
+            cursors: topic_partitions.iter().map(cursor).collect(),
             session: None,
             in_flight: None,
             wake: 0,
@@ -131,14 +136,14 @@ impl Consumer {
     /// Whether the consumer has read all acknowledged records.
     pub fn is_done(&self, oracle: &Oracle) -> bool {
         let at_end = |cursor: &Cursor| {
-            cursor.is_deleted || cursor.position >= oracle.partition(cursor.place).known_end()
+            cursor.is_deleted || cursor.position >= oracle.partition(cursor.tp).known_end()
         };
         self.cursors.iter().all(at_end)
     }
 
     /// Returns the consumer's position in each partition, for diagnostics.
-    pub fn positions(&self) -> Vec<(Place, i64)> {
-        self.cursors.iter().map(|cursor| (cursor.place, cursor.position)).collect()
+    pub fn positions(&self) -> Vec<(TopicPartition, i64)> {
+        self.cursors.iter().map(|cursor| (cursor.tp, cursor.position)).collect()
     }
 
     /// Handles a power loss by abandoning the request in flight. Records may have been lost.
@@ -150,8 +155,8 @@ impl Consumer {
     }
 
     /// Rewinds the consumer after records from `end` onwards were lost, as the contract allows.
-    pub fn on_loss(&mut self, place: Place, end: i64) {
-        for cursor in self.cursors.iter_mut().filter(|cursor| cursor.place == place) {
+    pub fn on_loss(&mut self, tp: TopicPartition, end: i64) {
+        for cursor in self.cursors.iter_mut().filter(|cursor| cursor.tp == tp) {
             cursor.position = cursor.position.min(end);
             cursor.high_watermark = 0;
         }
@@ -169,7 +174,7 @@ impl Consumer {
         }
 
         for cursor in &mut self.cursors {
-            cursor.is_deleted |= oracle.topics[cursor.place.topic].is_being_deleted;
+            cursor.is_deleted |= oracle.topics[cursor.tp.topic].is_being_deleted;
         }
         match self.cursors.iter().position(|cursor| cursor.needs_reset && !cursor.is_deleted) {
             Some(index) => self.request_earliest(world, oracle, index),
@@ -212,16 +217,16 @@ impl Consumer {
         };
 
         for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.is_deleted) {
-            cursor.acked_end = oracle.partition(cursor.place).acked_end();
+            cursor.acked_end = oracle.partition(cursor.tp).acked_end();
             // An incremental fetch omits the partitions whose position has not changed.
             if session.is_some() && cursor.reported == Some(cursor.position) {
                 continue;
             }
             cursor.reported = Some(cursor.position);
 
-            let topic = &oracle.topics[cursor.place.topic];
+            let topic = &oracle.topics[cursor.tp.topic];
             let part = FetchPartition {
-                partition: i32::try_from(cursor.place.partition).expect("few partitions"),
+                partition: i32::try_from(cursor.tp.partition).expect("few partitions"),
                 fetch_offset: cursor.position,
                 partition_max_bytes: self.profile.partition_bytes_max,
                 ..FetchPartition::default()
@@ -242,7 +247,7 @@ impl Consumer {
     }
 
     fn request_earliest<M>(&mut self, world: &mut World<M>, oracle: &Oracle, index: usize) {
-        let request = list_offsets(oracle, &[self.cursors[index].place], EARLIEST);
+        let request = list_offsets(oracle, &[self.cursors[index].tp], EARLIEST);
         let Some(link) = &mut self.link else { return };
         link.send(world, &request, 5);
         self.in_flight = Some(InFlight::Earliest(index));
@@ -262,11 +267,10 @@ impl Consumer {
             Some(InFlight::Earliest(index)) => {
                 let response = link.take::<ListOffsetsRequest>(frame)?;
                 let cursor = &mut self.cursors[index];
-                if let Some(offset) = listed_offset(&response, oracle, cursor.place)? {
-                    let deletable_end = oracle.partition(cursor.place).deletable_end();
-                    if offset > deletable_end && !oracle.topics[cursor.place.topic].is_being_deleted
-                    {
-                        return Err(format!("{:?} starts at {offset}", cursor.place));
+                if let Some(offset) = listed_offset(&response, oracle, cursor.tp)? {
+                    let deletable_end = oracle.partition(cursor.tp).deletable_end();
+                    if offset > deletable_end && !oracle.topics[cursor.tp.topic].is_being_deleted {
+                        return Err(format!("{:?} starts at {offset}", cursor.tp));
                     }
                     cursor.position = offset;
                     cursor.needs_reset = false;
@@ -316,11 +320,11 @@ impl Consumer {
                 let name = &data.topic;
                 let by_name = self.profile.version < IDS_FROM;
                 let cursor = self.cursors.iter_mut().find(|cursor| {
-                    let topic = &oracle.topics[cursor.place.topic];
+                    let topic = &oracle.topics[cursor.tp.topic];
                     let is_same_topic =
                         if by_name { topic.name == *name } else { topic.id == data.topic_id };
                     is_same_topic
-                        && usize::try_from(part.partition_index) == Ok(cursor.place.partition)
+                        && usize::try_from(part.partition_index) == Ok(cursor.tp.partition)
                 });
                 let cursor =
                     cursor.ok_or_else(|| format!("unasked: {name} {}", part.partition_index))?;
@@ -330,14 +334,12 @@ impl Consumer {
             }
         }
 
-        let mut live = self
-            .cursors
-            .iter()
-            .filter(|cursor| !oracle.topics[cursor.place.topic].is_being_deleted);
+        let mut live =
+            self.cursors.iter().filter(|cursor| !oracle.topics[cursor.tp.topic].is_being_deleted);
         if is_complete
             && let Some(cursor) = live.find(|cursor| cursor.high_watermark < cursor.acked_end)
         {
-            return Err(format!("{:?}: the session omits acknowledged records", cursor.place));
+            return Err(format!("{:?}: the session omits acknowledged records", cursor.tp));
         }
 
         if self.cursors.iter().any(|cursor| cursor.needs_reset) {
@@ -371,15 +373,15 @@ impl Consumer {
 impl Cursor {
     /// Checks a partition's error and offsets, reports its records to the oracle, and advances.
     fn on_data(&mut self, oracle: &mut Oracle, part: &PartitionData) -> Result<(), String> {
-        let place = self.place;
+        let tp = self.tp;
         let error = error_of(part.error_code)?;
-        let partition = oracle.partition(place);
-        let is_being_deleted = oracle.topics[place.topic].is_being_deleted;
+        let partition = oracle.partition(tp);
+        let is_being_deleted = oracle.topics[tp.topic].is_being_deleted;
 
         // If topics are fetched by name, the response may be about a new topic of the same name.
         if error == ErrorCode::OffsetOutOfRange && !is_being_deleted {
             if self.position >= partition.deletable_end() {
-                return Err(format!("{place:?}: {} is said to be out of range", self.position));
+                return Err(format!("{tp:?}: {} is reported as out of range", self.position));
             }
             self.needs_reset = true;
             return Ok(());
@@ -389,7 +391,7 @@ impl Cursor {
             if is_transient || is_being_deleted {
                 return Ok(());
             }
-            return Err(format!("{place:?}: {}", error.name()));
+            return Err(format!("{tp:?}: {}", error.name()));
         }
         if is_being_deleted {
             return Ok(());
@@ -397,39 +399,39 @@ impl Cursor {
 
         let high_watermark = part.high_watermark;
         let log_start = part.log_start_offset.max(0);
-        oracle.on_bounds(place, log_start, part.last_stable_offset, high_watermark);
+        oracle.on_bounds(tp, log_start, part.last_stable_offset, high_watermark);
         if high_watermark < self.acked_end {
             return Err(format!(
-                "{place:?}: high watermark {high_watermark}, acknowledged up to {}",
+                "{tp:?}: high watermark {high_watermark}, acknowledged up to {}",
                 self.acked_end
             ));
         }
         if high_watermark < self.high_watermark {
             let before = self.high_watermark;
-            return Err(format!("{place:?}: high watermark {high_watermark}, {before} before"));
+            return Err(format!("{tp:?}: high watermark {high_watermark}, {before} before"));
         }
         self.high_watermark = high_watermark;
 
         let records = record::read(part.records.as_deref().unwrap_or_default());
         // After a failed fsync, the page cache may have dropped these bytes.
-        if records.is_err() && oracle.is_suspect(place) {
+        if records.is_err() && oracle.is_suspect(tp) {
             return Ok(());
         }
-        let records = records
-            .map_err(|violation| format!("{place:?} from {}: {violation}", self.position))?;
+        let records =
+            records.map_err(|violation| format!("{tp:?} from {}: {violation}", self.position))?;
 
         for (offset, id) in records {
             if offset.0 < self.position {
                 continue;
             }
             if offset.0 != self.position {
-                return Err(format!("{place:?}: {} follows {}", offset.0, self.position - 1));
+                return Err(format!("{tp:?}: {} follows {}", offset.0, self.position - 1));
             }
             if offset.0 >= high_watermark {
-                return Err(format!("{place:?}: {} is not below {high_watermark}", offset.0));
+                return Err(format!("{tp:?}: {} is not below {high_watermark}", offset.0));
             }
 
-            oracle.on_read(place, offset.0, id);
+            oracle.on_read(tp, offset.0, id);
             self.position += 1;
         }
         Ok(())
@@ -437,12 +439,16 @@ impl Cursor {
 }
 
 /// Builds a ListOffsets request for the given partitions.
-pub fn list_offsets(oracle: &Oracle, places: &[Place], timestamp: i64) -> ListOffsetsRequest {
+pub fn list_offsets(
+    oracle: &Oracle,
+    topic_partitions: &[TopicPartition],
+    timestamp: i64,
+) -> ListOffsetsRequest {
     let mut request = ListOffsetsRequest { replica_id: -1, ..ListOffsetsRequest::default() };
-    for place in places {
-        let name = &oracle.topics[place.topic].name;
+    for tp in topic_partitions {
+        let name = &oracle.topics[tp.topic].name;
         let part = ListOffsetsPartition {
-            partition_index: i32::try_from(place.partition).expect("few partitions"),
+            partition_index: i32::try_from(tp.partition).expect("few partitions"),
             timestamp,
             ..ListOffsetsPartition::default()
         };
@@ -461,18 +467,18 @@ pub fn list_offsets(oracle: &Oracle, places: &[Place], timestamp: i64) -> ListOf
 pub fn listed_offset(
     response: &ListOffsetsResponse,
     oracle: &Oracle,
-    place: Place,
+    tp: TopicPartition,
 ) -> Result<Option<i64>, String> {
-    let name = &oracle.topics[place.topic].name;
+    let name = &oracle.topics[tp.topic].name;
     let topics = response.topics.iter().filter(|topic| topic.name == *name);
     let mut parts = topics.flat_map(|topic| &topic.partitions);
     let part = parts
-        .find(|part| usize::try_from(part.partition_index) == Ok(place.partition))
-        .ok_or_else(|| format!("no answer for {place:?}"))?;
+        .find(|part| usize::try_from(part.partition_index) == Ok(tp.partition))
+        .ok_or_else(|| format!("no response for {tp:?}"))?;
 
     match ErrorCode::from_code(part.error_code) {
         Some(ErrorCode::None) => Ok(Some(part.offset)),
         Some(error) if error.is_retriable() || error == ErrorCode::KafkaStorageError => Ok(None),
-        other => Err(format!("{place:?}: {other:?}")),
+        other => Err(format!("{tp:?}: {other:?}")),
     }
 }

@@ -28,7 +28,7 @@ use crate::link::Link;
 use crate::machine::Incarnation;
 use crate::plan::{MS, Plant};
 use eraser::Eraser;
-use ledger::{Ledger, Mark, Spot};
+use ledger::{Ledger, Mark, TopicPartition};
 use member::Member;
 pub use plan::Profile;
 use writer::{Topic, Writer};
@@ -65,7 +65,7 @@ impl SharedState {
     }
 
     /// Returns all partitions that exist.
-    fn spots(&self) -> Vec<Spot> {
+    fn topic_partitions(&self) -> Vec<TopicPartition> {
         writer::existing_partitions(&self.topics)
     }
 
@@ -73,7 +73,7 @@ impl SharedState {
     fn forget_topic(&mut self, topic: usize, time: u64) {
         for ledger in &mut self.ledgers {
             for partition in 0..self.topics[topic].ends.len() {
-                ledger.on_deletion_sent(Spot { topic, partition }, time);
+                ledger.on_deletion_sent(TopicPartition { topic, partition }, time);
             }
         }
     }
@@ -178,8 +178,8 @@ impl Groups {
     /// partitions.
     pub fn directories(&self) -> Vec<String> {
         let topics = &self.shared.topics;
-        let spots = self.shared.spots().into_iter();
-        let own = spots.map(|spot| format!("{}-{}", topics[spot.topic].name, spot.partition));
+        let topic_partitions = self.shared.topic_partitions().into_iter();
+        let own = topic_partitions.map(|tp| format!("{}-{}", topics[tp.topic].name, tp.partition));
         // The offsets topic is repeated, so that it is chosen more often.
         let offsets = (0..self.offsets_partitions).cycle().take(8);
         own.chain(offsets.map(|index| format!("{OFFSETS_TOPIC}-{index}"))).collect()
@@ -390,22 +390,22 @@ impl Groups {
     }
 
     /// Returns a group and a partition that has too few or too many owners in it.
-    fn misassigned_partition(&self) -> Option<(usize, Spot)> {
+    fn misassigned_partition(&self) -> Option<(usize, TopicPartition)> {
         for group in 0..self.shared.ledgers.len() {
             let members = || {
                 self.members.iter().filter(move |member| member.group == group && member.is_up())
             };
-            for spot in self.shared.spots() {
-                let subscribes = |member: &Member| member.subscribes_to(&self.shared, spot.topic);
-                let owners = members().filter(|member| member.owns(spot)).count();
+            for tp in self.shared.topic_partitions() {
+                let subscribes = |member: &Member| member.subscribes_to(&self.shared, tp.topic);
+                let owners = members().filter(|member| member.owns(tp)).count();
 
                 // The group may not know the new subscription of a static member that has returned.
                 let current = || members().filter(|member| !member.has_inherited_assignment());
                 let is_right = owners == usize::from(members().any(subscribes))
-                    || owners == 1 && !current().any(|member| member.owns(spot))
+                    || owners == 1 && !current().any(|member| member.owns(tp))
                     || owners == 0 && !current().any(subscribes);
                 if !is_right {
-                    return Some((group, spot));
+                    return Some((group, tp));
                 }
             }
         }
@@ -451,8 +451,8 @@ impl Observer {
     fn on_wake<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let time = world.time();
         self.wake = time + self.rng.between(1, 400) * MS;
-        let spots = shared.spots();
-        if self.in_flight.is_some() || spots.is_empty() {
+        let topic_partitions = shared.topic_partitions();
+        if self.in_flight.is_some() || topic_partitions.is_empty() {
             return;
         }
 
@@ -465,7 +465,7 @@ impl Observer {
         // If a topic is recreated, only version 10 can identify it, by its id.
         let lowest = if shared.reuses_topic_name() { 10 } else { 2 };
         let version = i16::try_from(self.rng.between(lowest, 10)).expect("small");
-        let request = offsets::fetch_request(shared, &name, None, &spots, version);
+        let request = offsets::fetch_request(shared, &name, None, &topic_partitions, version);
         link.send(world, &request, version);
         self.in_flight = Some((group, mark));
     }
@@ -487,7 +487,7 @@ impl Observer {
                 for fetched in offsets {
                     let ledger = &mut shared.ledgers[group];
                     ledger.on_offset(
-                        fetched.spot,
+                        fetched.tp,
                         fetched.offset,
                         &fetched.metadata,
                         mark,

@@ -15,13 +15,13 @@ use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 use millrace_wire::Uuid;
 use millrace_world::{Faults, Rng, World, WorldConfig};
 
-use crate::oracle::{Contract, Guarantee, Oracle, Place};
+use crate::oracle::{Contract, Guarantee, Oracle, TopicPartition};
 use crate::outcome::Outcome;
 use crate::plan::Plant;
 use crate::plant;
 use crate::record::{self, RecordId};
 
-const PLACE: Place = Place { topic: 0, partition: 0 };
+const PARTITION: TopicPartition = TopicPartition { topic: 0, partition: 0 };
 const SHARD: ShardId = ShardId(0);
 const LOG_OWNER: u32 = 1;
 /// The owner of the run's own read operations. Their sequence is the number of the read.
@@ -279,7 +279,7 @@ impl LogRun {
                 let ids = ids.clone();
                 let trace = self.world.trace_mut();
                 trace.line(format_args!("acked again at {base_offset}: {ids:?}"));
-                self.oracle.on_acked(PLACE, base_offset.0, &ids);
+                self.oracle.on_acked(PARTITION, base_offset.0, &ids);
                 writer.queue.retain(|pending| pending.ids != ids);
             }
             Err(AppendError::Producer(error)) => {
@@ -354,8 +354,8 @@ impl LogRun {
             }
             ReadOutcome::OutOfRange => {
                 self.reads.remove(&read);
-                if offset >= self.oracle.partition(PLACE).deletable_end() {
-                    self.oracle.fail(format!("{offset} is said to be out of range"));
+                if offset >= self.oracle.partition(PARTITION).deletable_end() {
+                    self.oracle.fail(format!("{offset} is reported as out of range"));
                 }
             }
             ReadOutcome::Failed(error) => {
@@ -393,7 +393,7 @@ impl LogRun {
                             self.oracle.fail(format!("{record_offset:?} where {next} is due"));
                         }
                         next = record_offset.0 + 1;
-                        self.oracle.on_read(PLACE, record_offset.0, id);
+                        self.oracle.on_read(PARTITION, record_offset.0, id);
                     }
                 }
                 if next == offset && offset < limit && !self.has_sync_failed() {
@@ -411,11 +411,11 @@ impl LogRun {
 
         let high = self.log.high_watermark().0.unsigned_abs();
         let offset = self.rng.between(0, high).cast_signed();
-        self.oracle.on_delete_requested(PLACE, offset);
+        self.oracle.on_delete_requested(PARTITION, offset);
 
         let now = self.world.now();
         if let Ok(start) = self.log.advance_log_start(now, Offset(offset), &mut self.ops) {
-            self.oracle.on_deleted(PLACE, start.0, self.oracle.crashes);
+            self.oracle.on_deleted(PARTITION, start.0, self.oracle.crashes);
             self.checkpoints.log_start = start;
         }
     }
@@ -603,7 +603,7 @@ impl LogRun {
                         {
                             let trace = self.world.trace_mut();
                             trace.line(format_args!("acked at {base_offset}: {ids:?}"));
-                            self.oracle.on_acked(PLACE, base_offset.0, &ids);
+                            self.oracle.on_acked(PARTITION, base_offset.0, &ids);
                         }
                     }
                 }
@@ -665,19 +665,19 @@ impl LogRun {
         if std::mem::take(&mut self.is_inspecting)
             && self.config.contract() == Durability::PageCache
         {
-            self.oracle.on_loss(PLACE, end);
+            self.oracle.on_loss(PARTITION, end);
             // If only the first segments are lost, the log starts after them.
-            self.oracle.on_delete_requested(PLACE, self.log.log_start_offset().0);
+            self.oracle.on_delete_requested(PARTITION, self.log.log_start_offset().0);
         }
-        self.oracle.on_end(PLACE, end);
+        self.oracle.on_end(PARTITION, end);
 
         let start = self.log.log_start_offset().0;
         if start == end {
             // An empty log may start anywhere from the acknowledged end on: the records before it
             // were on their way to a segment of which only the name is left.
-            self.oracle.on_delete_requested(PLACE, start);
+            self.oracle.on_delete_requested(PARTITION, start);
         }
-        self.oracle.on_bounds(PLACE, start, end, end);
+        self.oracle.on_bounds(PARTITION, start, end, end);
 
         // Checkpoints must not describe truncated records once their offsets are reused, so a broker
         // replaces them before it accepts the first append.
@@ -704,7 +704,7 @@ impl LogRun {
         }
 
         let end = self.log.high_watermark().0;
-        self.oracle.on_end(PLACE, end);
+        self.oracle.on_end(PARTITION, end);
         let mut next = self.log.log_start_offset().0;
         while next < end && self.oracle.violation().is_none() {
             let before = self.oracle.read_count;

@@ -21,7 +21,7 @@ pub enum Contract {
 
 /// Identifies a partition by its topic's index in the oracle and its own index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct TopicPartition {
     /// Index into [`Oracle::topics`].
     pub topic: usize,
     /// The partition's index.
@@ -91,7 +91,7 @@ pub struct Oracle {
     pub crashes: u32,
     /// The partitions with a failed fsync since the last inspection. Their page cache is unreliable,
     /// and records that were only there may be lost.
-    suspects: BTreeSet<Place>,
+    suspects: BTreeSet<TopicPartition>,
 }
 
 impl Oracle {
@@ -127,12 +127,12 @@ impl Oracle {
     }
 
     /// The partition's state.
-    pub fn partition(&self, place: Place) -> &Partition {
-        &self.topics[place.topic].partitions[place.partition]
+    pub fn partition(&self, tp: TopicPartition) -> &Partition {
+        &self.topics[tp.topic].partitions[tp.partition]
     }
 
-    fn partition_mut(&mut self, place: Place) -> &mut Partition {
-        &mut self.topics[place.topic].partitions[place.partition]
+    fn partition_mut(&mut self, tp: TopicPartition) -> &mut Partition {
+        &mut self.topics[tp.topic].partitions[tp.partition]
     }
 
     /// Finds the topic with this id or, if the id is zero, the latest topic with this name.
@@ -145,64 +145,64 @@ impl Oracle {
     }
 
     /// Returns the partitions of all topics that are not being deleted.
-    pub fn places(&self) -> Vec<Place> {
+    pub fn topic_partitions(&self) -> Vec<TopicPartition> {
         let topics = self.topics.iter().enumerate().filter(|(_, topic)| !topic.is_being_deleted);
         topics
             .flat_map(|(number, topic)| {
                 let indexes = 0..topic.partitions.len();
-                indexes.map(move |partition| Place { topic: number, partition })
+                indexes.map(move |partition| TopicPartition { topic: number, partition })
             })
             .collect()
     }
 
     /// Records that the broker acknowledged a batch at `base_offset`.
-    pub fn on_acked(&mut self, place: Place, base_offset: i64, ids: &[RecordId]) {
+    pub fn on_acked(&mut self, tp: TopicPartition, base_offset: i64, ids: &[RecordId]) {
         self.acked_count += ids.len() as u64;
         for (offset, &id) in (base_offset..).zip(ids) {
-            self.observe(place, offset, id);
+            self.observe(tp, offset, id);
         }
 
-        let partition = self.partition_mut(place);
+        let partition = self.partition_mut(tp);
         partition.acked_end = partition.acked_end.max(base_offset + ids.len() as i64);
     }
 
     /// Records that a consumer read a record.
-    pub fn on_read(&mut self, place: Place, offset: i64, id: RecordId) {
+    pub fn on_read(&mut self, tp: TopicPartition, offset: i64, id: RecordId) {
         self.read_count += 1;
-        self.observe(place, offset, id);
+        self.observe(tp, offset, id);
     }
 
     /// Checks the offsets that a Fetch or ListOffsets response reported for a partition.
-    pub fn on_bounds(&mut self, place: Place, log_start: i64, last_stable: i64, high: i64) {
-        let partition = self.partition_mut(place);
+    pub fn on_bounds(&mut self, tp: TopicPartition, log_start: i64, last_stable: i64, high: i64) {
+        let partition = self.partition_mut(tp);
         let deletable_end = partition.deletable_end;
         if !(log_start <= last_stable && last_stable <= high) {
-            self.fail(format!("{place:?}: {log_start} ≤ {last_stable} ≤ {high} does not hold"));
+            self.fail(format!("{tp:?}: {log_start} ≤ {last_stable} ≤ {high} does not hold"));
         } else if log_start > deletable_end {
             self.fail(format!(
-                "{place:?}: the log starts at {log_start}, nothing beyond {deletable_end} was to go"
+                "{tp:?}: the log starts at {log_start}, nothing beyond {deletable_end} was to go"
             ));
         }
     }
 
     /// Permits the deletion of the records below `offset`, which a client is about to request.
-    pub fn on_delete_requested(&mut self, place: Place, offset: i64) {
-        let partition = self.partition_mut(place);
+    pub fn on_delete_requested(&mut self, tp: TopicPartition, offset: i64) {
+        let partition = self.partition_mut(tp);
         partition.deletable_end = partition.deletable_end.max(offset);
     }
 
     /// Records the log start offset from a DeleteRecords response. `crashes` identifies the process
     /// that sent it, which may have died since; see [`Self::on_crash`].
-    pub fn on_deleted(&mut self, place: Place, log_start: i64, crashes: u32) {
+    pub fn on_deleted(&mut self, tp: TopicPartition, log_start: i64, crashes: u32) {
         let is_of_this_incarnation = crashes == self.crashes;
-        let partition = self.partition_mut(place);
+        let partition = self.partition_mut(tp);
         if is_of_this_incarnation {
             partition.log_start = partition.log_start.max(log_start);
         }
 
         if log_start > partition.deletable_end {
             let end = partition.deletable_end;
-            self.fail(format!("{place:?}: deleted to {log_start}, asked for at most {end}"));
+            self.fail(format!("{tp:?}: deleted to {log_start}, asked for at most {end}"));
         }
     }
 
@@ -218,8 +218,8 @@ impl Oracle {
     }
 
     /// Forgets the records from `end` onwards after a failure that the contract does not cover.
-    pub fn on_loss(&mut self, place: Place, end: i64) {
-        let partition = self.partition_mut(place);
+    pub fn on_loss(&mut self, tp: TopicPartition, end: i64) {
+        let partition = self.partition_mut(tp);
         let lost = partition.records.split_off(&end);
         partition.offsets.retain(|_, offset| *offset < end);
         partition.acked_end = partition.acked_end.min(end);
@@ -231,13 +231,13 @@ impl Oracle {
     pub fn on_sync_failed(&mut self, directory: &str) {
         let Some((name, index)) = directory.rsplit_once('-') else { return };
         if let (Some(topic), Ok(partition)) = (self.find(name, Uuid::ZERO), index.parse()) {
-            self.suspects.insert(Place { topic, partition });
+            self.suspects.insert(TopicPartition { topic, partition });
         }
     }
 
     /// Whether an fsync has failed for the partition.
-    pub fn is_suspect(&self, place: Place) -> bool {
-        self.suspects.contains(&place)
+    pub fn is_suspect(&self, tp: TopicPartition) -> bool {
+        self.suspects.contains(&tp)
     }
 
     /// Whether an fsync has failed for any partition.
@@ -251,25 +251,25 @@ impl Oracle {
     }
 
     /// Checks that no acknowledged record lies beyond the log end offset `end`.
-    pub fn on_end(&mut self, place: Place, end: i64) {
-        let acked_end = self.partition(place).acked_end;
+    pub fn on_end(&mut self, tp: TopicPartition, end: i64) {
+        let acked_end = self.partition(tp).acked_end;
         if end < acked_end {
-            self.fail(format!("{place:?}: ends at {end}, acknowledged up to {acked_end}"));
+            self.fail(format!("{tp:?}: ends at {end}, acknowledged up to {acked_end}"));
         }
     }
 
     /// Records the record at an offset, and checks it against earlier observations.
-    fn observe(&mut self, place: Place, offset: i64, id: RecordId) {
+    fn observe(&mut self, tp: TopicPartition, offset: i64, id: RecordId) {
         let guarantee = self.guarantees.get(id.producer as usize).copied();
         let Some(guarantee) = guarantee else {
-            self.fail(format!("{place:?} at {offset}: {id:?} of no producer"));
+            self.fail(format!("{tp:?} at {offset}: {id:?} of no producer"));
             return;
         };
 
-        let partition = self.partition_mut(place);
+        let partition = self.partition_mut(tp);
         match partition.records.insert(offset, id) {
             Some(before) if before != id => {
-                self.fail(format!("{place:?} at {offset}: {id:?}, and {before:?} before"));
+                self.fail(format!("{tp:?} at {offset}: {id:?}, and {before:?} before"));
                 return;
             }
             Some(_) => return,
@@ -280,17 +280,17 @@ impl Oracle {
             return;
         }
         if let Some(other) = partition.offsets.insert(id, offset) {
-            self.fail(format!("{place:?}: {id:?} at {other} and at {offset}"));
+            self.fail(format!("{tp:?}: {id:?} at {other} and at {offset}"));
             return;
         }
         if guarantee == Guarantee::OnceInOrder {
-            self.check_order(place, offset, id);
+            self.check_order(tp, offset, id);
         }
     }
 
     /// Checks that the producer's previous record has a lower offset, and its next one a higher offset.
-    fn check_order(&mut self, place: Place, offset: i64, id: RecordId) {
-        let partition = self.partition(place);
+    fn check_order(&mut self, tp: TopicPartition, offset: i64, id: RecordId) {
+        let partition = self.partition(tp);
         let is_same_producer = |(other, _): &(&RecordId, &i64)| other.producer == id.producer;
         let previous = partition.offsets.range(..id).next_back().filter(is_same_producer);
         let next_id = RecordId { number: id.number + 1, ..id };
@@ -299,7 +299,7 @@ impl Oracle {
         let too_late = previous.filter(|&(_, &other_offset)| other_offset > offset);
         let too_early = next.filter(|&(_, &other_offset)| other_offset < offset);
         if let Some((other, other_offset)) = too_late.or(too_early) {
-            self.fail(format!("{place:?}: {id:?} at {offset}, but {other:?} at {other_offset}"));
+            self.fail(format!("{tp:?}: {id:?} at {offset}, but {other:?} at {other_offset}"));
         }
     }
 }
@@ -335,7 +335,7 @@ impl Partition {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place { topic: 0, partition: 0 };
+    const PARTITION: TopicPartition = TopicPartition { topic: 0, partition: 0 };
 
     /// Returns an oracle in which producer 0 is idempotent and producer 1 may duplicate records.
     fn oracle() -> Oracle {
@@ -353,11 +353,11 @@ mod tests {
     #[test]
     fn a_second_record_at_an_offset_is_a_violation() {
         let mut oracle = oracle();
-        oracle.on_acked(PLACE, 5, &ids(0, 0..3));
-        oracle.on_read(PLACE, 6, ids(0, 1..2)[0]);
+        oracle.on_acked(PARTITION, 5, &ids(0, 0..3));
+        oracle.on_read(PARTITION, 6, ids(0, 1..2)[0]);
         assert_eq!(oracle.violation(), None);
 
-        oracle.on_read(PLACE, 7, ids(1, 2..3)[0]);
+        oracle.on_read(PARTITION, 7, ids(1, 2..3)[0]);
         assert!(oracle.violation().is_some());
     }
 
@@ -365,43 +365,43 @@ mod tests {
     fn a_doubled_or_misplaced_record_of_an_idempotent_producer_is_a_violation() {
         // Producer 0 is idempotent, and producer 1 is not.
         let mut doubled = oracle();
-        doubled.on_acked(PLACE, 0, &ids(0, 0..2));
-        doubled.on_read(PLACE, 9, ids(0, 1..2)[0]);
+        doubled.on_acked(PARTITION, 0, &ids(0, 0..2));
+        doubled.on_read(PARTITION, 9, ids(0, 1..2)[0]);
         assert!(doubled.violation().is_some());
 
         let mut misplaced = oracle();
-        misplaced.on_acked(PLACE, 4, &ids(0, 3..5));
-        misplaced.on_acked(PLACE, 6, &ids(0, 1..2));
+        misplaced.on_acked(PARTITION, 4, &ids(0, 3..5));
+        misplaced.on_acked(PARTITION, 6, &ids(0, 1..2));
         assert!(misplaced.violation().is_some());
 
         let mut plain = oracle();
-        plain.on_acked(PLACE, 0, &ids(1, 0..2));
-        plain.on_acked(PLACE, 2, &ids(1, 0..2));
+        plain.on_acked(PARTITION, 0, &ids(1, 0..2));
+        plain.on_acked(PARTITION, 2, &ids(1, 0..2));
         assert_eq!(plain.violation(), None, "a plain producer may repeat itself");
     }
 
     #[test]
     fn an_end_below_the_acknowledged_is_a_violation_unless_the_contract_lost_it() {
         let mut oracle = oracle();
-        oracle.on_acked(PLACE, 0, &ids(0, 0..10));
-        oracle.on_loss(PLACE, 6);
-        oracle.on_end(PLACE, 6);
-        oracle.on_read(PLACE, 6, ids(1, 0..1)[0]);
+        oracle.on_acked(PARTITION, 0, &ids(0, 0..10));
+        oracle.on_loss(PARTITION, 6);
+        oracle.on_end(PARTITION, 6);
+        oracle.on_read(PARTITION, 6, ids(1, 0..1)[0]);
         assert_eq!(oracle.violation(), None);
 
-        oracle.on_end(PLACE, 5);
+        oracle.on_end(PARTITION, 5);
         assert!(oracle.violation().is_some());
     }
 
     #[test]
     fn a_log_start_beyond_the_requested_deletion_is_a_violation() {
         let mut oracle = oracle();
-        oracle.on_acked(PLACE, 0, &ids(0, 0..10));
-        oracle.on_delete_requested(PLACE, 4);
-        oracle.on_bounds(PLACE, 4, 10, 10);
+        oracle.on_acked(PARTITION, 0, &ids(0, 0..10));
+        oracle.on_delete_requested(PARTITION, 4);
+        oracle.on_bounds(PARTITION, 4, 10, 10);
         assert_eq!(oracle.violation(), None);
 
-        oracle.on_bounds(PLACE, 5, 10, 10);
+        oracle.on_bounds(PARTITION, 5, 10, 10);
         assert!(oracle.violation().is_some());
     }
 }

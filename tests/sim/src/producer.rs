@@ -19,7 +19,7 @@ use millrace_net::messages::produce::{
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, error_of};
-use crate::oracle::{Contract, Guarantee, Oracle, Place};
+use crate::oracle::{Contract, Guarantee, Oracle, TopicPartition};
 use crate::plan::Plant;
 use crate::record::{self, RecordId};
 
@@ -84,7 +84,7 @@ enum SkippedCrc {
 /// A producer's state for one partition.
 #[derive(Debug)]
 struct PartitionQueue {
-    place: Place,
+    tp: TopicPartition,
     next_number: u32,
     next_sequence: i32,
     /// The batches that are not acknowledged, oldest first.
@@ -119,10 +119,15 @@ enum InFlight {
 }
 
 impl Producer {
-    /// Creates a producer for the partitions in `places`.
-    pub fn new(oracle: &mut Oracle, profile: Profile, places: &[Place], rng: Rng) -> Self {
-        let queue = |&place: &Place| PartitionQueue {
-            place,
+    /// Creates a producer for the partitions in `topic_partitions`.
+    pub fn new(
+        oracle: &mut Oracle,
+        profile: Profile,
+        topic_partitions: &[TopicPartition],
+        rng: Rng,
+    ) -> Self {
+        let queue = |&tp: &TopicPartition| PartitionQueue {
+            tp,
             next_number: 0,
             next_sequence: 0,
             batches: VecDeque::new(),
@@ -137,7 +142,7 @@ impl Producer {
             rng,
             link: None,
             identity: None,
-            queues: places.iter().map(queue).collect(),
+            queues: topic_partitions.iter().map(queue).collect(),
             in_flight: VecDeque::new(),
             wake: 0,
             is_draining: false,
@@ -191,9 +196,8 @@ impl Producer {
         }
         self.on_disconnected(world);
 
-        let may_lose = |queue: &PartitionQueue| {
-            oracle.topics[queue.place.topic].contract == Contract::PageCache
-        };
+        let may_lose =
+            |queue: &PartitionQueue| oracle.topics[queue.tp.topic].contract == Contract::PageCache;
         if self.queues.iter().any(may_lose) {
             self.restart();
         }
@@ -280,9 +284,9 @@ impl Producer {
         for &index in &chosen {
             let records = self.send_next(index);
             let queue = &mut self.queues[index];
-            let topic = &oracle.topics[queue.place.topic];
+            let topic = &oracle.topics[queue.tp.topic];
             let part = PartitionProduceData {
-                index: i32::try_from(queue.place.partition).expect("few partitions"),
+                index: i32::try_from(queue.tp.partition).expect("few partitions"),
                 records: Some(records),
             };
             queue.sent += 1;
@@ -428,8 +432,8 @@ impl Producer {
         response: &ProduceResponse,
     ) -> Result<(), String> {
         for &index in queues {
-            let place = self.queues[index].place;
-            let topic = &oracle.topics[place.topic];
+            let tp = self.queues[index].tp;
+            let topic = &oracle.topics[tp.topic];
             let responses = response.responses.iter().filter(|data| {
                 if self.profile.version >= 13 {
                     data.topic_id == topic.id
@@ -438,8 +442,8 @@ impl Producer {
                 }
             });
             let mut parts = responses.flat_map(|data| &data.partition_responses);
-            let part = parts.find(|part| usize::try_from(part.index) == Ok(place.partition));
-            let part = part.ok_or_else(|| format!("no answer for {place:?}"))?;
+            let part = parts.find(|part| usize::try_from(part.index) == Ok(tp.partition));
+            let part = part.ok_or_else(|| format!("no response for {tp:?}"))?;
 
             self.on_partition_response(world, oracle, index, part)?;
         }
@@ -472,36 +476,36 @@ impl Producer {
         let is_deleted = match outcome_of(error) {
             // The batch may have gone to a new topic of the same name.
             Outcome::Accepted | Outcome::OutOfOrder
-                if oracle.topics[queue.place.topic].is_being_deleted =>
+                if oracle.topics[queue.tp.topic].is_being_deleted =>
             {
                 true
             }
             Outcome::Accepted if is_corrupt && reports_acceptance => {
-                return Err(format!("{:?}: a spoiled batch was taken", queue.place));
+                return Err(format!("{:?}: a corrupt batch was accepted", queue.tp));
             }
             Outcome::Accepted => {
                 let mut refused = queue.batches.iter().take(queue.refused);
                 if is_once_in_order && refused.any(|batch| !batch.may_be_stored) {
-                    let place = queue.place;
-                    return Err(format!("{place:?}: a batch was taken behind a refused one"));
+                    let tp = queue.tp;
+                    return Err(format!("{tp:?}: a batch was accepted after a refused one"));
                 }
 
                 queue.has_accepted_batch = true;
                 let batch = queue.batches.remove(position).expect("it was in flight");
                 if part.base_offset >= 0 {
-                    oracle.on_acked(queue.place, part.base_offset, &batch.ids);
+                    oracle.on_acked(queue.tp, part.base_offset, &batch.ids);
                 } else if batch.sends == 1 {
-                    return Err(format!("{:?}: no offset for a batch sent once", queue.place));
+                    return Err(format!("{:?}: no offset for a batch sent once", queue.tp));
                 }
                 false
             }
-            Outcome::NoTopic if oracle.topics[queue.place.topic].is_being_deleted => true,
+            Outcome::NoTopic if oracle.topics[queue.tp.topic].is_being_deleted => true,
             Outcome::OutOfOrder if is_once_in_order && queue.refused == 0 => {
-                let place = queue.place;
-                return Err(format!("{place:?}: {} for the next batch in order", error.name()));
+                let tp = queue.tp;
+                return Err(format!("{tp:?}: {} for the next batch in order", error.name()));
             }
             Outcome::Invalid if !is_corrupt || error != ErrorCode::CorruptMessage => {
-                return Err(format!("{:?}: {} for a good batch", queue.place, error.name()));
+                return Err(format!("{:?}: {} for a good batch", queue.tp, error.name()));
             }
             Outcome::NoTopic | Outcome::OutOfOrder | Outcome::Retry | Outcome::Invalid => {
                 if self.profile.guarantee == Guarantee::Once {

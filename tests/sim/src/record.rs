@@ -51,7 +51,7 @@ impl RecordId {
         match words.find(|(word, position)| **word != id.filler(*position)[..word.len()]) {
             None => Ok(id),
             Some((_, position)) => {
-                Err(format!("{id:?} is spoiled from byte {position} of {} on", value.len()))
+                Err(format!("{id:?} is corrupt from byte {position} of {} on", value.len()))
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::keyed::{Keyed, Profile as KeyedProfile};
 use crate::link::{Link, Socket};
 use crate::machine::Machine;
 use crate::moves;
-use crate::oracle::{Oracle, Place};
+use crate::oracle::{Oracle, TopicPartition};
 use crate::outcome::Outcome;
 use crate::plan::{self, Event, MS, Plan, Plant};
 use crate::producer::Producer;
@@ -341,9 +341,9 @@ impl Run {
             AdminResult::Inspected(ends) => {
                 self.is_inspecting = false;
                 self.oracle.clear_suspects();
-                for (place, end) in ends {
+                for (tp, end) in ends {
                     for consumer in &mut self.consumers {
-                        consumer.on_loss(place, end);
+                        consumer.on_loss(tp, end);
                     }
                 }
             }
@@ -356,18 +356,22 @@ impl Run {
             self.temporary_topics.push(number);
             let profile = plan::producer_profile(&mut self.rng);
             let partitions = 0..self.oracle.topics[number].partitions.len();
-            let places: Vec<_> =
-                partitions.map(|partition| Place { topic: number, partition }).collect();
-            self.add_clients(&[profile], &[plan::consumer_profile(&mut self.rng.clone())], &places);
+            let topic_partitions: Vec<_> =
+                partitions.map(|partition| TopicPartition { topic: number, partition }).collect();
+            self.add_clients(
+                &[profile],
+                &[plan::consumer_profile(&mut self.rng.clone())],
+                &topic_partitions,
+            );
             return;
         }
 
         self.stable_count += 1;
         if self.stable_count == self.plan.topics.len() {
-            let places = self.oracle.places();
+            let topic_partitions = self.oracle.topic_partitions();
             let producers = self.plan.producers.clone();
             let consumers = self.plan.consumers.clone();
-            self.add_clients(&producers, &consumers, &places);
+            self.add_clients(&producers, &consumers, &topic_partitions);
         }
     }
 
@@ -375,11 +379,11 @@ impl Run {
         &mut self,
         producers: &[crate::producer::Profile],
         consumers: &[consumer::Profile],
-        places: &[Place],
+        topic_partitions: &[TopicPartition],
     ) {
         for &profile in producers {
             let rng = self.rng.fork();
-            let mut producer = Producer::new(&mut self.oracle, profile, places, rng);
+            let mut producer = Producer::new(&mut self.oracle, profile, topic_partitions, rng);
             producer.plant(self.plan.plant);
             if self.phase != Phase::Faulty {
                 producer.drain();
@@ -390,7 +394,7 @@ impl Run {
         for &profile in consumers {
             let name = format!("consumer {}", self.consumers.len());
             let rng = self.rng.fork();
-            self.consumers.push(Consumer::new(name, profile, places, rng));
+            self.consumers.push(Consumer::new(name, profile, topic_partitions, rng));
         }
     }
 
@@ -471,7 +475,7 @@ impl Run {
 
     /// Makes one operation fail with EIO, in most cases in a partition's directory.
     fn inject_io_error(&mut self, operation: FailingOp) {
-        let places = self.oracle.places();
+        let topic_partitions = self.oracle.topic_partitions();
         let of_groups = self.groups.as_ref().map(Groups::directories).unwrap_or_default();
         let directory = match self.rng.below(10) {
             0 => "/data/__cluster_metadata-0".to_owned(),
@@ -480,10 +484,10 @@ impl Run {
                 let directory = &of_groups[self.rng.index(of_groups.len())];
                 format!("/data/{directory}")
             }
-            _ if places.is_empty() => return,
+            _ if topic_partitions.is_empty() => return,
             _ => {
-                let place = places[self.rng.index(places.len())];
-                format!("/data/{}-{}", self.oracle.topics[place.topic].name, place.partition)
+                let tp = topic_partitions[self.rng.index(topic_partitions.len())];
+                format!("/data/{}-{}", self.oracle.topics[tp.topic].name, tp.partition)
             }
         };
 
@@ -627,15 +631,15 @@ impl Run {
     }
 
     fn delete_records(&mut self) {
-        let places = self.oracle.places();
-        if places.is_empty() {
+        let topic_partitions = self.oracle.topic_partitions();
+        if topic_partitions.is_empty() {
             return;
         }
 
-        let place = places[self.rng.index(places.len())];
-        let acked_end = self.oracle.partition(place).acked_end();
+        let tp = topic_partitions[self.rng.index(topic_partitions.len())];
+        let acked_end = self.oracle.partition(tp).acked_end();
         let offset = self.rng.between(0, acked_end.unsigned_abs()).cast_signed();
-        self.admin.add(&self.oracle, Task::DeleteRecords(place, offset));
+        self.admin.add(&self.oracle, Task::DeleteRecords(tp, offset));
     }
 
     /// Restarts a process that has failed or stopped, and checks that a stop does not take too long.
@@ -768,10 +772,15 @@ impl Run {
             partition_bytes_max: 1 << 20,
             pause_max: MS,
         };
-        let places = self.oracle.places();
-        if !places.is_empty() {
+        let topic_partitions = self.oracle.topic_partitions();
+        if !topic_partitions.is_empty() {
             let rng = self.rng.fork();
-            self.consumers.push(Consumer::new("auditor".to_owned(), profile, &places, rng));
+            self.consumers.push(Consumer::new(
+                "auditor".to_owned(),
+                profile,
+                &topic_partitions,
+                rng,
+            ));
         }
         self.queue_listings();
     }
@@ -802,9 +811,9 @@ impl Run {
             self.transactional.as_ref().map(Transactional::unfinished),
             groups.map(Groups::unfinished),
             self.oracle
-                .places()
+                .topic_partitions()
                 .iter()
-                .map(|&place| self.oracle.partition(place).known_end())
+                .map(|&tp| self.oracle.partition(tp).known_end())
                 .collect::<Vec<_>>()
         )
     }

@@ -55,7 +55,7 @@ impl Survey {
         // A leader that is still running may commit between the two reads.
         let mut keys = BTreeSet::new();
         for _ in 0..ATTEMPTS {
-            survey.manifest = load_what_exists(io, prefix).await?;
+            survey.manifest = load_existing(io, prefix).await?;
             keys = io.list(&prefix.to_string()).await?.into_iter().collect();
             remove_damaged_end(io, &survey.manifest, &mut keys).await?;
             if is_consistent(&survey.manifest, &keys) {
@@ -276,7 +276,7 @@ async fn remove_damaged_end(
 }
 
 /// Reads a manifest without the pages that are missing.
-async fn load_what_exists(io: &Io, prefix: Prefix) -> Result<Manifest> {
+async fn load_existing(io: &Io, prefix: Prefix) -> Result<Manifest> {
     let error = match manifest::load(io, prefix, &[]).await {
         Err(error) if error.is_damage() => error,
         result => return result,

@@ -46,7 +46,7 @@ const NODES: usize = 5;
 const IDLE_TOPICS: [(&str, i32); 7] =
     [("a", 13), ("b", 7), ("c", 6), ("d", 3), ("e", 2), ("f", 1), ("g", 1)];
 /// An empty topic that is deleted during the moves.
-const DOOMED_TOPIC: &str = "doomed";
+const TOPIC_TO_DELETE: &str = "doomed";
 const BATCH_BYTES: usize = 16_000;
 
 type Checked = Result<(), String>;
@@ -155,7 +155,7 @@ impl Run {
                 self.fill(topic, index, batches + extra)?;
             }
         }
-        self.create_topic(DOOMED_TOPIC, 5)?;
+        self.create_topic(TOPIC_TO_DELETE, 5)?;
         self.create_topic(TOPIC, BUSY_PARTITIONS)?;
         self.cluster.client.begin_writing();
         Ok(())
@@ -171,7 +171,7 @@ impl Run {
         }
 
         self.set_rate("500000")?;
-        let topic_names = vec![DOOMED_TOPIC.to_owned()];
+        let topic_names = vec![TOPIC_TO_DELETE.to_owned()];
         self.call_node(0, &DeleteTopicsRequest { topic_names, ..Default::default() }, 5)?;
         self.inject_faults()?;
         self.await_balance()?;

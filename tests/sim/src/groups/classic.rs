@@ -14,7 +14,7 @@ use millrace_net::messages::sync_group::{
 };
 use millrace_world::{Rng, World};
 
-use super::ledger::{Assigner, Assignments, Identity, Mark, Spot};
+use super::ledger::{Assigner, Assignments, Identity, Mark, TopicPartition};
 use super::member::{Call, Cursor, Member, Protocol, Subscription};
 use super::wire::{self, PartitionsByName};
 use super::writer::is_transient;
@@ -241,7 +241,8 @@ impl Member {
                 shared.topics.iter().map(|topic| topic.name.clone()).collect()
             }
         };
-        let mut owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+        let mut owned: BTreeSet<TopicPartition> =
+            self.cursors.iter().map(|cursor| cursor.tp).collect();
         if keeps_all {
             owned.clear();
         }
@@ -417,14 +418,16 @@ impl Member {
                     .and_then(|member| member.group_instance_id.clone())
                     .unwrap_or_else(|| id.clone())
             };
-            let by_name: Assignments =
-                by_id.iter().map(|(id, spots)| (name_of(id), spots.clone())).collect();
+            let by_name: Assignments = by_id
+                .iter()
+                .map(|(id, topic_partitions)| (name_of(id), topic_partitions.clone()))
+                .collect();
             shared.ledgers[self.group].on_assignments_sent(response.generation_id, by_name);
 
             let assignments =
-                by_id.into_iter().map(|(member_id, spots)| SyncGroupRequestAssignment {
+                by_id.into_iter().map(|(member_id, topic_partitions)| SyncGroupRequestAssignment {
                     member_id,
-                    assignment: wire::assignment(&named(&shared.topics, &spots)),
+                    assignment: wire::assignment(&named(&shared.topics, &topic_partitions)),
                 });
             request.assignments = assignments.collect();
         }
@@ -472,10 +475,10 @@ impl Member {
 
         let named = wire::assigned(&response.assignment)
             .map_err(|error| format!("an assignment: {error}"))?;
-        let mut spots = spots(&shared.topics, &named)?;
+        let mut topic_partitions = topic_partitions(&shared.topics, &named)?;
         // The planted bug keeps the previous partitions in addition to the assigned ones.
         if shared.plant == Plant::StaleShare && self.classic().assigner == Assigner::Broker {
-            spots.extend(self.cursors.iter().map(|cursor| cursor.spot));
+            topic_partitions.extend(self.cursors.iter().map(|cursor| cursor.tp));
         }
 
         let id = self.classic().id.clone();
@@ -488,7 +491,7 @@ impl Member {
 
         let member = Identity { id: &id, instance: self.profile.instance.as_deref() };
         let ledger = &mut shared.ledgers[self.group];
-        ledger.on_synced(mark, generation, member, &spots, assigner, time);
+        ledger.on_synced(mark, generation, member, &topic_partitions, assigner, time);
         if self.profile.instance.is_none() {
             // The group keeps the old subscription of a returning static member until others join.
             ledger.on_subscribed(mark, &id, &sent_topics, time);
@@ -496,7 +499,7 @@ impl Member {
 
         self.renewed_at = mark.time;
         self.next_heartbeat = time + self.profile.heartbeat_ms * MS;
-        self.cursors = spots.into_iter().map(Cursor::new).collect();
+        self.cursors = topic_partitions.into_iter().map(Cursor::new).collect();
         Ok(())
     }
 
@@ -520,8 +523,9 @@ impl Member {
             ErrorCode::None => self.renewed_at = mark.time,
             ErrorCode::RebalanceInProgress => {
                 if self.rng.chance(700) {
-                    let spots: Vec<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
-                    self.commit_for(world, shared, &spots);
+                    let topic_partitions: Vec<TopicPartition> =
+                        self.cursors.iter().map(|cursor| cursor.tp).collect();
+                    self.commit_for(world, shared, &topic_partitions);
                 }
                 self.classic().rejoin();
             }
@@ -583,9 +587,9 @@ fn assign(
     rng: &mut Rng,
     topics: &[Topic],
     response: &JoinGroupResponse,
-) -> Result<BTreeMap<String, BTreeSet<Spot>>, String> {
+) -> Result<BTreeMap<String, BTreeSet<TopicPartition>>, String> {
     let mut subscribers: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut assignments: BTreeMap<String, BTreeSet<Spot>> = BTreeMap::new();
+    let mut assignments: BTreeMap<String, BTreeSet<TopicPartition>> = BTreeMap::new();
     for member in &response.members {
         let names = wire::subscribed(&member.metadata)
             .map_err(|error| format!("metadata of {}: {error}", member.member_id))?;
@@ -600,31 +604,34 @@ fn assign(
         for partition in 0..topic.partitions() {
             let owner = &candidates[rng.index(candidates.len())];
             if let Some(assignment) = assignments.get_mut(owner) {
-                assignment.insert(Spot { topic: index, partition });
+                assignment.insert(TopicPartition { topic: index, partition });
             }
         }
     }
     Ok(assignments)
 }
 
-fn named(topics: &[Topic], spots: &BTreeSet<Spot>) -> PartitionsByName {
+fn named(topics: &[Topic], topic_partitions: &BTreeSet<TopicPartition>) -> PartitionsByName {
     let mut named = PartitionsByName::new();
-    for spot in spots {
-        let index = i32::try_from(spot.partition).expect("few partitions");
-        named.entry(topics[spot.topic].name.clone()).or_default().insert(index);
+    for tp in topic_partitions {
+        let index = i32::try_from(tp.partition).expect("few partitions");
+        named.entry(topics[tp.topic].name.clone()).or_default().insert(index);
     }
     named
 }
 
-fn spots(topics: &[Topic], named: &PartitionsByName) -> Result<BTreeSet<Spot>, String> {
-    let mut spots = BTreeSet::new();
+fn topic_partitions(
+    topics: &[Topic],
+    named: &PartitionsByName,
+) -> Result<BTreeSet<TopicPartition>, String> {
+    let mut topic_partitions = BTreeSet::new();
     for (name, partitions) in named {
         let topic = topics.iter().position(|topic| topic.name == *name);
         let topic = topic.ok_or_else(|| format!("an assignment of {name}"))?;
         for &partition in partitions {
             let partition = usize::try_from(partition).map_err(|error| error.to_string())?;
-            spots.insert(Spot { topic, partition });
+            topic_partitions.insert(TopicPartition { topic, partition });
         }
     }
-    Ok(spots)
+    Ok(topic_partitions)
 }

@@ -15,7 +15,7 @@ use millrace_net::messages::offset_delete::{
 use millrace_world::{Rng, World};
 
 use super::SharedState;
-use super::ledger::Spot;
+use super::ledger::TopicPartition;
 use super::writer::is_transient;
 use crate::link::{Link, error_of};
 use crate::plan::MS;
@@ -79,8 +79,8 @@ impl Eraser {
 
         let time = world.time();
         self.wake = time + self.rng.between(1, 300) * MS;
-        let spots = shared.spots();
-        if self.in_flight.is_some() || spots.is_empty() {
+        let topic_partitions = shared.topic_partitions();
+        if self.in_flight.is_some() || topic_partitions.is_empty() {
             return;
         }
 
@@ -89,9 +89,11 @@ impl Eraser {
         let group =
             if self.rng.chance(600) { memberless } else { self.rng.index(shared.ledgers.len()) };
         let request = match self.rng.below(10) {
-            0..=4 if group == memberless => Some(self.commit(world, shared, group, &spots)),
-            0..=1 => Some(self.delete_group(world, shared, group, &spots)),
-            _ => self.delete_offsets(world, shared, group, &spots),
+            0..=4 if group == memberless => {
+                Some(self.commit(world, shared, group, &topic_partitions))
+            }
+            0..=1 => Some(self.delete_group(world, shared, group, &topic_partitions)),
+            _ => self.delete_offsets(world, shared, group, &topic_partitions),
         };
         self.in_flight = request.map(|request| (group, request));
     }
@@ -111,11 +113,12 @@ impl Eraser {
         world: &mut World<M>,
         shared: &mut SharedState,
         group: usize,
-        spots: &[Spot],
+        topic_partitions: &[TopicPartition],
     ) -> Call {
         let ledger = &mut shared.ledgers[group];
         let time = world.time();
-        let numbers = spots.iter().map(|&spot| ledger.on_deletion_sent(spot, time)).collect();
+        let numbers =
+            topic_partitions.iter().map(|&tp| ledger.on_deletion_sent(tp, time)).collect();
 
         let request = DeleteGroupsRequest { groups_names: vec![ledger.name().to_owned()] };
         self.send(world, &request, 2);
@@ -128,22 +131,24 @@ impl Eraser {
         world: &mut World<M>,
         shared: &mut SharedState,
         group: usize,
-        spots: &[Spot],
+        topic_partitions: &[TopicPartition],
     ) -> Option<Call> {
-        let topic = spots[self.rng.index(spots.len())].topic;
+        let topic = topic_partitions[self.rng.index(topic_partitions.len())].topic;
         let name = shared.topics[topic].name.clone();
         if shared.topics.iter().filter(|other| other.name == name).count() > 1 {
             return None;
         }
 
-        let chosen = |spot: &&Spot| spot.topic == topic && self.rng.chance(700);
-        let spots: Vec<Spot> = spots.iter().filter(chosen).copied().collect();
+        let chosen = |tp: &&TopicPartition| tp.topic == topic && self.rng.chance(700);
+        let topic_partitions: Vec<TopicPartition> =
+            topic_partitions.iter().filter(chosen).copied().collect();
         let ledger = &mut shared.ledgers[group];
         let time = world.time();
-        let numbers = spots.iter().map(|&spot| ledger.on_deletion_sent(spot, time)).collect();
+        let numbers =
+            topic_partitions.iter().map(|&tp| ledger.on_deletion_sent(tp, time)).collect();
 
-        let partitions = spots.iter().map(|spot| OffsetDeleteRequestPartition {
-            partition_index: i32::try_from(spot.partition).expect("few partitions"),
+        let partitions = topic_partitions.iter().map(|tp| OffsetDeleteRequestPartition {
+            partition_index: i32::try_from(tp.partition).expect("few partitions"),
         });
         let topic = OffsetDeleteRequestTopic { name, partitions: partitions.collect() };
         let group_id = ledger.name().to_owned();
@@ -158,19 +163,19 @@ impl Eraser {
         world: &mut World<M>,
         shared: &mut SharedState,
         group: usize,
-        spots: &[Spot],
+        topic_partitions: &[TopicPartition],
     ) -> Call {
-        let topic = spots[self.rng.index(spots.len())].topic;
+        let topic = topic_partitions[self.rng.index(topic_partitions.len())].topic;
         let ledger = &mut shared.ledgers[group];
         let time = world.time();
 
         let mut numbers = Vec::new();
         let mut partitions = Vec::new();
-        for &spot in spots.iter().filter(|spot| spot.topic == topic) {
-            let number = ledger.on_external_commit_sent(spot, time);
+        for &tp in topic_partitions.iter().filter(|tp| tp.topic == topic) {
+            let number = ledger.on_external_commit_sent(tp, time);
             numbers.push(number);
             partitions.push(OffsetCommitRequestPartition {
-                partition_index: i32::try_from(spot.partition).expect("few partitions"),
+                partition_index: i32::try_from(tp.partition).expect("few partitions"),
                 committed_offset: 0,
                 committed_metadata: Some(number.to_string()),
                 ..OffsetCommitRequestPartition::default()

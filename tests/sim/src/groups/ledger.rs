@@ -35,7 +35,7 @@ const UUID_LENGTH: usize = 36;
 
 /// A partition of one of the groups' topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Spot {
+pub(super) struct TopicPartition {
     /// The topic's index in the shared state.
     pub(super) topic: usize,
     /// The partition's index.
@@ -43,7 +43,7 @@ pub(super) struct Spot {
 }
 
 /// The partitions of each member, by [`Identity::name`].
-pub(super) type Assignments = BTreeMap<String, BTreeSet<Spot>>;
+pub(super) type Assignments = BTreeMap<String, BTreeSet<TopicPartition>>;
 
 /// The ids of a member.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +106,7 @@ impl Mark {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum CommitStatus {
     /// The outcome is unknown, and may remain so.
     Open,
     /// The commit was acknowledged or fetched.
@@ -117,7 +117,7 @@ enum Fate {
 
 #[derive(Clone, Debug)]
 struct Commit {
-    spot: Spot,
+    tp: TopicPartition,
     offset: i64,
     /// The member id of the sender.
     by: String,
@@ -130,14 +130,14 @@ struct Commit {
     over: Option<u64>,
     /// The same moment in simulated time.
     over_at: Option<u64>,
-    fate: Fate,
+    status: CommitStatus,
 }
 
 impl Commit {
     /// Creates a commit that has just been sent.
-    fn in_flight(spot: Spot, offset: i64, sender: &str, sent: Mark) -> Self {
+    fn in_flight(tp: TopicPartition, offset: i64, sender: &str, sent: Mark) -> Self {
         Self {
-            spot,
+            tp,
             offset,
             by: sender.to_owned(),
             fenced: None,
@@ -145,7 +145,7 @@ impl Commit {
             alive_at: sent.time,
             over: None,
             over_at: None,
-            fate: Fate::Open,
+            status: CommitStatus::Open,
         }
     }
 
@@ -216,7 +216,7 @@ pub(super) struct Ledger {
     era: u32,
     /// All commits and deletions. Their numbers start at 1.
     commits: Vec<Commit>,
-    histories: BTreeMap<Spot, PartitionHistory>,
+    histories: BTreeMap<TopicPartition, PartitionHistory>,
     /// The highest generation or epoch that a member has received and that is in the log.
     reported: i32,
     /// The highest generation in the log whose assignment a member computed.
@@ -235,7 +235,7 @@ pub(super) struct Ledger {
     /// The claims that were sent to the current broker process.
     claims: Claims,
     /// The name of each partition's owner in each epoch or generation.
-    owners: BTreeMap<(i32, Spot), String>,
+    owners: BTreeMap<(i32, TopicPartition), String>,
     /// Each change of the wall clock: the simulated time in ns, and the clock's lead over it in ms.
     wall_clock_leads: Vec<(u64, i64)>,
     /// The member that received the latest JoinGroup response.
@@ -354,11 +354,11 @@ impl Ledger {
         }
 
         for (number, commit) in (1..).zip(&mut self.commits) {
-            if commit.fate != Fate::Refused {
+            if commit.status != CommitStatus::Refused {
                 commit.over = Some(self.clock);
                 commit.over_at = Some(time);
-                commit.fate = Fate::Open;
-                self.histories.entry(commit.spot).or_default().candidates.insert(number);
+                commit.status = CommitStatus::Open;
+                self.histories.entry(commit.tp).or_default().candidates.insert(number);
             }
         }
     }
@@ -366,11 +366,11 @@ impl Ledger {
     // Processing.
 
     /// Records that a member has processed the offsets `from..to`.
-    pub(super) fn on_processed(&mut self, spot: Spot, from: i64, to: i64) {
-        let history = self.histories.entry(spot).or_default();
+    pub(super) fn on_processed(&mut self, tp: TopicPartition, from: i64, to: i64) {
+        let history = self.histories.entry(tp).or_default();
         if from > history.processed_end {
             let processed_end = history.processed_end;
-            self.fail(&format!("{spot:?}: processed from {from}, up to {processed_end} before"));
+            self.fail(&format!("{tp:?}: processed from {from}, up to {processed_end} before"));
             return;
         }
 
@@ -384,19 +384,24 @@ impl Ledger {
     /// `member` has an instance id only if the request carries it.
     pub(super) fn on_commit_sent(
         &mut self,
-        spot: Spot,
+        tp: TopicPartition,
         offset: i64,
         member: Identity<'_>,
         epoch: Epoch,
         time: u64,
     ) -> usize {
         let sent = self.mark(time);
-        let fenced = self.fencing_reason(spot, member, epoch);
-        self.add_commit(Commit { fenced, ..Commit::in_flight(spot, offset, member.id, sent) })
+        let fenced = self.fencing_reason(tp, member, epoch);
+        self.add_commit(Commit { fenced, ..Commit::in_flight(tp, offset, member.id, sent) })
     }
 
     /// Returns why the broker must reject a commit that is sent now, if it must.
-    fn fencing_reason(&self, spot: Spot, member: Identity<'_>, epoch: Epoch) -> Option<String> {
+    fn fencing_reason(
+        &self,
+        tp: TopicPartition,
+        member: Identity<'_>,
+        epoch: Epoch,
+    ) -> Option<String> {
         let is_classic = matches!(epoch, Epoch::Classic(_));
         let (Epoch::Classic(epoch) | Epoch::Modern(epoch)) = epoch;
 
@@ -413,7 +418,7 @@ impl Ledger {
         }
 
         // A classic coordinator checks only the generation. One that assigns also checks the owner.
-        let history = self.histories.get(&spot)?;
+        let history = self.histories.get(&tp)?;
         let owner = history.last_owner.as_ref()?;
         let checks_owner = if self.spec.is_mixed { epoch < owner.epoch } else { !is_classic };
         if checks_owner && owner.id != member.id && !history.stale_owners.contains(member.id) {
@@ -425,17 +430,17 @@ impl Ledger {
     /// Adds a commit, or a deletion, and returns its number.
     fn add_commit(&mut self, commit: Commit) -> usize {
         self.log(format_args!("commit {}: {commit:?}", self.commits.len() + 1));
-        let spot = commit.spot;
+        let tp = commit.tp;
         self.commits.push(commit);
         let number = self.commits.len();
-        self.histories.entry(spot).or_default().candidates.insert(number);
+        self.histories.entry(tp).or_default().candidates.insert(number);
         number
     }
 
     /// Returns the partition and the offset of a commit.
-    pub(super) fn commit(&self, number: usize) -> (Spot, i64) {
+    pub(super) fn commit(&self, number: usize) -> (TopicPartition, i64) {
         let commit = &self.commits[number - 1];
-        (commit.spot, commit.offset)
+        (commit.tp, commit.offset)
     }
 
     /// Gives a stale commit the newest generation, which imitates a coordinator that does not check it.
@@ -461,19 +466,19 @@ impl Ledger {
             commit.over_at.get_or_insert(time);
         }
 
-        let spot = commit.spot;
+        let tp = commit.tp;
         let sent = commit.sent;
         if error.is_none() {
             self.acked_count += u64::from(!commit.is_deletion());
             if let Some(reason) = commit.fenced.clone() {
                 let sender = commit.by.clone();
-                self.fail(&format!("{spot:?}: the commit of {sender} was taken after {reason}"));
+                self.fail(&format!("{tp:?}: the commit of {sender} was taken after {reason}"));
                 return;
             }
             // If the offsets topic may have lost records since, the commit may be gone.
             if sent.losses == losses {
-                commit.fate = Fate::Applied;
-                self.on_current(spot, Some(number), sent.clock);
+                commit.status = CommitStatus::Applied;
+                self.on_current(tp, Some(number), sent.clock);
             }
             return;
         }
@@ -482,89 +487,89 @@ impl Ledger {
         }
 
         self.fenced_count += u64::from(commit.fenced.is_some());
-        if commit.fate == Fate::Applied {
-            self.fail(&format!("{spot:?}: commit {number} was seen and then {}", error.name()));
+        if commit.status == CommitStatus::Applied {
+            self.fail(&format!("{tp:?}: commit {number} was seen and then {}", error.name()));
             return;
         }
 
-        commit.fate = Fate::Refused;
-        self.histories.entry(spot).or_default().candidates.remove(&number);
+        commit.status = CommitStatus::Refused;
+        self.histories.entry(tp).or_default().candidates.remove(&number);
     }
 
     /// Checks a fetched offset, which is -1 if the group has none, and records its commit as the
     /// current one. `metadata` is that commit's number, and `mark` is from the fetch request.
     pub(super) fn on_offset(
         &mut self,
-        spot: Spot,
+        tp: TopicPartition,
         offset: i64,
         metadata: &str,
         mark: Mark,
         time: u64,
     ) {
-        self.log(format_args!("{spot:?} is at {offset} by {metadata:?}, {mark:?}"));
+        self.log(format_args!("{tp:?} is at {offset} by {metadata:?}, {mark:?}"));
         self.clock += 1;
         // The fetch predates a loss of the group's state, so it proves nothing.
         if mark.losses != self.losses {
             return;
         }
         if offset < 0 {
-            self.on_no_offset(spot, mark, time);
+            self.on_no_offset(tp, mark, time);
             return;
         }
 
         let number = metadata.parse::<usize>().ok();
         let number = number.filter(|number| (1..=self.commits.len()).contains(number));
         let Some(number) = number else {
-            self.fail(&format!("{spot:?}: offset {offset} with metadata {metadata:?}"));
+            self.fail(&format!("{tp:?}: offset {offset} with metadata {metadata:?}"));
             return;
         };
 
         let clock = self.clock;
-        let history = self.histories.entry(spot).or_default();
+        let history = self.histories.entry(tp).or_default();
         let was_alive = |superseded: &u64| *superseded >= mark.clock;
         let is_candidate = history.candidates.contains(&number)
             || history.superseded.get(&number).is_some_and(was_alive);
         let processed_end = history.processed_end;
 
         let commit = &mut self.commits[number - 1];
-        if commit.spot != spot || commit.offset != offset {
-            let actual = format!("{:?} {}", commit.spot, commit.offset);
-            self.fail(&format!("{spot:?}: {offset} by commit {number}, which was of {actual}"));
+        if commit.tp != tp || commit.offset != offset {
+            let actual = format!("{:?} {}", commit.tp, commit.offset);
+            self.fail(&format!("{tp:?}: {offset} by commit {number}, which was of {actual}"));
             return;
         }
         if let Some(reason) = commit.fenced.clone() {
             let sender = commit.by.clone();
-            self.fail(&format!("{spot:?}: commit {number} of {sender} is seen; {reason} before"));
+            self.fail(&format!("{tp:?}: commit {number} of {sender} is seen; {reason} before"));
             return;
         }
         if offset > processed_end {
-            self.fail(&format!("{spot:?}: committed {offset}, processed up to {processed_end}"));
+            self.fail(&format!("{tp:?}: committed {offset}, processed up to {processed_end}"));
             return;
         }
         if !is_candidate {
-            let fate = commit.fate;
+            let status = commit.status;
             self.fail(&format!(
-                "{spot:?}: commit {number} of offset {offset} ({fate:?}) is seen after newer \
+                "{tp:?}: commit {number} of offset {offset} ({status:?}) is seen after newer \
                  ones, {:?} may be",
-                self.histories[&spot].candidates
+                self.histories[&tp].candidates
             ));
             return;
         }
 
-        commit.fate = Fate::Applied;
+        commit.status = CommitStatus::Applied;
         commit.alive_at = commit.alive_at.max(mark.time);
         commit.over.get_or_insert(clock);
         commit.over_at.get_or_insert(time);
-        self.on_current(spot, Some(number), mark.clock);
+        self.on_current(tp, Some(number), mark.clock);
     }
 
     /// Records that a commit was the current one at some point after the logical time `since`, which
     /// supersedes the commits that had ended before. A `number` of `None` stands for any deletion.
     ///
     /// `since` is a request's mark, so a commit that ended at the same count ended after the request.
-    fn on_current(&mut self, spot: Spot, number: Option<usize>, since: u64) {
+    fn on_current(&mut self, tp: TopicPartition, number: Option<usize>, since: u64) {
         let Self { histories, commits, clock, .. } = self;
-        let PartitionHistory { candidates, superseded, .. } = histories.entry(spot).or_default();
+        let PartitionHistory { candidates, superseded, .. } = histories.entry(tp).or_default();
         // A commit that had not ended by then may have taken effect afterwards.
         candidates.retain(|&other| {
             let commit = other.checked_sub(1).map(|other| &commits[other]);
@@ -662,34 +667,43 @@ impl Ledger {
         mark: Mark,
         generation: i32,
         member: Identity<'_>,
-        spots: &BTreeSet<Spot>,
+        topic_partitions: &BTreeSet<TopicPartition>,
         assigner: Assigner,
         time: u64,
     ) {
         let name = member.name();
-        self.log(format_args!("{name} has {spots:?} in generation {generation}, {assigner:?}"));
+        self.log(format_args!(
+            "{name} has {topic_partitions:?} in generation {generation}, {assigner:?}"
+        ));
         // The group's epochs have restarted since the request, so generations are not comparable.
         if mark.era != self.era {
-            self.forget_last_owners(spots.iter());
+            self.forget_last_owners(topic_partitions.iter());
             return;
         }
 
-        self.check_one_owner(generation, member, spots, time);
+        self.check_one_owner(generation, member, topic_partitions, time);
         self.reported = self.reported.max(generation);
         match assigner {
             Assigner::Member => {
                 self.leader_generation = self.leader_generation.max(generation);
                 self.end_ownerships_below(generation);
-                self.check_leader_assignment(generation, name, spots);
+                self.check_leader_assignment(generation, name, topic_partitions);
             }
-            Assigner::Broker => self.record_assignment(member.id, generation, spots, mark, time),
+            Assigner::Broker => {
+                self.record_assignment(member.id, generation, topic_partitions, mark, time)
+            }
         }
-        self.on_classic_view(member, generation, spots, mark);
+        self.on_classic_view(member, generation, topic_partitions, mark);
     }
 
     /// Checks that all assignments of a generation come from one request of its leader. A group that
     /// was converted to the classic protocol keeps its assignments without such a request.
-    fn check_leader_assignment(&mut self, generation: i32, name: &str, spots: &BTreeSet<Spot>) {
+    fn check_leader_assignment(
+        &mut self,
+        generation: i32,
+        name: &str,
+        topic_partitions: &BTreeSet<TopicPartition>,
+    ) {
         let none = BTreeSet::new();
         let proposals = self.proposals.entry(generation).or_default();
         if proposals.is_empty() && self.spec.is_mixed {
@@ -702,8 +716,11 @@ impl Ledger {
             let is_alias = |id: &String| {
                 aliases.is_some_and(|aliases| aliases.contains(id)) || is_generated_for(id, name)
             };
-            let named = assignments.iter().find(|(id, _)| is_alias(id)).map(|(_, spots)| spots);
-            assignments.get(name).or(named).unwrap_or(&none) != spots
+            let named = assignments
+                .iter()
+                .find(|(id, _)| is_alias(id))
+                .map(|(_, topic_partitions)| topic_partitions);
+            assignments.get(name).or(named).unwrap_or(&none) != topic_partitions
         };
 
         let contradicted =
@@ -711,7 +728,7 @@ impl Ledger {
         refuted.extend(contradicted.map(|(index, _)| index));
         if refuted.len() == proposals.len() {
             self.fail(&format!(
-                "{name} gets {spots:?} in generation {generation}, which no leader gave together \
+                "{name} gets {topic_partitions:?} in generation {generation}, which no leader gave together \
                  with what others got"
             ));
         }
@@ -751,9 +768,9 @@ pub(super) struct Heartbeat<'a> {
     /// Whether the request had epoch 0.
     pub(super) is_join: bool,
     /// The assignment, if the response has one.
-    pub(super) assigned: Option<&'a BTreeSet<Spot>>,
+    pub(super) assigned: Option<&'a BTreeSet<TopicPartition>>,
     /// The partitions that the member owns when the response arrives.
-    pub(super) owned: &'a BTreeSet<Spot>,
+    pub(super) owned: &'a BTreeSet<TopicPartition>,
 }
 
 /// Whether the error proves that a commit was not applied, which a storage error does not.

@@ -18,7 +18,7 @@ use millrace_net::messages::{
 use millrace_world::{ClientId, Rng, World};
 
 use super::classic::Classic;
-use super::ledger::{Mark, ProtocolKind, Spot};
+use super::ledger::{Mark, ProtocolKind, TopicPartition};
 use super::modern::Modern;
 use super::plan::MemberPlan;
 use super::writer::{Topic, is_transient};
@@ -98,7 +98,7 @@ pub(super) struct OffsetVersions {
 /// A member's progress in a partition that it owns.
 #[derive(Clone, Debug)]
 pub(super) struct Cursor {
-    pub(super) spot: Spot,
+    pub(super) tp: TopicPartition,
     /// The next offset to process, or `None` until the committed offset is fetched.
     pub(super) position: Option<i64>,
     /// The last committed offset, or -1.
@@ -109,8 +109,8 @@ pub(super) struct Cursor {
 
 impl Cursor {
     /// Creates the cursor of a newly assigned partition.
-    pub(super) const fn new(spot: Spot) -> Self {
-        Self { spot, position: None, committed: -1, requested: None }
+    pub(super) const fn new(tp: TopicPartition) -> Self {
+        Self { tp, position: None, committed: -1, requested: None }
     }
 }
 
@@ -243,8 +243,8 @@ impl Member {
     }
 
     /// Whether it has a partition.
-    pub(super) fn owns(&self, spot: Spot) -> bool {
-        self.cursors.iter().any(|cursor| cursor.spot == spot)
+    pub(super) fn owns(&self, tp: TopicPartition) -> bool {
+        self.cursors.iter().any(|cursor| cursor.tp == tp)
     }
 
     /// Whether its assignment was made for a predecessor, whose subscription may differ.
@@ -286,7 +286,7 @@ impl Member {
             Protocol::Modern(modern) => modern.is_stable(),
         };
         let is_finished = |cursor: &Cursor| {
-            let end = shared.topics[cursor.spot.topic].ends.get(cursor.spot.partition).copied();
+            let end = shared.topics[cursor.tp.topic].ends.get(cursor.tp.partition).copied();
             cursor.position == end && (cursor.committed == end.unwrap_or(0) || end == Some(0))
         };
         is_stable && self.renewed_at > since && self.cursors.iter().all(is_finished)
@@ -296,7 +296,7 @@ impl Member {
     pub(super) fn describe(&self) -> String {
         let cursors = self.cursors.iter();
         let cursors: Vec<_> =
-            cursors.map(|cursor| (cursor.spot, cursor.position, cursor.committed)).collect();
+            cursors.map(|cursor| (cursor.tp, cursor.position, cursor.committed)).collect();
         let requests: Vec<_> = self.sent.iter().map(|sent| &sent.request).collect();
         let protocol = match &self.protocol {
             Protocol::Classic(classic) => classic.describe(),
@@ -392,7 +392,7 @@ impl Member {
         let oldest = links.filter_map(Link::waits_since).min();
         match oldest {
             Some(sent) if time > sent + RESPONSE_NS_MAX => {
-                Err(format!("no answer for a minute: {}", self.describe()))
+                Err(format!("no response for a minute: {}", self.describe()))
             }
             Some(_) | None => Ok(()),
         }
@@ -671,16 +671,17 @@ impl Member {
             return;
         }
 
-        let spots: Vec<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
-        if self.commit_for(world, shared, &spots) {
+        let topic_partitions: Vec<TopicPartition> =
+            self.cursors.iter().map(|cursor| cursor.tp).collect();
+        if self.commit_for(world, shared, &topic_partitions) {
             self.next_commit = time + 1 + self.rng.below(self.profile.commit_ms * MS);
         }
     }
 
     /// Commits all positions, even unchanged ones, as a member does when it loses its partitions.
     pub(super) fn commit_all<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
-        let position = |cursor: &Cursor| Some((cursor.spot, cursor.position?));
-        let due: Vec<(Spot, i64)> = self.cursors.iter().filter_map(position).collect();
+        let position = |cursor: &Cursor| Some((cursor.tp, cursor.position?));
+        let due: Vec<(TopicPartition, i64)> = self.cursors.iter().filter_map(position).collect();
         if !due.is_empty() && self.is_member() && self.link.is_some() {
             self.send_commit(world, shared, &due);
         }
@@ -698,15 +699,15 @@ impl Member {
         &mut self,
         world: &mut World<M>,
         shared: &mut SharedState,
-        spots: &[Spot],
+        topic_partitions: &[TopicPartition],
     ) -> bool {
-        let due: Vec<(Spot, i64)> = self
+        let due: Vec<(TopicPartition, i64)> = self
             .cursors
             .iter()
             .filter(|cursor| {
-                spots.contains(&cursor.spot) && cursor.position > Some(cursor.committed)
+                topic_partitions.contains(&cursor.tp) && cursor.position > Some(cursor.committed)
             })
-            .filter_map(|cursor| Some((cursor.spot, cursor.position?)))
+            .filter_map(|cursor| Some((cursor.tp, cursor.position?)))
             .collect();
         if due.is_empty() || !self.is_member() || self.link.is_none() {
             return false;
@@ -718,17 +719,17 @@ impl Member {
 
     fn fetch_missing_offsets<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let unknown = |cursor: &&Cursor| cursor.position.is_none();
-        let spots: Vec<Spot> =
-            self.cursors.iter().filter(unknown).map(|cursor| cursor.spot).collect();
+        let topic_partitions: Vec<TopicPartition> =
+            self.cursors.iter().filter(unknown).map(|cursor| cursor.tp).collect();
         let is_busy = self.waits_for(|request| matches!(request, Call::Offsets));
-        if !spots.is_empty() && !is_busy && self.link.is_some() {
-            self.send_offset_fetch(world, shared, &spots);
+        if !topic_partitions.is_empty() && !is_busy && self.link.is_some() {
+            self.send_offset_fetch(world, shared, &topic_partitions);
         }
     }
 
     /// Starts a partition without a position at its fetched offset.
-    pub(super) fn on_offset(&mut self, spot: Spot, offset: i64) {
-        let cursor = self.cursors.iter_mut().find(|cursor| cursor.spot == spot);
+    pub(super) fn on_offset(&mut self, tp: TopicPartition, offset: i64) {
+        let cursor = self.cursors.iter_mut().find(|cursor| cursor.tp == tp);
         if let Some(cursor) = cursor.filter(|cursor| cursor.position.is_none()) {
             cursor.position = Some(offset.max(0));
             cursor.committed = offset;
@@ -736,8 +737,8 @@ impl Member {
     }
 
     /// Records an acknowledged commit.
-    pub(super) fn on_commit_done(&mut self, spot: Spot, offset: i64) {
-        if let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.spot == spot) {
+    pub(super) fn on_commit_done(&mut self, tp: TopicPartition, offset: i64) {
+        if let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.tp == tp) {
             cursor.committed = cursor.committed.max(offset);
         }
     }
@@ -752,9 +753,9 @@ impl Member {
             cursor.requested = cursor.position;
             let Some(fetch_offset) = cursor.position else { continue };
 
-            let Topic { name, id, .. } = &shared.topics[cursor.spot.topic];
+            let Topic { name, id, .. } = &shared.topics[cursor.tp.topic];
             let part = FetchPartition {
-                partition: i32::try_from(cursor.spot.partition).expect("few partitions"),
+                partition: i32::try_from(cursor.tp.partition).expect("few partitions"),
                 fetch_offset,
                 partition_max_bytes: self.profile.fetch_bytes,
                 ..FetchPartition::default()
@@ -804,8 +805,8 @@ impl Member {
             for part in &data.partitions {
                 let partition = usize::try_from(part.partition_index)
                     .map_err(|_| "a negative partition".to_owned())?;
-                let spot = Spot { topic, partition };
-                let cursor = self.cursors.iter_mut().find(|cursor| cursor.spot == spot);
+                let tp = TopicPartition { topic, partition };
+                let cursor = self.cursors.iter_mut().find(|cursor| cursor.tp == tp);
                 // The partition may have been revoked, or revoked and assigned again, meanwhile.
                 let Some(cursor) = cursor else { continue };
                 let Some(from) = cursor.requested.take() else { continue };
@@ -818,14 +819,14 @@ impl Member {
                     if is_transient(error) {
                         continue;
                     }
-                    return Err(format!("{spot:?} from {from}: {}", error.name()));
+                    return Err(format!("{tp:?} from {from}: {}", error.name()));
                 }
 
                 let bytes = part.records.as_deref().unwrap_or_default();
-                let to = wire::read(bytes, from)
-                    .map_err(|violation| format!("{spot:?}: {violation}"))?;
+                let to =
+                    wire::read(bytes, from).map_err(|violation| format!("{tp:?}: {violation}"))?;
                 if to > from {
-                    shared.ledgers[self.group].on_processed(spot, from, to);
+                    shared.ledgers[self.group].on_processed(tp, from, to);
                     cursor.position = Some(to);
                 }
             }

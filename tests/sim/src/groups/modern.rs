@@ -10,7 +10,7 @@ use millrace_net::messages::consumer_group_heartbeat::{
 use millrace_world::{Rng, World};
 
 use super::SharedState;
-use super::ledger::{Heartbeat, Identity, Mark, Spot};
+use super::ledger::{Heartbeat, Identity, Mark, TopicPartition};
 use super::member::{Call, Cursor, Member, Protocol, Subscription};
 use super::writer::is_transient;
 use crate::link::error_of;
@@ -27,7 +27,7 @@ pub(super) struct Modern {
     /// The member epoch, which is 0 until the member has joined.
     epoch: i32,
     /// The latest assignment.
-    target: BTreeSet<Spot>,
+    target: BTreeSet<TopicPartition>,
     /// Whether the latest assignment has a topic or a partition that the clients do not know yet.
     has_unknown_partition: bool,
     /// Whether the next heartbeat has all fields.
@@ -149,13 +149,13 @@ impl Member {
     /// Revokes the partitions that are no longer assigned, and then takes the new ones.
     fn reconcile<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let time = world.time();
-        let owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+        let owned: BTreeSet<TopicPartition> = self.cursors.iter().map(|cursor| cursor.tp).collect();
         let modern = self.modern();
         if modern.epoch == 0 {
             return;
         }
 
-        let revoked: Vec<Spot> = owned.difference(&modern.target).copied().collect();
+        let revoked: Vec<TopicPartition> = owned.difference(&modern.target).copied().collect();
         if !revoked.is_empty() {
             match modern.revokes_at {
                 None => {
@@ -167,7 +167,7 @@ impl Member {
                     if self.rng.chance(700) {
                         self.commit_for(world, shared, &revoked);
                     }
-                    self.cursors.retain(|cursor| !revoked.contains(&cursor.spot));
+                    self.cursors.retain(|cursor| !revoked.contains(&cursor.tp));
                     let modern = self.modern();
                     modern.revokes_at = None;
                     modern.reports_owned = true;
@@ -180,7 +180,7 @@ impl Member {
         }
 
         modern.revokes_at = None;
-        let new: Vec<Spot> = modern.target.difference(&owned).copied().collect();
+        let new: Vec<TopicPartition> = modern.target.difference(&owned).copied().collect();
         if !new.is_empty() {
             modern.reports_owned = true;
             self.cursors.extend(new.into_iter().map(Cursor::new));
@@ -214,7 +214,8 @@ impl Member {
 
         let mut holds = None;
         if reports_owned {
-            let owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+            let owned: BTreeSet<TopicPartition> =
+                self.cursors.iter().map(|cursor| cursor.tp).collect();
             request.topic_partitions = Some(by_topic_id(shared, &owned));
             // The member takes its assigned partitions as soon as it can.
             holds = Some(owned.union(&self.modern().target).copied().collect());
@@ -265,7 +266,7 @@ impl Member {
             return self.on_heartbeat_refused(world, shared, mark, error);
         }
 
-        let owned: BTreeSet<Spot> = self.cursors.iter().map(|cursor| cursor.spot).collect();
+        let owned: BTreeSet<TopicPartition> = self.cursors.iter().map(|cursor| cursor.tp).collect();
         let modern = self.modern();
         if let Some(id) = &response.member_id {
             modern.id.clone_from(id);
@@ -275,11 +276,11 @@ impl Member {
         let assigned = match &response.assignment {
             None => None,
             Some(assignment) => {
-                let spots = spots(shared, &assignment.topic_partitions);
-                modern.has_unknown_partition = spots.is_none();
+                let topic_partitions = topic_partitions(shared, &assignment.topic_partitions);
+                modern.has_unknown_partition = topic_partitions.is_none();
                 // A complete heartbeat makes the coordinator repeat the assignment.
-                modern.sends_all_fields |= spots.is_none();
-                spots
+                modern.sends_all_fields |= topic_partitions.is_none();
+                topic_partitions
             }
         };
         if let Some(assigned) = &assigned {
@@ -370,11 +371,11 @@ impl Member {
     }
 }
 
-fn by_topic_id(shared: &SharedState, owned: &BTreeSet<Spot>) -> Vec<TopicPartitions> {
+fn by_topic_id(shared: &SharedState, owned: &BTreeSet<TopicPartition>) -> Vec<TopicPartitions> {
     let mut topics: Vec<TopicPartitions> = Vec::new();
-    for spot in owned {
-        let topic_id = shared.topics[spot.topic].id;
-        let index = i32::try_from(spot.partition).expect("few partitions");
+    for tp in owned {
+        let topic_id = shared.topics[tp.topic].id;
+        let index = i32::try_from(tp.partition).expect("few partitions");
         match topics.iter_mut().find(|topic| topic.topic_id == topic_id) {
             Some(topic) => topic.partitions.push(index),
             None => topics.push(TopicPartitions { topic_id, partitions: vec![index] }),
@@ -384,8 +385,11 @@ fn by_topic_id(shared: &SharedState, owned: &BTreeSet<Spot>) -> Vec<TopicPartiti
 }
 
 /// Resolves an assignment. Returns `None` if the clients do not know one of its partitions yet.
-fn spots(shared: &SharedState, assigned: &[TopicPartitions]) -> Option<BTreeSet<Spot>> {
-    let mut spots = BTreeSet::new();
+fn topic_partitions(
+    shared: &SharedState,
+    assigned: &[TopicPartitions],
+) -> Option<BTreeSet<TopicPartition>> {
+    let mut topic_partitions = BTreeSet::new();
     for entry in assigned {
         let topic = shared.topics.iter().position(|topic| topic.id == entry.topic_id)?;
         for &partition in &entry.partitions {
@@ -393,8 +397,8 @@ fn spots(shared: &SharedState, assigned: &[TopicPartitions]) -> Option<BTreeSet<
             if partition >= shared.topics[topic].ends.len() {
                 return None;
             }
-            spots.insert(Spot { topic, partition });
+            topic_partitions.insert(TopicPartition { topic, partition });
         }
     }
-    Some(spots)
+    Some(topic_partitions)
 }

@@ -13,7 +13,7 @@ use millrace_wire::Uuid;
 use millrace_world::World;
 
 use super::SharedState;
-use super::ledger::{Epoch, Identity, Mark, Spot};
+use super::ledger::{Epoch, Identity, Mark, TopicPartition};
 use super::member::{Call, Member, Protocol};
 use super::writer::is_transient;
 use crate::link::error_of;
@@ -30,7 +30,7 @@ const EPOCHS_FROM: i16 = 9;
 /// One partition of an OffsetFetch response, in any version.
 #[derive(Clone, Debug)]
 pub(super) struct FetchedOffset {
-    pub(super) spot: Spot,
+    pub(super) tp: TopicPartition,
     /// The committed offset, or -1.
     pub(super) offset: i64,
     pub(super) metadata: String,
@@ -41,15 +41,15 @@ pub(super) fn fetch_request(
     shared: &SharedState,
     group_id: &str,
     member: Option<(&str, i32)>,
-    spots: &[Spot],
+    topic_partitions: &[TopicPartition],
     version: i16,
 ) -> OffsetFetchRequest {
     let mut topics: Vec<(usize, Vec<i32>)> = Vec::new();
-    for spot in spots {
-        let index = i32::try_from(spot.partition).expect("few partitions");
-        match topics.iter_mut().find(|(topic, _)| *topic == spot.topic) {
+    for tp in topic_partitions {
+        let index = i32::try_from(tp.partition).expect("few partitions");
+        match topics.iter_mut().find(|(topic, _)| *topic == tp.topic) {
             Some((_, indexes)) => indexes.push(index),
-            None => topics.push((spot.topic, vec![index])),
+            None => topics.push((tp.topic, vec![index])),
         }
     }
 
@@ -92,9 +92,9 @@ pub(super) fn fetched_offsets(
     let mut offsets = Vec::new();
     let mut add = |topic: Option<usize>, index: i32, offset, metadata: &Option<String>, code| {
         if let (Some(topic), Ok(partition), 0) = (topic, usize::try_from(index), code) {
-            let spot = Spot { topic, partition };
+            let tp = TopicPartition { topic, partition };
             offsets.push(FetchedOffset {
-                spot,
+                tp,
                 offset,
                 metadata: metadata.clone().unwrap_or_default(),
             });
@@ -139,7 +139,7 @@ impl Member {
         &mut self,
         world: &mut World<M>,
         shared: &mut SharedState,
-        due: &[(Spot, i64)],
+        due: &[(TopicPartition, i64)],
     ) {
         let (id, protocol_epoch) = match &self.protocol {
             Protocol::Classic(classic) => {
@@ -160,23 +160,23 @@ impl Member {
 
         // The numbers must have the order of the response, which is grouped by topic.
         let mut due = due.to_vec();
-        due.sort_by_key(|(spot, _)| spot.topic);
+        due.sort_by_key(|(tp, _)| tp.topic);
         let mut numbers = Vec::new();
         let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
-        for (spot, offset) in due {
+        for (tp, offset) in due {
             let ledger = &mut shared.ledgers[self.group];
             let member = Identity { id: &id, instance: instance.as_deref() };
-            let number = ledger.on_commit_sent(spot, offset, member, protocol_epoch, world.time());
+            let number = ledger.on_commit_sent(tp, offset, member, protocol_epoch, world.time());
             numbers.push(number);
 
             let part = OffsetCommitRequestPartition {
-                partition_index: i32::try_from(spot.partition).expect("few partitions"),
+                partition_index: i32::try_from(tp.partition).expect("few partitions"),
                 committed_offset: offset,
                 committed_metadata: Some(number.to_string()),
                 ..OffsetCommitRequestPartition::default()
             };
-            let name = &shared.topics[spot.topic].name;
-            let topic_id = shared.topics[spot.topic].id;
+            let name = &shared.topics[tp.topic].name;
+            let topic_id = shared.topics[tp.topic].id;
             match topics.iter_mut().find(|topic| topic.name == *name) {
                 Some(topic) => topic.partitions.push(part),
                 None => topics.push(OffsetCommitRequestTopic {
@@ -213,13 +213,13 @@ impl Member {
             let number = *remaining.next().ok_or("more partitions than were committed")?;
             let error = error_of(part.error_code)?;
             let ledger = &mut shared.ledgers[self.group];
-            let (spot, offset) = ledger.commit(number);
+            let (tp, offset) = ledger.commit(number);
             ledger.on_commit_response(number, error, time);
 
             if error.is_none() {
-                self.on_commit_done(spot, offset);
+                self.on_commit_done(tp, offset);
             } else if !is_transient(error) && !is_about_membership(error) {
-                return Err(format!("{spot:?}: a commit is answered with {}", error.name()));
+                return Err(format!("{tp:?}: a commit is answered with {}", error.name()));
             } else if error == ErrorCode::FencedInstanceId {
                 self.become_fenced(shared);
                 return Ok(());
@@ -236,7 +236,7 @@ impl Member {
         &mut self,
         world: &mut World<M>,
         shared: &mut SharedState,
-        spots: &[Spot],
+        topic_partitions: &[TopicPartition],
     ) {
         let version = self.profile.offset_versions.fetch;
         let member = match &self.protocol {
@@ -246,7 +246,8 @@ impl Member {
         };
         let version = if member.is_some() { version.max(EPOCHS_FROM) } else { version };
 
-        let request = fetch_request(shared, &self.profile.group_id, member, spots, version);
+        let request =
+            fetch_request(shared, &self.profile.group_id, member, topic_partitions, version);
         self.send(world, shared, Call::Offsets, &request, version);
     }
 
@@ -259,10 +260,10 @@ impl Member {
     ) -> Result<(), String> {
         match fetched_offsets(shared, response) {
             Ok(offsets) => {
-                for FetchedOffset { spot, offset, metadata } in offsets {
+                for FetchedOffset { tp, offset, metadata } in offsets {
                     let ledger = &mut shared.ledgers[self.group];
-                    ledger.on_offset(spot, offset, &metadata, mark, time);
-                    self.on_offset(spot, offset);
+                    ledger.on_offset(tp, offset, &metadata, mark, time);
+                    self.on_offset(tp, offset);
                 }
                 Ok(())
             }

@@ -19,7 +19,7 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use millrace_wire::Uuid;
 use millrace_world::{Rng, World};
 
-use super::ledger::Spot;
+use super::ledger::TopicPartition;
 use crate::link::{Link, error_of};
 use crate::plan::MS;
 
@@ -46,12 +46,14 @@ impl Topic {
 }
 
 /// Returns all partitions that are known to exist.
-pub(super) fn existing_partitions(topics: &[Topic]) -> Vec<Spot> {
-    let mut spots = Vec::new();
+pub(super) fn existing_partitions(topics: &[Topic]) -> Vec<TopicPartition> {
+    let mut topic_partitions = Vec::new();
     for (index, topic) in topics.iter().enumerate() {
-        spots.extend((0..topic.partitions()).map(|partition| Spot { topic: index, partition }));
+        topic_partitions.extend(
+            (0..topic.partitions()).map(|partition| TopicPartition { topic: index, partition }),
+        );
     }
-    spots
+    topic_partitions
 }
 
 /// A change to the topic with the given index.
@@ -76,7 +78,7 @@ enum Call {
 
 #[derive(Clone, Debug)]
 struct Batch {
-    spot: Spot,
+    tp: TopicPartition,
     count: i64,
     bytes: Bytes,
 }
@@ -201,9 +203,9 @@ impl Writer {
         }
         let batch = self.current.clone()?;
 
-        let index = i32::try_from(batch.spot.partition).expect("few partitions");
+        let index = i32::try_from(batch.tp.partition).expect("few partitions");
         let data = PartitionProduceData { index, records: Some(batch.bytes.clone()) };
-        let name = topics[batch.spot.topic].name.clone();
+        let name = topics[batch.tp.topic].name.clone();
         let data = TopicProduceData { name, partition_data: vec![data], ..Default::default() };
         let request = ProduceRequest {
             acks: -1,
@@ -217,13 +219,13 @@ impl Writer {
 
     /// Builds the next batch of a random partition, if any exists.
     fn batch(&mut self, topics: &[Topic], id: ProducerId, epoch: i16) -> Option<Batch> {
-        let spots = existing_partitions(topics);
-        if spots.is_empty() {
+        let topic_partitions = existing_partitions(topics);
+        if topic_partitions.is_empty() {
             return None;
         }
 
-        let spot = spots[self.rng.index(spots.len())];
-        let end = topics[spot.topic].ends[spot.partition];
+        let tp = topic_partitions[self.rng.index(topic_partitions.len())];
+        let end = topics[tp.topic].ends[tp.partition];
         let count = i64::try_from(self.rng.between(1, 6)).expect("few");
 
         let base_sequence = i32::try_from(end).expect("few records");
@@ -233,7 +235,7 @@ impl Writer {
             builder.append(TIMESTAMP_MS, None, Some(&number.to_be_bytes()), &[]);
         }
         let bytes = builder.build().expect("no codec can fail");
-        Some(Batch { spot, count, bytes })
+        Some(Batch { tp, count, bytes })
     }
 
     /// Handles incoming data or a closed connection.
@@ -294,12 +296,12 @@ impl Writer {
                     return Ok(());
                 }
 
-                let end = &mut topics[batch.spot.topic].ends[batch.spot.partition];
+                let end = &mut topics[batch.tp.topic].ends[batch.tp.partition];
                 let is_right = error.is_none() && part.base_offset == *end;
                 if !is_right && error != ErrorCode::DuplicateSequenceNumber {
                     let base = part.base_offset;
                     let name = error.name();
-                    return Err(format!("{:?}: {name}, offset {base}, not {end}", batch.spot));
+                    return Err(format!("{:?}: {name}, offset {base}, not {end}", batch.tp));
                 }
 
                 *end += batch.count;

@@ -9,7 +9,7 @@
 
 use millrace_net::ErrorCode;
 
-use super::{Commit, Fate, Ledger, Mark, Spot};
+use super::{Commit, CommitStatus, Ledger, Mark, TopicPartition};
 use crate::plan::MS;
 
 impl Ledger {
@@ -55,14 +55,14 @@ impl Ledger {
         self.views.values().any(|view| {
             view.is_certainly_member(&self.spec, &self.claims, time)
                 && view
-                    .subscribed_since(commit.spot.topic)
+                    .subscribed_since(commit.tp.topic)
                     .is_some_and(|since| since <= commit.alive_at)
         })
     }
 
     /// Checks a fetch that returned no offset, and records an expiry if that may explain it.
-    pub(super) fn on_no_offset(&mut self, spot: Spot, mark: Mark, time: u64) {
-        let history = self.histories.entry(spot).or_default();
+    pub(super) fn on_no_offset(&mut self, tp: TopicPartition, mark: Mark, time: u64) {
+        let history = self.histories.entry(tp).or_default();
         let recent =
             history.superseded.iter().filter(|(_, superseded_at)| **superseded_at >= mark.clock);
         let visible: Vec<usize> =
@@ -75,21 +75,22 @@ impl Ledger {
         let may_be_absent = may_be_uncommitted || commits().any(Commit::is_deletion);
         // A deletion in flight need not be what removed the offset, and may still be refused.
         let is_explained = may_be_uncommitted
-            || commits().any(|commit| commit.is_deletion() && commit.fate == Fate::Applied);
+            || commits()
+                .any(|commit| commit.is_deletion() && commit.status == CommitStatus::Applied);
         let may_have_expired = commits().any(|commit| {
             commit.fenced.is_none()
                 && self.may_have_expired(commit, time)
                 && !self.is_guarded(commit, time)
         });
         if !may_be_absent && !may_have_expired {
-            self.fail(&format!("{spot:?}: no offset, but one of commits {visible:?} is due"));
+            self.fail(&format!("{tp:?}: no offset, but one of commits {visible:?} is due"));
             return;
         }
 
         if may_have_expired && !is_explained {
             self.forgotten_count += u64::from(!may_be_absent);
             self.add_commit(Commit {
-                spot,
+                tp,
                 offset: -1,
                 by: "expiry".to_owned(),
                 fenced: None,
@@ -97,25 +98,29 @@ impl Ledger {
                 alive_at: time,
                 over: Some(self.clock),
                 over_at: Some(time),
-                fate: Fate::Applied,
+                status: CommitStatus::Applied,
             });
         }
-        self.on_current(spot, None, mark.clock);
+        self.on_current(tp, None, mark.clock);
     }
 
     /// Records a commit of offset 0 that a client outside the group is about to send. Returns its number.
-    pub(in super::super) fn on_external_commit_sent(&mut self, spot: Spot, time: u64) -> usize {
-        self.on_external_sent(spot, 0, time)
+    pub(in super::super) fn on_external_commit_sent(
+        &mut self,
+        tp: TopicPartition,
+        time: u64,
+    ) -> usize {
+        self.on_external_sent(tp, 0, time)
     }
 
     /// Records a deletion that is about to be sent. Returns its number among the commits.
-    pub(in super::super) fn on_deletion_sent(&mut self, spot: Spot, time: u64) -> usize {
-        self.on_external_sent(spot, -1, time)
+    pub(in super::super) fn on_deletion_sent(&mut self, tp: TopicPartition, time: u64) -> usize {
+        self.on_external_sent(tp, -1, time)
     }
 
-    fn on_external_sent(&mut self, spot: Spot, offset: i64, time: u64) -> usize {
+    fn on_external_sent(&mut self, tp: TopicPartition, offset: i64, time: u64) -> usize {
         let sent = self.mark(time);
-        self.add_commit(Commit::in_flight(spot, offset, "nobody of the group", sent))
+        self.add_commit(Commit::in_flight(tp, offset, "nobody of the group", sent))
     }
 
     /// Handles the response to a commit or a deletion from outside the group.
@@ -131,9 +136,9 @@ impl Ledger {
 
         if error == ErrorCode::GroupIdNotFound && is_deletion {
             // A group that does not exist has no offsets.
-            let Commit { spot, sent, .. } = self.commits[number - 1];
+            let Commit { tp, sent, .. } = self.commits[number - 1];
             if sent.losses == self.losses {
-                self.on_no_offset(spot, sent, time);
+                self.on_no_offset(tp, sent, time);
             }
         }
     }

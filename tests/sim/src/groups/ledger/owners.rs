@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_net::ErrorCode;
 
-use super::{GroupSpec, Heartbeat, Identity, Ledger, Mark, MemberEpoch, Spot};
+use super::{GroupSpec, Heartbeat, Identity, Ledger, Mark, MemberEpoch, TopicPartition};
 use crate::plan::MS;
 
 /// The pending claims of each instance id.
@@ -50,9 +50,9 @@ pub(super) struct MemberView {
     /// Its instance id, for a static member.
     instance: Option<String>,
     /// The partitions that it may own, as far as the coordinator knows.
-    holds: BTreeSet<Spot>,
+    holds: BTreeSet<TopicPartition>,
     /// The latest assignment that it has received.
-    target: BTreeSet<Spot>,
+    target: BTreeSet<TopicPartition>,
     /// When the last request was sent that renewed its session, ns.
     renewed_at: u64,
     /// When one of its partitions last went to another member, in ns. Responses to earlier requests do
@@ -98,8 +98,8 @@ impl Ledger {
     /// Records the partitions that members keep although the group's state is lost.
     pub(super) fn record_stale_owners(&mut self) {
         for (id, view) in &self.views {
-            for spot in &view.holds {
-                self.histories.entry(*spot).or_default().stale_owners.insert(id.clone());
+            for tp in &view.holds {
+                self.histories.entry(*tp).or_default().stale_owners.insert(id.clone());
             }
         }
     }
@@ -171,19 +171,20 @@ impl Ledger {
         &mut self,
         epoch: i32,
         member: Identity<'_>,
-        spots: &BTreeSet<Spot>,
+        topic_partitions: &BTreeSet<TopicPartition>,
         time: u64,
     ) {
         let name = member.name();
-        let other = |spot: &Spot| self.owners.get(&(epoch, *spot)).filter(|other| *other != name);
-        let other = spots.iter().find_map(|spot| Some((*spot, other(spot)?.clone())));
-        if let Some((spot, other)) = other
+        let other =
+            |tp: &TopicPartition| self.owners.get(&(epoch, *tp)).filter(|other| *other != name);
+        let other = topic_partitions.iter().find_map(|tp| Some((*tp, other(tp)?.clone())));
+        if let Some((tp, other)) = other
             && !self.maybe_restart(member.id, time)
         {
-            self.fail(&format!("{spot:?} is told to {name} and to {other} in epoch {epoch}"));
+            self.fail(&format!("{tp:?} is told to {name} and to {other} in epoch {epoch}"));
         }
 
-        self.owners.extend(spots.iter().map(|spot| ((epoch, *spot), name.to_owned())));
+        self.owners.extend(topic_partitions.iter().map(|tp| ((epoch, *tp), name.to_owned())));
     }
 
     /// Records and checks an assignment that the broker has computed.
@@ -191,18 +192,18 @@ impl Ledger {
         &mut self,
         id: &str,
         epoch: i32,
-        spots: &BTreeSet<Spot>,
+        topic_partitions: &BTreeSet<TopicPartition>,
         mark: Mark,
         time: u64,
     ) {
         // A member whose response is this late may have been replaced by now.
         let is_alive = time < mark.time + self.spec.session_ms.min(self.spec.rebalance_ms) * MS;
-        for &spot in spots {
+        for &tp in topic_partitions {
             if is_alive {
-                self.check_owners(id, spot, time);
+                self.check_owners(id, tp, time);
             }
 
-            let history = self.histories.entry(spot).or_default();
+            let history = self.histories.entry(tp).or_default();
             history.stale_owners.remove(id);
             if history.last_owner.as_ref().is_none_or(|owner| owner.epoch <= epoch) {
                 history.last_owner = Some(MemberEpoch { id: id.to_owned(), epoch });
@@ -212,9 +213,12 @@ impl Ledger {
 
     /// Forgets the last owners of partitions after a response to a request from before the epochs
     /// restarted. It may come from the old group or from the new one.
-    pub(super) fn forget_last_owners<'a>(&mut self, spots: impl Iterator<Item = &'a Spot>) {
-        for spot in spots {
-            self.histories.entry(*spot).or_default().last_owner = None;
+    pub(super) fn forget_last_owners<'a>(
+        &mut self,
+        topic_partitions: impl Iterator<Item = &'a TopicPartition>,
+    ) {
+        for tp in topic_partitions {
+            self.histories.entry(*tp).or_default().last_owner = None;
         }
     }
 
@@ -275,8 +279,8 @@ impl Ledger {
         {
             view.subscribed.clear();
             // With Kafka, too, a new member of an old id may be given the epoch that the old one had.
-            for spot in &view.holds {
-                histories.entry(*spot).or_default().stale_owners.insert(id.to_owned());
+            for tp in &view.holds {
+                histories.entry(*tp).or_default().stale_owners.insert(id.to_owned());
             }
         }
     }
@@ -286,7 +290,7 @@ impl Ledger {
     pub(in super::super) fn on_classic_sent(
         &mut self,
         id: &str,
-        owned: Option<&BTreeSet<Spot>>,
+        owned: Option<&BTreeSet<TopicPartition>>,
         time: u64,
     ) {
         let Some(view) = self.views.get_mut(id) else { return };
@@ -295,7 +299,7 @@ impl Ledger {
         if let Some(owned) = owned {
             self.log(format_args!("{id} joins and says {owned:?}"));
             if let Some(view) = self.views.get_mut(id) {
-                view.holds.retain(|spot| owned.contains(spot));
+                view.holds.retain(|tp| owned.contains(tp));
             }
         }
     }
@@ -305,7 +309,7 @@ impl Ledger {
         &mut self,
         member: Identity<'_>,
         generation: i32,
-        spots: &BTreeSet<Spot>,
+        topic_partitions: &BTreeSet<TopicPartition>,
         mark: Mark,
     ) {
         // A response from a superseded generation confers no ownership.
@@ -314,7 +318,7 @@ impl Ledger {
         view.instance = member.instance.map(str::to_owned);
         view.is_classic = true;
         view.epoch = view.epoch.max(generation);
-        view.holds = if is_newest { spots.clone() } else { BTreeSet::new() };
+        view.holds = if is_newest { topic_partitions.clone() } else { BTreeSet::new() };
         view.renewed_at = view.renewed_at.max(mark.time);
         view.revoking_since = None;
         view.requested_since = None;
@@ -348,12 +352,12 @@ impl Ledger {
     pub(in super::super) fn on_heartbeat_sent(
         &mut self,
         id: &str,
-        owned: Option<&BTreeSet<Spot>>,
+        owned: Option<&BTreeSet<TopicPartition>>,
         time: u64,
     ) {
         self.log(format_args!("{id} says {owned:?}"));
-        for (spot, history) in &mut self.histories {
-            if owned.is_some_and(|owned| !owned.contains(spot)) {
+        for (tp, history) in &mut self.histories {
+            if owned.is_some_and(|owned| !owned.contains(tp)) {
                 history.stale_owners.remove(id);
             }
         }
@@ -361,7 +365,7 @@ impl Ledger {
         let Some(view) = self.views.get_mut(id) else { return };
         view.requested_since.get_or_insert(time);
         if let Some(owned) = owned {
-            view.holds.retain(|spot| owned.contains(spot));
+            view.holds.retain(|tp| owned.contains(tp));
         }
     }
 
@@ -431,13 +435,13 @@ impl Ledger {
 
     /// Checks that no other member certainly owns a partition assigned to `id`. Members that
     /// may have been evicted lose the partition.
-    fn check_owners(&mut self, id: &str, spot: Spot, time: u64) {
+    fn check_owners(&mut self, id: &str, tp: TopicPartition, time: u64) {
         let Self { spec, claims, views, histories, .. } = self;
         let other_owner = views.iter_mut().find_map(|(other, view)| {
             // The coordinator may not know of what a member had before the group's state was lost.
             let is_lost =
-                histories.get(&spot).is_some_and(|history| history.stale_owners.contains(other));
-            if *other == id || is_lost || !view.holds.contains(&spot) {
+                histories.get(&tp).is_some_and(|history| history.stale_owners.contains(other));
+            if *other == id || is_lost || !view.holds.contains(&tp) {
                 return None;
             }
             if view.is_certainly_member(spec, claims, time) {
@@ -445,13 +449,13 @@ impl Ledger {
             }
 
             // The other member may have been evicted.
-            view.holds.remove(&spot);
+            view.holds.remove(&tp);
             view.doubted_at = time;
             None
         });
 
         if let Some(other) = other_owner {
-            self.fail(&format!("{spot:?} is told to {id}, and {other} still has it"));
+            self.fail(&format!("{tp:?} is told to {id}, and {other} still has it"));
         }
     }
 

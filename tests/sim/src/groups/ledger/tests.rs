@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use millrace_net::ErrorCode;
 
 use super::{
-    Assigner, Assignments, Epoch, GroupSpec, Heartbeat, Identity, Ledger, Mark, ProtocolKind, Spot,
+    Assigner, Assignments, Epoch, GroupSpec, Heartbeat, Identity, Ledger, Mark, ProtocolKind,
+    TopicPartition,
 };
 use crate::plan::MS;
 
-const SPOT: Spot = Spot { topic: 0, partition: 0 };
+const PARTITION: TopicPartition = TopicPartition { topic: 0, partition: 0 };
 
 fn ledger(may_be_classic: bool) -> Ledger {
     let mut ledger = Ledger::new(GroupSpec {
@@ -35,7 +36,7 @@ fn join(ledger: &mut Ledger, mark: Mark, id: &str, epoch: i32, at_ms: u64) {
 }
 
 fn join_as(ledger: &mut Ledger, mark: Mark, member: Identity<'_>, epoch: i32, at_ms: u64) {
-    let assigned = BTreeSet::from([SPOT]);
+    let assigned = BTreeSet::from([PARTITION]);
     let owned = BTreeSet::new();
     let heartbeat =
         Heartbeat { member, epoch, is_join: true, assigned: Some(&assigned), owned: &owned };
@@ -44,14 +45,14 @@ fn join_as(ledger: &mut Ledger, mark: Mark, member: Identity<'_>, epoch: i32, at
 
 /// Lets a member commit offset 0 successfully.
 fn commit(ledger: &mut Ledger, id: &str, epoch: Epoch, at_ms: u64) {
-    let number = ledger.on_commit_sent(SPOT, 0, dynamic(id), epoch, at_ms * MS);
+    let number = ledger.on_commit_sent(PARTITION, 0, dynamic(id), epoch, at_ms * MS);
     ledger.on_commit_response(number, ErrorCode::None, at_ms * MS);
 }
 
 /// Lets a fetch return no offset.
 fn fetch_no_offset(ledger: &mut Ledger, at_ms: u64) {
     let mark = ledger.mark(at_ms * MS);
-    ledger.on_offset(SPOT, -1, "", mark, at_ms * MS);
+    ledger.on_offset(PARTITION, -1, "", mark, at_ms * MS);
 }
 
 #[test]
@@ -83,8 +84,15 @@ fn rejoining_after_the_session_timeout_interrupts_the_subscription() {
         let join = |ledger: &mut Ledger, generation: i32, at_ms: u64| {
             let mark = ledger.mark(at_ms * MS);
             ledger.on_joined(mark, generation, dynamic("m"), Assigner::Broker, at_ms * MS);
-            let spots = BTreeSet::from([SPOT]);
-            ledger.on_synced(mark, generation, dynamic("m"), &spots, Assigner::Broker, at_ms * MS);
+            let topic_partitions = BTreeSet::from([PARTITION]);
+            ledger.on_synced(
+                mark,
+                generation,
+                dynamic("m"),
+                &topic_partitions,
+                Assigner::Broker,
+                at_ms * MS,
+            );
             ledger.on_subscribed(mark, "m", &topics, at_ms * MS);
         };
 
@@ -137,8 +145,8 @@ fn an_offset_may_expire_during_a_deletion_that_is_refused() {
     ledger.observe_wall_clock(2 * MS, 100_000);
 
     let mark = ledger.mark(3 * MS);
-    let deletion = ledger.on_deletion_sent(SPOT, 4 * MS);
-    ledger.on_offset(SPOT, -1, "", mark, 5 * MS);
+    let deletion = ledger.on_deletion_sent(PARTITION, 4 * MS);
+    ledger.on_offset(PARTITION, -1, "", mark, 5 * MS);
     ledger.on_external_response(deletion, ErrorCode::GroupSubscribedToTopic, 6 * MS);
     fetch_no_offset(&mut ledger, 7);
 
@@ -195,9 +203,9 @@ fn a_generation_may_decrease_only_after_the_group_was_empty() {
     for ends in [false, true] {
         let mut ledger = ledger(true);
         let mark = ledger.mark(0);
-        let spots = BTreeSet::from([SPOT]);
+        let topic_partitions = BTreeSet::from([PARTITION]);
         ledger.on_joined(mark, 2, dynamic("a"), Assigner::Member, MS);
-        ledger.on_synced(mark, 2, dynamic("a"), &spots, Assigner::Broker, MS);
+        ledger.on_synced(mark, 2, dynamic("a"), &topic_partitions, Assigner::Broker, MS);
         if ends {
             ledger.on_gone("a");
             ledger.on_group_deleted(false, 2 * MS);
@@ -239,15 +247,18 @@ fn a_static_member_inherits_the_assignment_of_an_id_whose_response_was_lost() {
     for (instance, is_right) in [("i", true), ("i-9232c594", false), ("k", false)] {
         let mut ledger = ledger(true);
         let mark = ledger.mark(0);
-        let spots = BTreeSet::from([SPOT]);
+        let topic_partitions = BTreeSet::from([PARTITION]);
         ledger.on_joined(mark, 1, dynamic("leader"), Assigner::Member, MS);
-        ledger.on_assignments_sent(1, Assignments::from([(given.to_owned(), spots.clone())]));
+        ledger.on_assignments_sent(
+            1,
+            Assignments::from([(given.to_owned(), topic_partitions.clone())]),
+        );
 
         let id = format!("{instance}-6cac1e0c-ee58-4471-b1e6-f6383e94424b");
         let mark = ledger.mark(2 * MS);
         let member = Identity { id: &id, instance: Some(instance) };
         ledger.on_joined(mark, 1, member, Assigner::Member, 3 * MS);
-        ledger.on_synced(mark, 1, member, &spots, Assigner::Member, 4 * MS);
+        ledger.on_synced(mark, 1, member, &topic_partitions, Assigner::Member, 4 * MS);
 
         assert_eq!(ledger.violation().is_none(), is_right, "{:?}", ledger.violation());
     }
@@ -263,7 +274,7 @@ fn the_revocation_timeout_starts_with_the_broker_after_a_state_loss() {
         ledger.on_new_incarnation(true, 100 * MS);
 
         let none = BTreeSet::new();
-        let owned = BTreeSet::from([SPOT]);
+        let owned = BTreeSet::from([PARTITION]);
         for (at_ms, assigned) in [(200, Some(&none)), (550, None)] {
             let mark = ledger.mark(at_ms * MS);
             let heartbeat = Heartbeat {
@@ -288,15 +299,15 @@ fn the_revocation_timeout_starts_with_the_broker_after_a_state_loss() {
 fn the_revocation_timeout_runs_until_the_revocation_is_reported() {
     for reported_ms in [300, 700] {
         let mut ledger = ledger(false);
-        let spot = BTreeSet::from([SPOT]);
+        let tp = BTreeSet::from([PARTITION]);
         let none = BTreeSet::new();
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 2, 1);
 
         let mut exchange = |at_ms: u64,
-                            reported: Option<&BTreeSet<Spot>>,
-                            assigned: Option<&BTreeSet<Spot>>,
-                            owned: &BTreeSet<Spot>| {
+                            reported: Option<&BTreeSet<TopicPartition>>,
+                            assigned: Option<&BTreeSet<TopicPartition>>,
+                            owned: &BTreeSet<TopicPartition>| {
             let mark = ledger.mark(at_ms * MS);
             ledger.on_heartbeat_sent("m", reported, at_ms * MS);
             let heartbeat =
@@ -305,8 +316,8 @@ fn the_revocation_timeout_runs_until_the_revocation_is_reported() {
         };
 
         // The revocation starts at 100 ms, so it times out at 600 ms unless it is reported.
-        exchange(100, None, Some(&none), &spot);
-        exchange(250, Some(&spot), Some(&none), &none);
+        exchange(100, None, Some(&none), &tp);
+        exchange(250, Some(&tp), Some(&none), &none);
         if reported_ms == 300 {
             exchange(reported_ms, Some(&none), None, &none);
         }

@@ -9,6 +9,9 @@ use super::layout::FILLING_PERCENT;
 use super::{Obstacle, Reason, Scope, Shortage};
 use crate::cluster::{Disk, ROOMY_PERCENT, Role};
 
+/// A replica can relieve a disk that is less than this many times larger.
+const RELIEF_RATIO: u64 = 10_000;
+
 /// Makes the repairs in a layer of replicas, and returns those that are impossible.
 pub(super) fn run(layer: &mut Layer<'_, '_>) -> Vec<Obstacle> {
     let goal = layer.layout().goal;
@@ -174,9 +177,11 @@ fn relieve(layer: &mut Layer<'_, '_>, node: usize, disk: &Disk) -> bool {
     let mut replicas = BTreeSet::new();
     for &partition in &disk.partitions {
         let size = layer.layout().sizes[partition];
+        // Replicas that are negligible in the cluster can still fill a small disk.
+        let is_useful = layer.weights[partition] > 0 || size > disk.total / RELIEF_RATIO;
         if !layer.holders(partition).contains(&node) {
             used = used.saturating_sub(size);
-        } else if layer.weights[partition] > 0 && !layer.layout().is_pinned(partition) {
+        } else if is_useful && !layer.layout().is_pinned(partition) {
             replicas.insert((size, partition));
         }
     }

@@ -198,6 +198,17 @@ fn load_does_not_return_to_a_relieved_disk() {
 }
 
 #[test]
+fn small_disk_is_relieved_of_replicas_far_below_the_average_size() {
+    let mut cluster = nodes("aa");
+    add_topic(&mut cluster, &[0], [GB; 18]);
+    add_topic(&mut cluster, &[1], [500 * GB; 18]);
+    add_disk(&mut cluster, 0, 20 * GB);
+    add_disk(&mut cluster, 1, 20_000 * GB);
+
+    assert_eq!(plan(&cluster, REPAIR).bytes(), 3 * GB);
+}
+
+#[test]
 fn extreme_figures_do_not_overflow() {
     let mut cluster = nodes("abc");
     add_topic(&mut cluster, &[0, 1], [u64::MAX; 9]);

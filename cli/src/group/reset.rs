@@ -282,7 +282,8 @@ impl To {
     /// Returns the timestamp that `--by-duration` or `--to-datetime` selects.
     fn time_ms(&self) -> Option<i64> {
         let ago = self.by_duration.map(|duration| now_ms().saturating_sub(duration));
-        ago.or(self.to_datetime)
+        // ListOffsets gives negative timestamps special meanings, such as the end.
+        ago.or(self.to_datetime).map(|ms| ms.max(0))
     }
 
     /// Reads the offsets in `--from-file`, by group.
@@ -453,6 +454,8 @@ fn datetime_ms(text: &str) -> Result<i64, String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::FromArgMatches as _;
+
     use super::*;
 
     #[test]
@@ -462,6 +465,15 @@ mod tests {
         assert_eq!(duration_ms("p2dt0.25s"), Ok(172_800_250));
         for invalid in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1.5H", "PT-1S", "P1DT"] {
             assert!(duration_ms(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn times_before_1970_select_the_first_record() {
+        for flag in ["--to-datetime=1969-12-31T23:59:59.999", "--by-duration=99999w"] {
+            let command = To::augment_args(clap::Command::new("reset"));
+            let matches = command.try_get_matches_from(["reset", flag]).unwrap();
+            assert_eq!(To::from_arg_matches(&matches).unwrap().time_ms(), Some(0), "{flag}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! The libFuzzer entry point. `FUZZ_TARGET` selects the target.
 
-#![no_main]
+#![cfg_attr(not(test), no_main)]
 
 use std::sync::LazyLock;
 

@@ -21,6 +21,7 @@ use millrace::startup;
 use millrace::startup::founding::StartPlan;
 use millrace_cli::{Arguments, Command, Serve};
 use millrace_replication::random::Random;
+use millrace_text::version;
 use millrace_uring::MapLargeBlocks;
 use mimalloc::MiMalloc;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -32,12 +33,22 @@ use tracing::{info, warn};
 #[global_allocator]
 static ALLOCATOR: MapLargeBlocks<MiMalloc> = MapLargeBlocks(MiMalloc);
 
+/// The commit that this program is built from. `--exclude` keeps git from naming a tag instead.
+const COMMIT: &str = match option_env!("MILLRACE_COMMIT") {
+    Some(commit) => commit,
+    None => git_version::git_version!(
+        args = ["--always", "--abbrev=12", "--exclude=*"],
+        fallback = version::UNKNOWN_COMMIT
+    ),
+};
+
 /// The exit status for an invalid configuration: `EX_CONFIG` in sysexits.h.
 const EXIT_CONFIG: u8 = 78;
 
 const JOIN: &str = "millrace.join";
 
 fn main() -> ExitCode {
+    version::set_commit(COMMIT);
     logging::log_panics();
     millrace_uring::abort_on_panic();
     exit_on_signals_as_init();
@@ -285,6 +296,7 @@ fn log_config_warnings(loaded: &Loaded) {
 }
 
 fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Box<dyn Error>> {
+    info!(target: target::SERVER, "starting Millrace {}", version::description());
     log_config_warnings(&loaded);
 
     let config = loaded.config.clone();

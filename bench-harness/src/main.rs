@@ -41,16 +41,26 @@ use millrace_load::generator::{
 };
 use millrace_load::meter;
 use millrace_text::units::{self, Unit};
+use millrace_text::version;
 use millrace_uring::sys;
 
 /// Batches and responses are large and short-lived, so glibc would map new pages for each.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The commit that this program is built from. `--exclude` keeps git from naming a tag instead.
+const COMMIT: &str = match option_env!("MILLRACE_COMMIT") {
+    Some(commit) => commit,
+    None => git_version::git_version!(
+        args = ["--always", "--abbrev=12", "--exclude=*"],
+        fallback = version::UNKNOWN_COMMIT
+    ),
+};
+
 #[derive(Parser)]
 #[command(
     name = "millrace-bench",
-    version,
+    version = version::description(),
     about = "Benchmarks brokers that speak the Kafka protocol."
 )]
 struct Cli {
@@ -541,6 +551,7 @@ impl BrokerArgs {
 fn new_report() -> Report {
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Report {
+        bench_version: version::description().to_owned(),
         machine: meter::machine_line(),
         started_s: started.as_secs(),
         command: std::env::args().collect(),
@@ -922,6 +933,7 @@ fn outcome_lines(outcome: &Outcome) -> String {
 }
 
 fn main() -> Result<()> {
+    version::set_commit(COMMIT);
     sys::ignore_broken_pipes();
     let matches = commands::help::arrange(Cli::command()).get_matches();
 

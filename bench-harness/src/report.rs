@@ -14,6 +14,9 @@ use crate::suites::{CompactionResult, LatencyResult, OverloadResult};
 /// The results of one invocation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
+    /// The version and commit of `millrace-bench`.
+    #[serde(default)]
+    pub bench_version: String,
     /// A description of the machine.
     pub machine: String,
     /// The start time, in seconds since the Unix epoch.

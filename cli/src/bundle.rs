@@ -13,7 +13,7 @@ use clap::Args;
 use flate2::write::GzEncoder;
 use millrace_net::messages::describe_cluster::DescribeClusterBroker;
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
-use millrace_text::{format_timestamp, host_and_port};
+use millrace_text::{format_timestamp, host_and_port, version};
 use serde_json::{Value, json};
 
 use crate::brokers::{status, usage};
@@ -108,10 +108,10 @@ impl Bundle {
         contents.collect(&probe, &snapshot);
 
         let logs: Vec<_> = self.log.iter().map(|log| log.to_string_lossy()).collect();
-        let version = env!("CARGO_PKG_VERSION");
         let manifest = json!({
             "created": created,
-            "cli_version": version,
+            "cli_version": version::NUMBER,
+            "cli_commit": version::commit(),
             "logs": logs,
             "missing": contents.missing,
         });

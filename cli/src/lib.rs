@@ -57,8 +57,8 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use millrace_replication::config_key::ConfigTables;
-use millrace_text::redact;
 use millrace_text::units::Unit;
+use millrace_text::{redact, version};
 
 pub use brokers::plan;
 use connection::Common;
@@ -79,8 +79,8 @@ Run `millrace COMMAND --help` for details.";
 
 /// Millrace, a log broker that speaks the Apache Kafka protocol.
 #[derive(Debug, Parser)]
-#[command(name = "millrace", version, args_conflicts_with_subcommands = true)]
-#[command(after_help = EXAMPLES)]
+#[command(name = "millrace", version = version::description())]
+#[command(args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
 pub struct Arguments {
     /// The command. Without one, the broker runs.
     #[command(subcommand)]

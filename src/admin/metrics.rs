@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use millrace_text::version;
 use millrace_uring::CounterValues;
 
 use super::MetricSources;
@@ -83,7 +84,7 @@ pub(super) fn process_families() -> Vec<Family> {
         Family::new(
             "millrace_build_info",
             GAUGE,
-            "Always 1; the labels have the version and the I/O backend.",
+            "Always 1; the labels have the version, the I/O backend and the commit.",
         ),
         Family::new(
             "millrace_log_lines_dropped_total",
@@ -191,8 +192,12 @@ fn write_driver_metrics(out: &mut String, sources: &MetricSources) {
 /// Returns the labels and the value of each of [`process_families`].
 fn process_values(sources: &MetricSources) -> Vec<(String, String)> {
     let usage = ProcessUsage::read();
-    let build =
-        format!("{{version=\"{}\",io_backend=\"{}\"}}", env!("CARGO_PKG_VERSION"), sources.backend);
+    let build = format!(
+        "{{version=\"{}\",io_backend=\"{}\",commit=\"{}\"}}",
+        version::NUMBER,
+        sources.backend,
+        version::commit()
+    );
     let plain = |value: String| (String::new(), value);
 
     vec![

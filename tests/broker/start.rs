@@ -139,3 +139,19 @@ fn many_partitions_recover_and_close_with_few_descriptors() {
     }
     assert!(dir.path().join(".kafka_cleanshutdown").exists(), "no log failed while it closed");
 }
+
+#[test]
+fn the_flag_the_log_and_the_metric_report_the_same_version_and_commit() {
+    let output = Command::new(MILLRACE).arg("--version").output().unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let number = env!("CARGO_PKG_VERSION");
+    let rest = printed.strip_prefix(&format!("millrace {number} (")).expect(&printed);
+    let commit = rest.strip_suffix(")\n").expect(&printed);
+
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--io-backend", "epoll"]);
+    broker.wait_for_log(&format!("starting Millrace {number} ({commit})"));
+
+    let labels = format!(r#"version="{number}",io_backend="epoll",commit="{commit}""#);
+    assert_eq!(broker.sample(&format!("millrace_build_info{{{labels}}}")), 1);
+}

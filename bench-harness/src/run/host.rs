@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use millrace_load::meter;
+use millrace_text::version;
 use serde::{Deserialize, Serialize};
 
 /// A description of a machine, as pairs of name and value.
@@ -28,7 +29,7 @@ impl Host {
             ("congestion control", text("/proc/sys/net/ipv4/tcp_congestion_control")),
             ("largest socket buffer", text("/proc/sys/net/core/wmem_max")),
             ("huge pages", text("/sys/kernel/mm/transparent_hugepage/enabled")),
-            ("millrace-bench", env!("CARGO_PKG_VERSION").to_owned()),
+            ("millrace-bench", version::description().to_owned()),
         ];
 
         let lines = lines.into_iter().filter(|(_, value)| !value.is_empty());

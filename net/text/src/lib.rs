@@ -7,6 +7,7 @@ mod nearest;
 pub mod redact;
 mod timestamp;
 pub mod units;
+pub mod version;
 
 pub use escapes::printable;
 pub use nearest::nearest;

@@ -17,32 +17,29 @@
 //!   available again. Any other error is fatal.
 //! - A failed fsync is fatal and is never retried, because the kernel may have dropped the pages.
 
+pub(crate) mod held;
+pub(crate) mod pacing;
 pub(crate) mod queue;
 pub(crate) mod space;
+pub(crate) mod storage;
 
-use bytes::{Buf as _, Bytes};
-use millrace_io::{FileRef, Now, Op, Token, recycle};
+use millrace_io::{FileRef, Now, Op, Token};
 
 use crate::Offset;
-use crate::append::queue::{Ack, AppendOutcome, Queued, Storage, Tip};
-use crate::batch::BatchHeader;
+use crate::append::queue::{Ack, AppendOutcome, Queued};
+use crate::append::storage::Storage;
 use crate::config::Durability;
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Outcome, Pending};
 use crate::log::{Log, Phase};
 use crate::producer_state::{Admission, BatchMetadata, ProducerError};
-use crate::sync::pass::HeldState;
 use crate::validate::ValidatedBatch;
+
+pub use queue::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
 
 /// The maximum number of queued batches. Further appends are rejected. The broker slows producers
 /// down by the bytes in flight, which must take effect first even if batches are tiny.
 pub const QUEUE_BATCHES_MAX: usize = 1 << 20;
-/// The maximum number of batches per write. Each needs two iovecs, and `IOV_MAX` is 1024.
-pub const GROUP_BATCHES_MAX: usize = 512;
-/// A vectored write takes no further batch once it has reached this many bytes.
-pub const GROUP_BYTES_MAX: u64 = 16 << 20;
-/// A write is copied into one buffer if its batches are at most this large on average.
-const COPIED_BATCH_BYTES_MAX: u64 = 512;
 
 impl Log {
     /// Records that a batch was rejected before it reached the log. If it was its producer's first
@@ -72,8 +69,7 @@ impl Log {
             self.producers.record_rejected(&batch.header);
             return Err(error);
         }
-        self.last_activity = now.mono;
-        self.is_touched = true;
+        self.activity.record_append(now.mono);
 
         match self.check_producer(batch) {
             Ok(Admission::Append) => {}
@@ -93,13 +89,15 @@ impl Log {
         let stamped = batch.stamp(base_offset, self.spec.leader_epoch, now.wall);
         let log_append_time_ms = batch.log_append_time(now.wall).0;
         let header = stamped.header;
-        let rolls = self.must_roll(now, &header);
-        self.advance_tip(now, &header, rolls);
+        let queued_count = self.appender.queued_count();
+        let rolls =
+            self.tip.must_roll(now, &header, &self.spec, self.segments.active(), queued_count);
+        self.tip.advance(now, &header, rolls);
         self.offsets.assign_until(header.next_offset());
 
         let undo = self.producers.entry(header.producer_id).map(|entry| self.appender.boxed(entry));
         self.record_producer(&header, Some(&batch.bytes));
-        self.record_epoch(self.spec.leader_epoch, base_offset);
+        self.epochs.record(self.spec.leader_epoch, base_offset);
 
         let bytes = batch.bytes.clone();
         let ack = Ack { ticket, base_offset, end: self.offsets.log_end(), log_append_time_ms };
@@ -123,8 +121,7 @@ impl Log {
         }
 
         // The original is not committed yet, so the retry is acknowledged together with it.
-        let index = self.appender.acks.partition_point(|ack| ack.end <= end);
-        self.appender.acks.insert(index, Ack { ticket, base_offset, end, log_append_time_ms });
+        self.appender.insert_ack(Ack { ticket, base_offset, end, log_append_time_ms });
         AppendOutcome::Queued { base_offset, last_offset: original.last_offset }
     }
 
@@ -135,54 +132,36 @@ impl Log {
             Phase::Running => {}
             Phase::Opening(_) => return Err(AppendError::NotReady),
             Phase::Failed => return Err(AppendError::Failed),
-            Phase::Closing | Phase::Closed | Phase::Deleting | Phase::Deleted => {
+            Phase::Closing { .. } | Phase::Closed | Phase::Deleting | Phase::Deleted => {
                 return Err(AppendError::Closed);
             }
         }
-        if self.appender.storage != Storage::Healthy {
+        if self.storage != Storage::Healthy {
             return Err(AppendError::NoSpace);
         }
 
         assert_eq!(batch.header.bytes_total(), batch.bytes.len(), "one batch, exactly");
         assert!(batch.header.last_offset_delta >= 0, "offsets grow within a batch");
-        if self.appender.queue.len() >= QUEUE_BATCHES_MAX {
+        if self.appender.queued_count() >= QUEUE_BATCHES_MAX {
             return Err(AppendError::QueueFull);
         }
         Ok(())
     }
 
-    /// Adds a queued batch to the projected state of the active segment, or of a new one if
-    /// `rolls` is true.
-    #[inline]
-    pub(crate) fn advance_tip(&mut self, now: Now, header: &BatchHeader, rolls: bool) {
-        let tip = &mut self.appender.tip;
-        if rolls {
-            *tip = Tip {
-                base: header.base_offset,
-                bytes: 0,
-                first_timestamp: None,
-                created_ms: now.wall.0,
-            };
-        }
-
-        tip.first_timestamp.get_or_insert(header.max_timestamp);
-        tip.bytes += header.bytes_total() as u64;
-    }
-
     /// Submits the next write of queued batches, or starts the step that it has to wait for.
     pub(crate) fn maybe_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits_for_sync =
-            self.appender.contract == Durability::EveryBatch && self.offsets.has_unsynced();
+            self.appender.contract() == Durability::EveryBatch && self.offsets.has_unsynced();
         // Held batches are in memory and in the write-ahead log, but not in the segment yet. More
         // may join them while that log syncs (`wal/held.rs`).
-        let is_flushing_held = self.cover.held.flushing.is_some();
-        let is_awaiting_wal = self.cover.held.state == HeldState::AwaitingWal;
-        let is_writing = !self.appender.in_flight.is_empty() && !is_awaiting_wal;
+        let is_flushing_held = self.held.is_flushing();
+        let is_awaiting_wal = self.held.is_awaiting_wal();
+        let is_writing = self.appender.has_in_flight() && !is_awaiting_wal;
         if is_writing || is_flushing_held || waits_for_sync {
             return;
         }
 
-        let Some(front) = self.appender.queue.front() else {
+        let Some(rolls) = self.appender.next_write_rolls() else {
             return;
         };
 
@@ -193,8 +172,7 @@ impl Log {
             return;
         }
 
-        assert!(self.cover.held.is_empty(), "what is held goes into the file first");
-        let rolls = front.rolls;
+        assert!(self.held.is_empty(), "what is held goes into the file first");
         // An aborted transaction must be in its index file before its marker is written.
         if !self.aborted.is_stored() && !self.store_next_aborted(ops) {
             return;
@@ -203,7 +181,7 @@ impl Log {
             return;
         }
 
-        if self.appender.is_directory_missing {
+        if self.directory.is_missing() {
             self.create_directory(ops);
             return;
         }
@@ -213,12 +191,12 @@ impl Log {
             return;
         };
         // The truncation that frees preallocated blocks could also remove this write.
-        if self.segments[active].is_trimming {
+        if self.segments[active].reservation.is_trimming() {
             return;
         }
 
         let position = self.segments[active].bytes;
-        let chunks = self.take_write_chunks();
+        let chunks = self.appender.take_write_chunks();
         let token = self.in_flight_ops.register(Pending::Written);
         ops.push(Op::Write { token, file, position, chunks });
     }
@@ -226,61 +204,10 @@ impl Log {
     /// Stores the aborted transactions whose markers the next write may contain. Returns whether
     /// the transaction index already has them.
     fn store_next_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        let starts_segment = |queued: &&Queued| queued.rolls;
-        let base_of = |queued: &Queued| queued.stamped.header.base_offset;
-        let base = self.appender.queue.front().filter(starts_segment).map(base_of);
-        let end = self.appender.queue.iter().skip(1).find(starts_segment).map(base_of);
-        let range =
-            base.unwrap_or(self.segments.active().base_offset)..end.unwrap_or(Offset(i64::MAX));
+        let range = self.appender.next_segment_range(self.segments.active().base_offset);
         // Without a directory nothing can be stored, so the caller may continue and create it.
-        self.appender.is_directory_missing || self.store_aborted(range, ops)
-    }
-
-    /// Moves the next group of batches from the queue into flight and returns the chunks to write.
-    fn take_write_chunks(&mut self) -> Vec<Bytes> {
-        let appender = &mut self.appender;
-        let count_max = match appender.contract {
-            Durability::EveryBatch => 1,
-            Durability::PageCache | Durability::GroupCommit => GROUP_BATCHES_MAX,
-        };
-
-        let mut bytes = 0;
-        let mut count = 0;
-        for (index, queued) in appender.queue.iter().enumerate() {
-            let is_group_complete = index > 0 && (queued.rolls || bytes >= GROUP_BYTES_MAX);
-            if index == count_max || is_group_complete {
-                break;
-            }
-            bytes += queued.bytes.len() as u64;
-            count += 1;
-        }
-
-        // Most logs write one batch at a time, but a first push would allocate room for four.
-        if appender.in_flight.capacity() == 0 {
-            appender.in_flight.reserve_exact(count);
-        }
-        let mut chunks = std::mem::take(&mut appender.spare_chunks);
-        let mut arena = recycle::take();
-        if bytes <= (count as u64 * COPIED_BATCH_BYTES_MAX).min(recycle::SMALL_BYTES_MAX as u64) {
-            appender.copy_into_flight(count, &mut arena);
-            chunks.push(recycle::share(arena));
-            return chunks;
-        }
-
-        for queued in appender.queue.iter().take(count) {
-            arena.extend_from_slice(queued.stamped.as_slice());
-        }
-        let mut arena = recycle::share(arena);
-        for mut queued in appender.queue.drain(..count) {
-            let resume_at = queued.stamped.resume_at();
-            chunks.push(arena.split_to(resume_at));
-            if queued.bytes.len() > resume_at {
-                queued.bytes.advance(resume_at);
-                chunks.push(queued.bytes);
-            }
-            appender.in_flight.push((queued.stamped.header, queued.undo));
-        }
-        chunks
+        self.directory.is_missing()
+            || self.aborted.store(range, &self.spec.dir, &mut self.in_flight_ops, ops)
     }
 
     /// Returns the file and the position of an operation in flight, if it appends queued batches.
@@ -306,8 +233,7 @@ impl Log {
         let position = self.segments.active().bytes;
         self.mark_written(now, self.offsets.log_end());
         self.cover_write(now, position, &mut chunks);
-        chunks.clear();
-        self.appender.spare_chunks = chunks;
+        self.appender.recycle_chunks(chunks);
 
         self.after_write(now, ops);
         self.record_write(now);
@@ -316,15 +242,10 @@ impl Log {
     /// Marks the in-flight batches up to `end` as written. Returns their length in bytes.
     pub(crate) fn mark_written(&mut self, now: Now, end: Offset) -> usize {
         let interval = self.spec.config.index_interval_bytes;
-        let in_flight = &mut self.appender.in_flight;
-        let count = in_flight.partition_point(|(header, _)| header.next_offset() <= end);
         let active = self.segments.active_mut();
 
         let mut bytes = 0;
-        for (header, undo) in in_flight.drain(..count) {
-            if let Some(undo) = undo {
-                self.appender.spare_entries.push(undo);
-            }
+        for header in self.appender.take_written(end) {
             // The recent batches would attribute the offsets of a gap to the batch before it.
             if header.base_offset > self.offsets.written() {
                 self.reader.forget_recent();
@@ -342,43 +263,18 @@ impl Log {
     /// Acknowledges every batch that is now committed.
     pub(crate) fn acknowledge_committed(&mut self, previously_committed: Offset) {
         let committed = self.committed_offset();
-        while let Some(ack) = self.appender.acks.front() {
-            if ack.end > committed {
-                break;
-            }
+        while let Some(ack) = self.appender.pop_committed(committed) {
             self.events.push(LogEvent::Appended {
                 ticket: ack.ticket,
                 base_offset: ack.base_offset,
                 log_append_time_ms: ack.log_append_time_ms,
                 log_start_offset: self.offsets.log_start(),
             });
-            self.appender.acks.pop_front();
         }
 
         if committed > previously_committed {
             self.events.push(LogEvent::CommittedAdvanced);
             self.appender.on_acknowledged();
         }
-    }
-
-    /// Checks the append invariants for [`Self::verify`].
-    pub(crate) fn verify_appends(&self) {
-        let ends = self.appender.acks.iter().map(|ack| ack.end);
-        assert!(
-            ends.clone().is_sorted(),
-            "acknowledgements ascend: {:?}",
-            ends.collect::<Vec<_>>()
-        );
-
-        let mut end = self.offsets.written();
-        let headers = self.appender.in_flight.iter().map(|(header, _)| header);
-        let queued = self.appender.queue.iter().map(|queued| &queued.stamped.header);
-        for header in headers.chain(queued) {
-            // The leader's log may have gaps, and an empty log's first batch may span its start.
-            let is_first = end == self.offsets.log_start() && header.next_offset() > end;
-            assert!(header.base_offset >= end || is_first, "what waits follows what is written");
-            end = header.next_offset();
-        }
-        assert_eq!(end, self.offsets.log_end(), "the end is the end of what waits");
     }
 }

@@ -23,6 +23,7 @@
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
+use crate::builder::NO_TIMESTAMP;
 use crate::segment::{IndexBytes, MaxTimestamp, Segment};
 use crate::{Offset, crc};
 
@@ -277,7 +278,7 @@ impl SegmentCheckpoint {
         segment.first_timestamp = self.first();
         segment.abort_count = self.abort_count;
         // A clean shutdown wrote the largest timestamp to the index. See `Log::close`.
-        segment.time_indexed = segment.max_timestamp.map_or(-1, |max| max.timestamp);
+        segment.time_indexed = segment.max_timestamp.map_or(NO_TIMESTAMP, |max| max.timestamp);
         segment
     }
 }

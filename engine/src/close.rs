@@ -2,7 +2,7 @@
 
 use millrace_io::{Now, Op};
 
-use crate::append::queue::Storage;
+use crate::append::storage::Storage;
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::Pending;
 use crate::log::{Log, Phase};
@@ -11,7 +11,7 @@ use crate::segment::{OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name};
 impl Log {
     /// Returns whether the log may still write its files. A closing log writes its queued batches.
     pub(crate) const fn accepts_writes(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::Closing)
+        matches!(self.phase, Phase::Running | Phase::Closing { .. })
     }
 
     /// Closes the log cleanly: writes queued batches, flushes indexes and producer state, and
@@ -29,11 +29,10 @@ impl Log {
             return;
         }
 
-        self.phase = Phase::Closing;
+        self.phase = Phase::Closing { has_flushed: false };
         self.fail_jobs();
         // This starts the write of a postponed `partition.metadata`, which `Closed` waits for.
         self.store_topic_id(ops);
-        self.has_flushed_for_close = false;
         self.cancel_compaction(now, ops);
 
         self.end_turn(now, ops);
@@ -43,17 +42,16 @@ impl Log {
 
     /// Starts the final flushes and sync of a clean shutdown once nothing is queued.
     pub(crate) fn maybe_flush_for_close<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let is_due = matches!(self.phase, Phase::Closing)
-            && !self.has_flushed_for_close
+        let is_due = matches!(self.phase, Phase::Closing { has_flushed: false })
             && self.compaction.is_none()
-            && self.cover.held.is_empty()
+            && self.held.is_empty()
             && self.in_flight_ops.is_empty()
-            && (self.appender.is_idle() || self.appender.storage != Storage::Healthy);
+            && (self.appender.is_idle() || self.storage != Storage::Healthy);
         if !is_due {
             return;
         }
 
-        self.has_flushed_for_close = true;
+        self.phase = Phase::Closing { has_flushed: true };
         // Batches are still queued only if the disk accepts no writes.
         self.abandon_appends(AppendError::NoSpace);
 
@@ -69,9 +67,9 @@ impl Log {
         self.write_closing_state(ops);
 
         // A closing log runs no timers, so a delayed sync must be attempted now.
-        self.sync.retry_at = None;
+        self.sync.cancel_delay();
         if self.offsets.has_unsynced() {
-            self.sync.is_wanted = true;
+            self.sync.request();
         }
         self.maybe_sync(now, ops);
     }
@@ -80,7 +78,7 @@ impl Log {
     /// them, but Apache Kafka treats a segment without them as corrupt.
     fn create_empty_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let active = self.segments.active();
-        if self.appender.is_directory_missing || active.is_flushing {
+        if self.directory.is_missing() || active.is_flushing {
             // A flush creates both index files.
             return;
         }
@@ -101,8 +99,7 @@ impl Log {
 
     /// Emits `Closed` once no operation is in flight.
     pub(crate) fn maybe_closed(&mut self) {
-        let is_done = matches!(self.phase, Phase::Closing)
-            && self.has_flushed_for_close
+        let is_done = matches!(self.phase, Phase::Closing { has_flushed: true })
             && self.in_flight_ops.is_empty();
         if !is_done {
             return;

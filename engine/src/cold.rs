@@ -6,13 +6,15 @@
 //! Offsets below the *hot mark* are expected to be on disk only, so the
 //! size of their reads is limited too.
 
-use millrace_io::{IoError, Mono, Op};
+use std::collections::VecDeque;
+
+use millrace_io::{Mono, Op};
 
 use crate::Offset;
-use crate::in_flight::Pending;
-use crate::log::Log;
-use crate::read::jobs::{BatchLocation, PrefetchWindow};
+use crate::in_flight::{InFlightOps, Pending};
+use crate::read::jobs::BatchLocation;
 use crate::read::request::ReadPlan;
+use crate::segment::list::SegmentList;
 
 /// The maximum size of a read below the hot mark, unless its first batch is larger.
 pub const COLD_READ_BYTES_MAX: u32 = 1 << 20;
@@ -27,11 +29,48 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const WINDOWS_MAX: usize = 32;
 const WINDOW_MS: u64 = 200;
 
-impl Log {
+/// A prefetched range that is assumed to be in the page cache.
+#[derive(Debug)]
+struct PrefetchWindow {
+    file_id: u64,
+    start: u64,
+    expires_at: Mono,
+}
+
+/// What a log assumes to be in the page cache, and its prefetches in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Prefetcher {
+    /// The offset from which data is assumed to be cached.
+    hot_from: Offset,
+    prefetching_bytes: u64,
+    /// The recent prefetches, newest first.
+    windows: VecDeque<PrefetchWindow>,
+}
+
+impl Prefetcher {
+    pub(crate) const fn hot_mark(&self) -> Offset {
+        self.hot_from
+    }
+
+    /// Moves the hot mark, and stops relying on earlier prefetches.
+    pub(crate) fn set_hot_mark(&mut self, offset: Offset) {
+        self.hot_from = offset;
+        self.windows.clear();
+    }
+
+    /// Sets the hot mark of a log that has just been opened.
+    pub(crate) const fn restore_hot_mark(&mut self, log_end: Offset) {
+        self.hot_from = log_end;
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.windows = VecDeque::new();
+    }
+
     /// Returns whether a recent prefetch has covered the range of a read.
     pub(crate) fn is_prefetched(&self, now: Mono, plan: &ReadPlan) -> bool {
         let end = plan.position + u64::from(plan.length);
-        self.reader.windows.iter().any(|window| {
+        self.windows.iter().any(|window| {
             window.file_id == plan.file.id()
                 && now < window.expires_at
                 && window.start <= plan.position
@@ -40,34 +79,25 @@ impl Log {
     }
 
     /// Records that the prefetch for a read has succeeded.
-    pub(crate) fn record_prefetch(&mut self, plan: &ReadPlan) {
-        self.reader.windows.truncate(WINDOWS_MAX - 1);
-        self.reader.windows.push_front(PrefetchWindow {
+    pub(crate) fn record_prefetch(&mut self, now: Mono, plan: &ReadPlan) {
+        self.windows.truncate(WINDOWS_MAX - 1);
+        self.windows.push_front(PrefetchWindow {
             file_id: plan.file.id(),
             start: plan.position,
-            expires_at: self.last_activity.plus_ms(WINDOW_MS),
+            expires_at: now.plus_ms(WINDOW_MS),
         });
     }
 
     /// Returns whether a read that starts with this batch of segment `index` needs no prefetch.
-    pub(crate) fn is_resident(&self, index: usize, first: BatchLocation) -> bool {
-        first.base_offset >= self.reader.hot_from
-            && self.segments.is_active(index)
-            && self.segments[index].bytes <= first.position + first.bytes + RESIDENT_BYTES
-    }
-
-    /// Sets the offset at and above which data is likely to be in the page cache.
-    ///
-    /// By default that covers everything written since the log was opened. Raise the mark when
-    /// memory is short, or lower it when another reader has loaded the range.
-    pub fn set_hot_mark(&mut self, offset: Offset) {
-        self.reader.hot_from = offset;
-        self.reader.windows.clear();
-    }
-
-    /// Returns the offset at and above which data is likely to be in the page cache.
-    pub const fn hot_mark(&self) -> Offset {
-        self.reader.hot_from
+    pub(crate) fn is_resident(
+        &self,
+        segments: &SegmentList,
+        index: usize,
+        first: BatchLocation,
+    ) -> bool {
+        first.base_offset >= self.hot_from
+            && segments.is_active(index)
+            && segments[index].bytes <= first.position + first.bytes + RESIDENT_BYTES
     }
 
     /// Starts a prefetch for a read job. Returns false if too much is in flight and the job must
@@ -75,35 +105,29 @@ impl Log {
     pub(crate) fn maybe_prefetch<M>(
         &mut self,
         job: u32,
-        index: usize,
+        segment_bytes: u64,
         plan: &ReadPlan,
+        in_flight_ops: &mut InFlightOps,
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let file = plan.file.clone();
         let position = plan.position;
-        let rest = self.segments[index].bytes.saturating_sub(position);
+        let rest = segment_bytes.saturating_sub(position);
         let bytes = rest.min(WINDOW_BYTES.into()).max(plan.length.into());
-        let in_flight = self.reader.prefetching_bytes;
+        let in_flight = self.prefetching_bytes;
         if in_flight > 0 && in_flight + bytes > COLD_IN_FLIGHT_BYTES_MAX {
             return false;
         }
 
-        self.reader.prefetching_bytes += bytes;
-        let token = self.in_flight_ops.register(Pending::JobPrefetched { job, bytes });
+        self.prefetching_bytes += bytes;
+        let token = in_flight_ops.register(Pending::JobPrefetched { job, bytes });
         ops.push(Op::Prefetch { token, file, position, length: bytes });
         true
     }
 
-    /// Handles a finished prefetch and passes its result to the read job.
-    pub(crate) fn on_job_prefetched<M>(
-        &mut self,
-        job: u32,
-        bytes: u64,
-        result: Result<(), IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        self.reader.prefetching_bytes -= bytes;
-        self.finish_prefetched_job(job, result);
-        self.drive_jobs(ops);
+    /// Records that a prefetch of `bytes` has succeeded or failed.
+    pub(crate) fn on_completed(&mut self, bytes: u64) {
+        debug_assert!(bytes <= self.prefetching_bytes, "the prefetch was not in flight");
+        self.prefetching_bytes -= bytes;
     }
 }

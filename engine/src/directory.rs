@@ -1,5 +1,7 @@
 //! Creates the directory of a new log, and handles one that another topic left behind.
 
+pub(crate) mod claim;
+
 use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Now, Op};
 
@@ -11,9 +13,6 @@ use crate::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata
 /// The interval, in milliseconds, for checking whether another topic's directory is gone.
 const DIRECTORY_RETRY_MS: u64 = 50;
 
-/// A directory that has not named its topic for this many milliseconds is considered unowned.
-const DIRECTORY_TIMEOUT_MS: u64 = 30_000;
-
 /// The maximum size in bytes of a `partition.metadata` file.
 const METADATA_BYTES_MAX: u32 = 4096;
 
@@ -22,12 +21,12 @@ impl Log {
     /// [`Self::store_topic_id`]. Until then no other topic may get the same name, because after a
     /// crash it would adopt the directory.
     pub const fn defer_topic_id(&mut self) {
-        self.is_topic_id_deferred = true;
+        self.directory.defer_topic_id();
     }
 
     /// Starts writing a postponed `partition.metadata`. Returns false while that is in flight.
     pub fn store_topic_id<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        if std::mem::take(&mut self.is_topic_id_deferred) && !self.appender.is_directory_missing {
+        if self.directory.end_deferral() {
             self.write_partition_metadata(ops);
         }
         !self.in_flight_ops.any(|pending| matches!(pending, Pending::MetadataWritten))
@@ -58,7 +57,9 @@ impl Log {
     ) {
         match (result, &self.phase) {
             (Ok(()), _) => self.adopt_directory(ops),
-            (Err(error), Phase::Running | Phase::Closing) if error.kind == IoErrorKind::Exists => {
+            (Err(error), Phase::Running | Phase::Closing { .. })
+                if error.kind == IoErrorKind::Exists =>
+            {
                 let path = self.spec.dir.join(PARTITION_METADATA_FILE);
                 let token = self.in_flight_ops.register(Pending::DirectoryOwnerRead);
                 ops.push(Op::ReadWhole { token, path, length_max: METADATA_BYTES_MAX });
@@ -69,15 +70,15 @@ impl Log {
             }
             // The log opens without a directory, so there is none to sync.
             (Err(error), Phase::Opening(_)) if is_transient(error) => {
-                self.sync.is_directory_dirty = false;
+                self.sync.take_directory_dirty();
             }
-            (Err(error), Phase::Closing) if is_transient(error) => {
+            (Err(error), Phase::Closing { .. }) if is_transient(error) => {
                 self.abandon_appends(AppendError::NoSpace);
             }
             (
                 Err(error),
                 Phase::Opening(_)
-                | Phase::Closing
+                | Phase::Closing { .. }
                 | Phase::Closed
                 | Phase::Failed
                 | Phase::Deleting
@@ -91,13 +92,13 @@ impl Log {
 
     /// Takes the directory as this log's own, and creates its first files.
     fn adopt_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        self.appender.is_directory_missing = false;
-        self.sync.is_directory_dirty = true;
+        self.directory.adopt();
+        self.sync.mark_directory_dirty();
         if matches!(self.phase, Phase::Deleting) {
             return;
         }
 
-        if !self.is_topic_id_deferred {
+        if !self.directory.is_topic_id_deferred() {
             self.write_partition_metadata(ops);
         }
         if self.accepts_writes() {
@@ -127,11 +128,10 @@ impl Log {
 
         let owner = result.ok().and_then(|bytes| read_partition_metadata(&bytes).ok());
         let is_ours = if let Some(topic_id) = owner {
-            self.appender.directory_unclaimed_since = None;
+            self.directory.on_owner_found();
             topic_id == self.spec.topic_id
         } else {
-            let since = *self.appender.directory_unclaimed_since.get_or_insert(now.mono);
-            now.mono >= since.plus_ms(DIRECTORY_TIMEOUT_MS)
+            self.directory.on_owner_absent(now.mono)
         };
         if is_ours {
             self.adopt_directory(ops);

@@ -2,11 +2,10 @@
 
 use millrace_io::{Now, Op, Token};
 
-use crate::append::queue::Storage;
+use crate::append::storage::Storage;
 use crate::in_flight::Pending;
 use crate::log::{Log, Phase};
 use crate::segment::{LazyFile, Segment};
-use crate::sync::pass::LazyHeld;
 
 /// The idle time in milliseconds after which a log closes its files and frees memory.
 pub(crate) const IDLE_MS: u64 = 30_000;
@@ -69,15 +68,15 @@ impl Log {
     /// Flushes indexes, closes files and frees memory, which leaves little more than the struct.
     pub(crate) fn become_idle<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         // Resources that wait for a sync or flush are released by a later call.
-        self.last_activity = now.mono;
-        if !self.appender.is_idle() || self.reader.is_busy() || !self.cover.held.is_empty() {
+        self.activity.record_use(now.mono);
+        if !self.appender.is_idle() || self.reader.is_busy() || !self.held.is_empty() {
             return;
         }
 
         let is_unsynced =
             self.offsets.has_unsynced() || self.segments.iter().any(Segment::is_unsynced);
         if is_unsynced {
-            self.sync.is_wanted = true;
+            self.sync.request();
             self.maybe_sync(now, ops);
         }
 
@@ -95,7 +94,7 @@ impl Log {
                 continue;
             }
             let is_syncing = is_unsynced || segment.is_unsynced();
-            if !is_syncing && !segment.is_reserving && segment.file.get().is_some() {
+            if !is_syncing && !segment.reservation.is_reserving() && segment.file.get().is_some() {
                 segment.file = LazyFile::Closed;
             }
             if !segment.is_loading {
@@ -105,7 +104,8 @@ impl Log {
         }
 
         self.appender.shrink();
-        self.cover.held = LazyHeld::default();
+        self.held.reset();
+        self.prefetcher.shrink();
         self.reader.shrink();
         self.unload_aborted();
         self.events.shrink_to_fit();
@@ -121,17 +121,18 @@ impl Log {
         }
 
         let is_quiet = self.appender.is_idle()
-            && self.appender.storage == Storage::Healthy
+            && self.storage == Storage::Healthy
             && self.offsets.durable() == self.offsets.written();
-        let may_sync =
-            shedding == Shedding::Urgent || now.mono >= self.last_activity.plus_ms(SHED_IDLE_MS);
-        self.sync.is_wanted |= self.offsets.has_unsynced() && may_sync;
+        let may_sync = shedding == Shedding::Urgent
+            || now.mono >= self.activity.last_used().plus_ms(SHED_IDLE_MS);
+        if self.offsets.has_unsynced() && may_sync {
+            self.sync.request();
+        }
 
         let active = self.segments.active_index();
         for (index, segment) in self.segments.iter_mut().enumerate() {
             let is_busy = segment.is_pinned
-                || segment.is_reserving
-                || segment.is_trimming
+                || segment.reservation.is_busy()
                 || segment.is_loading
                 || segment.is_unsynced()
                 || (index == active && !is_quiet);

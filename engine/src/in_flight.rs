@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use millrace_io::spare::Spare as _;
-use millrace_io::{Completion, IoError, IoErrorKind, Token};
+use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Token};
 
 use crate::Offset;
 use crate::segment::{DeletionMode, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX};
@@ -55,29 +55,11 @@ pub(crate) enum Pending {
     Trimmed {
         base: Offset,
     },
-    IndexOpened {
-        base: Offset,
-        kind: IndexKind,
-    },
-    IndexTruncated {
-        base: Offset,
-        kind: IndexKind,
-        file: millrace_io::FileRef,
-    },
-    IndexTruncationSynced {
-        base: Offset,
-        kind: IndexKind,
-        file: millrace_io::FileRef,
-    },
-    IndexWritten {
-        base: Offset,
-        kind: IndexKind,
-        file: millrace_io::FileRef,
-    },
-    IndexSynced {
-        base: Offset,
-        kind: IndexKind,
-    },
+    IndexOpened(IndexFlush),
+    IndexTruncated(IndexFlush, FileRef),
+    IndexTruncationSynced(IndexFlush, FileRef),
+    IndexWritten(IndexFlush, FileRef),
+    IndexSynced(IndexFlush),
     IndexRead {
         base: Offset,
         kind: IndexKind,
@@ -129,10 +111,18 @@ impl Pending {
             Self::Synced { .. }
                 | Self::DirectorySynced
                 | Self::TruncationSynced
-                | Self::IndexTruncationSynced { .. }
-                | Self::IndexSynced { .. }
+                | Self::IndexTruncationSynced(..)
+                | Self::IndexSynced(_)
         )
     }
+}
+
+/// The flush of one index file. `index/flushing.rs` has its steps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IndexFlush {
+    /// The base offset of the segment.
+    pub(crate) base: Offset,
+    pub(crate) kind: IndexKind,
 }
 
 /// One of a segment's indexes.
@@ -209,7 +199,7 @@ impl InFlightOps {
 /// The result carried by a completion of any kind.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    Opened(Result<(millrace_io::FileRef, u64), IoError>),
+    Opened(Result<(FileRef, u64), IoError>),
     Read(Result<bytes::Bytes, IoError>),
     Wrote(Vec<bytes::Bytes>, Result<(), IoError>),
     Done(Result<(), IoError>),
@@ -262,7 +252,7 @@ impl Outcome {
         }
     }
 
-    pub(crate) fn opened(self) -> Result<(millrace_io::FileRef, u64), IoError> {
+    pub(crate) fn opened(self) -> Result<(FileRef, u64), IoError> {
         match self {
             Self::Opened(result) => result,
             Self::Done(_)

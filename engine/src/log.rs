@@ -25,38 +25,50 @@
 //! bottom up, the layers are:
 //!
 //! 1. File formats, such as `batch`, `record`, `index`, `segment` and `producer_state`.
-//! 2. The state of each component, such as `log/offsets`, `segment/list`, `append/queue`,
-//!    `sync/pass` and `read/jobs`, together with `in_flight` and `event`.
-//! 3. `log`, which combines that state.
+//! 2. The parts of a log, such as `log/offsets`, `append/queue`, `roll/tip`, `sync/pass`,
+//!    `sync/marker` and `cold`. A part borrows what it needs, and does not know [`Log`].
+//! 3. `log`, which combines the parts.
 //! 4. The components. `recovery`, `compaction`, `retention`, `scrub` and `copy` keep their state
-//!    private. `append`, `roll`, `directory`, `sync`, `read`, `cold`, `idle` and `close` are
-//!    methods of [`Log`].
+//!    private. `append`, `roll`, `directory`, `sync`, `read`, `idle` and `close` are methods of
+//!    [`Log`] that coordinate several parts.
 //! 5. `turn`, which dispatches completions and timers to the components.
 
+mod activity;
 mod checkpoint;
+pub(crate) mod epochs;
 pub(crate) mod offsets;
 pub(crate) mod snapshots;
 mod state;
 
 use std::sync::Arc;
 
-use millrace_io::{IoError, Mono, Now, Op, OpenMode};
+use millrace_io::{IoError, Now, Op, OpenMode};
 
+use crate::append::held::LazyHeld;
+use crate::append::pacing::FlushPacing;
 use crate::append::queue::Appender;
+use crate::append::storage::Storage;
+use crate::cold::Prefetcher;
 use crate::compaction::{Compaction, CompactionOffsets};
 use crate::config::{Durability, LogConfig, LogSpec};
+use crate::directory::claim::DirectoryClaim;
 use crate::event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 use crate::in_flight::{InFlightOps, Pending, is_exhausted};
-use crate::leader_epoch::LeaderEpochs;
+use crate::log::activity::Activity;
+use crate::log::epochs::StoredEpochs;
 use crate::log::offsets::Offsets;
 use crate::log::snapshots::Snapshots;
 use crate::producer_state::ProducerState;
 use crate::read::jobs::Reader;
 use crate::recovery::state::{Opening, PendingTruncation, Previous, Recovery};
 use crate::retention::deletions::Deletions;
+use crate::roll::next::NextSegment;
+use crate::roll::tip::Tip;
 use crate::segment::list::SegmentList;
 use crate::segment::{LazyFile, Segment};
-use crate::sync::pass::{SyncPass, WalCoverage};
+use crate::sync::coverage::WalCoverage;
+use crate::sync::marker::SyncMarker;
+use crate::sync::pass::SyncPass;
 use crate::txn_index::AbortedTxns;
 use crate::{LeaderEpoch, Offset};
 
@@ -67,37 +79,34 @@ pub struct Log {
     pub(crate) phase: Phase,
     pub(crate) in_flight_ops: InFlightOps,
     pub(crate) events: Vec<LogEvent>,
+    pub(crate) directory: DirectoryClaim,
     pub(crate) segments: SegmentList,
     pub(crate) offsets: Offsets,
     pub(crate) appender: Appender,
+    pub(crate) tip: Tip,
+    pub(crate) next_segment: NextSegment,
+    pub(crate) storage: Storage,
+    pub(crate) pacing: FlushPacing,
+    pub(crate) held: LazyHeld,
     pub(crate) sync: SyncPass,
+    pub(crate) sync_marker: SyncMarker,
     pub(crate) cover: WalCoverage,
     pub(crate) reader: Reader,
+    pub(crate) prefetcher: Prefetcher,
     pub(crate) deletions: Deletions,
     pub(crate) compaction: Option<Box<Compaction>>,
     pub(crate) compacted: CompactionOffsets,
     /// The producer state as of `log_end`, including unwritten batches.
     pub(crate) producers: ProducerState,
     pub(crate) aborted: AbortedTxns,
-    pub(crate) epochs: LeaderEpochs,
+    pub(crate) epochs: StoredEpochs,
     /// Whether [`Log::begin_epoch`] started the current epoch, which is then kept without records.
     pub(crate) is_elected: bool,
-    /// Whether the epochs changed since their file was written.
-    pub(crate) is_epochs_dirty: bool,
     pub(crate) snapshots: Snapshots,
     /// A pending truncation, which starts once no operation is in flight.
     pub(crate) pending_truncation: Option<PendingTruncation>,
     pub(crate) move_state: MoveState,
-    /// Whether the flushes of a clean shutdown have been submitted.
-    pub(crate) has_flushed_for_close: bool,
-    /// Whether an fsync failed, which the next recovery must know.
-    pub(crate) has_sync_failed: bool,
-    /// Whether `partition.metadata` waits for [`Log::store_topic_id`].
-    pub(crate) is_topic_id_deferred: bool,
-    /// Whether anything was appended since the log was opened.
-    pub(crate) is_touched: bool,
-    /// The time of the last request, used to close the files of an idle log.
-    pub(crate) last_activity: Mono,
+    pub(crate) activity: Activity,
     /// How often the log was reopened, which may put other bytes at the same positions.
     pub(crate) generation: u32,
 }
@@ -107,7 +116,10 @@ pub struct Log {
 pub(crate) enum Phase {
     Opening(Box<Recovery>),
     Running,
-    Closing,
+    Closing {
+        /// Whether the final flushes have been submitted.
+        has_flushed: bool,
+    },
     Closed,
     Failed,
     Deleting,
@@ -133,9 +145,9 @@ impl Log {
     pub fn create<M>(spec: LogSpec, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::new(spec, now);
         log.segments.push(Segment::empty(Offset(0), now.wall.0));
-        log.appender.reset_tip(&log.segments);
+        log.tip = Tip::of(log.segments.active());
 
-        log.appender.is_directory_missing = true;
+        log.directory.mark_missing();
         log.create_directory(ops);
         log.events.push(LogEvent::Ready(Box::default()));
         log
@@ -147,7 +159,7 @@ impl Log {
     /// Otherwise the end of the log is recovered from its files (see `recovery.rs`).
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::new(spec, now);
-        let previous = Previous::from_inventory(opening.inventory(log.appender.contract));
+        let previous = Previous::from_inventory(opening.inventory(log.appender.contract()));
         log.begin_recovery(opening, previous, ops);
         log
     }
@@ -157,28 +169,31 @@ impl Log {
             phase: Phase::Running,
             in_flight_ops: InFlightOps::new(spec.owner),
             events: Vec::new(),
+            directory: DirectoryClaim::default(),
             segments: SegmentList::new(),
             offsets: Offsets::empty_at(Offset(0)),
             appender: Appender::new(&spec.config),
+            tip: Tip::default(),
+            next_segment: NextSegment::None,
+            storage: Storage::Healthy,
+            pacing: FlushPacing::default(),
+            held: LazyHeld::default(),
             sync: SyncPass::default(),
+            sync_marker: SyncMarker::default(),
             cover: WalCoverage::default(),
             reader: Reader::default(),
+            prefetcher: Prefetcher::default(),
             deletions: Deletions::default(),
             compaction: None,
             compacted: CompactionOffsets::NONE,
             producers: ProducerState::default(),
             aborted: AbortedTxns::none(),
-            epochs: LeaderEpochs::new(),
+            epochs: StoredEpochs::default(),
             is_elected: false,
-            is_epochs_dirty: false,
             snapshots: Snapshots::default(),
             pending_truncation: None,
             move_state: MoveState::No,
-            has_flushed_for_close: false,
-            has_sync_failed: false,
-            is_topic_id_deferred: false,
-            is_touched: false,
-            last_activity: now.mono,
+            activity: Activity::new(now.mono),
             generation: 0,
             spec,
         }
@@ -267,10 +282,10 @@ impl Log {
 
     /// Returns the end offset of the data that satisfies the topic's durability contract.
     pub fn committed_offset(&self) -> Offset {
-        match self.appender.contract {
+        match self.appender.contract() {
             // Records from the demanded offset on wait for their sync. See `demand_sync`.
-            Durability::PageCache if self.is_sync_demanded() => {
-                self.safe_offset().max(self.cover.demanded.start).max(self.offsets.log_start())
+            Durability::PageCache if self.cover.is_sync_demanded(&self.offsets) => {
+                self.safe_offset().max(self.cover.demanded_from()).max(self.offsets.log_start())
             }
             Durability::PageCache => self.offsets.written(),
             Durability::GroupCommit | Durability::EveryBatch => {
@@ -329,7 +344,7 @@ impl Log {
     /// Returns the number of open segment files, which is zero for an idle log.
     pub fn open_file_count(&self) -> usize {
         let is_open = |segment: &&Segment| segment.file.get().is_some();
-        self.segments.iter().filter(is_open).count() + usize::from(self.appender.has_next_file())
+        self.segments.iter().filter(is_open).count() + usize::from(self.next_segment.is_open())
     }
 
     /// Estimates the log's heap memory in bytes, excluding the struct itself.
@@ -342,7 +357,7 @@ impl Log {
         indexes
             + self.segments.capacity() * size_of::<Segment>()
             + self.appender.memory_bytes()
-            + self.cover.held.bytes.capacity()
+            + self.held.memory_bytes()
             + self.reader.memory_bytes()
             + self.spec.dir.capacity()
     }
@@ -351,7 +366,7 @@ impl Log {
     pub(crate) fn file_bytes(&self, index: usize) -> u64 {
         let bytes = self.segments[index].bytes;
         if self.segments.is_active(index) {
-            bytes - self.cover.held.written_bytes as u64
+            bytes - self.held.written_bytes() as u64
         } else {
             bytes
         }
@@ -388,7 +403,7 @@ impl Log {
     /// Checks the cheap invariants. It runs after every change of an offset.
     pub(crate) fn check_invariants(&self) {
         // A log may fail or be deleted while it is being reopened.
-        if matches!(self.phase, Phase::Running | Phase::Closing | Phase::Closed) {
+        if matches!(self.phase, Phase::Running | Phase::Closing { .. } | Phase::Closed) {
             self.offsets.check_invariants();
         }
     }
@@ -412,10 +427,12 @@ impl Log {
             );
         }
 
-        self.verify_appends();
+        self.appender.check_invariants(&self.offsets);
         self.reader.check_invariants(self.segments.last());
         self.producers.verify();
         self.epochs.verify();
-        self.verify_compaction();
+        if let Some(compaction) = &self.compaction {
+            compaction.check_invariants(self.offsets.written());
+        }
     }
 }

@@ -80,7 +80,7 @@ impl Log {
         } else {
             // Appends may be waiting for the file.
             segment.file = LazyFile::Opening;
-            self.sync.is_directory_dirty = true;
+            self.sync.mark_directory_dirty();
             let token = self.in_flight_ops.register(Pending::SegmentOpened { base });
             let path = self.spec.dir.join(log_name(base));
             ops.push(Op::Open { token, path, mode: OpenMode::Create });

@@ -18,6 +18,7 @@ pub(crate) mod jobs;
 pub(crate) mod range;
 pub(crate) mod request;
 pub(crate) mod timestamp;
+mod walk;
 
 use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Now, Op};
@@ -25,17 +26,14 @@ use millrace_io::{FileRef, IoError, Now, Op};
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::event::LogEvent;
-use crate::in_flight::Pending;
-use crate::legacy::{is_header_truncated, stored_header};
+use crate::legacy::stored_header;
 use crate::log::{Log, Phase};
-use crate::read::jobs::{BatchLocation, Goal, JOBS_MAX, Job, Step, Walk};
+use crate::read::jobs::{Goal, Job, Step};
+use crate::read::range::SegmentView;
 use crate::read::request::{ReadError, ReadOutcome, ReadRequest};
 
 pub use crate::read::request::TimestampOutcome;
 pub use crate::read::request::TimestampedOffset;
-
-/// The size of each read while scanning batch headers. It covers an index interval and a header.
-const WALK_BYTES: u32 = 8192;
 
 impl Log {
     /// Finds the file range of the batches that start at an offset.
@@ -47,7 +45,7 @@ impl Log {
             return outcome;
         }
 
-        self.last_activity = now.mono;
+        self.activity.record_use(now.mono);
         match self.begin_job(request.ticket, Goal::Read(request), ops) {
             Some(Step::Read(outcome)) => outcome,
             Some(Step::Wait | Step::Timestamp(_)) | None => ReadOutcome::Pending,
@@ -64,7 +62,7 @@ impl Log {
         let index = self.segments.len().checked_sub(1)?;
         let segment = &self.segments[index];
         // Batches that are held in memory must be written to the file before a read.
-        if request.offset < segment.base_offset || self.cover.held.written_bytes > 0 {
+        if request.offset < segment.base_offset || self.held.written_bytes() > 0 {
             return None;
         }
         let file = segment.file.get()?;
@@ -79,28 +77,38 @@ impl Log {
             return None;
         }
 
-        let end = self.read_end(index, request, first_batch)?;
-        let outcome = match self.read_length(request, index, first_batch, end) {
-            Some(length) => ReadOutcome::Ready(self.read_plan(
-                request,
-                index,
-                file.clone(),
-                first_batch,
-                end,
-                length,
-            )),
+        let view = SegmentView::new(self, index);
+        let end = view.read_end(request, first_batch)?;
+        let outcome = match view.read_length(request, first_batch, end) {
+            Some(length) => {
+                ReadOutcome::Ready(view.read_plan(request, file.clone(), first_batch, end, length))
+            }
             None => ReadOutcome::Empty,
         };
-        if !self.is_resident(index, first_batch)
-            && !matches!(&outcome, ReadOutcome::Ready(plan) if self.is_prefetched(now.mono, plan))
+        let is_prefetched = |plan| self.prefetcher.is_prefetched(now.mono, plan);
+        if !self.prefetcher.is_resident(&self.segments, index, first_batch)
+            && !matches!(&outcome, ReadOutcome::Ready(plan) if is_prefetched(plan))
         {
             return None;
         }
 
-        self.last_activity = now.mono;
+        self.activity.record_use(now.mono);
         self.record_read();
         self.segments[index].last_use = self.reader.next_tick();
         Some(outcome)
+    }
+
+    /// Sets the offset at and above which data is likely to be in the page cache.
+    ///
+    /// By default that covers everything written since the log was opened. Raise the mark when
+    /// memory is short, or lower it when another reader has loaded the range.
+    pub fn set_hot_mark(&mut self, offset: Offset) {
+        self.prefetcher.set_hot_mark(offset);
+    }
+
+    /// Returns the offset at and above which data is likely to be in the page cache.
+    pub const fn hot_mark(&self) -> Offset {
+        self.prefetcher.hot_mark()
     }
 
     /// Returns the outcome of a read that yields no data regardless of the files' content.
@@ -108,7 +116,11 @@ impl Log {
         match self.phase {
             Phase::Running => {}
             Phase::Opening(_) => return Some(ReadOutcome::Failed(ReadError::NotReady)),
-            Phase::Closing | Phase::Closed | Phase::Failed | Phase::Deleting | Phase::Deleted => {
+            Phase::Closing { .. }
+            | Phase::Closed
+            | Phase::Failed
+            | Phase::Deleting
+            | Phase::Deleted => {
                 return Some(ReadOutcome::Failed(ReadError::Closed));
             }
         }
@@ -122,25 +134,13 @@ impl Log {
 
     /// Runs a new job and returns its result, or stores the job and returns `None` if it must wait.
     fn begin_job<M>(&mut self, ticket: u64, goal: Goal, ops: &mut Vec<Op<M>>) -> Option<Step> {
-        if self.reader.jobs.len() >= JOBS_MAX {
+        let Some(mut job) = self.reader.new_job(ticket, goal) else {
             return Some(goal.failed(ReadError::Busy));
-        }
-
-        self.reader.next_job = self.reader.next_job.wrapping_add(1);
-        let id = self.reader.next_job;
-        let mut job = Job {
-            id,
-            ticket,
-            goal,
-            walk: None,
-            is_waiting: false,
-            has_skipped: false,
-            prefetching: None,
         };
 
-        match self.drive(&mut job, ops) {
+        match job.drive(self, ops) {
             Step::Wait => {
-                self.reader.jobs.push(job);
+                self.reader.park(job);
                 None
             }
             step @ (Step::Read(_) | Step::Timestamp(_)) => Some(step),
@@ -149,13 +149,13 @@ impl Log {
 
     /// Advances every job that waits for a shared resource: a file, an index or prefetch capacity.
     pub(crate) fn drive_jobs<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let jobs = std::mem::take(&mut self.reader.jobs);
+        let jobs = self.reader.take_jobs();
         for mut job in jobs {
             if job.is_waiting {
-                self.reader.jobs.push(job);
+                self.reader.park(job);
                 continue;
             }
-            let step = self.drive(&mut job, ops);
+            let step = job.drive(self, ops);
             self.end_step(job, step);
         }
     }
@@ -164,74 +164,12 @@ impl Log {
     fn end_step(&mut self, job: Job, step: Step) {
         let ticket = job.ticket;
         match step {
-            Step::Wait => self.reader.jobs.push(job),
+            Step::Wait => self.reader.park(job),
             Step::Read(outcome) => self.events.push(LogEvent::ReadReady { ticket, outcome }),
             Step::Timestamp(outcome) => {
                 self.events.push(LogEvent::TimestampReady { ticket, outcome });
             }
         }
-    }
-
-    /// Returns whether the segment that a job was scanning was deleted during a read. This is not
-    /// corruption, and the job restarts from the current log start.
-    fn has_lost_segment(&self, job: &Job) -> bool {
-        job.walk.is_some_and(|walk| !self.segments.has(walk.segment))
-    }
-
-    fn drive<M>(&mut self, job: &mut Job, ops: &mut Vec<Op<M>>) -> Step {
-        if self.has_lost_segment(job) {
-            job.walk = None;
-        }
-        match job.goal {
-            Goal::Read(request) => self.drive_read(job, request, ops),
-            Goal::Timestamp(search) => self.drive_timestamp(job, search, ops),
-        }
-    }
-
-    /// Advances a read until it has a result or must wait for I/O.
-    fn drive_read<M>(&mut self, job: &mut Job, request: ReadRequest, ops: &mut Vec<Op<M>>) -> Step {
-        if let Some(plan) = job.prefetching.take() {
-            return Step::Read(ReadOutcome::Ready(plan));
-        }
-        if let Some(walk) = job.walk {
-            return self.continue_walk(job, walk, ops);
-        }
-
-        if request.offset < self.local_start_offset() {
-            return Step::Read(ReadOutcome::OutOfRange);
-        }
-        if request.skips_aborted && !self.load_aborted(ops) {
-            return Step::Wait;
-        }
-        // With entries missing from the index, aborted records would be served as committed.
-        if request.skips_aborted && !self.aborted.is_known_at(request.offset) {
-            return job.goal.failed(ReadError::Corrupt);
-        }
-
-        let index = self.segments.index_of(request.offset);
-        if self.file_of(index, ops).is_none() {
-            return Step::Wait;
-        }
-
-        let segment = &self.segments[index];
-        let is_active = self.segments.is_active(index);
-        if is_active
-            && segment.quarantined_from.is_none()
-            && let Some(first_batch) = self.reader.recent_batch(segment, request.offset)
-        {
-            let base = segment.base_offset;
-            return self.end_read(job, request, base, first_batch, ops);
-        }
-
-        if !segment.is_indexed() {
-            self.load_indexes(index, ops);
-            return Step::Wait;
-        }
-
-        let relative = segment.relative(request.offset);
-        let position = u64::from(segment.offset_index.position_before(relative));
-        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
-        self.continue_walk(job, walk, ops)
     }
 
     /// Returns the segment's file if it is open and holds all written data. Otherwise it starts the
@@ -248,77 +186,6 @@ impl Log {
         if self.ensure_readable(index, ops) { Some(file) } else { None }
     }
 
-    /// Submits the next read of a header scan.
-    fn continue_walk<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
-        let Some(index) = self.segments.position(walk.segment) else {
-            return job.goal.not_found();
-        };
-
-        job.walk = Some(walk);
-        let Some(file) = self.file_of(index, ops) else {
-            return Step::Wait;
-        };
-
-        let segment = &self.segments[index];
-        let readable = segment.readable_end(walk.start());
-        if walk.position >= readable {
-            return self.on_walk_at_segment_end(job, walk, index, ops);
-        }
-
-        let left = readable - walk.position;
-        let length = u32::try_from(left).unwrap_or(u32::MAX).min(WALK_BYTES);
-        job.is_waiting = true;
-        let token = self.in_flight_ops.register(Pending::JobRead { job: job.id });
-        ops.push(Op::Read { token, file, position: walk.position, length });
-        Step::Wait
-    }
-
-    /// Handles a header scan that reached the end of a segment. An unfinished search continues in
-    /// the next one.
-    fn on_walk_at_segment_end<M>(
-        &mut self,
-        job: &mut Job,
-        walk: Walk,
-        index: usize,
-        ops: &mut Vec<Op<M>>,
-    ) -> Step {
-        let segment = &self.segments[index];
-        if let (Goal::Read(request), Some(first_batch)) = (job.goal, walk.first_batch) {
-            let end = segment.readable_end(first_batch.position);
-            return self.plan_read(job, request, index, first_batch, end, ops);
-        }
-
-        // Continuing in the next segment would silently skip the records in corrupt data.
-        if segment.quarantined_from.is_some_and(|from| from >= walk.position) || job.has_skipped {
-            return self.skip_corrupt_data(job, walk, ops);
-        }
-
-        match self.segments.get(index + 1) {
-            Some(next) => {
-                let walk = Walk { segment: next.base_offset, position: 0, first_batch: None };
-                self.continue_walk(job, walk, ops)
-            }
-            None => job.goal.not_found(),
-        }
-    }
-
-    /// Continues a scan that has met corrupt data at the next indexed batch, or fails the job.
-    fn skip_corrupt_data<M>(&mut self, job: &mut Job, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
-        let segment = &self.segments[self.segments.index_of(walk.segment)];
-        // Only a read that still seeks its first batch may skip, and only once. A timestamp lookup
-        // could miss its record.
-        let may_skip = matches!(job.goal, Goal::Read(_))
-            && walk.first_batch.is_none()
-            && !job.has_skipped
-            && segment.is_indexed();
-
-        if may_skip && let Some(entry) = segment.offset_index.entry_from(walk.position + 1) {
-            job.has_skipped = true;
-            return self.continue_walk(job, Walk { position: entry.position.into(), ..walk }, ops);
-        }
-        job.goal.failed(ReadError::Corrupt)
-    }
-
     pub(crate) fn on_job_read<M>(
         &mut self,
         id: u32,
@@ -327,82 +194,20 @@ impl Log {
     ) {
         let Some(mut job) = self.reader.resume_job(id) else { return };
 
-        if self.has_lost_segment(&job) {
-            let step = self.drive(&mut job, ops);
+        if job.has_lost_segment(self) {
+            let step = job.drive(self, ops);
             self.end_step(job, step);
             return;
         }
 
         let step = match result {
             Ok(bytes) => match job.goal {
-                Goal::Read(request) => self.walk_headers(&mut job, request, &bytes, ops),
-                Goal::Timestamp(search) => self.search_headers(&mut job, search, &bytes, ops),
+                Goal::Read(request) => job.walk_headers(self, request, &bytes, ops),
+                Goal::Timestamp(search) => job.search_headers(self, search, &bytes, ops),
             },
             Err(error) => job.goal.failed(ReadError::Io(error)),
         };
         self.end_step(job, step);
-    }
-
-    /// Scans the headers in `bytes` for the batch that contains the offset. If the limit is before
-    /// the segment's end, it then scans on to the first batch past the limit.
-    fn walk_headers<M>(
-        &mut self,
-        job: &mut Job,
-        request: ReadRequest,
-        bytes: &[u8],
-        ops: &mut Vec<Op<M>>,
-    ) -> Step {
-        let Some(mut walk) = job.walk else {
-            return job.goal.not_found();
-        };
-
-        let mut consumed = 0;
-        loop {
-            let rest = bytes.get(consumed..).unwrap_or_default();
-            if is_header_truncated(rest) {
-                break;
-            }
-            let Ok(header) = self.header_at(walk.segment, walk.position, rest) else {
-                return self.skip_corrupt_data(job, walk, ops);
-            };
-
-            let total = header.bytes_total();
-            match walk.first_batch {
-                // The requested offset lies in the corrupt data that was skipped.
-                None if job.has_skipped && header.base_offset > request.offset => {
-                    return job.goal.failed(ReadError::Corrupt);
-                }
-                None if header.next_offset() > request.offset => {
-                    let first_batch = BatchLocation {
-                        position: walk.position,
-                        base_offset: header.base_offset,
-                        bytes: total as u64,
-                    };
-                    walk.first_batch = Some(first_batch);
-                    if header.base_offset >= request.limit {
-                        return Step::Read(ReadOutcome::Empty);
-                    }
-                    if self.is_read_end_known(walk.segment, request, first_batch) {
-                        return self.end_read(job, request, walk.segment, first_batch, ops);
-                    }
-                }
-                Some(first_batch) if header.base_offset >= request.limit => {
-                    let index = self.segments.index_of(walk.segment);
-                    return self.plan_read(job, request, index, first_batch, walk.position, ops);
-                }
-                None | Some(_) => {}
-            }
-
-            consumed += total;
-            walk.position += total as u64;
-        }
-
-        // Trailing bytes that are shorter than a header cannot be a batch.
-        if consumed == 0 {
-            let error = self.quarantine(walk.segment, walk.position, "a truncated batch header");
-            return job.goal.failed(error);
-        }
-        self.continue_walk(job, walk, ops)
     }
 
     /// Parses the header at a position, and quarantines the segment if the header is implausible.
@@ -426,13 +231,27 @@ impl Log {
         Err(self.quarantine(base, position, reason))
     }
 
+    /// Handles a finished prefetch, and resumes the jobs that waited for its capacity.
+
+    pub(crate) fn on_job_prefetched<M>(
+        &mut self,
+        job: u32,
+        bytes: u64,
+        result: Result<(), IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        self.prefetcher.on_completed(bytes);
+        self.finish_prefetched_job(job, result);
+        self.drive_jobs(ops);
+    }
+
     /// Finishes a job after the prefetch of its range has succeeded or failed.
-    pub(crate) fn finish_prefetched_job(&mut self, id: u32, result: Result<(), IoError>) {
+    fn finish_prefetched_job(&mut self, id: u32, result: Result<(), IoError>) {
         let Some(mut job) = self.reader.resume_job(id) else { return };
 
         let step = match (result, job.prefetching.take()) {
             (Ok(()), Some(plan)) => {
-                self.record_prefetch(&plan);
+                self.prefetcher.record_prefetch(self.activity.last_used(), &plan);
                 Step::Read(ReadOutcome::Ready(plan))
             }
             (Ok(()), None) => Step::Wait,
@@ -443,7 +262,7 @@ impl Log {
 
     /// Fails every job because the log is closing, has failed or is being deleted.
     pub(crate) fn fail_jobs(&mut self) {
-        for job in std::mem::take(&mut self.reader.jobs) {
+        for job in self.reader.take_jobs() {
             let step = job.goal.failed(ReadError::Closed);
             self.end_step(job, step);
         }
@@ -451,7 +270,7 @@ impl Log {
 
     /// Fails the jobs that need the transaction index, which cannot be read.
     pub(crate) fn fail_committed_reads(&mut self, error: IoError) {
-        for job in std::mem::take(&mut self.reader.jobs) {
+        for job in self.reader.take_jobs() {
             let needs_index = matches!(job.goal, Goal::Read(request) if request.skips_aborted);
             // A waiting job has its own operation in flight, whose completion advances it.
             let step = if needs_index && !job.is_waiting {
@@ -474,9 +293,9 @@ impl Log {
         let index = self.segments.index_of(base);
         let end = self.segment_end(index);
 
-        for job in std::mem::take(&mut self.reader.jobs) {
+        for job in self.reader.take_jobs() {
             let needs_segment = match (job.goal, job.walk) {
-                (_, Some(walk)) => walk.segment == base,
+                (_, Some(walk)) => !job.is_walk_stale && walk.segment == base,
                 (Goal::Read(request), None) => request.offset >= base && request.offset < end,
                 (Goal::Timestamp(_), None) => true,
             };

@@ -26,6 +26,7 @@
 pub(crate) mod changes;
 pub(crate) mod damage;
 pub(crate) mod finish;
+mod leftovers;
 pub(crate) mod listing;
 mod lost;
 mod rebase;
@@ -49,14 +50,15 @@ use crate::checkpoint_file::read_epochs;
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Outcome, Pending};
 use crate::inventory::Inventory;
-use crate::leader_epoch::LeaderEpochs;
+use crate::log::epochs::StoredEpochs;
 use crate::log::offsets::Offsets;
 use crate::log::{Log, Phase};
 use crate::producer_state::ProducerState;
 use crate::recovery::changes::{change_since, has_swap};
+use crate::recovery::leftovers::remove_leftovers;
 use crate::recovery::state::{Failure, Opening, Previous, Progress, Recovery, Step};
-use crate::retention::deletions::StartMarker;
-use crate::retention::start_marker::start_markers;
+use crate::retention::start_marker::{StartMarker, start_markers};
+use crate::roll::tip::Tip;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
 use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, file_name, log_name};
@@ -98,7 +100,7 @@ impl Log {
                 .is_some_and(|checkpoint| !checkpoint.segments.is_empty());
         let is_tiered = self.spec.config.tier.is_some();
         let recovery =
-            Recovery { previous, is_tiered, ..Recovery::new(opening, self.appender.contract) };
+            Recovery { previous, is_tiered, ..Recovery::new(opening, self.appender.contract()) };
         self.phase = Phase::Opening(Box::new(recovery));
 
         if has_clean_checkpoint {
@@ -154,8 +156,9 @@ impl Log {
     /// Reopens the log. No operation may be in flight.
     pub(crate) fn reopen<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
         self.reader.forget_recent();
-        self.reader.rebuilds.clear();
-        self.appender.next = None;
+        self.reader.clear_rebuilds();
+        self.next_segment.forget();
+        self.held.reset();
         self.cover.forget_offsets();
         self.generation = self.generation.wrapping_add(1);
 
@@ -207,8 +210,8 @@ impl Log {
 
         // The shutdown may have skipped the directory sync, for lack of a file descriptor or
         // because nothing else needed a sync.
-        self.sync.is_directory_dirty = true;
-        self.install_epochs(&checkpoint.epochs);
+        self.sync.mark_directory_dirty();
+        self.epochs.restore_from_checkpoint(&checkpoint.epochs);
         true
     }
 
@@ -228,11 +231,11 @@ impl Log {
         let mapped_to = if is_compacted { self.segments.active().base_offset } else { Offset(0) };
         self.compacted.restore_mapped_to(mapped_to);
 
-        self.appender.reset_tip(&self.segments);
+        self.tip = Tip::of(self.segments.active());
         // Existing data is assumed to be uncached, and only the log's own sync makes it durable.
-        self.reader.hot_from = self.offsets.log_end();
-        self.cover.uncovered_end = self.offsets.written();
-        self.sync.dirty_since = self.offsets.has_unsynced().then_some(now.mono);
+        self.prefetcher.restore_hot_mark(self.offsets.log_end());
+        self.cover.leave_uncovered(self.offsets.written());
+        self.sync.end_recovery(now.mono, &self.offsets);
 
         self.events.push(LogEvent::Ready(Box::new(report)));
     }
@@ -272,7 +275,7 @@ impl Log {
             && recovery.opening.tails.is_empty()
             && recovery.open_from_checkpoint(self, now, entries)
         {
-            self.remove_leftovers(entries, ops);
+            remove_leftovers(self, entries, ops);
             recovery.remove_stale_markers(self, entries, ops);
             return;
         }
@@ -323,11 +326,11 @@ impl Log {
 
         self.offsets = Offsets::empty_at(Offset(0));
         self.snapshots.restart_recovery();
-        self.epochs = LeaderEpochs::new();
-        self.is_epochs_dirty = false;
+        self.epochs = StoredEpochs::default();
+        self.sync_marker.restart_recovery();
         // Changes to directory entries by the previous attempt are not durable yet.
         self.sync = SyncPass::default();
-        self.sync.is_directory_dirty = true;
+        self.sync.mark_directory_dirty();
 
         self.begin_recovery(opening, previous, ops);
         if let Phase::Opening(recovery) = &mut self.phase {
@@ -420,11 +423,11 @@ impl Recovery {
         let checkpoint = self.opening.checkpoint.as_ref();
         let Some(Ok(epochs)) = self.epoch_file.as_deref().map(read_epochs) else {
             if let Some(checkpoint) = checkpoint {
-                log.install_epochs(&checkpoint.epochs);
+                log.epochs.restore_from_checkpoint(&checkpoint.epochs);
             }
             return;
         };
-        log.epochs = epochs;
+        log.epochs.restore(epochs);
 
         let Some(checkpoint) = checkpoint else { return };
         // A checkpoint from before the log was rebased describes another log.
@@ -433,10 +436,10 @@ impl Recovery {
         }
 
         // A checkpoint can be newer than the file, and the scan skips what it covers.
-        let latest_in_file = log.epochs.latest().map_or(-1, |latest| latest.epoch.0);
+        let latest_in_file = log.epochs.latest().map(|latest| latest.epoch.0);
         for (epoch, start) in &checkpoint.epochs {
-            if *epoch > latest_in_file && *start >= 0 {
-                log.record_epoch(LeaderEpoch(*epoch), Offset(*start));
+            if latest_in_file.is_none_or(|latest| *epoch > latest) && *start >= 0 {
+                log.epochs.record(LeaderEpoch(*epoch), Offset(*start));
             }
         }
     }

@@ -13,10 +13,9 @@ use std::path::{Path, PathBuf};
 use millrace_io::{Now, Op};
 
 use crate::Offset;
-use crate::append::queue::Storage;
+use crate::append::storage::Storage;
 use crate::in_flight::Pending;
 use crate::log::{Log, MoveState};
-use crate::sync::pass::WalEntries;
 
 impl Log {
     /// Suspends compaction, so that segments only grow. After a pause, it lets writes continue.
@@ -35,7 +34,7 @@ impl Log {
         self.is_running()
             && self.pending_truncation.is_none()
             && self.compaction.is_none()
-            && !self.appender.is_directory_missing
+            && !self.directory.is_missing()
     }
 
     /// Keeps new batches in the queue, and invalidates the log's entries in the write-ahead log,
@@ -47,10 +46,10 @@ impl Log {
     /// Ends the turn of a log whose writes are paused.
     #[cold]
     pub(crate) fn end_paused_turn<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        if self.appender.storage != Storage::Healthy {
+        if self.storage != Storage::Healthy {
             self.advance_space_recovery(now, ops);
         }
-        if self.appender.in_flight.is_empty() {
+        if !self.appender.has_in_flight() {
             // This starts the invalidation. `try_freeze` waits for its result.
             self.ensure_wal_writes_voided();
         }
@@ -65,12 +64,12 @@ impl Log {
         };
         let is_quiet = self.can_be_copied()
             && !self.in_flight_ops.any(|pending| !is_read(pending))
-            && self.appender.in_flight.is_empty()
-            && self.appender.next.is_none()
-            && matches!(self.appender.storage, Storage::Healthy | Storage::Full { .. })
-            && self.sync.deferred.is_empty()
-            && self.cover.held.is_empty()
-            && self.cover.wal_entries == WalEntries::Nothing;
+            && !self.appender.has_in_flight()
+            && !self.next_segment.is_pending()
+            && matches!(self.storage, Storage::Healthy | Storage::Full { .. })
+            && !self.sync_marker.has_deferred()
+            && self.held.is_empty()
+            && self.cover.is_void();
 
         if is_quiet {
             self.segments.close_files();
@@ -95,8 +94,7 @@ impl Log {
 
         // The copy has no preallocated blocks, and may not be in the page cache.
         for segment in &mut self.segments {
-            segment.reserved_bytes = 0;
-            segment.reserved_from = 0;
+            segment.reservation.on_copied();
         }
         self.reader.forget_recent();
         self.set_hot_mark(self.offsets.written());

@@ -15,9 +15,11 @@
 use millrace_io::{Now, Op};
 
 use crate::append::queue::{Ack, Queued};
+use crate::builder::NO_TIMESTAMP;
 use crate::event::AppendError;
 use crate::log::{Log, Phase};
 use crate::recovery::state::{Opening, PendingTruncation, TierEnd};
+use crate::roll::tip::Tip;
 use crate::segment::{DeletionMode, LazyFile, Segment};
 use crate::validate::ValidatedBatch;
 use crate::{BatchHeader, LeaderEpoch, Offset};
@@ -26,7 +28,7 @@ impl Log {
     /// Returns whether a batch from the leader can be appended next. It must start at or after the
     /// log end, since compaction leaves gaps, or span the start offset of an empty log.
     pub fn can_append_replica(&self, header: &BatchHeader) -> bool {
-        let is_empty = || self.segments.len() == 1 && self.appender.tip.bytes == 0;
+        let is_empty = || self.segments.len() == 1 && self.tip.bytes() == 0;
         header.base_offset >= self.offsets.log_end()
             || header.next_offset() > self.offsets.log_end() && is_empty()
     }
@@ -58,18 +60,24 @@ impl Log {
             self.begin_below(base_offset, now, ops)?;
         }
 
-        self.last_activity = now.mono;
-        self.is_touched = true;
+        self.activity.record_append(now.mono);
         let stamped = batch.stamp(base_offset, header.leader_epoch, now.wall);
-        let rolls = self.must_roll(now, &header);
-        self.advance_tip(now, &header, rolls);
+        let queued_count = self.appender.queued_count();
+        let rolls =
+            self.tip.must_roll(now, &header, &self.spec, self.segments.active(), queued_count);
+        self.tip.advance(now, &header, rolls);
         self.offsets.assign_until(header.next_offset());
 
         let undo = self.producers.entry(header.producer_id).map(|entry| self.appender.boxed(entry));
         self.record_producer(&header, Some(&batch.bytes));
-        self.record_epoch(header.leader_epoch, base_offset);
+        self.epochs.record(header.leader_epoch, base_offset);
 
-        let ack = Ack { ticket, base_offset, end: self.offsets.log_end(), log_append_time_ms: -1 };
+        let ack = Ack {
+            ticket,
+            base_offset,
+            end: self.offsets.log_end(),
+            log_append_time_ms: NO_TIMESTAMP,
+        };
         let bytes = batch.bytes.clone();
         self.appender.push(now.mono, Queued { stamped, bytes, rolls, undo }, ack);
         Ok(())
@@ -83,7 +91,7 @@ impl Log {
         now: Now,
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), AppendError> {
-        let is_busy = !self.appender.is_idle() || self.appender.next.is_some();
+        let is_busy = !self.appender.is_idle() || self.next_segment.is_pending();
         if is_busy || matches!(self.segments[0].file, LazyFile::Opening) {
             return Err(AppendError::NotReady);
         }
@@ -91,8 +99,8 @@ impl Log {
         let segment = Segment::empty(base_offset, now.wall.0);
         let replaced_base = self.segments[0].base_offset;
         self.segments.replace(0..1, segment);
-        self.appender.reset_tip(&self.segments);
-        self.appender.on_switched();
+        self.tip = Tip::of(self.segments.active());
+        self.pacing.on_switched();
         self.reader.forget_recent();
 
         // The replaced segment may already have a file.
@@ -107,7 +115,7 @@ impl Log {
         self.become_leader(epoch);
         if self.is_running() && !self.spec.config.is_mirrored {
             self.is_elected = true;
-            self.record_epoch(epoch, self.offsets.log_end());
+            self.epochs.record(epoch, self.offsets.log_end());
             self.maybe_write_epochs(ops);
         }
     }
@@ -127,7 +135,7 @@ impl Log {
 
     /// Returns whether [`Self::rebase_on`] may be called for a tier that ends at `offset`.
     pub fn can_rebase(&self, offset: Offset) -> bool {
-        offset > self.offsets.log_end() && !self.appender.is_directory_missing
+        offset > self.offsets.log_end() && !self.directory.is_missing()
     }
 
     /// Removes all local records and continues at the end of the tier, which has them too. It

@@ -10,15 +10,17 @@ pub(crate) mod start_marker;
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Now, Op};
 
 use crate::Offset;
-use crate::append::queue::Storage;
+use crate::append::storage::Storage;
 use crate::event::{AppendError, DeletionCause, LogEvent};
 use crate::in_flight::Pending;
 use crate::log::snapshots::SnapshotRetry;
 use crate::log::{Log, Phase};
-use crate::segment::{DeletionMode, LazyFile, Segment};
+use crate::roll::tip::Tip;
+use crate::segment::{DeletionMode, LazyFile, START_SUFFIX, Segment, file_name};
 
 /// The maximum number of segments deleted per retention check. The next check continues.
 pub const RETENTION_SEGMENTS_MAX: usize = 1024;
@@ -62,7 +64,7 @@ impl Log {
             return Err(LogStartError::OutOfRange);
         }
 
-        self.last_activity = now.mono;
+        self.activity.record_use(now.mono);
         if offset > self.offsets.log_start() {
             self.move_log_start(offset, cause);
             self.delete_below_log_start(ops);
@@ -202,8 +204,8 @@ impl Log {
     /// use.
     pub(crate) fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let is_quiet = self.appender.is_idle()
-            && self.appender.next.is_none()
-            && self.appender.storage == Storage::Healthy
+            && !self.next_segment.is_pending()
+            && self.storage == Storage::Healthy
             && !matches!(self.segments.active().file, LazyFile::Opening)
             && self.offsets.log_end() == self.offsets.written();
         if !is_quiet {
@@ -215,12 +217,12 @@ impl Log {
         }
 
         self.segments.push(Segment::empty(self.offsets.log_end(), now.wall.0));
-        self.appender.reset_tip(&self.segments);
-        self.appender.on_switched();
+        self.tip = Tip::of(self.segments.active());
+        self.pacing.on_switched();
         self.reader.forget_recent();
 
         self.open_segment(self.segments.active_index(), ops);
-        self.sync.is_directory_dirty = true;
+        self.sync.mark_directory_dirty();
         self.write_snapshot(self.offsets.log_end(), ops);
         true
     }
@@ -270,6 +272,43 @@ impl Log {
         self.drive_jobs(ops);
     }
 
+    /// Writes the start marker if a tiered log starts in a local segment that has none.
+    fn maybe_mark_start<M>(&mut self, ops: &mut Vec<Op<M>>) {
+        if self.spec.config.tier.is_none() || self.directory.is_missing() {
+            return;
+        }
+
+        let start = self.offsets.log_start();
+        let base = self.segments[self.segments.index_of(start)].base_offset;
+        if !self.deletions.start_marker.begin_write(base, start) {
+            return;
+        }
+
+        let name = file_name(base, START_SUFFIX);
+        self.write_metadata_file(&name, Bytes::new(), Pending::StartMarked { base }, ops);
+    }
+
+    /// Removes the previous marker, and deletes the segments that waited for the new one. A failed
+    /// write does not block deletion, which must be able to free a disk without inodes.
+    pub(crate) fn on_start_marked<M>(
+        &mut self,
+        base: Offset,
+        result: Result<(), IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let replaced = self.deletions.start_marker.end_write(base, result);
+
+        self.on_metadata_file_written(result);
+        if !self.is_running() {
+            return;
+        }
+
+        if let Some(previous) = replaced {
+            self.remove_quietly(self.spec.dir.join(file_name(previous, START_SUFFIX)), ops);
+        }
+        self.delete_below_log_start(ops);
+    }
+
     /// Continues deleting queued segments, unless the log has failed or is being deleted.
     pub(crate) fn delete_next_segment<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if !matches!(self.phase, Phase::Failed | Phase::Deleting | Phase::Deleted) {
@@ -287,8 +326,9 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         // If a power loss restored a segment above the active one, it would become the active one.
-        self.sync.is_directory_dirty |=
-            self.segments.last().is_some_and(|active| active.base_offset < base);
+        if self.segments.last().is_some_and(|active| active.base_offset < base) {
+            self.sync.mark_directory_dirty();
+        }
 
         match result {
             Err(_) if mode != DeletionMode::Remove => self.deletions.on_rename_failed(base),
@@ -375,7 +415,7 @@ impl Log {
             return;
         };
 
-        if self.appender.is_directory_missing {
+        if self.directory.is_missing() {
             // This log never had a directory, so any that exists belongs to another log.
             self.phase = Phase::Deleted;
             return;

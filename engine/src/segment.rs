@@ -12,6 +12,7 @@
 //! follow Kafka's `LogFileUtils`.
 
 pub(crate) mod list;
+mod reservation;
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,9 @@ use millrace_io::FileRef;
 
 use crate::Offset;
 use crate::batch::BatchHeader;
+use crate::builder::NO_TIMESTAMP;
 use crate::index::{OffsetEntry, OffsetIndex, TimeEntry, TimeIndex};
+use crate::segment::reservation::Reservation;
 
 /// Returns the name of a segment's `.log` file, which is its base offset in 20 digits.
 pub fn log_name(base_offset: Offset) -> String {
@@ -125,7 +128,7 @@ pub struct MaxTimestamp {
 
 impl MaxTimestamp {
     /// No record has a timestamp.
-    pub const NONE: Self = Self { timestamp: -1, offset: Offset(-1) };
+    pub const NONE: Self = Self { timestamp: NO_TIMESTAMP, offset: Offset(-1) };
 }
 
 /// The in-memory state of one segment.
@@ -139,15 +142,7 @@ pub(crate) struct Segment {
     pub(crate) synced_bytes: u64,
     /// Whether the file was truncated since its last sync, which also requires a sync.
     pub(crate) is_truncated: bool,
-    /// The file position at which the preallocated blocks end, or 0 if there are none.
-    pub(crate) reserved_bytes: u64,
-    /// The end of the last failed preallocation. Blocks are guaranteed only from this position on.
-    pub(crate) reserved_from: u64,
-    /// Whether a preallocation is in flight.
-    pub(crate) is_reserving: bool,
-    /// Whether preallocated blocks are being freed by a truncation at the file's end. A write
-    /// during that time could be truncated too.
-    pub(crate) is_trimming: bool,
+    pub(crate) reservation: Reservation,
     /// The largest timestamp, or `None` if it is unknown until the time index is loaded.
     pub(crate) max_timestamp: Option<MaxTimestamp>,
     /// The last timestamp added to the time index, or -1 if there is none.
@@ -189,12 +184,9 @@ impl Segment {
             bytes: 0,
             synced_bytes: 0,
             is_truncated: false,
-            reserved_bytes: 0,
-            reserved_from: 0,
-            is_reserving: false,
-            is_trimming: false,
+            reservation: Reservation::default(),
             max_timestamp: Some(MaxTimestamp::NONE),
-            time_indexed: -1,
+            time_indexed: NO_TIMESTAMP,
             first_timestamp: None,
             touched_ms: now_ms,
             file: LazyFile::Closed,

@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use millrace_io::{FileRef, Now, Op};
 
 use crate::Offset;
-use crate::append::queue::Storage;
+use crate::append::storage::Storage;
+use crate::builder::NO_TIMESTAMP;
 use crate::in_flight::Pending;
 use crate::log::Log;
-use crate::read::jobs::Goal;
 use crate::segment::SNAPSHOT_SUFFIX;
 use crate::txn_index::AbortedTxn;
 
@@ -80,10 +80,12 @@ impl Log {
         end: Offset,
         ops: &mut Vec<Op<M>>,
     ) -> Option<UploadSource> {
-        self.last_activity = now.mono;
+        self.activity.record_use(now.mono);
         // After a power loss, the offsets of unsynced records are assigned again.
         if self.offsets.durable() < end {
-            self.sync.is_wanted |= !self.sync.is_running();
+            if !self.sync.is_running() {
+                self.sync.request();
+            }
             return None;
         }
 
@@ -125,7 +127,7 @@ impl Log {
 
     /// Returns the largest local timestamp, or `None` while an index is loaded to find it.
     pub fn largest_timestamp<M>(&mut self, ops: &mut Vec<Op<M>>) -> Option<i64> {
-        let mut largest = -1;
+        let mut largest = NO_TIMESTAMP;
         for index in 0..self.segments.len() {
             largest = self.max_timestamp_of(index, ops)?.timestamp.max(largest);
         }
@@ -152,9 +154,7 @@ impl Log {
         let is_below = |index: &usize| self.segment_end(*index) <= end && self.is_removable(*index);
         let count = (0..self.segments.len()).take_while(is_below).count();
         // A search in progress would skip the deleted segments.
-        let is_searching =
-            self.reader.jobs.iter().any(|job| matches!(job.goal, Goal::Timestamp(_)));
-        if count == 0 || is_searching {
+        if count == 0 || self.reader.is_searching_timestamp() {
             return;
         }
 
@@ -165,14 +165,14 @@ impl Log {
             matches!(pending, Pending::EpochsWritten | Pending::SnapshotWritten { .. })
         };
         // A full disk can store no new epoch until segments are deleted.
-        let needs_epochs = self.is_epochs_dirty
-            && self.appender.storage == Storage::Healthy
+        let needs_epochs = self.epochs.is_dirty()
+            && self.storage == Storage::Healthy
             && self.epochs.latest().is_some_and(|latest| latest.start_offset < end);
 
         if needs_epochs || self.in_flight_ops.any(is_storing) {
             self.maybe_write_epochs(ops);
         } else if self.segments.active().bytes == 0 && self.segments.active().file.get().is_none() {
-            self.last_activity = now.mono;
+            self.activity.record_use(now.mono);
             self.open_segment(active, ops);
         } else if self.snapshots.stored_end() < self.segments[count.min(active)].base_offset {
             self.write_snapshot(self.offsets.written(), ops);

@@ -5,7 +5,7 @@
 use millrace_io::deadlines::earliest;
 use millrace_io::{Completion, Mono, Now, Op};
 
-use crate::append::queue::Storage;
+use crate::append::storage::Storage;
 use crate::event::LogEvent;
 use crate::idle::IDLE_MS;
 use crate::in_flight::{Outcome, Pending};
@@ -37,7 +37,7 @@ impl Log {
         self.dispatch(now, pending, outcome, ops);
         self.sync.record_end(was_syncing, now.mono);
 
-        self.maybe_mark_sync_failed(ops);
+        self.sync_marker.maybe_store_failure(&self.spec.dir, &mut self.in_flight_ops, ops);
         self.maybe_end_recovery(now, ops);
         self.maybe_resume_retention(now, ops);
         self.resume_swap(now, ops);
@@ -59,7 +59,9 @@ impl Log {
             Pending::MetadataWritten => self.on_metadata_file_written(outcome.done()),
             Pending::EpochsWritten => {
                 let result = outcome.done();
-                self.is_epochs_dirty |= result.is_err() && self.is_running();
+                if result.is_err() && self.is_running() {
+                    self.epochs.on_write_failed();
+                }
                 self.on_metadata_file_written(result);
             }
             Pending::SnapshotWritten { offset } => {
@@ -83,21 +85,15 @@ impl Log {
             Pending::SyncMarked => self.on_sync_marked(now, outcome.done(), ops),
             Pending::SyncUnmarked => self.on_sync_unmarked(ops),
             Pending::Reserved { base, end } => self.on_reserved(base, end, outcome.done(), ops),
-            Pending::IndexOpened { base, kind } => {
-                self.on_index_opened(base, kind, outcome.opened(), ops);
+            Pending::IndexOpened(flush) => flush.on_opened(self, outcome.opened(), ops),
+            Pending::IndexTruncated(flush, file) => {
+                flush.on_truncated(self, file, outcome.done(), ops);
             }
-            Pending::IndexTruncated { base, kind, file } => {
-                self.on_index_truncated(base, kind, file, outcome.done(), ops);
+            Pending::IndexTruncationSynced(flush, file) => {
+                flush.on_truncation_synced(self, file, outcome.done(), ops);
             }
-            Pending::IndexTruncationSynced { base, kind, file } => {
-                self.on_index_truncation_synced(base, kind, file, outcome.done(), ops);
-            }
-            Pending::IndexWritten { base, kind, file } => {
-                self.on_index_written(base, kind, file, outcome.done(), ops);
-            }
-            Pending::IndexSynced { base, kind } => {
-                self.on_index_synced(base, kind, outcome.done(), ops);
-            }
+            Pending::IndexWritten(flush, file) => flush.on_written(self, file, outcome.done(), ops),
+            Pending::IndexSynced(flush) => flush.on_synced(self, outcome.done(), ops),
             Pending::IndexRead { base, kind } => {
                 self.on_index_read(base, kind, outcome.read(), ops);
             }
@@ -139,15 +135,18 @@ impl Log {
             return None;
         }
 
-        let space = match self.appender.storage {
+        let space = match self.storage {
             Storage::Full { retry_at } => Some(retry_at),
             Storage::Healthy | Storage::Truncating { .. } | Storage::Probing { .. } => None,
         };
-        let idle =
-            if self.holds_resources() { Some(self.last_activity.plus_ms(IDLE_MS)) } else { None };
+        let idle = if self.holds_resources() {
+            Some(self.activity.last_used().plus_ms(IDLE_MS))
+        } else {
+            None
+        };
         let swap = self.compaction.as_ref().and_then(|run| run.retry_at());
-        let sync = if self.sync.is_running() { None } else { self.sync.retry_at };
-        let write = self.held_flush_deadline().or_else(|| self.sync_deadline());
+        let sync = if self.sync.is_running() { None } else { self.sync.retry_at() };
+        let write = self.held.flush_deadline().or_else(|| self.sync_deadline());
         earliest([space, idle, swap, sync, write, self.deletions.deadline()])
     }
 
@@ -161,7 +160,7 @@ impl Log {
         self.remove_due_files(now, ops);
         self.resume_swap(now, ops);
         self.end_turn(now, ops);
-        if self.holds_resources() && now.mono >= self.last_activity.plus_ms(IDLE_MS) {
+        if self.holds_resources() && now.mono >= self.activity.last_used().plus_ms(IDLE_MS) {
             self.become_idle(now, ops);
         }
     }
@@ -169,7 +168,7 @@ impl Log {
     /// Ends a turn. It submits the queued batches if no write is in flight, and starts any roll or
     /// sync that is due.
     pub fn end_turn<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        if !matches!(self.phase, Phase::Running | Phase::Closing) {
+        if !matches!(self.phase, Phase::Running | Phase::Closing { .. }) {
             return;
         }
 
@@ -186,11 +185,11 @@ impl Log {
         }
 
         // A roll that has begun is finished first.
-        if self.move_state == MoveState::Paused && self.appender.next.is_none() {
+        if self.move_state == MoveState::Paused && !self.next_segment.is_pending() {
             return self.end_paused_turn(now, ops);
         }
 
-        if self.appender.storage == Storage::Healthy {
+        if self.storage == Storage::Healthy {
             self.prepare_next(ops);
             self.maybe_flush_held(now, ops);
             self.maybe_write(now, ops);

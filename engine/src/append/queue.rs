@@ -1,17 +1,24 @@
 //! The queue of batches that have been appended but not yet acknowledged.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use millrace_io::spare::Spare as _;
-use millrace_io::{IoError, Mono};
+use millrace_io::{Mono, recycle};
 
 use crate::Offset;
 use crate::batch::{BatchHeader, StampedHeader};
 use crate::config::{Durability, LogConfig};
+use crate::log::offsets::Offsets;
 use crate::producer_state::ProducerEntry;
-use crate::segment::LazyFile;
-use crate::segment::list::SegmentList;
+
+/// The maximum number of batches per write. Each needs two iovecs, and `IOV_MAX` is 1024.
+pub const GROUP_BATCHES_MAX: usize = 512;
+/// A vectored write takes no further batch once it has reached this many bytes.
+pub const GROUP_BYTES_MAX: u64 = 16 << 20;
+/// A write is copied into one buffer if its batches are at most this large on average.
+const COPIED_BATCH_BYTES_MAX: u64 = 512;
 
 /// A log whose batches arrive further apart than this on average, in nanoseconds, frees its queues
 /// between batches. Many thousands of such logs then hold little memory, and busier logs do not
@@ -62,59 +69,20 @@ pub(crate) struct Ack {
     pub(crate) log_append_time_ms: i64,
 }
 
-/// The state that the active segment will have once all queued batches are written.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tip {
-    pub(crate) base: Offset,
-    pub(crate) bytes: u64,
-    pub(crate) first_timestamp: Option<i64>,
-    pub(crate) created_ms: i64,
-}
-
-/// Whether the disk accepts writes, or the current step of recovering from a full disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Storage {
-    Healthy,
-    /// The segment is being truncated to the written end, and the next segment's file removed.
-    Truncating {
-        retry_at: Mono,
-    },
-    /// The log is waiting to probe for free space.
-    Full {
-        retry_at: Mono,
-    },
-    /// The log is probing for free space by preallocating blocks.
-    Probing {
-        retry_at: Mono,
-    },
-}
-
 /// The state of a log's append path.
 #[derive(Debug)]
 pub(crate) struct Appender {
-    pub(crate) contract: Durability,
-    pub(crate) queue: VecDeque<Queued>,
+    contract: Durability,
+    queue: VecDeque<Queued>,
     /// The headers of the batches in the in-flight write. Empty if there is no such write.
-    pub(crate) in_flight: Vec<(BatchHeader, ProducerUndo)>,
+    in_flight: Vec<(BatchHeader, ProducerUndo)>,
     /// Pending acknowledgements, in ascending order of `end`.
-    pub(crate) acks: VecDeque<Ack>,
-    pub(crate) tip: Tip,
-    pub(crate) next: Option<NextSegment>,
-    pub(crate) storage: Storage,
-    /// Whether the partition directory is missing or does not belong to this log yet.
-    pub(crate) is_directory_missing: bool,
-    /// When the directory was first seen without a `partition.metadata` file naming its topic.
-    pub(crate) directory_unclaimed_since: Option<Mono>,
+    acks: VecDeque<Ack>,
     /// The vector of write chunks, kept for reuse.
-    pub(crate) spare_chunks: Vec<Bytes>,
+    spare_chunks: Vec<Bytes>,
     /// The boxes of [`ProducerUndo`] states that are no longer needed, kept for reuse.
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
-    pub(crate) spare_entries: Vec<Box<ProducerEntry>>,
-    /// The position in the active segment up to which early writeback has been started.
-    pub(crate) writeback_from: u64,
-    /// The active segment's length when a write last triggered an index flush.
-    pub(crate) index_flushed_bytes: u64,
-    pub(crate) index_flushed_at: Mono,
+    spare_entries: Vec<Box<ProducerEntry>>,
     /// When a batch last arrived while no other was pending.
     woken_at: Mono,
     /// The interval between the last two such arrivals, in nanoseconds.
@@ -128,16 +96,8 @@ impl Appender {
             queue: VecDeque::new(),
             in_flight: Vec::new(),
             acks: VecDeque::new(),
-            tip: Tip::default(),
-            next: None,
-            storage: Storage::Healthy,
-            is_directory_missing: false,
-            directory_unclaimed_since: None,
             spare_chunks: Vec::new(),
             spare_entries: Vec::new(),
-            writeback_from: 0,
-            index_flushed_bytes: 0,
-            index_flushed_at: Mono(0),
             woken_at: Mono(0),
             gap_ns: u64::MAX,
         }
@@ -150,6 +110,8 @@ impl Appender {
     /// Queues a batch together with its pending acknowledgement.
     #[inline]
     pub(crate) fn push(&mut self, now: Mono, queued: Queued, ack: Ack) {
+        debug_assert_eq!(ack.end, queued.stamped.header.next_offset());
+
         if self.acks.is_empty() {
             self.gap_ns = now.since(self.woken_at);
             self.woken_at = now;
@@ -179,15 +141,136 @@ impl Appender {
         self.queue.drain(..count);
     }
 
-    /// Resets the tip to the written state of the active segment, ignoring queued batches.
-    pub(crate) fn reset_tip(&mut self, segments: &SegmentList) {
-        let active = segments.active();
-        self.tip = Tip {
-            base: active.base_offset,
-            bytes: active.bytes,
-            first_timestamp: active.first_timestamp,
-            created_ms: active.touched_ms,
+    /// Moves the next group of batches from the queue into flight and returns the chunks to write.
+    #[inline]
+    pub(crate) fn take_write_chunks(&mut self) -> Vec<Bytes> {
+        let count_max = match self.contract {
+            Durability::EveryBatch => 1,
+            Durability::PageCache | Durability::GroupCommit => GROUP_BATCHES_MAX,
         };
+
+        let mut bytes = 0;
+        let mut count = 0;
+        for (index, queued) in self.queue.iter().enumerate() {
+            let is_group_complete = index > 0 && (queued.rolls || bytes >= GROUP_BYTES_MAX);
+            if index == count_max || is_group_complete {
+                break;
+            }
+            bytes += queued.bytes.len() as u64;
+            count += 1;
+        }
+
+        // Most logs write one batch at a time, but a first push would allocate room for four.
+        if self.in_flight.capacity() == 0 {
+            self.in_flight.reserve_exact(count);
+        }
+        let mut chunks = std::mem::take(&mut self.spare_chunks);
+        let mut arena = recycle::take();
+        if bytes <= (count as u64 * COPIED_BATCH_BYTES_MAX).min(recycle::SMALL_BYTES_MAX as u64) {
+            self.copy_into_flight(count, &mut arena);
+            chunks.push(recycle::share(arena));
+            return chunks;
+        }
+
+        for queued in self.queue.iter().take(count) {
+            arena.extend_from_slice(queued.stamped.as_slice());
+        }
+        let mut arena = recycle::share(arena);
+        for mut queued in self.queue.drain(..count) {
+            let resume_at = queued.stamped.resume_at();
+            chunks.push(arena.split_to(resume_at));
+            if queued.bytes.len() > resume_at {
+                queued.bytes.advance(resume_at);
+                chunks.push(queued.bytes);
+            }
+            self.in_flight.push((queued.stamped.header, queued.undo));
+        }
+        chunks
+    }
+
+    /// Keeps the vector of a finished write for the next one.
+    #[inline]
+    pub(crate) fn recycle_chunks(&mut self, mut chunks: Vec<Bytes>) {
+        chunks.clear();
+        self.spare_chunks = chunks;
+    }
+
+    /// Removes the in-flight batches up to `end`, and returns their headers.
+    #[inline]
+    pub(crate) fn take_written(&mut self, end: Offset) -> impl Iterator<Item = BatchHeader> {
+        let count = self.in_flight.partition_point(|(header, _)| header.next_offset() <= end);
+        let spare_entries = &mut self.spare_entries;
+        self.in_flight.drain(..count).map(move |(header, undo)| {
+            if let Some(undo) = undo {
+                spare_entries.push(undo);
+            }
+            header
+        })
+    }
+
+    /// Returns each unwritten batch with its producer's previous state, oldest first.
+    pub(crate) fn unwritten(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = (&BatchHeader, Option<&ProducerEntry>)> {
+        let in_flight = self.in_flight.iter().map(|(header, undo)| (header, undo.as_deref()));
+        let queued = self.queue.iter().map(|batch| (&batch.stamped.header, batch.undo.as_deref()));
+        in_flight.chain(queued)
+    }
+
+    /// Removes the unwritten batches, and returns them like [`Self::unwritten`].
+    pub(crate) fn take_unwritten(
+        &mut self,
+    ) -> impl DoubleEndedIterator<Item = (BatchHeader, ProducerUndo)> {
+        let in_flight = std::mem::take(&mut self.in_flight).into_iter();
+        let queued = std::mem::take(&mut self.queue).into_iter();
+        in_flight.chain(queued.map(|batch| (batch.stamped.header, batch.undo)))
+    }
+
+    /// Adds another acknowledgement for a batch that already has its offsets.
+    pub(crate) fn insert_ack(&mut self, ack: Ack) {
+        let index = self.acks.partition_point(|other| other.end <= ack.end);
+        self.acks.insert(index, ack);
+    }
+
+    /// Takes the oldest acknowledgement if its batch is committed.
+    #[inline]
+    pub(crate) fn pop_committed(&mut self, committed: Offset) -> Option<Ack> {
+        if self.acks.front()?.end > committed {
+            return None;
+        }
+        self.acks.pop_front()
+    }
+
+    /// Takes the acknowledgements of the batches after `kept_end`, or all if that is `None`.
+    pub(crate) fn take_acks_after(
+        &mut self,
+        kept_end: Option<Offset>,
+    ) -> impl Iterator<Item = Ack> {
+        let kept = kept_end.map_or(0, |end| self.acks.partition_point(|ack| ack.end <= end));
+        self.acks.drain(kept..)
+    }
+
+    /// Returns whether the next write starts a new segment, or `None` if nothing is queued.
+    #[inline]
+    pub(crate) fn next_write_rolls(&self) -> Option<bool> {
+        self.queue.front().map(|queued| queued.rolls)
+    }
+
+    /// Returns the offset range of the segment to which the next write goes.
+    pub(crate) fn next_segment_range(&self, active_base: Offset) -> Range<Offset> {
+        let starts_segment = |queued: &&Queued| queued.rolls;
+        let base_of = |queued: &Queued| queued.stamped.header.base_offset;
+        let base = self.queue.front().filter(starts_segment).map(base_of);
+        let end = self.queue.iter().skip(1).find(starts_segment).map(base_of);
+        base.unwrap_or(active_base)..end.unwrap_or(Offset(i64::MAX))
+    }
+
+    pub(crate) const fn contract(&self) -> Durability {
+        self.contract
+    }
+
+    pub(crate) const fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// Returns whether no batch is queued or in flight.
@@ -203,16 +286,6 @@ impl Appender {
     pub(crate) fn next_base(&self) -> Option<Offset> {
         let first = self.queue.iter().find(|queued| queued.rolls)?;
         Some(first.stamped.header.base_offset)
-    }
-
-    /// Resets the per-segment counters after a roll.
-    pub(crate) const fn on_switched(&mut self) {
-        self.writeback_from = 0;
-        self.index_flushed_bytes = 0;
-    }
-
-    pub(crate) const fn has_next_file(&self) -> bool {
-        matches!(self.next, Some(NextSegment { file: LazyFile::Open(_), .. }))
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -244,13 +317,23 @@ impl Appender {
             self.acks = VecDeque::new();
         }
     }
-}
 
-/// The segment that will follow the active one.
-#[derive(Debug)]
-pub(crate) struct NextSegment {
-    pub(crate) base: Offset,
-    pub(crate) file: LazyFile,
-    /// The error, if creating the segment's file failed.
-    pub(crate) failed: Option<IoError>,
+    /// Checks that the unwritten batches ascend from the written end to the log end.
+    pub(crate) fn check_invariants(&self, offsets: &Offsets) {
+        let ends = self.acks.iter().map(|ack| ack.end);
+        assert!(
+            ends.clone().is_sorted(),
+            "acknowledgements ascend: {:?}",
+            ends.collect::<Vec<_>>()
+        );
+
+        let mut end = offsets.written();
+        for (header, _) in self.unwritten() {
+            // The leader's log may have gaps, and an empty log's first batch may span its start.
+            let is_first = end == offsets.log_start() && header.next_offset() > end;
+            assert!(header.base_offset >= end || is_first, "what waits follows what is written");
+            end = header.next_offset();
+        }
+        assert_eq!(end, offsets.log_end(), "the end is the end of what waits");
+    }
 }

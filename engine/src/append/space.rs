@@ -3,13 +3,12 @@
 
 use millrace_io::{FileRef, IoError, Mono, Now, Op};
 
-use crate::Offset;
-use crate::append::queue::{NextSegment, Storage};
+use crate::append::storage::Storage;
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Pending, is_exhausted, is_transient};
-use crate::leader_epoch::EpochChange;
 use crate::log::Log;
-use crate::segment::LazyFile;
+use crate::roll::next::NextSegment;
+use crate::roll::tip::Tip;
 
 /// The delay before the disk is retried after a failure, in milliseconds.
 pub(crate) const SPACE_RETRY_MS: u64 = 1_000;
@@ -44,64 +43,48 @@ impl Log {
     /// Fails all unwritten batches and moves the log end offset back to the written end. Unless
     /// the error is `NoSpace`, written batches that are not yet acknowledged fail too.
     pub(crate) fn abandon_appends(&mut self, error: AppendError) {
-        let kept_end = match error {
-            // Written batches are kept, because their fsync may still succeed.
-            AppendError::NoSpace => self.offsets.written(),
-            AppendError::NotReady
-            | AppendError::Failed
-            | AppendError::Closed
-            | AppendError::TooLarge
-            | AppendError::QueueFull
-            | AppendError::Producer(_) => Offset(-1),
-        };
-        let first_failed = self.appender.acks.partition_point(|ack| ack.end <= kept_end);
-        for ack in self.appender.acks.drain(first_failed..) {
+        // On a full disk, written batches are kept, because their fsync may still succeed.
+        let kept_end = (error == AppendError::NoSpace).then_some(self.offsets.written());
+        for ack in self.appender.take_acks_after(kept_end) {
             self.events.push(LogEvent::AppendFailed { ticket: ack.ticket, error });
         }
 
         // The producer state is rolled back from the newest batch to the oldest.
-        let queue = std::mem::take(&mut self.appender.queue);
-        for queued in queue.into_iter().rev() {
-            self.producers.rewind(queued.stamped.header.producer_id, queued.undo.as_deref());
-            self.producers.record_rejected(&queued.stamped.header);
-        }
-        for (header, undo) in std::mem::take(&mut self.appender.in_flight).into_iter().rev() {
+        for (header, undo) in self.appender.take_unwritten().rev() {
             self.producers.rewind(header.producer_id, undo.as_deref());
             self.producers.record_rejected(&header);
         }
 
         self.offsets.discard_unwritten();
         self.aborted.truncate(self.offsets.log_end());
-        if self.epochs.truncate_from_end(self.offsets.log_end()) == EpochChange::Changed {
-            self.is_epochs_dirty = true;
-        }
+        self.epochs.truncate_from_end(self.offsets.log_end());
         if self.is_elected && error == AppendError::NoSpace {
             // Followers that copied the abandoned batches need this entry to truncate them.
-            self.record_epoch(self.spec.leader_epoch, self.offsets.log_end());
+            self.epochs.record(self.spec.leader_epoch, self.offsets.log_end());
         }
         if !self.segments.is_empty() {
-            self.appender.reset_tip(&self.segments);
+            self.tip = Tip::of(self.segments.active());
         }
     }
 
     /// Starts truncating the remains of a failed write, and discards the next segment.
     pub(crate) fn begin_space_recovery<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
-        assert!(self.cover.held.is_empty(), "a log that holds writes makes no others");
-        self.appender.storage = Storage::Truncating { retry_at };
+        assert!(self.held.is_empty(), "a log that holds writes makes no others");
+        self.storage = Storage::Truncating { retry_at };
 
         let active = self.segments.active_mut();
-        active.reserved_bytes = 0;
+        active.reservation.release();
         if let Some(file) = active.file.get().cloned() {
             // If the process is killed before the truncation is synced, its successor must know.
             // Otherwise a power loss could restore the old bytes over newly appended ones.
             if self.ensure_sync_marker(ops) {
                 self.truncate_active(file, ops);
             } else {
-                self.sync.deferred.push((Pending::Truncation, file));
+                self.sync_marker.defer(Pending::Truncation, file);
             }
         }
 
-        self.maybe_drop_next(ops);
+        self.next_segment.maybe_remove(&self.spec.dir, &mut self.in_flight_ops, ops);
     }
 
     /// Truncates the active segment to the length that is known to be written.
@@ -109,18 +92,6 @@ impl Log {
         let length = self.segments.active().bytes;
         let token = self.in_flight_ops.register(Pending::Truncation);
         ops.push(Op::Truncate { token, file, length });
-    }
-
-    /// Removes the next segment's file once it is no longer being opened. The file is named after a
-    /// base offset that no batch will have.
-    fn maybe_drop_next<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if let Some(next) =
-            self.appender.next.take_if(|next| !matches!(next.file, LazyFile::Opening))
-        {
-            let path = self.spec.dir.join(crate::segment::log_name(next.base));
-            let token = self.in_flight_ops.register(Pending::NextRemoved { base: next.base });
-            ops.push(Op::Remove { token, path });
-        }
     }
 
     /// Handles the completion of a step in the recovery from a full disk.
@@ -134,15 +105,15 @@ impl Log {
         let retry_at = now.mono.plus_ms(SPACE_RETRY_MS);
         match (step, result) {
             (Pending::Probed, Ok(())) => {
-                self.appender.storage = Storage::Healthy;
+                self.storage = Storage::Healthy;
                 self.events.push(LogEvent::SpaceAvailable);
                 self.flush_sealed_indexes(ops);
             }
             (Pending::Probed, Err(_)) => {
                 // The probe's range was not allocated, so no write may rely on its blocks.
                 let active = self.segments.active_mut();
-                active.reserved_from = active.reserved_bytes;
-                self.appender.storage = Storage::Full { retry_at };
+                active.reservation.revoke_guarantee();
+                self.storage = Storage::Full { retry_at };
             }
             // Until the truncation is synced, a power loss can restore batches that producers saw
             // fail. They could replace batches acknowledged since, or appear between this segment
@@ -154,11 +125,10 @@ impl Log {
             }
             // Later appends are not durable until the removal is. If a power loss restored the
             // file, this segment would end at that file's base offset.
-            (Pending::NextRemoved { .. }, Ok(())) => self.sync.is_directory_dirty = true,
+            (Pending::NextRemoved { .. }, Ok(())) => self.sync.mark_directory_dirty(),
             (Pending::NextRemoved { base }, Err(error)) if is_transient(error) => {
-                let file = LazyFile::Closed;
-                self.appender.next = Some(NextSegment { base: *base, file, failed: None });
-                self.appender.storage = Storage::Full { retry_at };
+                self.next_segment = NextSegment::Abandoned { base: *base };
+                self.storage = Storage::Full { retry_at };
             }
             (_, Ok(())) => {}
             (_, Err(error)) if is_transient(error) => self.begin_space_recovery(retry_at, ops),
@@ -177,7 +147,7 @@ impl Log {
         };
 
         if self.sync.is_running() {
-            self.sync.deferred.push((Pending::TruncationSynced, file));
+            self.sync_marker.defer(Pending::TruncationSynced, file);
         } else {
             self.sync_file(Pending::TruncationSynced, file, ops);
         }
@@ -188,31 +158,30 @@ impl Log {
     pub(crate) fn is_syncing_truncation(&self) -> bool {
         let is_truncation_sync = |pending: &Pending| matches!(pending, Pending::TruncationSynced);
         self.in_flight_ops.any(is_truncation_sync)
-            || self.sync.deferred.iter().any(|(pending, _)| is_truncation_sync(pending))
+            || self.sync_marker.any_deferred(is_truncation_sync)
     }
 
     /// Takes the next step in the recovery from a full disk.
     pub(crate) fn advance_space_recovery<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits = |until: Mono| now.mono < until;
-        if !matches!(self.appender.storage, Storage::Full { retry_at } if waits(retry_at)) {
-            self.maybe_drop_next(ops);
+        if !matches!(self.storage, Storage::Full { retry_at } if waits(retry_at)) {
+            self.next_segment.maybe_remove(&self.spec.dir, &mut self.in_flight_ops, ops);
         }
 
-        let is_cleaning_up = self.appender.next.is_some()
-            || self.sync.deferred.iter().any(|(pending, _)| pending.is_write_cleanup())
+        let is_cleaning_up = self.next_segment.is_pending()
+            || self.sync_marker.any_deferred(Pending::is_write_cleanup)
             || self.in_flight_ops.any(Pending::is_write_cleanup)
-            || self.segments.active().is_reserving
-            || self.segments.active().is_trimming;
+            || self.segments.active().reservation.is_busy();
 
-        match self.appender.storage {
+        match self.storage {
             Storage::Truncating { retry_at } if !is_cleaning_up => {
-                self.appender.storage = Storage::Full { retry_at };
+                self.storage = Storage::Full { retry_at };
             }
             Storage::Full { retry_at } if waits(retry_at) => {}
             // The previous attempt to remove the next segment's file failed.
             Storage::Full { .. } if is_cleaning_up => {
                 let retry_at = now.mono.plus_ms(SPACE_RETRY_MS);
-                self.appender.storage = Storage::Truncating { retry_at };
+                self.storage = Storage::Truncating { retry_at };
             }
             Storage::Full { retry_at } => self.probe(retry_at, ops),
             Storage::Healthy | Storage::Truncating { .. } | Storage::Probing { .. } => {}
@@ -221,7 +190,7 @@ impl Log {
 
     /// Tests for free space by preallocating blocks after the end of the active segment.
     fn probe<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
-        self.appender.storage = Storage::Probing { retry_at };
+        self.storage = Storage::Probing { retry_at };
         let length = match self.spec.config.reserve_bytes {
             0 => SPACE_PROBE_BYTES,
             bytes => bytes,
@@ -230,12 +199,12 @@ impl Log {
         let active = self.segments.active_mut();
         let position = active.bytes;
         if let Some(file) = active.file.get().cloned() {
-            active.reserved_bytes = position + length;
+            active.reservation.assume_until(position + length);
             let token = self.in_flight_ops.register(Pending::Probed);
             ops.push(Op::Allocate { token, file, position, length });
         } else {
             // The segment file could not be created. The next append retries that.
-            self.appender.storage = Storage::Healthy;
+            self.storage = Storage::Healthy;
             self.events.push(LogEvent::SpaceAvailable);
         }
     }

@@ -12,8 +12,10 @@
 use millrace_io::Now;
 
 use crate::Offset;
+use crate::config::LogConfig;
 use crate::log::{Log, MoveState, Phase};
 use crate::segment::Segment;
+use crate::segment::list::SegmentList;
 
 /// The part of a log that can be compacted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +78,10 @@ impl Log {
                 clean_bytes += segment.bytes;
                 continue;
             }
-            if segment_end > stable || segment.is_unsynced() || self.is_too_young(now, segment) {
+            if segment_end > stable
+                || segment.is_unsynced()
+                || is_too_young(&self.spec.config, now, segment)
+            {
                 break;
             }
 
@@ -102,48 +107,51 @@ impl Log {
         let is_dirty_enough = cleanable.dirty_ppm() > u64::from(config.min_dirty_ratio_ppm);
         Some(Cleanable { is_dirty_enough, ..cleanable })
     }
+}
 
-    /// Whether `min.compaction.lag.ms` protects a segment.
-    fn is_too_young(&self, now: Now, segment: &Segment) -> bool {
-        let lag_ms = i64::try_from(self.spec.config.min_compaction_lag_ms).unwrap_or(i64::MAX);
-        lag_ms > 0 && segment.newest_ms(i64::MAX) > now.wall.0.saturating_sub(lag_ms)
-    }
+/// Whether `min.compaction.lag.ms` protects a segment.
+fn is_too_young(config: &LogConfig, now: Now, segment: &Segment) -> bool {
+    let lag_ms = i64::try_from(config.min_compaction_lag_ms).unwrap_or(i64::MAX);
+    lag_ms > 0 && segment.newest_ms(i64::MAX) > now.wall.0.saturating_sub(lag_ms)
+}
 
-    /// Groups the sealed segments below `end`. Each group is merged into one segment.
-    pub(super) fn compaction_groups(&self, end: Offset) -> Vec<Vec<Offset>> {
-        let config = &self.spec.config;
-        let mut groups: Vec<Vec<Offset>> = Vec::new();
-        let mut base = Offset(0);
-        let mut bytes = 0_u64;
-        let mut offset_bytes = 0_usize;
-        let mut time_bytes = 0_usize;
+/// Groups the sealed segments below `end`. Each group is merged into one segment.
+pub(super) fn compaction_groups(
+    config: &LogConfig,
+    segments: &SegmentList,
+    end: Offset,
+) -> Vec<Vec<Offset>> {
+    let mut groups: Vec<Vec<Offset>> = Vec::new();
+    let mut base = Offset(0);
+    let mut bytes = 0_u64;
+    let mut offset_bytes = 0_usize;
+    let mut time_bytes = 0_usize;
 
-        for index in 0..self.segments.active_index() {
-            let segment = &self.segments[index];
-            if segment.base_offset >= end {
-                break;
-            }
+    for index in 0..segments.active_index() {
+        let segment = &segments[index];
+        if segment.base_offset >= end {
+            break;
+        }
 
-            bytes += segment.bytes;
-            offset_bytes += segment.offset_index.bytes_total();
-            time_bytes += segment.time_index.bytes_total();
-            let index_bytes_max = config.segment_index_bytes as usize;
-            let fits = bytes <= u64::from(config.segment_bytes)
-                && offset_bytes <= index_bytes_max
-                && time_bytes <= index_bytes_max
-                && self.segment_end(index).0 - 1 - base.0 <= i64::from(i32::MAX);
+        bytes += segment.bytes;
+        offset_bytes += segment.offset_index.bytes_total();
+        time_bytes += segment.time_index.bytes_total();
+        let index_bytes_max = config.segment_index_bytes as usize;
+        let fits = bytes <= u64::from(config.segment_bytes)
+            && offset_bytes <= index_bytes_max
+            && time_bytes <= index_bytes_max
+            && segments[index + 1].base_offset.0 - 1 - base.0 <= i64::from(i32::MAX);
 
-            match groups.last_mut() {
-                Some(group) if fits => group.push(segment.base_offset),
-                Some(_) | None => {
-                    groups.push(vec![segment.base_offset]);
-                    base = segment.base_offset;
-                    bytes = segment.bytes;
-                    offset_bytes = segment.offset_index.bytes_total();
-                    time_bytes = segment.time_index.bytes_total();
-                }
+        match groups.last_mut() {
+            Some(group) if fits => group.push(segment.base_offset),
+            Some(_) | None => {
+                groups.push(vec![segment.base_offset]);
+                base = segment.base_offset;
+                bytes = segment.bytes;
+                offset_bytes = segment.offset_index.bytes_total();
+                time_bytes = segment.time_index.bytes_total();
             }
         }
-        groups
     }
+    groups
 }

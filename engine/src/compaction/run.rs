@@ -32,6 +32,7 @@ use crate::compaction::fates::{Aborted, Fates};
 use crate::compaction::passes::{
     ChunkEnd, CleanChunk, Consumed, Filtered, MapChunk, Mapped, clean_chunk, map_chunk,
 };
+use crate::compaction::plan::compaction_groups;
 use crate::compaction::state::{
     AfterDiscard, Compaction, CompactionEvent, CompactionLimits, CompactionReport, Next, Progress,
     RunError, Source, Stage, Step, Swap, Target,
@@ -147,7 +148,7 @@ impl Log {
     }
 
     /// Takes the compaction out of the log, runs a step and any steps that follow immediately.
-    pub(super) fn with_compaction<M>(
+    fn with_compaction<M>(
         &mut self,
         now: Now,
         ops: &mut Vec<Op<M>>,
@@ -178,15 +179,17 @@ impl Log {
         });
     }
 
-    /// Checks the compaction invariants for [`Log::verify`].
-    pub(crate) fn verify_compaction(&self) {
-        let Some(run) = &self.compaction else { return };
-        let end = run.end;
-        let written = self.offsets.written();
-        assert!(end <= written, "{end} is to be compacted, {written} is written");
-        if let Some(target) = &run.target {
-            assert!(target.sources.is_sorted_by(|a, b| a < b), "sources ascend");
+    /// Resumes a swap that was waiting for something other than its own operation.
+    pub(crate) fn resume_swap<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let waits = self.compaction.as_ref().is_some_and(|run| run.may_resume_swap(now));
+        if waits && self.accepts_writes() {
+            self.with_compaction(now, ops, |log, run, ops| run.continue_swap(log, now, ops));
         }
+    }
+
+    /// Returns whether segments are being swapped. No segment may be deleted meanwhile.
+    pub(crate) fn is_swapping(&self) -> bool {
+        self.compaction.as_ref().is_some_and(|run| run.is_swapping())
     }
 }
 
@@ -338,7 +341,7 @@ impl Compaction {
         self.report.cleaned_to = end;
         log.compacted.mapped_to = log.compacted.mapped_to.max(end);
 
-        self.groups = log.compaction_groups(end).into();
+        self.groups = compaction_groups(&log.spec.config, &log.segments, end).into();
         self.stage = Stage::Clean;
     }
 
@@ -685,6 +688,15 @@ impl Compaction {
             }
         }
         self.stage = Stage::Discard { names, then };
+    }
+
+    /// Checks the compaction invariants for [`Log::verify`].
+    pub(crate) fn check_invariants(&self, written: Offset) {
+        let end = self.end;
+        assert!(end <= written, "{end} is to be compacted, {written} is written");
+        if let Some(target) = &self.target {
+            assert!(target.sources.is_sorted_by(|a, b| a < b), "sources ascend");
+        }
     }
 }
 

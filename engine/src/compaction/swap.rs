@@ -159,8 +159,7 @@ impl Compaction {
         let is_busy = |segment: &Segment| {
             segment.is_loading
                 || segment.is_flushing
-                || segment.is_reserving
-                || segment.is_trimming
+                || segment.reservation.is_busy()
                 || matches!(segment.file, LazyFile::Opening)
         };
         let bases = log.segments[range.clone()].iter().map(|segment| segment.base_offset);
@@ -203,26 +202,14 @@ impl Compaction {
         self.stage = Stage::Clean;
 
         // The next sync makes the renames durable. Recovery does not depend on that.
-        log.sync.is_directory_dirty = true;
+        log.sync.mark_directory_dirty();
         log.resume_after_swap(ops);
     }
-}
 
-impl Log {
-    /// Resumes a swap that was waiting for something other than its own operation.
-    pub(crate) fn resume_swap<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let waits = self.compaction.as_ref().is_some_and(|run| {
-            let Stage::Swap(swap) = run.stage else { return false };
-            let is_due = run.retry_at.is_some_and(|retry_at| now.mono >= retry_at);
-            matches!(swap.step, SwapStep::Waiting | SwapStep::DeletingOld) || is_due
-        });
-        if waits && self.accepts_writes() {
-            self.with_compaction(now, ops, |log, run, ops| run.continue_swap(log, now, ops));
-        }
-    }
-
-    /// Returns whether segments are being swapped. No segment may be deleted meanwhile.
-    pub(crate) fn is_swapping(&self) -> bool {
-        self.compaction.as_ref().is_some_and(|run| run.is_swapping())
+    /// Returns whether a swap is waiting for something other than its own operation.
+    pub(super) fn may_resume_swap(&self, now: Now) -> bool {
+        let Stage::Swap(swap) = self.stage else { return false };
+        let is_due = self.retry_at.is_some_and(|retry_at| now.mono >= retry_at);
+        matches!(swap.step, SwapStep::Waiting | SwapStep::DeletingOld) || is_due
     }
 }

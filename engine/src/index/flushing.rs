@@ -18,7 +18,7 @@ use bytes::Bytes;
 use millrace_io::{FileRef, IoError, IoErrorKind, Op, OpenMode};
 
 use crate::Offset;
-use crate::in_flight::{IndexKind, Pending, is_transient};
+use crate::in_flight::{IndexFlush, IndexKind, Pending, is_transient};
 use crate::log::{Log, Phase};
 use crate::segment::file_name;
 
@@ -48,7 +48,7 @@ impl Log {
 
         if !is_busy {
             segment.is_flushing = true;
-            self.open_index(base, kind, ops);
+            IndexFlush { base, kind }.open(self, ops);
         }
     }
 
@@ -58,7 +58,7 @@ impl Log {
         if let Some(segment) = self.segments.find_mut(base) {
             segment.is_flushing = true;
             segment.is_index_unsynced = is_sealed;
-            self.open_index(base, IndexKind::Time, ops);
+            IndexFlush { base, kind: IndexKind::Time }.open(self, ops);
         }
     }
 
@@ -70,27 +70,28 @@ impl Log {
             self.flush_indexes(base, ops);
         }
     }
+}
 
-    fn open_index<M>(&mut self, base: Offset, kind: IndexKind, ops: &mut Vec<Op<M>>) {
-        let path = self.spec.dir.join(file_name(base, kind.suffix()));
-        let token = self.in_flight_ops.register(Pending::IndexOpened { base, kind });
+impl IndexFlush {
+    fn open<M>(self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        let path = log.spec.dir.join(file_name(self.base, self.kind.suffix()));
+        let token = log.in_flight_ops.register(Pending::IndexOpened(self));
         ops.push(Op::Open { token, path, mode: OpenMode::Create });
     }
 
     /// Ends a flush. Entries that could not be written stay in memory for the next one.
-    fn end_index_flush<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
-        if let Some(segment) = self.segments.find_mut(base) {
+    fn end<M>(self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        if let Some(segment) = log.segments.find_mut(self.base) {
             segment.is_flushing = false;
         }
         // A read may be waiting for the flush to end so that it can load the index.
-        self.drive_jobs(ops);
+        log.drive_jobs(ops);
     }
 
     /// Handles an opened index file: truncates any unknown trailing data, or writes immediately.
-    pub(crate) fn on_index_opened<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
+    pub(crate) fn on_opened<M>(
+        self,
+        log: &mut Log,
         result: Result<(FileRef, u64), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
@@ -99,104 +100,81 @@ impl Log {
             Err(error) => {
                 // If there is no space to create the file, no file with stale entries exists.
                 if error.kind != IoErrorKind::NoSpace {
-                    self.on_index_truncation_failed(error);
+                    on_truncation_failed(log, error);
                 }
-                self.end_index_flush(base, ops);
+                self.end(log, ops);
                 return;
             }
         };
 
-        let Some(segment) = self.segments.find_mut(base) else {
+        let Some(segment) = log.segments.find_mut(self.base) else {
             return;
         };
 
-        let stored = match kind {
+        let stored = match self.kind {
             IndexKind::Offset => segment.offset_index.stored_bytes(),
             IndexKind::Time => segment.time_index.stored_bytes(),
         };
         match length.cmp(&u64::from(stored)) {
             Ordering::Greater => {
-                let pending = Pending::IndexTruncated { base, kind, file: file.clone() };
-                let token = self.in_flight_ops.register(pending);
+                let pending = Pending::IndexTruncated(self, file.clone());
+                let token = log.in_flight_ops.register(pending);
                 ops.push(Op::Truncate { token, file, length: u64::from(stored) });
             }
-            Ordering::Equal => self.write_index(base, kind, file, ops),
+            Ordering::Equal => self.write(log, file, ops),
             // The file lacks entries. Loading it detects that and rebuilds the index.
             Ordering::Less => {
                 let is_unsynced = segment.is_index_unsynced;
-                self.end_index_flush(base, ops);
+                self.end(log, ops);
                 if is_unsynced {
-                    self.rebuild_indexes(base, ops);
+                    log.rebuild_indexes(self.base, ops);
                 }
             }
         }
     }
 
-    pub(crate) fn on_index_truncated<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
+    pub(crate) fn on_truncated<M>(
+        self,
+        log: &mut Log,
         file: FileRef,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         if let Err(error) = result {
-            self.on_index_truncation_failed(error);
-            self.end_index_flush(base, ops);
+            on_truncation_failed(log, error);
+            self.end(log, ops);
             return;
         }
 
-        let pending = Pending::IndexTruncationSynced { base, kind, file: file.clone() };
-        self.sync_file(pending, file, ops);
+        let pending = Pending::IndexTruncationSynced(self, file.clone());
+        log.sync_file(pending, file, ops);
     }
 
-    pub(crate) fn on_index_truncation_synced<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
+    pub(crate) fn on_truncation_synced<M>(
+        self,
+        log: &mut Log,
         file: FileRef,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         match result {
-            Ok(()) => self.write_index(base, kind, file, ops),
-            Err(error) => self.fail_index_sync(base, error),
+            Ok(()) => self.write(log, file, ops),
+            Err(error) => self.fail_sync(log, error),
         }
     }
 
-    /// Keeps the log from opening because an index file could not be truncated. Entries of removed
-    /// batches would look valid again, with wrong positions, once the segment grew to its old size.
-    fn on_index_truncation_failed(&mut self, error: IoError) {
-        let Phase::Opening(recovery) = &mut self.phase else {
+    fn fail_sync(self, log: &mut Log, error: IoError) {
+        let base = self.base;
+        let dir = log.spec.dir.display();
+        log.fail_sync(format!("fsync of an index of segment {base} in {dir} failed: {error}"));
+    }
+
+    fn write<M>(self, log: &mut Log, file: FileRef, ops: &mut Vec<Op<M>>) {
+        let Some(segment) = log.segments.find_mut(self.base) else {
             return;
         };
 
-        if is_transient(error) {
-            recovery.restart_later();
-            self.report_exhausted("truncating an index", error);
-        } else {
-            let dir = self.spec.dir.display();
-            self.fail(format!("recovery of {dir} failed to truncate an index: {error}"));
-        }
-    }
-
-    fn fail_index_sync(&mut self, base: Offset, error: IoError) {
-        let dir = self.spec.dir.display();
-        self.fail_sync(format!("fsync of an index of segment {base} in {dir} failed: {error}"));
-    }
-
-    fn write_index<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
-        file: FileRef,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        let Some(segment) = self.segments.find_mut(base) else {
-            return;
-        };
-
-        let (position, entries) = match kind {
+        let (position, entries) = match self.kind {
             IndexKind::Offset => {
                 (segment.offset_index.stored_bytes(), segment.offset_index.begin_flush().to_vec())
             }
@@ -205,89 +183,98 @@ impl Log {
             }
         };
         if entries.is_empty() {
-            self.maybe_sync_index(base, kind, file, ops);
+            self.maybe_sync(log, file, ops);
             return;
         }
 
-        let token =
-            self.in_flight_ops.register(Pending::IndexWritten { base, kind, file: file.clone() });
+        let token = log.in_flight_ops.register(Pending::IndexWritten(self, file.clone()));
         let chunks = vec![Bytes::from(entries)];
         ops.push(Op::Write { token, file, position: u64::from(position), chunks });
     }
 
-    pub(crate) fn on_index_written<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
+    pub(crate) fn on_written<M>(
+        self,
+        log: &mut Log,
         file: FileRef,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        let Some(segment) = self.segments.find_mut(base) else {
+        let Some(segment) = log.segments.find_mut(self.base) else {
             return;
         };
 
-        match kind {
+        match self.kind {
             IndexKind::Offset => segment.offset_index.end_flush(result.is_ok()),
             IndexKind::Time => segment.time_index.end_flush(result.is_ok()),
         }
 
         if result.is_ok() {
-            self.maybe_sync_index(base, kind, file, ops);
+            self.maybe_sync(log, file, ops);
         } else {
-            self.end_index_flush(base, ops);
+            self.end(log, ops);
         }
     }
 
     /// Syncs an index if its segment is sealed or the log is closing.
-    fn maybe_sync_index<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
-        file: FileRef,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        let is_closing = matches!(self.phase, Phase::Closing);
-        if is_closing || self.segments.find(base).is_some_and(|segment| segment.is_index_unsynced) {
-            self.sync_file(Pending::IndexSynced { base, kind }, file, ops);
+    fn maybe_sync<M>(self, log: &mut Log, file: FileRef, ops: &mut Vec<Op<M>>) {
+        let is_closing = matches!(log.phase, Phase::Closing { .. });
+        if is_closing
+            || log.segments.find(self.base).is_some_and(|segment| segment.is_index_unsynced)
+        {
+            log.sync_file(Pending::IndexSynced(self), file, ops);
         } else {
-            self.next_index(base, kind, ops);
+            self.next_index(log, ops);
         }
     }
 
-    pub(crate) fn on_index_synced<M>(
-        &mut self,
-        base: Offset,
-        kind: IndexKind,
+    pub(crate) fn on_synced<M>(
+        self,
+        log: &mut Log,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
         if let Err(error) = result {
-            self.fail_index_sync(base, error);
+            self.fail_sync(log, error);
             return;
         }
 
-        if let Some(segment) = self.segments.find_mut(base) {
+        if let Some(segment) = log.segments.find_mut(self.base) {
             let has_unflushed =
                 segment.time_index.unflushed_bytes() + segment.offset_index.unflushed_bytes() > 0;
-            if kind == IndexKind::Offset && !has_unflushed {
+            if self.kind == IndexKind::Offset && !has_unflushed {
                 segment.is_index_unsynced = false;
             }
         }
-        self.next_index(base, kind, ops);
+        self.next_index(log, ops);
     }
 
     /// Continues with the offset index after the time index, or ends the flush.
-    fn next_index<M>(&mut self, base: Offset, kind: IndexKind, ops: &mut Vec<Op<M>>) {
-        match kind {
-            IndexKind::Time => self.open_index(base, IndexKind::Offset, ops),
+    fn next_index<M>(self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        match self.kind {
+            IndexKind::Time => Self { kind: IndexKind::Offset, ..self }.open(log, ops),
             IndexKind::Offset => {
-                self.end_index_flush(base, ops);
+                self.end(log, ops);
                 // If the segment was sealed during the flush, its last entries are flushed next.
-                if self.segments.find(base).is_some_and(|segment| segment.is_index_unsynced) {
-                    self.flush_indexes(base, ops);
+                if log.segments.find(self.base).is_some_and(|segment| segment.is_index_unsynced) {
+                    log.flush_indexes(self.base, ops);
                 }
             }
         }
+    }
+}
+
+/// Keeps the log from opening because an index file could not be truncated. Entries of removed
+/// batches would look valid again, with wrong positions, once the segment grew to its old size.
+fn on_truncation_failed(log: &mut Log, error: IoError) {
+    let Phase::Opening(recovery) = &mut log.phase else {
+        return;
+    };
+
+    if is_transient(error) {
+        recovery.restart_later();
+        log.report_exhausted("truncating an index", error);
+    } else {
+        let dir = log.spec.dir.display();
+        log.fail(format!("recovery of {dir} failed to truncate an index: {error}"));
     }
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use millrace_io::{IoError, IoErrorKind, Op};
 
 use crate::Offset;
+use crate::builder::NO_TIMESTAMP;
 use crate::in_flight::{IndexKind, Pending, is_transient};
 use crate::index::rebuild::Rebuild;
 use crate::index::{TimeEntry, valid_offset_bytes, valid_time_bytes};
@@ -85,7 +86,7 @@ impl Log {
                 let last = segment.time_index.last_entry();
                 segment.max_timestamp =
                     Some(last.map_or(MaxTimestamp::NONE, |entry| entry_timestamp(segment, entry)));
-                segment.time_indexed = last.map_or(-1, |entry| entry.timestamp);
+                segment.time_indexed = last.map_or(NO_TIMESTAMP, |entry| entry.timestamp);
             }
         }
 
@@ -140,14 +141,13 @@ impl Log {
 
         let scanner = Scanner::new(0, segment.readable_end(0), base);
         let built = Segment::empty(base, segment.touched_ms);
-        self.reader.rebuilds.push(Rebuild { base, scanner, built });
+        self.reader.add_rebuild(Rebuild { base, scanner, built });
         self.advance_rebuilds(ops);
     }
 
     /// Submits the next read for each index rebuild that has none in flight.
     pub(crate) fn advance_rebuilds<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let bases: Vec<Offset> = self.reader.rebuilds.iter().map(|rebuild| rebuild.base).collect();
-        for base in bases {
+        for base in self.reader.rebuilding_segments() {
             let is_reading = self.in_flight_ops.any(
                 |pending| matches!(pending, Pending::Rebuild { base: other } if *other == base),
             );
@@ -226,11 +226,7 @@ impl Log {
 
     /// Replaces a segment's indexes with the result of a finished rebuild.
     fn end_rebuild<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
-        let Some(index) = self.reader.rebuilds.iter().position(|rebuild| rebuild.base == base)
-        else {
-            return;
-        };
-        let rebuild = self.reader.rebuilds.swap_remove(index);
+        let Some(rebuild) = self.reader.take_rebuild(base) else { return };
         let is_active = self.segments.is_active_base(base);
         if let ScanStep::End { position, truncation: Some(_) } = rebuild.scanner.want() {
             self.quarantine(base, position, "an invalid batch");

@@ -10,7 +10,7 @@ impl Log {
     }
 
     pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
-        let segments = if self.appender.is_directory_missing { &[] } else { &self.segments[..] };
+        let segments = if self.directory.is_missing() { &[] } else { &self.segments[..] };
         let describe = |(index, segment)| SegmentCheckpoint::of(segment, self.abort_count(index));
         segments.iter().enumerate().map(describe).collect()
     }
@@ -24,7 +24,7 @@ impl PartitionCheckpoint {
             high_watermark: log.offsets.high_watermark().0,
             written: log.offsets.written().0,
             recovery_point: log.recovery_point().0,
-            epochs: log.epoch_entries(),
+            epochs: log.epochs.to_checkpoint(),
             // This excludes unwritten batches, which may fail and have their offsets reused.
             producers_offset: log.offsets.written().0,
             producers: log.written_producers(),

@@ -10,10 +10,10 @@ use millrace_io::{IoError, Now, Op};
 
 use crate::batch::BatchHeader;
 use crate::batch::walk::BatchView;
-use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
+use crate::checkpoint_file::LEADER_EPOCH_FILE;
 use crate::control::end_txn_of;
 use crate::in_flight::Pending;
-use crate::leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};
+use crate::leader_epoch::{EpochEnd, LeaderEpochs};
 use crate::log::Log;
 use crate::partition_metadata::{PARTITION_METADATA_FILE, write_partition_metadata};
 use crate::producer_state::{Admission, EndTxn, ProducerError, ProducerState};
@@ -68,52 +68,21 @@ impl Log {
         self.producers.expire(now.wall, i64::try_from(expiration).unwrap_or(i64::MAX))
     }
 
-    /// Records the leader epoch of an appended batch, and marks the file dirty if the epoch is new.
-    #[inline]
-    pub(crate) fn record_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
-        // Legacy messages have no leader epoch.
-        if epoch.0 < 0 {
-            return;
-        }
-        if self.epochs.assign(EpochEntry { epoch, start_offset }) == EpochChange::Changed {
-            self.is_epochs_dirty = true;
-        }
-    }
-
     /// Writes the leader epoch file if the epochs have changed.
     pub(crate) fn maybe_write_epochs<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_writing =
             self.in_flight_ops.any(|pending| matches!(pending, Pending::EpochsWritten));
-        if !self.is_epochs_dirty || is_writing || self.appender.is_directory_missing {
+        if !self.epochs.is_dirty() || is_writing || self.directory.is_missing() {
             return;
         }
 
-        self.is_epochs_dirty = false;
-        let content = Bytes::from(write_epochs(&self.epochs));
+        let content = self.epochs.begin_write();
         self.write_metadata_file(LEADER_EPOCH_FILE, content, Pending::EpochsWritten, ops);
-    }
-
-    pub(crate) fn epoch_entries(&self) -> Vec<(i32, i64)> {
-        let pair = |entry: &EpochEntry| (entry.epoch.0, entry.start_offset.0);
-        self.epochs.entries().iter().map(pair).collect()
-    }
-
-    /// Replaces the epochs with a checkpoint's pairs of epoch and start offset.
-    pub(crate) fn install_epochs(&mut self, entries: &[(i32, i64)]) {
-        self.epochs = LeaderEpochs::new();
-        for (epoch, start) in entries {
-            if *epoch >= 0 && *start >= 0 {
-                let entry = EpochEntry { epoch: LeaderEpoch(*epoch), start_offset: Offset(*start) };
-                self.epochs.assign(entry);
-            }
-        }
     }
 
     /// Drops the epochs and aborted transactions of segments that were deleted from the start.
     pub(crate) fn on_oldest_deleted<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.epochs.truncate_from_start(self.offsets.log_start()) == EpochChange::Changed {
-            self.is_epochs_dirty = true;
-        }
+        self.epochs.truncate_from_start(self.offsets.log_start());
         self.maybe_write_epochs(ops);
 
         if let Some(first) = self.segments.first() {
@@ -167,12 +136,9 @@ impl Log {
     /// would otherwise be acknowledged as a duplicate, and a repeated marker would find its own
     /// epoch and end no transaction.
     pub(crate) fn written_producers(&self) -> Vec<u8> {
-        let queued = self.appender.queue.iter().map(|batch| (&batch.stamped.header, &batch.undo));
-        let in_flight = self.appender.in_flight.iter().map(|(header, undo)| (header, undo));
-
         let mut producers = Cow::Borrowed(&self.producers);
-        for (header, undo) in in_flight.chain(queued).rev() {
-            producers.to_mut().rewind(header.producer_id, undo.as_deref());
+        for (header, undo) in self.appender.unwritten().rev() {
+            producers.to_mut().rewind(header.producer_id, undo);
         }
         producer_snapshot::encode(&producers)
     }
@@ -220,12 +186,14 @@ impl Log {
     pub(crate) fn write_closing_state<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_write_epochs(ops);
         if !self.aborted.is_stored() {
-            self.store_aborted(self.segments.active().base_offset..Offset(i64::MAX), ops);
+            let range = self.segments.active().base_offset..Offset(i64::MAX);
+            self.aborted.store(range, &self.spec.dir, &mut self.in_flight_ops, ops);
         }
 
         // A log without appends since its last snapshot needs no new one.
-        let is_new = self.snapshots.loose() != Some(self.offsets.log_end()) && self.is_touched;
-        if is_new && !self.appender.is_directory_missing {
+        let is_new =
+            self.snapshots.loose() != Some(self.offsets.log_end()) && self.activity.has_appended();
+        if is_new && !self.directory.is_missing() {
             self.write_snapshot(self.offsets.log_end(), ops);
         }
     }

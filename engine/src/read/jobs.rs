@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 
-use millrace_io::Mono;
-
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::index::rebuild::Rebuild;
@@ -15,27 +13,19 @@ use crate::segment::Segment;
 pub(crate) const RECENT_BATCHES_MAX: usize = 1024;
 
 /// The maximum number of pending reads per partition.
-pub(crate) const JOBS_MAX: usize = 4096;
-
-/// A base offset that matches no segment.
-const NO_SEGMENT: Offset = Offset(-1);
+const JOBS_MAX: usize = 4096;
 
 /// The state of a log's read path.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
-    pub(crate) jobs: Vec<Job>,
-    pub(crate) next_job: u32,
+    jobs: Vec<Job>,
+    next_job: u32,
     /// The last batches in the active segment. They are contiguous, and end at the written end.
     recent: VecDeque<RecentBatch>,
     /// A counter of reads, used to find the least recently used segment.
     ticks: u32,
-    /// The offset from which data is assumed to be cached. See [`Log::set_hot_mark`].
-    pub(crate) hot_from: Offset,
-    pub(crate) prefetching_bytes: u64,
-    /// The recent prefetches, newest first.
-    pub(crate) windows: VecDeque<PrefetchWindow>,
     /// The index rebuilds in progress.
-    pub(crate) rebuilds: Vec<Rebuild>,
+    rebuilds: Vec<Rebuild>,
 }
 
 /// The start of a batch in the active segment.
@@ -58,14 +48,6 @@ impl RecentBatch {
     }
 }
 
-/// A prefetched range that is assumed to be in the page cache.
-#[derive(Debug)]
-pub(crate) struct PrefetchWindow {
-    pub(crate) file_id: u64,
-    pub(crate) start: u64,
-    pub(crate) expires_at: Mono,
-}
-
 /// Where a batch is in its segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLocation {
@@ -82,6 +64,8 @@ pub(crate) struct Job {
     pub(crate) goal: Goal,
     /// The segment and position of the header scan, if it has started.
     pub(crate) walk: Option<Walk>,
+    /// Whether compaction has replaced the segment of that scan.
+    pub(crate) is_walk_stale: bool,
     /// Whether the job has its own operation in flight, so other completions do not advance it.
     pub(crate) is_waiting: bool,
     /// Whether the header scan has jumped over corrupt data.
@@ -120,6 +104,40 @@ pub(crate) enum Step {
 }
 
 impl Reader {
+    /// Creates a job with a new id, or returns `None` if too many are parked.
+    #[inline]
+    pub(crate) const fn new_job(&mut self, ticket: u64, goal: Goal) -> Option<Job> {
+        if self.jobs.len() >= JOBS_MAX {
+            return None;
+        }
+
+        self.next_job = self.next_job.wrapping_add(1);
+        Some(Job {
+            id: self.next_job,
+            ticket,
+            goal,
+            walk: None,
+            is_walk_stale: false,
+            is_waiting: false,
+            has_skipped: false,
+            prefetching: None,
+        })
+    }
+
+    /// Stores a job that has to wait.
+    pub(crate) fn park(&mut self, job: Job) {
+        self.jobs.push(job);
+    }
+
+    /// Takes all parked jobs. The caller must finish each or park it again.
+    pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
+        std::mem::take(&mut self.jobs)
+    }
+
+    pub(crate) fn is_searching_timestamp(&self) -> bool {
+        self.jobs.iter().any(|job| matches!(job.goal, Goal::Timestamp(_)))
+    }
+
     /// Takes the job whose operation has completed. Returns `None` if it has failed meanwhile.
     pub(crate) fn resume_job(&mut self, id: u32) -> Option<Job> {
         let index = self.jobs.iter().position(|job| job.id == id)?;
@@ -133,6 +151,24 @@ impl Reader {
     pub(crate) const fn next_tick(&mut self) -> u32 {
         self.ticks = self.ticks.wrapping_add(1);
         self.ticks
+    }
+
+    pub(crate) fn add_rebuild(&mut self, rebuild: Rebuild) {
+        self.rebuilds.push(rebuild);
+    }
+
+    /// Returns the base offsets of the segments whose indexes are being rebuilt.
+    pub(crate) fn rebuilding_segments(&self) -> Vec<Offset> {
+        self.rebuilds.iter().map(|rebuild| rebuild.base).collect()
+    }
+
+    pub(crate) fn take_rebuild(&mut self, base: Offset) -> Option<Rebuild> {
+        let index = self.rebuilds.iter().position(|rebuild| rebuild.base == base)?;
+        Some(self.rebuilds.swap_remove(index))
+    }
+
+    pub(crate) fn clear_rebuilds(&mut self) {
+        self.rebuilds.clear();
     }
 
     pub(crate) fn rebuild_mut(&mut self, base: Offset) -> Option<&mut Rebuild> {
@@ -161,10 +197,8 @@ impl Reader {
 
     /// Restarts the jobs that were scanning segments from `base` to `end`, which were replaced.
     pub(crate) fn forget_walks(&mut self, base: Offset, end: Offset) {
-        for walk in self.jobs.iter_mut().filter_map(|job| job.walk.as_mut()) {
-            if walk.segment >= base && walk.segment < end {
-                walk.segment = NO_SEGMENT;
-            }
+        for job in &mut self.jobs {
+            job.is_walk_stale |= job.walk.is_some_and(|walk| (base..end).contains(&walk.segment));
         }
     }
 
@@ -178,7 +212,6 @@ impl Reader {
 
     pub(crate) fn shrink(&mut self) {
         self.recent = VecDeque::new();
-        self.windows = VecDeque::new();
         if self.jobs.is_empty() {
             self.jobs = Vec::new();
         }

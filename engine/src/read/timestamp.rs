@@ -10,6 +10,7 @@ use millrace_io::{Computed, IoError, Now, Op, Work};
 use crate::Offset;
 use crate::batch::walk::BatchView;
 use crate::batch::{BatchHeader, TimestampType};
+use crate::builder::NO_TIMESTAMP;
 use crate::compression::CompressionError;
 use crate::in_flight::Pending;
 use crate::legacy::is_header_truncated;
@@ -58,55 +59,20 @@ impl Log {
         match self.phase {
             Phase::Running => {}
             Phase::Opening(_) => return TimestampOutcome::Failed(ReadError::NotReady),
-            Phase::Closing | Phase::Closed | Phase::Failed | Phase::Deleting | Phase::Deleted => {
+            Phase::Closing { .. }
+            | Phase::Closed
+            | Phase::Failed
+            | Phase::Deleting
+            | Phase::Deleted => {
                 return TimestampOutcome::Failed(ReadError::Closed);
             }
         }
 
-        self.last_activity = now.mono;
+        self.activity.record_use(now.mono);
         match self.begin_job(ticket, Goal::Timestamp(search), ops) {
             Some(Step::Timestamp(outcome)) => outcome,
             Some(Step::Read(_) | Step::Wait) | None => TimestampOutcome::Pending,
         }
-    }
-
-    /// Advances a lookup: finds the first segment that can have the timestamp, and searches it.
-    pub(super) fn drive_timestamp<M>(
-        &mut self,
-        job: &mut Job,
-        search: Search,
-        ops: &mut Vec<Op<M>>,
-    ) -> Step {
-        if let Some(walk) = job.walk {
-            return self.continue_walk(job, walk, ops);
-        }
-
-        let first = self.segments.index_of(self.offsets.log_start());
-        let target = match search {
-            Search::AtLeast(target) => target,
-            Search::Largest => {
-                let mut largest = -1;
-                for index in first..self.segments.len() {
-                    let Some(max) = self.max_timestamp_of(index, ops) else {
-                        return Step::Wait;
-                    };
-                    largest = largest.max(max.timestamp);
-                }
-                // If no record has a timestamp, the first record matches.
-                largest
-            }
-        };
-        job.goal = Goal::Timestamp(Search::AtLeast(target));
-
-        for index in first..self.segments.len() {
-            let Some(max) = self.max_timestamp_of(index, ops) else {
-                return Step::Wait;
-            };
-            if max.timestamp >= target && self.segments[index].bytes > 0 {
-                return self.search_segment(job, index, target, ops);
-            }
-        }
-        Step::Timestamp(TimestampOutcome::None)
     }
 
     /// Returns the largest timestamp of segment `index`, or starts loading its index to find it.
@@ -122,102 +88,6 @@ impl Log {
         max_timestamp
     }
 
-    fn search_segment<M>(
-        &mut self,
-        job: &mut Job,
-        index: usize,
-        target: i64,
-        ops: &mut Vec<Op<M>>,
-    ) -> Step {
-        if !self.segments[index].is_indexed() {
-            self.load_indexes(index, ops);
-            return Step::Wait;
-        }
-
-        let segment = &self.segments[index];
-        // Records up to an entry's offset have at most its timestamp, and may equal it. The search
-        // must therefore start from an entry strictly below the target.
-        let entry = segment.time_index.entry_before(target.saturating_sub(1));
-        let relative = entry.map_or(0, |entry| entry.relative);
-        let relative =
-            relative.max(segment.relative(self.offsets.log_start().max(segment.base_offset)));
-        let position = u64::from(segment.offset_index.position_before(relative));
-        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
-        self.continue_walk(job, walk, ops)
-    }
-
-    /// Searches the batch headers in `bytes`, which were read at the scan's position.
-    pub(super) fn search_headers<M>(
-        &mut self,
-        job: &mut Job,
-        search: Search,
-        bytes: &[u8],
-        ops: &mut Vec<Op<M>>,
-    ) -> Step {
-        let (Some(mut walk), Search::AtLeast(target)) = (job.walk, search) else {
-            return job.goal.not_found();
-        };
-
-        let mut consumed = 0;
-        loop {
-            let rest = bytes.get(consumed..).unwrap_or_default();
-            if is_header_truncated(rest) {
-                break;
-            }
-            let header = match self.header_at(walk.segment, walk.position, rest) {
-                Ok(header) => header,
-                Err(error) => return job.goal.failed(error),
-            };
-
-            let total = header.bytes_total();
-            if header.max_timestamp >= target && header.last_offset() >= self.offsets.log_start() {
-                if rest.len() < total && must_open(&header) {
-                    job.walk = Some(walk);
-                    return self.read_batch(job, walk, total, ops);
-                }
-                match find_within(&header, rest, target, self.offsets.log_start(), INLINE_BYTES_MAX)
-                {
-                    Ok(Some(record)) => return Step::Timestamp(TimestampOutcome::Found(record)),
-                    Ok(None) => {}
-                    Err(TooLarge) => {
-                        job.walk = Some(Walk { position: walk.position + total as u64, ..walk });
-                        return self.offload_search(job, header, &rest[..total], target, ops);
-                    }
-                }
-            }
-
-            consumed += total;
-            walk.position += total as u64;
-        }
-
-        // Trailing bytes that are shorter than a header cannot be a batch.
-        if consumed == 0 {
-            let error = self.quarantine(walk.segment, walk.position, "a truncated batch header");
-            return job.goal.failed(error);
-        }
-        self.continue_walk(job, walk, ops)
-    }
-
-    /// Searches a batch on the worker thread, because decompressing it would stall the shard.
-    fn offload_search<M>(
-        &mut self,
-        job: &mut Job,
-        header: BatchHeader,
-        batch: &[u8],
-        target: i64,
-        ops: &mut Vec<Op<M>>,
-    ) -> Step {
-        let input = (header, batch.to_vec(), target, self.offsets.log_start());
-        let work = Work::new(input, |(header, batch, target, log_start)| {
-            find_timestamp(&header, &batch, target, log_start)
-        });
-
-        job.is_waiting = true;
-        let token = self.in_flight_ops.register(Pending::JobSearched { job: job.id });
-        ops.push(Op::ComputeOffloaded { token, work });
-        Step::Wait
-    }
-
     /// Completes a lookup with the worker thread's match, or continues with the next batch.
     pub(crate) fn on_job_searched<M>(
         &mut self,
@@ -228,30 +98,167 @@ impl Log {
         let Some(mut job) = self.reader.resume_job(id) else { return };
 
         let step = match result.map(|computed| computed.take::<Option<_>>().flatten()) {
-            Ok(Some(record)) if !self.has_lost_segment(&job) => {
+            Ok(Some(record)) if !job.has_lost_segment(self) => {
                 Step::Timestamp(TimestampOutcome::Found(record))
             }
-            Ok(_) => self.drive(&mut job, ops),
+            Ok(_) => job.drive(self, ops),
             Err(error) => job.goal.failed(ReadError::Io(error)),
         };
         self.end_step(job, step);
+    }
+}
+
+impl Job {
+    /// Advances a lookup: finds the first segment that can have the timestamp, and searches it.
+    pub(super) fn drive_timestamp<M>(
+        &mut self,
+        log: &mut Log,
+        search: Search,
+        ops: &mut Vec<Op<M>>,
+    ) -> Step {
+        if let Some(walk) = self.walk {
+            return self.continue_walk(log, walk, ops);
+        }
+
+        let first = log.segments.index_of(log.offsets.log_start());
+        let target = match search {
+            Search::AtLeast(target) => target,
+            Search::Largest => {
+                let mut largest = NO_TIMESTAMP;
+                for index in first..log.segments.len() {
+                    let Some(max) = log.max_timestamp_of(index, ops) else {
+                        return Step::Wait;
+                    };
+                    largest = largest.max(max.timestamp);
+                }
+                // If no record has a timestamp, the first record matches.
+                largest
+            }
+        };
+        self.goal = Goal::Timestamp(Search::AtLeast(target));
+
+        for index in first..log.segments.len() {
+            let Some(max) = log.max_timestamp_of(index, ops) else {
+                return Step::Wait;
+            };
+            if max.timestamp >= target && log.segments[index].bytes > 0 {
+                return self.search_segment(log, index, target, ops);
+            }
+        }
+        Step::Timestamp(TimestampOutcome::None)
+    }
+
+    fn search_segment<M>(
+        &mut self,
+        log: &mut Log,
+        index: usize,
+        target: i64,
+        ops: &mut Vec<Op<M>>,
+    ) -> Step {
+        if !log.segments[index].is_indexed() {
+            log.load_indexes(index, ops);
+            return Step::Wait;
+        }
+
+        let segment = &log.segments[index];
+        // Records up to an entry's offset have at most its timestamp, and may equal it. The search
+        // must therefore start from an entry strictly below the target.
+        let entry = segment.time_index.entry_before(target.saturating_sub(1));
+        let relative = entry.map_or(0, |entry| entry.relative);
+        let relative =
+            relative.max(segment.relative(log.offsets.log_start().max(segment.base_offset)));
+        let position = u64::from(segment.offset_index.position_before(relative));
+        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
+        self.continue_walk(log, walk, ops)
+    }
+
+    /// Searches the batch headers in `bytes`, which were read at the scan's position.
+    pub(super) fn search_headers<M>(
+        &mut self,
+        log: &mut Log,
+        search: Search,
+        bytes: &[u8],
+        ops: &mut Vec<Op<M>>,
+    ) -> Step {
+        let (Some(mut walk), Search::AtLeast(target)) = (self.walk, search) else {
+            return self.goal.not_found();
+        };
+
+        let mut consumed = 0;
+        loop {
+            let rest = bytes.get(consumed..).unwrap_or_default();
+            if is_header_truncated(rest) {
+                break;
+            }
+            let header = match log.header_at(walk.segment, walk.position, rest) {
+                Ok(header) => header,
+                Err(error) => return self.goal.failed(error),
+            };
+
+            let total = header.bytes_total();
+            if header.max_timestamp >= target && header.last_offset() >= log.offsets.log_start() {
+                if rest.len() < total && must_open(&header) {
+                    self.walk = Some(walk);
+                    return self.read_batch(log, walk, total, ops);
+                }
+                match find_within(&header, rest, target, log.offsets.log_start(), INLINE_BYTES_MAX)
+                {
+                    Ok(Some(record)) => return Step::Timestamp(TimestampOutcome::Found(record)),
+                    Ok(None) => {}
+                    Err(TooLarge) => {
+                        self.walk = Some(Walk { position: walk.position + total as u64, ..walk });
+                        return self.offload_search(log, header, &rest[..total], target, ops);
+                    }
+                }
+            }
+
+            consumed += total;
+            walk.position += total as u64;
+        }
+
+        // Trailing bytes that are shorter than a header cannot be a batch.
+        if consumed == 0 {
+            let error = log.quarantine(walk.segment, walk.position, "a truncated batch header");
+            return self.goal.failed(error);
+        }
+        self.continue_walk(log, walk, ops)
+    }
+
+    /// Searches a batch on the worker thread, because decompressing it would stall the shard.
+    fn offload_search<M>(
+        &mut self,
+        log: &mut Log,
+        header: BatchHeader,
+        batch: &[u8],
+        target: i64,
+        ops: &mut Vec<Op<M>>,
+    ) -> Step {
+        let input = (header, batch.to_vec(), target, log.offsets.log_start());
+        let work = Work::new(input, |(header, batch, target, log_start)| {
+            find_timestamp(&header, &batch, target, log_start)
+        });
+
+        self.is_waiting = true;
+        let token = log.in_flight_ops.register(Pending::JobSearched { job: self.id });
+        ops.push(Op::ComputeOffloaded { token, work });
+        Step::Wait
     }
 
     /// Reads the whole batch at the scan's position, so that its records can be searched.
     fn read_batch<M>(
         &mut self,
-        job: &mut Job,
+        log: &mut Log,
         walk: Walk,
         total: usize,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
-        let index = self.segments.index_of(walk.segment);
-        let Some(file) = self.file_of(index, ops) else {
+        let index = log.segments.index_of(walk.segment);
+        let Some(file) = log.file_of(index, ops) else {
             return Step::Wait;
         };
 
-        job.is_waiting = true;
-        let token = self.in_flight_ops.register(Pending::JobRead { job: job.id });
+        self.is_waiting = true;
+        let token = log.in_flight_ops.register(Pending::JobRead { job: self.id });
         let length = u32::try_from(total).unwrap_or(u32::MAX);
         ops.push(Op::Read { token, file, position: walk.position, length });
         Step::Wait

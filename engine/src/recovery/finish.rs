@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use millrace_io::{Now, Op};
 
 use crate::Offset;
-use crate::checkpoint_file::write_epochs;
 use crate::config::Durability;
 use crate::index::{offset_entries_before, valid_offset_bytes};
 use crate::leader_epoch::LeaderEpochs;
@@ -115,9 +113,7 @@ impl Recovery {
         let has_aborts = log.segments.iter().any(|segment| segment.abort_count > 0);
         log.aborted.end_recovery(self.has_txn_indexes || has_aborts, self.opening.is_clean);
 
-        log.epochs.truncate_from_end(log.offsets.log_end());
-        let epochs = Bytes::from(write_epochs(&log.epochs));
-        log.is_epochs_dirty = self.epoch_file.as_ref() != Some(&epochs);
+        log.epochs.end_recovery(log.offsets.log_end(), self.epoch_file.as_ref());
 
         self.restore_offsets(log);
         self.drop_stale_files(log, ops);
@@ -125,8 +121,8 @@ impl Recovery {
         if !self.opening.is_clean {
             // A crashed process may have preallocated blocks, which are freed when the log is idle.
             let active = log.segments.active_mut();
-            active.reserved_bytes = active.bytes + 1;
-            active.reserved_from = active.reserved_bytes;
+            active.reservation.assume_until(active.bytes + 1);
+            active.reservation.revoke_guarantee();
         }
 
         if !self.has_metadata {
@@ -183,7 +179,7 @@ impl Recovery {
         log.producers.clear();
         if self.opening.truncated_at.is_some() {
             // Otherwise the leader would search for the divergence point in epochs that are gone.
-            log.epochs = LeaderEpochs::new();
+            log.epochs.restore(LeaderEpochs::new());
         }
         log.aborted = AbortedTxns::unloaded();
         self.first_scanned = 0;
@@ -226,7 +222,7 @@ impl Recovery {
 impl Log {
     /// Removes a file that must not reappear. The directory is synced before the log opens.
     pub(super) fn remove_durably<M>(&mut self, path: PathBuf, ops: &mut Vec<Op<M>>) {
-        self.sync.is_directory_dirty = true;
+        self.sync.mark_directory_dirty();
         self.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
     }
 
@@ -259,7 +255,7 @@ impl Log {
     /// Starts the next sync that a recovered log needs, or opens the log if none is left.
     fn sync_and_open<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         // Without this sync, a power loss could restore removed data after its offsets were reused.
-        if std::mem::take(&mut self.sync.is_directory_dirty) {
+        if self.sync.take_directory_dirty() {
             let path = self.spec.dir.clone();
             self.submit_recovery_op(Step::Ended, ops, |token| Op::SyncDir { token, path });
             self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
@@ -278,9 +274,11 @@ impl Log {
         // before the log opens. Otherwise the high watermark would briefly move backwards.
         let is_strict = recovery.is_sync_pending
             || !recovery.opening.tails.is_empty()
-            || self.appender.contract != Durability::PageCache;
+            || self.appender.contract() != Durability::PageCache;
         if is_strict && self.offsets.has_unsynced() {
-            self.sync.is_directory_dirty |= !is_directory_synced;
+            if !is_directory_synced {
+                self.sync.mark_directory_dirty();
+            }
             if self.sync_recovered_data(now, ops) {
                 return;
             }
@@ -289,20 +287,27 @@ impl Log {
         self.become_ready(now, report);
         // The directory entry of a file that a crashed process created may not be durable. It must
         // be synced before data in that file is acknowledged.
-        self.sync.is_directory_dirty |= !is_directory_synced;
+        if !is_directory_synced {
+            self.sync.mark_directory_dirty();
+        }
         self.delete_segments_kept_for_producers(ops);
 
         if let Some(bytes) = synced_bytes {
             self.segments.active_mut().synced_bytes = bytes;
         } else {
-            self.sync.is_wanted =
+            let is_unsynced =
                 self.offsets.has_unsynced() || self.segments.iter().any(Segment::is_unsynced);
+            if is_unsynced {
+                self.sync.request();
+            } else {
+                self.sync.cancel_request();
+            }
         }
     }
 
     /// Starts a sync pass before the log opens. Returns whether the log has to wait for it.
     fn sync_recovered_data<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
-        self.sync.is_wanted = true;
+        self.sync.request();
         self.maybe_sync(now, ops);
         if self.sync.is_running() {
             self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
@@ -311,7 +316,7 @@ impl Log {
             return true;
         }
 
-        if self.sync.retry_at.is_some() {
+        if self.sync.retry_at().is_some() {
             // File descriptors ran out, so recovery restarts later as it does for other steps.
             self.with_recovery(|_, recovery| recovery.restart_later());
             self.pause_recovery(now);

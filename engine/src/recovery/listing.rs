@@ -9,18 +9,16 @@ use crate::index::{OffsetIndex, TimeIndex};
 use crate::log::Log;
 use crate::log::offsets::Offsets;
 use crate::partition_metadata::PARTITION_METADATA_FILE;
+use crate::recovery::leftovers::remove_leftovers;
 use crate::recovery::removed::check_not_missing;
 use crate::recovery::state::{Failure, Progress, Recovery, Step};
 use crate::recovery::{INDEXED_FROM_BYTES, SMALL_FILE_BYTES_MAX};
-use crate::retention::deletions::StartMarker;
-use crate::retention::start_marker::start_markers;
+use crate::retention::start_marker::{StartMarker, start_markers};
 use crate::segment::list::SegmentList;
 use crate::segment::{
-    CLEANED_SUFFIX, DELETED_SUFFIX, DeletionMode, IndexBytes, LOG_SUFFIX, OFFSET_INDEX_SUFFIX,
-    SNAPSHOT_SUFFIX, START_SUFFIX, SYNC_PENDING_FILE, Segment, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
-    file_name, parse_file_name,
+    DeletionMode, IndexBytes, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, START_SUFFIX,
+    SYNC_PENDING_FILE, Segment, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, file_name, parse_file_name,
 };
-use crate::sync::pass::SyncMarker;
 use crate::txn_index::{self, AbortedTxns};
 
 impl Recovery {
@@ -61,7 +59,7 @@ impl Recovery {
             return Ok(());
         }
 
-        self.report.orphan_files += log.remove_leftovers(&entries, ops);
+        self.report.orphan_files += remove_leftovers(log, &entries, ops);
         self.read_listing(log, &entries);
         self.apply_start_marker(log, &entries, ops);
         self.drop_below_log_start(log, ops);
@@ -93,7 +91,7 @@ impl Recovery {
         }
         if entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
             self.on_sync_pending();
-            log.sync.mark = SyncMarker::Present;
+            log.sync_marker.on_present();
         }
         self.detect_shortened_log(entries);
 
@@ -210,7 +208,7 @@ impl Recovery {
         // A power loss may have restored snapshots of offsets that will now be reused.
         self.drop_stale_files(log, ops);
 
-        log.appender.is_directory_missing = true;
+        log.directory.mark_missing();
         log.aborted = AbortedTxns::none();
         let path = log.spec.dir.clone();
         let token = log.in_flight_ops.register(Pending::DirectoryCreated);
@@ -262,41 +260,12 @@ impl Recovery {
     }
 }
 
-impl Log {
-    /// Removes the files left by an interrupted deletion or compaction, or by a shutdown before a
-    /// delayed deletion. Returns their number.
-    pub(super) fn remove_leftovers<M>(
-        &mut self,
-        entries: &[DirEntry],
-        ops: &mut Vec<Op<M>>,
-    ) -> u32 {
-        let mut count = 0;
-        for entry in entries.iter().filter(|entry| !entry.is_dir) {
-            let Some((_, suffix)) = parse_file_name(&entry.name) else { continue };
-            // Incomplete compaction output never replaced a segment, so it is safe to remove.
-            let is_temporary = suffix.strip_suffix(TEMPORARY_SUFFIX).is_some_and(is_cleaned);
-            if suffix.ends_with(DELETED_SUFFIX) || is_cleaned(suffix) || is_temporary {
-                count += 1;
-                self.remove_quietly(self.spec.dir.join(&entry.name), ops);
-            }
-        }
-        count
-    }
-}
-
 /// The file suffixes of a segment's indexes.
 const INDEX_SUFFIXES: [&str; 3] = [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
-
-/// The suffix of the temporary file that is used to replace a file atomically.
-const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Returns the offsets of the producer snapshots, in ascending order.
 fn snapshots(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
     let files = entries.iter().filter(|entry| !entry.is_dir);
     let parsed = files.filter_map(|entry| parse_file_name(&entry.name));
     parsed.filter(|(_, suffix)| *suffix == SNAPSHOT_SUFFIX).map(|(offset, _)| offset)
-}
-
-fn is_cleaned(suffix: &str) -> bool {
-    suffix.ends_with(CLEANED_SUFFIX)
 }

@@ -53,7 +53,7 @@ impl Recovery {
         // The markers come first, because an empty file alone may be the result of compaction.
         for suffix in [LOST_SUFFIX, LOG_SUFFIX] {
             for loss in losses.iter().filter(|loss| files.length(loss.base, suffix).is_none()) {
-                log.create_empty_file(loss.base, suffix, ops);
+                create_empty_file(log, loss.base, suffix, ops);
                 self.lists_again = true;
             }
             if self.lists_again {
@@ -113,7 +113,7 @@ impl Recovery {
 
         if is_loss {
             self.previous.last_marked = Some(base);
-            log.create_empty_file(base, LOST_SUFFIX, ops);
+            create_empty_file(log, base, LOST_SUFFIX, ops);
             self.restart_later();
         }
         is_loss
@@ -193,10 +193,8 @@ impl Recovery {
     }
 }
 
-impl Log {
-    fn create_empty_file<M>(&mut self, base: Offset, suffix: &str, ops: &mut Vec<Op<M>>) {
-        let path = self.spec.dir.join(file_name(base, suffix));
-        self.submit_recovery_op(Step::Ended, ops, |token| Op::Touch { token, path });
-        self.sync.is_directory_dirty = true;
-    }
+fn create_empty_file<M>(log: &mut Log, base: Offset, suffix: &str, ops: &mut Vec<Op<M>>) {
+    let path = log.spec.dir.join(file_name(base, suffix));
+    log.submit_recovery_op(Step::Ended, ops, |token| Op::Touch { token, path });
+    log.sync.mark_directory_dirty();
 }

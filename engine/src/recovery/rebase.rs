@@ -53,7 +53,7 @@ impl Recovery {
             }
         }
 
-        log.sync.is_directory_dirty = true;
+        log.sync.mark_directory_dirty();
         self.rebase_steps += 1;
         self.lists_again = true;
         true

@@ -133,7 +133,7 @@ impl Recovery {
 
         self.report.skipped = Some(removed);
         self.lists_again = true;
-        log.sync.is_directory_dirty = true;
+        log.sync.mark_directory_dirty();
         true
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Op, OpenMode};
 
 use crate::Offset;
+use crate::builder::NO_TIMESTAMP;
 use crate::checkpoint::SegmentCheckpoint;
 use crate::in_flight::is_transient;
 use crate::index::{
@@ -91,7 +92,7 @@ impl Recovery {
         let times = &times[..valid_time_bytes(times)];
         let (kept, time) = time_entries_until(times, last.map(|entry| entry.relative));
         segment.time_index = TimeIndex::from_file(&times[..kept]);
-        segment.time_indexed = time.map_or(-1, |entry| entry.timestamp);
+        segment.time_indexed = time.map_or(NO_TIMESTAMP, |entry| entry.timestamp);
 
         let mut max = time.map_or(MaxTimestamp::NONE, |entry| MaxTimestamp {
             timestamp: entry.timestamp,
@@ -240,7 +241,7 @@ impl Recovery {
         self.count_abort(batch);
         // If later epochs stayed cached, this batch would be taken for the first of its epoch.
         log.epochs.truncate_from_end(header.base_offset.next());
-        log.record_epoch(header.leader_epoch, header.base_offset);
+        log.epochs.record(header.leader_epoch, header.base_offset);
         if header.base_offset >= self.producers_from {
             log.record_producer(header, batch.bytes);
         }
@@ -323,7 +324,7 @@ impl Recovery {
         segment.time_index = TimeIndex::empty();
         segment.max_timestamp = Some(MaxTimestamp::NONE);
         segment.first_timestamp = None;
-        segment.time_indexed = -1;
+        segment.time_indexed = NO_TIMESTAMP;
         self.open_for_scan(log, 0, ops);
     }
 }

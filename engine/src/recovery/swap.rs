@@ -86,7 +86,7 @@ impl Recovery {
 
         if !swap.is_removed {
             swap.is_removed = true;
-            if log.remove_covered(&swap.covered, &swap.names, ops) {
+            if swap.remove_covered(log, ops) {
                 return;
             }
         }
@@ -205,21 +205,16 @@ impl Recovery {
     }
 }
 
-impl Log {
+impl Swap {
     /// Removes the files of replaced segments, except those that a `.swap` file will overwrite.
     /// Returns whether there are any.
-    fn remove_covered<M>(
-        &mut self,
-        covered: &[Offset],
-        names: &[String],
-        ops: &mut Vec<Op<M>>,
-    ) -> bool {
+    fn remove_covered<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) -> bool {
         let mut has_removed = false;
-        for base in covered {
+        for base in &self.covered {
             for suffix in SEGMENT_SUFFIXES {
                 let name = file_name(*base, suffix);
                 let is_swapped = |name: &str| {
-                    names.iter().any(|swap| swap.trim_end_matches(SWAP_SUFFIX) == name)
+                    self.names.iter().any(|swap| swap.trim_end_matches(SWAP_SUFFIX) == name)
                 };
                 if is_swapped(&name)
                     || suffix == TXN_INDEX_SUFFIX && is_swapped(&file_name(*base, LOG_SUFFIX))
@@ -228,8 +223,8 @@ impl Log {
                 }
 
                 has_removed = true;
-                let path = self.spec.dir.join(name);
-                self.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
+                let path = log.spec.dir.join(name);
+                log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
             }
         }
         has_removed

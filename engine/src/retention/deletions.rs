@@ -8,35 +8,10 @@ use millrace_io::{Mono, Op};
 use crate::Offset;
 use crate::config::LogSpec;
 use crate::in_flight::{InFlightOps, Pending};
+use crate::retention::start_marker::StartMarker;
 use crate::segment::{
     DELETED_SUFFIX, DeletionMode, LOG_SUFFIX, SEGMENT_SUFFIXES, file_name, log_name,
 };
-
-/// The state of a log's start marker. Offset 0 needs no marker.
-#[derive(Debug, Default)]
-pub(crate) struct StartMarker {
-    /// The offset of the marker on disk.
-    pub(super) stored: Offset,
-    /// The offset of the last write that has ended, even if it failed.
-    pub(super) attempted: Offset,
-    pub(super) is_writing: bool,
-}
-
-impl StartMarker {
-    pub(crate) const fn stored_at(base: Offset) -> Self {
-        Self { stored: base, attempted: base, is_writing: false }
-    }
-
-    /// Returns whether the segments below `end` may be deleted.
-    pub(super) fn allows_deletion_below(&self, end: Offset) -> bool {
-        !self.is_writing || end <= self.attempted
-    }
-
-    /// Allows a failed write to be repeated.
-    pub(super) const fn forget_failure(&mut self) {
-        self.attempted = self.stored;
-    }
-}
 
 /// The deletions that a log has yet to start or finish.
 #[derive(Debug, Default)]

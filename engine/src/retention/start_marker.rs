@@ -7,13 +7,10 @@
 //! The marker is an empty file, which fits on a full disk. It is named after the segment that
 //! contains the log start offset, and is valid only while that segment exists.
 
-use bytes::Bytes;
-use millrace_io::{DirEntry, IoError, Op};
+use millrace_io::{DirEntry, IoError};
 
 use crate::Offset;
-use crate::in_flight::Pending;
-use crate::log::Log;
-use crate::segment::{START_SUFFIX, file_name, parse_file_name};
+use crate::segment::{START_SUFFIX, parse_file_name};
 
 /// Returns the offsets of the start markers in a directory.
 pub(crate) fn start_markers(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
@@ -21,50 +18,53 @@ pub(crate) fn start_markers(entries: &[DirEntry]) -> impl Iterator<Item = Offset
     files.filter_map(|entry| parse_file_name(&entry.name)).map(|(base, _)| base)
 }
 
-impl Log {
-    /// Writes the marker if a tiered log starts in a local segment that has none.
-    pub(super) fn maybe_mark_start<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.spec.config.tier.is_none() || self.appender.is_directory_missing {
-            return;
-        }
+/// The state of a log's start marker. Offset 0 needs no marker.
+#[derive(Debug, Default)]
+pub(crate) struct StartMarker {
+    /// The offset of the marker on disk.
+    stored: Offset,
+    /// The offset of the last write that has ended, even if it failed.
+    attempted: Offset,
+    is_writing: bool,
+}
 
-        let start = self.offsets.log_start();
-        let base = self.segments[self.segments.index_of(start)].base_offset;
-        let marker = &mut self.deletions.start_marker;
-        if marker.is_writing || base == marker.attempted || !(1..=start.0).contains(&base.0) {
-            return;
-        }
-
-        marker.is_writing = true;
-        let name = file_name(base, START_SUFFIX);
-        self.write_metadata_file(&name, Bytes::new(), Pending::StartMarked { base }, ops);
+impl StartMarker {
+    pub(crate) const fn stored_at(base: Offset) -> Self {
+        Self { stored: base, attempted: base, is_writing: false }
     }
 
-    /// Removes the previous marker, and deletes the segments that waited for the new one. A failed
-    /// write does not block deletion, which must be able to free a disk without inodes.
-    pub(crate) fn on_start_marked<M>(
+    /// Returns whether the segments below `end` may be deleted.
+    pub(super) fn allows_deletion_below(&self, end: Offset) -> bool {
+        !self.is_writing || end <= self.attempted
+    }
+
+    /// Allows a failed write to be repeated.
+    pub(super) const fn forget_failure(&mut self) {
+        self.attempted = self.stored;
+    }
+
+    /// Returns whether the segment at `base` needs a marker, which the caller must then write.
+    pub(super) fn begin_write(&mut self, base: Offset, log_start: Offset) -> bool {
+        if self.is_writing || base == self.attempted || !(1..=log_start.0).contains(&base.0) {
+            return false;
+        }
+
+        self.is_writing = true;
+        true
+    }
+
+    /// Records the result of a write. Returns the offset of the marker that it has replaced.
+    pub(super) fn end_write(
         &mut self,
         base: Offset,
         result: Result<(), IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        let marker = &mut self.deletions.start_marker;
-        let previous = marker.stored;
-        marker.is_writing = false;
-        marker.attempted = base;
-        if result.is_ok() {
-            marker.stored = base;
-        }
-        let is_replaced = previous != marker.stored && previous > Offset(0);
+    ) -> Option<Offset> {
+        debug_assert!(self.is_writing, "no start marker was being written");
+        self.is_writing = false;
+        self.attempted = base;
+        result.ok()?;
 
-        self.on_metadata_file_written(result);
-        if !self.is_running() {
-            return;
-        }
-
-        if is_replaced {
-            self.remove_quietly(self.spec.dir.join(file_name(previous, START_SUFFIX)), ops);
-        }
-        self.delete_below_log_start(ops);
+        let previous = std::mem::replace(&mut self.stored, base);
+        (previous != base && previous > Offset(0)).then_some(previous)
     }
 }

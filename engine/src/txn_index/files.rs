@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
 use bytes::Bytes;
 use millrace_io::{Details, DirEntry, IoError, IoErrorKind, Now, Op, OpenMode};
 
 use crate::Offset;
 use crate::event::LogEvent;
-use crate::in_flight::{Outcome, Pending, is_exhausted};
+use crate::in_flight::{InFlightOps, Outcome, Pending, is_exhausted};
 use crate::log::{Log, Phase};
 use crate::segment::{TXN_INDEX_SUFFIX, file_name, parse_file_name};
 use crate::txn_index::{
@@ -29,18 +30,23 @@ fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
     bases
 }
 
-impl Log {
+impl AbortedTxns {
     /// Returns whether all aborted transactions are in memory, and starts loading them if not.
-    pub(crate) fn load_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        match self.aborted.load_state {
+    pub(crate) fn load<M>(
+        &mut self,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        match self.load_state {
             LoadState::Loaded => return true,
             LoadState::Loading(_) => return false,
             LoadState::Unloaded => {}
         }
 
-        self.aborted.load_state = LoadState::Loading(Box::default());
-        let path = self.spec.dir.clone();
-        let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
+        self.load_state = LoadState::Loading(Box::default());
+        let path = dir.to_owned();
+        let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
         ops.push(Op::List { token, path, details: Details::WithSuffix(TXN_INDEX_SUFFIX) });
         false
     }
@@ -49,82 +55,123 @@ impl Log {
     /// storing them and the write must wait.
     ///
     /// `range` is the offset range of the segment being written.
-    pub(crate) fn store_aborted<M>(&mut self, range: Range<Offset>, ops: &mut Vec<Op<M>>) -> bool {
-        if self.aborted.is_storing {
+    pub(crate) fn store<M>(
+        &mut self,
+        range: Range<Offset>,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        if self.is_storing {
             return false;
         }
-        let Some(from) = self.aborted.unstored_from.filter(|from| *from < range.end) else {
+        let Some(from) = self.unstored_from.filter(|from| *from < range.end) else {
             return true;
         };
         // The file may hold older entries, which must be loaded first.
-        if !self.load_aborted(ops) {
+        if !self.load(dir, in_flight_ops, ops) {
             return false;
         }
 
         // The entries are appended if the file's length is known. Otherwise the file is replaced.
-        let tail = self.aborted.tail.take().filter(|tail| tail.segment == range.start);
+        let tail = self.tail.take().filter(|tail| tail.segment == range.start);
         let (position, first) = tail.map_or((0, range.start), |tail| (tail.bytes, from));
-        let content = self.aborted.content(first..range.end);
+        let content = self.content(first..range.end);
 
         // A torn append can be detected only after an entry with a non-zero stable offset.
-        let last = self.aborted.entries.range(range.clone()).next_back();
+        let last = self.entries.range(range.clone()).next_back();
         if last.is_some_and(|(_, last)| last.last_stable_offset > Offset(0)) {
             let bytes = position + content.len() as u64;
-            self.aborted.tail = Some(Tail { segment: range.start, bytes });
+            self.tail = Some(Tail { segment: range.start, bytes });
         }
 
-        let next = self.aborted.entries.range(range.end..).next();
-        self.aborted.unstored_from = next.map(|(last, _)| *last);
-        self.aborted.is_storing = true;
+        let next = self.entries.range(range.end..).next();
+        self.unstored_from = next.map(|(last, _)| *last);
+        self.is_storing = true;
 
-        let path = self.spec.dir.join(file_name(range.start, TXN_INDEX_SUFFIX));
+        let path = dir.join(file_name(range.start, TXN_INDEX_SUFFIX));
         if tail.is_some() {
-            self.aborted.file_append = Some(FileAppend::Opening { position, entries: content });
-            let token =
-                self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
+            self.file_append = Some(FileAppend::Opening { position, entries: content });
+            let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
             ops.push(Op::Open { token, path, mode: OpenMode::ReadWrite });
         } else {
-            let token =
-                self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
+            let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
             ops.push(Op::WriteWhole { token, path, content });
         }
         false
     }
 
+    /// Rewrites the index files that do not match the log's markers.
+    fn rewrite_stale_files<M>(
+        &self,
+        bases: &[Offset],
+        read: &BTreeMap<Offset, Bytes>,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let ends = bases.iter().skip(1).copied().chain([Offset(i64::MAX)]);
+        for (base, end) in bases.iter().copied().zip(ends) {
+            let content = self.content(base..end);
+            if read.get(&base).map_or(content.is_empty(), |read| *read == content) {
+                continue;
+            }
+
+            let path = dir.join(file_name(base, TXN_INDEX_SUFFIX));
+            let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
+            ops.push(Op::WriteWhole { token, path, content });
+        }
+    }
+
     /// Takes the next step of adding entries to a file.
-    fn continue_txn_index_append<M>(
+    fn continue_append<M>(
         &mut self,
         from: Offset,
         outcome: Outcome,
+        in_flight_ops: &mut InFlightOps,
         ops: &mut Vec<Op<M>>,
     ) -> Result<(), IoError> {
-        match self.aborted.file_append.take() {
+        match self.file_append.take() {
             Some(FileAppend::Opening { position, entries }) => {
                 let file = match outcome.opened() {
                     Ok((file, length)) if length >= position => file,
                     Err(error) if error.kind != IoErrorKind::NotFound => return Err(error),
                     // The file was shortened or removed, so it is written whole.
                     Ok(_) | Err(_) => {
-                        self.aborted.is_storing = false;
-                        self.store_aborted_again(from);
+                        self.is_storing = false;
+                        self.store_again(from);
                         return Ok(());
                     }
                 };
 
-                self.aborted.file_append = Some(FileAppend::Writing(file.clone()));
+                self.file_append = Some(FileAppend::Writing(file.clone()));
                 let token =
-                    self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
+                    in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
                 ops.push(Op::Write { token, file, position, chunks: vec![entries] });
             }
             Some(FileAppend::Writing(file)) => {
                 outcome.done()?;
                 let token =
-                    self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
+                    in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
                 ops.push(Op::Sync { token, file });
             }
             None => {}
         }
         Ok(())
+    }
+
+    /// Schedules a rewrite of the active segment's whole index file before the batch at `from`.
+    pub(super) fn store_again(&mut self, from: Offset) {
+        self.tail = None;
+        let unstored = self.unstored_from.get_or_insert(from);
+        *unstored = from.min(*unstored);
+    }
+}
+
+impl Log {
+    /// Returns whether all aborted transactions are in memory, and starts loading them if not.
+    pub(crate) fn load_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        self.aborted.load(&self.spec.dir, &mut self.in_flight_ops, ops)
     }
 
     fn on_txn_index_stored<M>(
@@ -136,17 +183,10 @@ impl Log {
     ) {
         self.aborted.is_storing = false;
         let Err(error) = result else { return };
-        self.store_aborted_again(from);
+        self.aborted.store_again(from);
         if self.accepts_writes() {
             self.on_storage_error(now, error, "writing a .txnindex", ops);
         }
-    }
-
-    /// Schedules a rewrite of the active segment's whole index file before the batch at `from`.
-    pub(super) fn store_aborted_again(&mut self, from: Offset) {
-        self.aborted.tail = None;
-        let unstored = self.aborted.unstored_from.get_or_insert(from);
-        *unstored = from.min(*unstored);
     }
 
     /// Makes a recovered log's index files match its markers. Returns true once they do.
@@ -189,7 +229,9 @@ impl Log {
                 Err(error) => self.on_txn_index_unreadable(now, error, ops),
             },
             TxnIndexStep::Appended { from } => {
-                if let Err(error) = self.continue_txn_index_append(from, outcome, ops) {
+                if let Err(error) =
+                    self.aborted.continue_append(from, outcome, &mut self.in_flight_ops, ops)
+                {
                     self.on_txn_index_stored(now, from, Err(error), ops);
                 }
             }
@@ -260,7 +302,14 @@ impl Log {
 
         if std::mem::take(&mut self.aborted.needs_repair) {
             self.aborted.unstored_from = None;
-            self.rewrite_stale_txn_indexes(&read, ops);
+            let bases = self.segments.base_offsets();
+            self.aborted.rewrite_stale_files(
+                &bases,
+                &read,
+                &self.spec.dir,
+                &mut self.in_flight_ops,
+                ops,
+            );
         }
         // A log without aborted transactions frees the index's allocation.
         if !self.aborted.holds_resources()
@@ -272,26 +321,6 @@ impl Log {
 
         self.drive_jobs(ops);
         self.on_aborted_loaded(now, Ok(()), ops);
-    }
-
-    /// Rewrites the index files that do not match the log's markers.
-    fn rewrite_stale_txn_indexes<M>(
-        &mut self,
-        read: &BTreeMap<Offset, Bytes>,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        let bases = self.segments.base_offsets();
-        let ends = bases.iter().skip(1).copied().chain([Offset(i64::MAX)]);
-        for (base, end) in bases.iter().copied().zip(ends) {
-            let content = self.aborted.content(base..end);
-            if read.get(&base).map_or(content.is_empty(), |read| *read == content) {
-                continue;
-            }
-
-            let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
-            let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
-            ops.push(Op::WriteWhole { token, path, content });
-        }
     }
 
     /// Fails the work that waits for the index, which cannot be read. The next use retries the
@@ -314,7 +343,11 @@ impl Log {
                     self.load_aborted(ops);
                 }
             }
-            Phase::Closing | Phase::Closed | Phase::Failed | Phase::Deleting | Phase::Deleted => {}
+            Phase::Closing { .. }
+            | Phase::Closed
+            | Phase::Failed
+            | Phase::Deleting
+            | Phase::Deleted => {}
         }
     }
 }

@@ -52,8 +52,8 @@ impl Log {
         if !matches!(self.phase, Phase::Running | Phase::Opening(_)) {
             return false;
         }
-        if !self.scan_for_aborts(&mut rebuild, ops) {
-            self.end_abort_scan(&rebuild, ops);
+        if !rebuild.scan(self, ops) {
+            rebuild.finish(self, ops);
             return false;
         }
 
@@ -63,65 +63,7 @@ impl Log {
         true
     }
 
-    /// Submits the next open or read. Returns false after the last incomplete segment, or at a
-    /// quarantined one.
-    fn scan_for_aborts<M>(&mut self, rebuild: &mut Rebuild, ops: &mut Vec<Op<M>>) -> bool {
-        let pending = Pending::TxnIndex(TxnIndexStep::Scanned);
-        if let Some((file, scanner)) = &rebuild.source {
-            match scanner.want() {
-                ScanStep::Read { position, length } => {
-                    let token = self.in_flight_ops.register(pending);
-                    ops.push(Op::Read { token, file: file.clone(), position, length });
-                    return true;
-                }
-                // The remains of a failed write may follow the last batch.
-                ScanStep::End { position, truncation: Some(_) }
-                    if scanner.next_offset() < rebuild.offsets.end =>
-                {
-                    self.quarantine(rebuild.segment, position, "an invalid batch");
-                }
-                ScanStep::End { .. } => {}
-            }
-        }
-
-        let next = rebuild.offsets.end;
-        if rebuild.incomplete.last().is_none_or(|last| next >= last.end) {
-            return false;
-        }
-        let index = self.segments.index_of(next);
-        let segment = &self.segments[index];
-        if segment.quarantined_from.is_some() {
-            return false;
-        }
-        rebuild.segment = segment.base_offset;
-        rebuild.offsets = next..self.segment_end(index);
-
-        // A segment that compaction has emptied has nothing to read.
-        if segment.bytes == 0 && rebuild.offsets.end > next {
-            rebuild.source = None;
-            return self.scan_for_aborts(rebuild, ops);
-        }
-
-        // The final name of a pinned segment still belongs to the file that it replaces.
-        if segment.is_pinned
-            && let Some(file) = segment.file.get()
-        {
-            let scanner = Scanner::new(0, segment.bytes, segment.base_offset);
-            rebuild.source = Some((file.clone(), scanner));
-            return self.scan_for_aborts(rebuild, ops);
-        }
-
-        rebuild.source = None;
-        let path = self.spec.dir.join(log_name(segment.base_offset));
-        ops.push(Op::Open {
-            token: self.in_flight_ops.register(pending),
-            path,
-            mode: OpenMode::Read,
-        });
-        true
-    }
-
-    /// Handles the result of [`Self::scan_for_aborts`].
+    /// Handles the result of [`Rebuild::scan`].
     pub(super) fn on_abort_scan(&mut self, outcome: Outcome) -> Result<(), IoError> {
         let LoadState::Loading(loading) = &mut self.aborted.load_state else { return Ok(()) };
         let rebuild = loading.rebuild.as_mut().expect("a rebuild started the operation");
@@ -152,36 +94,96 @@ impl Log {
         }
         Ok(())
     }
+}
+
+impl Rebuild {
+    /// Submits the next open or read. Returns false after the last incomplete segment, or at a
+    /// quarantined one.
+    fn scan<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> bool {
+        let pending = Pending::TxnIndex(TxnIndexStep::Scanned);
+        if let Some((file, scanner)) = &self.source {
+            match scanner.want() {
+                ScanStep::Read { position, length } => {
+                    let token = log.in_flight_ops.register(pending);
+                    ops.push(Op::Read { token, file: file.clone(), position, length });
+                    return true;
+                }
+                // The remains of a failed write may follow the last batch.
+                ScanStep::End { position, truncation: Some(_) }
+                    if scanner.next_offset() < self.offsets.end =>
+                {
+                    log.quarantine(self.segment, position, "an invalid batch");
+                }
+                ScanStep::End { .. } => {}
+            }
+        }
+
+        let next = self.offsets.end;
+        if self.incomplete.last().is_none_or(|last| next >= last.end) {
+            return false;
+        }
+        let index = log.segments.index_of(next);
+        let segment = &log.segments[index];
+        if segment.quarantined_from.is_some() {
+            return false;
+        }
+        self.segment = segment.base_offset;
+        self.offsets = next..log.segment_end(index);
+
+        // A segment that compaction has emptied has nothing to read.
+        if segment.bytes == 0 && self.offsets.end > next {
+            self.source = None;
+            return self.scan(log, ops);
+        }
+
+        // The final name of a pinned segment still belongs to the file that it replaces.
+        if segment.is_pinned
+            && let Some(file) = segment.file.get()
+        {
+            let scanner = Scanner::new(0, segment.bytes, segment.base_offset);
+            self.source = Some((file.clone(), scanner));
+            return self.scan(log, ops);
+        }
+
+        self.source = None;
+        let path = log.spec.dir.join(log_name(segment.base_offset));
+        ops.push(Op::Open {
+            token: log.in_flight_ops.register(pending),
+            path,
+            mode: OpenMode::Read,
+        });
+        true
+    }
 
     /// Stores the entries that were found.
-    fn end_abort_scan<M>(&mut self, rebuild: &Rebuild, ops: &mut Vec<Op<M>>) {
-        let quarantined = self.quarantined_segments().next();
-        let last = rebuild.incomplete.last().map_or(Offset(0), |last| last.end);
+    fn finish<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        let quarantined = log.quarantined_segments().next();
+        let last = self.incomplete.last().map_or(Offset(0), |last| last.end);
         if quarantined.is_some_and(|base| base < last) {
             // An entry that was derived across a gap may have the wrong first offset.
-            self.aborted.unknown_below = last;
+            log.aborted.unknown_below = last;
             return;
         }
 
-        self.aborted.unknown_below = Offset(0);
-        for txn in &rebuild.aborted {
-            self.aborted.entries.entry(txn.last_offset).or_insert(*txn);
+        log.aborted.unknown_below = Offset(0);
+        for txn in &self.aborted {
+            log.aborted.entries.entry(txn.last_offset).or_insert(*txn);
         }
-        for offsets in &rebuild.incomplete {
+        for offsets in &self.incomplete {
             // Retention or compaction may have removed the segment meanwhile.
-            let Some(segment) = self.segments.find_mut(offsets.start) else { continue };
+            let Some(segment) = log.segments.find_mut(offsets.start) else { continue };
             // The rebuilt entries now determine the count.
             segment.abort_count = 0;
 
-            if self.aborted.needs_repair {
+            if log.aborted.needs_repair {
                 // Recovery writes all files that differ.
-            } else if self.is_sealed_at(offsets.start) {
-                let offsets = self.offsets_of(self.segments.index_of(offsets.start));
-                let path = self.spec.dir.join(file_name(offsets.start, TXN_INDEX_SUFFIX));
-                let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
-                ops.push(Op::WriteWhole { token, path, content: self.aborted.content(offsets) });
+            } else if log.is_sealed_at(offsets.start) {
+                let offsets = log.offsets_of(log.segments.index_of(offsets.start));
+                let path = log.spec.dir.join(file_name(offsets.start, TXN_INDEX_SUFFIX));
+                let token = log.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
+                ops.push(Op::WriteWhole { token, path, content: log.aborted.content(offsets) });
             } else {
-                self.store_aborted_again(self.offsets.written());
+                log.aborted.store_again(log.offsets.written());
             }
         }
     }

@@ -16,7 +16,6 @@ use crate::Offset;
 use crate::config::Durability;
 use crate::event::LogEvent;
 use crate::log::Log;
-use crate::sync::pass::{HeldState, WalEntries};
 use crate::wal::WalResponse;
 use crate::wal::format::SegmentPosition;
 
@@ -31,38 +30,35 @@ impl Log {
     /// `keeps_reservations` is true if writes to preallocated blocks cannot run out of space on
     /// this file system, which allows segment writes to be deferred.
     pub const fn offer_wal(&mut self, keeps_reservations: bool) {
-        self.cover.is_offered = true;
-        self.cover.keeps_reservations = keeps_reservations;
+        self.cover.offer(keeps_reservations);
     }
 
     /// Returns whether the log would pass its writes to a write-ahead log.
     pub fn wants_wal(&self) -> bool {
-        self.cover.is_offered && self.appender.contract == Durability::GroupCommit
+        self.cover.is_offered() && self.appender.contract() == Durability::GroupCommit
     }
 
     /// Returns whether a first append would have to wait for the log's files to be created.
     pub fn is_being_created(&self) -> bool {
-        self.is_running() && !self.is_touched && !self.in_flight_ops.is_empty()
+        self.is_running() && !self.activity.has_appended() && !self.in_flight_ops.is_empty()
     }
 
     /// Returns the end offset of the data that survives a power loss, in the log's own files or in
     /// a write-ahead log.
     pub fn safe_offset(&self) -> Offset {
-        self.offsets.durable().max(self.cover.safe)
+        self.cover.safe_offset(&self.offsets)
     }
 
     /// Returns whether the writes below `end` that went to the WAL are synced in the log's own
     /// files.
     pub fn has_synced(&self, end: Offset) -> bool {
-        self.offsets.durable() >= end.min(self.cover.submitted_end)
+        self.cover.has_synced(end, &self.offsets)
     }
 
     /// Requests a sync in the next turn, so that [`Self::has_synced`] becomes true for `end`.
     /// Returns false if it was already requested.
     pub fn request_sync(&mut self, end: Offset) -> bool {
-        let before = self.cover.requested_end;
-        self.cover.requested_end = before.max(end.min(self.cover.submitted_end));
-        self.cover.requested_end > before
+        self.cover.request_sync(end)
     }
 
     /// Handles a response from the write-ahead log. The caller must then call [`Self::end_turn`].
@@ -72,25 +68,20 @@ impl Log {
         }
 
         let committed = self.committed_offset();
-        let is_awaiting_wal = self.cover.held.state == HeldState::AwaitingWal;
+        let is_awaiting_wal = self.held.is_awaiting_wal();
         if is_awaiting_wal && let WalResponse::Safe(end) = response {
-            self.on_held(now, end);
+            let bytes = self.mark_written(now, end);
+            self.held.on_confirmed(bytes, &self.appender);
         }
 
-        let cover = &mut self.cover;
+        let written = self.offsets.written();
         match response {
             // The rejected batches are only in memory, so the next turn writes them to the segment.
-            WalResponse::Refused(end) if is_awaiting_wal && end > self.offsets.written() => {
-                cover.held.state = HeldState::Refused;
-            }
-            WalResponse::Safe(end) => {
-                cover.confirmed_end = end.min(cover.submitted_end).min(self.offsets.written());
-            }
-            WalResponse::Refused(end) => {
-                cover.uncovered_end = cover.uncovered_end.max(end.min(self.offsets.written()));
-            }
-            WalResponse::Voided(_) if cover.wal_entries != WalEntries::Voiding => {}
-            WalResponse::Voided(Ok(())) => cover.wal_entries = WalEntries::Nothing,
+            WalResponse::Refused(end) if is_awaiting_wal && end > written => self.held.on_refused(),
+            WalResponse::Safe(end) => self.cover.on_confirmed(end.min(written)),
+            WalResponse::Refused(end) => self.cover.on_refused(end.min(written)),
+            WalResponse::Voided(_) if !self.cover.is_voiding() => {}
+            WalResponse::Voided(Ok(())) => self.cover.on_voided(),
             WalResponse::Voided(Err(error)) => {
                 let dir = self.spec.dir.display();
                 self.fail(format!(
@@ -110,8 +101,7 @@ impl Log {
         if active.bytes - position <= SUBMITTED_BYTES_MAX && self.may_use_wal() {
             let target = SegmentPosition { segment: active.base_offset, position };
             let chunks = std::mem::take(chunks);
-            self.cover.wal_entries = WalEntries::Writes;
-            self.cover.submitted_end = self.offsets.written();
+            self.cover.on_submitted(self.offsets.written());
             self.events.push(LogEvent::Wrote { target, chunks, end: self.offsets.written() });
         } else {
             self.leave_to_own_sync(now);
@@ -130,8 +120,8 @@ impl Log {
 
     /// Marks the written data as committed only after the log's own sync.
     pub(crate) fn leave_to_own_sync(&mut self, now: Now) {
-        self.cover.uncovered_end = self.offsets.written();
-        self.sync.dirty_since.get_or_insert(now.mono);
+        self.cover.leave_uncovered(self.offsets.written());
+        self.sync.mark_data_dirty(now.mono);
     }
 
     /// Returns whether all writes in the WAL are synced in the log's own files, and requests that
@@ -147,13 +137,12 @@ impl Log {
         if self.ensure_wal_writes_synced() {
             self.void_writes();
         }
-        self.cover.wal_entries == WalEntries::Nothing
+        self.cover.is_void()
     }
 
     /// Invalidates this log's writes in the WAL, if there are any.
     pub(crate) fn void_writes(&mut self) {
-        if self.cover.wal_entries == WalEntries::Writes {
-            self.cover.wal_entries = WalEntries::Voiding;
+        if self.cover.begin_voiding() {
             self.events.push(LogEvent::Void);
         }
     }

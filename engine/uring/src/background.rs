@@ -241,10 +241,11 @@ impl Shared {
     fn run(self: &Arc<Self>, lane: Lane) {
         // If the priority cannot be lowered, the thread runs at normal priority.
         match lane {
-            Lane::Nice => drop(sys::set_niceness(NICENESS)),
-            // The idle thread lowers its priority only when it has work. At idle priority, it delays
-            // the exit of the process on a busy machine.
-            Lane::Idle | Lane::Normal => {}
+            // The idle thread gets idle priority only once it has work and finds idle time. At that
+            // priority, a busy machine delays its checks and the exit of the process by seconds.
+            Lane::Idle | Lane::Nice => drop(sys::set_niceness(NICENESS)),
+            // The thread keeps the priority of the process.
+            Lane::Normal => {}
             Lane::Preemptible => {
                 drop(
                     sys::become_preemptible(NICENESS, SLICE_NS)
@@ -304,21 +305,27 @@ impl Shared {
         }
     }
 
-    /// Returns whether the calling thread gets a CPU at idle priority, which it keeps afterwards.
-    /// If it does not, the nice thread becomes the active one.
+    /// Returns whether the calling thread's CPU has idle time. If so, the thread gets idle priority
+    /// permanently. Otherwise the nice thread becomes the active one.
     fn check_idle_time(&self) -> bool {
-        // Lowering the priority may already give up the CPU.
+        /// The first yield after a sleep may return immediately even on a saturated CPU.
+        const YIELDS: usize = 4;
+
         let before = sys::mono();
-        drop(sys::become_idle().or_else(|_| sys::set_niceness(NICENESS)));
-        files::yield_to_shards();
-        let waited_ns = sys::mono().since(before);
-        if waited_ns <= STARVED_NS {
-            return true;
+        for _ in 0..YIELDS {
+            files::yield_to_shards();
+            let waited_ns = sys::mono().since(before);
+            if waited_ns > STARVED_NS {
+                let pause_ns =
+                    (waited_ns * STARVED_FOR_FACTOR).clamp(STARVED_FOR_NS, STARVED_FOR_NS_MAX);
+                self.lock().starved_until = Mono(sys::mono().0 + pause_ns);
+                return false;
+            }
         }
 
-        let pause_ns = (waited_ns * STARVED_FOR_FACTOR).clamp(STARVED_FOR_NS, STARVED_FOR_NS_MAX);
-        self.lock().starved_until = Mono(sys::mono().0 + pause_ns);
-        false
+        // If this fails, the thread keeps its nice value.
+        drop(sys::become_idle());
+        true
     }
 
     /// Wakes the active thread, and waits as the thread of `lane`.

@@ -1,17 +1,17 @@
 """Does by hand what deploy/Containerfile says, for a machine without a container engine.
 
-usage: image.py CONTEXT FOLDER
+usage: image.py CONTEXT FOLDER ARCHITECTURE
 
 FOLDER becomes the image's root folder. Prints the command that a container runs, a word on each line. Knows
 the instructions that the file uses; anything else, and a file that is not there, is an error.
 """
 
-import json, os, shutil, subprocess, sys
+import json, os, shutil, sys
 from pathlib import Path
 
-context, folder = map(Path, sys.argv[1:])
-stages, command = {"context": context}, {}
-root = None
+context, root = map(Path, sys.argv[1:3])
+architecture = sys.argv[3]
+command = {}
 
 
 def copy(words):
@@ -19,9 +19,8 @@ def copy(words):
     while words[0].startswith("--"):
         name, _, options[name] = words.pop(0).partition("=")
     *sources, target = words
-    source_root = stages[options.get("--from", "context")]
     for pattern in sources:
-        found = list(source_root.glob(pattern.lstrip("/")))
+        found = list(context.glob(pattern.lstrip("/")))
         assert found, f"COPY: there is no {pattern}"
         for source in found:
             # Of a folder the contents are copied, as the builders do.
@@ -41,20 +40,13 @@ for line in Path("deploy/Containerfile").read_text().splitlines():
     instruction, _, rest = line.partition(" ")
     match instruction:
         case "FROM":
-            image, *name = rest.split()
-            assert image == "scratch", f"FROM {image}"
-            root = folder.with_name(f"{folder.name}-{name[1]}") if name else folder
+            assert rest == "scratch", f"FROM {rest}"
             root.mkdir()
-            stages[name[1] if name else ""] = root
-        case "ADD":
-            pattern, target = rest.split()
-            (archive,) = context.glob(pattern)
-            subprocess.run(["tar", "-xzf", archive, "-C", root / target.lstrip("/")], check=True)
         case "COPY":
-            copy(rest.split())
+            copy(rest.replace("$TARGETARCH", architecture).split())
         case "ENTRYPOINT" | "CMD":
             command[instruction] = json.loads(rest)
-        case "" | "#" | "USER" | "VOLUME" | "EXPOSE":
+        case "" | "#" | "ARG" | "USER" | "VOLUME" | "EXPOSE":
             pass
         case _:
             sys.exit(f"unknown: {line}")

@@ -1,4 +1,4 @@
-/* Name look-ups of the static program; build.sh links this file into it.
+/* Name look-ups of the static program; link.args links this file into it.
  *
  * glibc reads in /etc/nsswitch.conf which shared libraries know names, and loads them into a static
  * program, too. They bring another glibc along, and the program dies: seen with libnss-myhostname of

@@ -1,69 +1,124 @@
 #!/usr/bin/env bash
-# Builds the broker with profile-guided optimization. It builds an instrumented broker, trains it with the workloads of the
-# headline table on loopback, and then runs COMMAND with the profile in effect. The results are in target/pgo.
+# Compiles the native programs into target/programs, the broker with profile-guided optimization. It trains an
+# instrumented broker with the workloads of the headline table on loopback. The profile stays in target/pgo, and is
+# used again until the Rust sources or the compiler change. common.sh lists further variables.
 #
-# usage: deploy/pgo.sh [COMMAND...]     (default: deploy/build.sh, which builds the packages)
-# MILLRACE_BENCH names a millrace-bench that is already built.
+# usage: deploy/pgo.sh [--check]     --check only checks the prerequisites
+# PGO_DATA names an earlier profile to use instead of training.
 # The script needs the llvm-profdata of rustc's LLVM version, from `rustup component add llvm-tools` or micromamba.
 # The stock clients need Java, Maven and Python (docs/BENCHMARKING.md#stock-clients).
 set -euo pipefail
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
-[ $# -gt 0 ] || set -- deploy/build.sh
-export CARGO_TARGET_DIR=$PWD/target/pgo
-work=$CARGO_TARGET_DIR/training
-rm -rf "$work"
-mkdir -p "$work"
+. deploy/common.sh
+[[ $* =~ ^(--check)?$ ]] || die "usage: deploy/pgo.sh [--check]"
+work=$target_directory/pgo/$profile
+training=$work/training
 
-profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
-if [ ! -x "$profdata" ]; then
-    version=$(rustc -vV | sed -n 's/^LLVM version: //p')
-    prefix=$PWD/target/tools/llvm-$version
+check_prerequisites() {
+    local llvm prefix
+    require java nm
+    bash bench-harness/clients/run.sh java install
+    bash bench-harness/clients/run.sh librdkafka install
+
+    profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
+    [ ! -x "$profdata" ] || return 0
+    llvm=$(rustc -vV | sed -n 's/^LLVM version: //p')
+    prefix=$PWD/target/tools/llvm-$llvm
     profdata=$prefix/bin/llvm-profdata
-    [ -x "$profdata" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "llvm-tools=$version" ||
-        { echo "llvm-profdata is missing: run 'rustup component add llvm-tools'" >&2 && exit 1; }
-fi
-bench=${MILLRACE_BENCH:-$work/millrace-bench}
-if [ -z "${MILLRACE_BENCH:-}" ]; then
-    cargo build --locked --release --package millrace-bench
-    cp "$CARGO_TARGET_DIR/release/millrace-bench" "$bench"
-fi
-
-# rebuild_with FLAG...: passes the flags to this project's crates only. A profile would make the compiler optimize the
-# codecs and ciphers that the training does not use for size.
-export RUSTC_WORKSPACE_WRAPPER=$work/rustc
-rebuild_with() {
-    printf '#!/usr/bin/env bash\nexec "$@" %s\n' "${*@Q}" >"$RUSTC_WORKSPACE_WRAPPER"
-    chmod +x "$RUSTC_WORKSPACE_WRAPPER"
-    cargo clean --quiet --release --workspace
+    [ -x "$profdata" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "llvm-tools=$llvm" ||
+        die "llvm-profdata is missing: run 'rustup component add llvm-tools'"
 }
 
-# train NODES OPTION...: runs the workloads on a new cluster. A broker writes its profile when it exits.
+inputs_checksum() {
+    { rustc -vV && echo "$RUSTFLAGS" && git ls-files -z '*.rs' '*Cargo.*' 'net/*.json' ':!*tests/*' | xargs -0 cat; } |
+        sha256sum | cut -c 1-16
+}
+
+# use_flags FLAG...: passes the flags to this project's crates only. A profile would make the compiler optimize the
+# codecs and ciphers that the training does not use for size.
+use_flags() {
+    local suffix
+    # The wrapper's path is part of every symbol's hash, so both builds must use the same one.
+    export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/pgo-rustc.sh PGO_WORK=$work
+    if printf '%s\n' "$@" | cmp -s - "$work/flags"; then return; fi
+
+    # Cargo does not see the flags, but it rebuilds missing files.
+    touch "$work/suffixes"
+    while read -r suffix; do rm -f "$cargo_output"/deps/*"$suffix"*; done <"$work/suffixes"
+    rm "$work/suffixes"
+    printf '%s\n' "$@" >"$work/flags"
+}
+
+# train NODES OPTION...: runs the workloads on a new cluster. A broker writes its counters when it exits.
 train() (
-    nodes=$1 first='' brokers=()
-    trap 'kill "${brokers[@]}"; wait; rm -rf "$work"/node*' EXIT
+    nodes=$1
+    first=
+    brokers=()
+    trap 'kill "${brokers[@]}"; wait; rm -rf "$training"/node?' EXIT
+
     for node in $(seq "$nodes"); do
-        LLVM_PROFILE_FILE=$work/%p.profraw "$work/millrace" --data-dir "$work/node$node" --listen 127.0.0.1:0 \
-            --admin '' ${first:+--join "$first"} "${@:2}" 2>"$work/node$node.log" &
+        log=$training/node$node.log
+        rm -f "$log"
+        LLVM_PROFILE_FILE=$training/%p.profraw "$cargo_output/millrace" --data-dir "$training/node$node" \
+            --listen 127.0.0.1:0 --admin '' ${first:+--join "$first"} "${@:2}" 2>"$log" &
         brokers+=($!)
-        until address=$(grep -soPm 1 'listening on \K[0-9.:]+' "$work/node$node.log"); do
-            kill -0 $! || { cat "$work/node$node.log" >&2 && exit 1; }
+        until address=$(grep -soPm 1 'listening on \K[0-9.:]+' "$log"); do
+            kill -0 $! || die "the broker did not start: $(cat "$log")"
             sleep 0.1
         done
         first=${first:-$address}
     done
+
     for workload in java-defaults json-lz4 json-zstd json-plain no-linger peak small-requests; do
         echo "training: $workload on $nodes node(s) with ${*:2}" >&2
-        "$bench" run --bootstrap "$first" --workload "$workload" --replicas "$nodes" --warmup 0 --duration 2 >>"$work/log"
+        "$programs/$native/millrace-bench" run --bootstrap "$first" --workload "$workload" --replicas "$nodes" \
+            --warmup 0 --duration 2 >>"$training/log" || die "the training failed: see $training/log"
     done
 )
 
-rebuild_with -Cprofile-generate
-cargo build --locked --release --package millrace
-cp "$CARGO_TARGET_DIR/release/millrace" "$work"
-train 1 --shards 1
-train 1 --shards 2 --io-backend epoll
-train 3 --shards 1
-"$profdata" merge --output "$work/millrace.profdata" "$work"/*.profraw
+record_profile() {
+    use_flags -Cprofile-generate
+    compile millrace
 
-rebuild_with "-Cprofile-use=$work/millrace.profdata"
-"$@"
+    rm -rf "$training"
+    mkdir "$training"
+    train 1 --shards 1
+    train 1 --shards 2 --io-backend epoll
+    train 3 --shards 1
+
+    [ -z "$(find "$training" -name '*.profraw' -empty)" ] || die "a broker exited without writing its counters"
+    "$profdata" merge --output "$training/merged" "$training"/*.profraw
+    mv "$training/merged" "$data"
+}
+
+# Prints the mangled names of this project's functions that occur in the input.
+symbols() { { grep -oE '(_ZN|_R)[[:alnum:]_$.]*millrace[[:alnum:]_$.]*' || true; } | sed -E 's/(\.llvm)?\.[0-9]+$//' | sort -u; }
+
+# The compiler accepts a profile of another build. It only warns about each function that is missing or differs.
+check_profile_applies() {
+    local total matched
+    nm "$cargo_output/millrace" | grep ' [tT] ' | symbols >"$work/functions"
+    total=$(wc -l <"$work/functions")
+    matched=$("$profdata" show --all-functions "$data" | symbols | comm -12 - "$work/functions" |
+        comm -23 - <(symbols <"$work/build.log") | wc -l)
+
+    echo "the profile matches $matched of the broker's $total functions" >&2
+    [ $((matched * 4)) -gt $((total * 3)) ] || die "$data does not apply to this build: see $work/build.log"
+}
+
+select_machine "$native"
+check_prerequisites
+[ $# = 0 ] || exit 0
+mkdir -p "$work"
+data=$work/$(inputs_checksum).profdata
+[ -z "${PGO_DATA:-}" ] || data=$(realpath -e "$PGO_DATA")
+
+compile millrace-bench
+keep millrace-bench
+[ -e "$data" ] || record_profile
+
+use_flags "-Cprofile-use=$data" -Cllvm-args=-pgo-warn-missing-function
+echo "compiling with $data; the output is in $work/build.log" >&2
+compile millrace millrace-manual 2>"$work/build.log" || die "the build failed: $(tail -n 40 "$work/build.log")"
+check_profile_applies
+keep millrace millrace-manual

@@ -11,7 +11,7 @@ from pathlib import Path
 from control import CHART, helm
 from host import LOGS, WORK, get, run, step
 from load import Load
-from podman import import_shell_image, podman, remove_all, start
+from podman import create_image, import_shell_image, podman, remove_all, run_readme, start
 
 STARTS = int(os.environ.get("CONTAINER_STARTS", "3"))
 JARS = Path(os.environ.get("INTEROP_CACHE", "target/interop-cache"), "testcontainers")
@@ -20,6 +20,7 @@ JARS = Path(os.environ.get("INTEROP_CACHE", "target/interop-cache"), "testcontai
 @contextlib.contextmanager
 def engine() -> Iterator[None]:
     start()
+    create_image()
     try:
         yield
     finally:
@@ -66,6 +67,13 @@ def image() -> None:
 
     podman("cp", "epoll:/etc/ssl/certs/ca-certificates.crt", WORK / "bundle.crt")
     assert "BEGIN CERTIFICATE" in (WORK / "bundle.crt").read_text()
+    podman("cp", "epoll:/THIRD-PARTY-LICENSES", WORK / "licenses")
+    assert "===== glibc" in (WORK / "licenses").read_text()
+
+
+@engine()
+def readme() -> None:
+    run_readme("millrace")
 
 
 @engine()
@@ -133,7 +141,8 @@ def testcontainers() -> None:
     step(f"{STARTS} starts, each with a producer and a consumer group")
     # Both features would pull an image.
     options = {"TESTCONTAINERS_RYUK_DISABLED": "true", "TESTCONTAINERS_CHECKS_DISABLE": "true"}
-    java = ["java", "-XX:TieredStopAtLevel=1", f"-Duser.home={WORK}", "-cp", f"{JARS}/*:{JARS}/classes"]
+    java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", f"-Duser.home={WORK}"]
+    java += ["-Dorg.slf4j.simpleLogger.log.org.apache.kafka=warn", "-cp", f"{JARS}/*:{JARS}/classes"]
     with (LOGS / "podman-testcontainers.log").open("w") as log:
         output = subprocess.check_output([*java, "ContainerStarts", str(STARTS)], env=os.environ | options, stderr=log)
     assert output.decode().splitlines() == [f"start {number + 1}" for number in range(STARTS)], output

@@ -107,13 +107,12 @@ def prepare() -> None:
 
 def build_image(program: str) -> None:
     """Follows the Containerfile. A test build is not static, so its libraries are added."""
-    for name in ["bin/millrace", "share/doc/millrace/LICENSE"]:
-        run("install", "-D", "/dev/null", WORK / "millrace-0" / name)
-    run("tar", "-czf", WORK / "millrace-0-linux-0.tar.gz", "-C", WORK, "millrace-0")
-    shutil.copy("deploy/container.properties", WORK)
-    (WORK / "ca-certificates.crt").touch()
-    (WORK / "volume/data").mkdir(parents=True)
-    image_command.extend(run(sys.executable, ".ci/image.py", WORK, IMAGE).split())
+    files = WORK / "context/image/native"
+    run("install", "-D", "/dev/null", files / "bin/millrace")
+    run("install", "-D", "/dev/null", files / "etc/ssl/certs/ca-certificates.crt")
+    run("install", "-D", "deploy/container.properties", files / "etc/millrace/server.properties")
+    (WORK / "context/volume/data").mkdir(parents=True)
+    image_command.extend(run(sys.executable, ".ci/image.py", WORK / "context", IMAGE, "native").split())
     shutil.copy(program, IMAGE / "bin/millrace")
     for library in re.findall(r"/\S+", subprocess.run(["ldd", program], capture_output=True, text=True).stdout):
         run("install", "-D", library, f"{IMAGE}{library}")

@@ -8,6 +8,7 @@ import traceback
 import chart
 import compose
 import containers
+import dockerfile
 import host
 import values
 
@@ -20,6 +21,8 @@ SCENARIOS = {
     "secured": chart.secured,
     "restored": chart.restored,
     "podman-image": containers.image,
+    "podman-readme": containers.readme,
+    "podman-dockerfile": dockerfile.check,
     "podman-compose": containers.compose,
     "podman-pod": containers.pod,
     "podman-testcontainers": containers.testcontainers,

@@ -4,6 +4,7 @@ import functools
 import os
 import re
 import shutil
+import subprocess
 from pathlib import Path
 
 from control import spawn
@@ -46,7 +47,7 @@ def confine_cgroups() -> None:
 
 @functools.cache
 def start() -> None:
-    """Starts the API service, and builds the image `millrace` from the output of deploy/build.sh."""
+    """Starts the API service."""
     # The user's engine keeps its socket, locks and caches here.
     for directory in ["/run", "/dev/shm", "/var/lib"]:
         run("mount", "-t", "tmpfs", "none", directory)
@@ -57,9 +58,24 @@ def start() -> None:
         os.environ[variable] = str(WORK / variable)
     os.environ["DOCKER_HOST"] = f"unix://{SOCKET}"
 
-    podman("build", "--pull=never", "-t", "millrace", "-f", "deploy/Containerfile", FILES)
     spawn("podman", "system", "service", "--time=0", f"unix://{SOCKET}")
     until("the API service listens", SOCKET.exists)
+
+
+@functools.cache
+def create_image() -> None:
+    """Creates the image `millrace` from the output of deploy/release.sh or deploy/build.sh."""
+    if archive := next(FILES.glob("*.oci.tar"), None):
+        name = podman("load", "--input", archive).split()[-1]
+        podman("tag", name, "millrace")
+    else:
+        podman("build", "--pull=never", "-t", "millrace", "-f", "deploy/Containerfile", FILES)
+
+
+def run_readme(image: str) -> None:
+    """Runs the README's first example with one container for each command, in the test's network namespace."""
+    command = ["podman", "run", "--rm", "--interactive", "--pull=never", "--network=host", image]
+    subprocess.run([".ci/readme", "--program", *command], check=True, timeout=300)
 
 
 def import_shell_image(name: str) -> None:

@@ -3,7 +3,9 @@
 #
 # usage: tests/deploy/run.sh [SCENARIO...]
 #   values compose single cluster scaling secured restored: the default. They run MILLRACE without a container engine.
-#   podman-image podman-compose podman-pod podman-testcontainers: they build the image from DEPLOY_FILES (target/deploy).
+#   podman-image podman-readme podman-compose podman-pod podman-testcontainers: they load the release's image archive
+#     from DEPLOY_FILES (target/deploy), or else build the image from that directory.
+#   podman-dockerfile: compiles a clone of HEAD with the Dockerfile. It passes the CARGO_PROFILE_ variables on.
 # CONTAINER_STARTS is the number of starts with Testcontainers (3). The logs stay in target/deploy-tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -12,6 +14,12 @@ export MILLRACE
 tests/interop/install.sh python
 [[ $* != *podman* ]] || tests/interop/install.sh podman
 [[ $* != *testcontainers* ]] || tests/interop/install.sh testcontainers
+if [[ $* == *dockerfile* ]]; then
+    tests/interop/install.sh debian
+    cargo fetch --locked --quiet
+    RUST_SYSROOT=$(rustc --print sysroot)
+    export RUST_SYSROOT
+fi
 for tool in helm docker-compose etcd kube-apiserver; do
     path=$(.ci/tool "$tool")
     PATH=${path%/*}:$PATH

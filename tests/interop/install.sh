@@ -3,7 +3,7 @@
 #
 # usage: install.sh [parts...]
 #   parts: python node go java kcat shippers oldjava frameworks prometheus     (default: all of these)
-#          telegraf rust, which take minutes to build; flink chromium podman testcontainers
+#          telegraf rust, which take minutes to build; flink chromium podman debian testcontainers
 # The cache is $INTEROP_CACHE (default target/interop-cache); Kafka's jars go to $KAFKA_HOME
 # (default: kafka/ in the cache). What is there already is kept. Needs python3 with venv, npm, go,
 # Java 17 with Maven, and apt-get for kcat.
@@ -155,6 +155,16 @@ install_podman() {
     local packages=(podman runc netavark aardvark-dns catatonit iptables)
     dpkg --status "${packages[@]}" >/dev/null 2>&1 && return
     (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}") >/dev/null
+}
+
+# A root directory with those packages of the image `rust` that the Dockerfile needs.
+install_debian() {
+    local root=$INTEROP_CACHE/debian packages=ca-certificates,gcc,git,libc6-dev,make,python3
+    fresh "$root/.installed" "$packages" && return
+    command -v debootstrap >/dev/null || (apt-get update -qq && apt-get install -y -qq debootstrap) >/dev/null
+    rm -rf "$root"
+    unshare --mount debootstrap --variant=minbase --include="$packages" bookworm "$root" >/dev/null
+    echo "$packages" >"$root/.installed"
 }
 
 install_testcontainers() {

@@ -9,9 +9,12 @@ use std::process::Command;
 use millrace_engine::ProducerStamp;
 use millrace_engine::partition_metadata::read_meta_properties;
 use millrace_net::ErrorCode;
+use millrace_net::messages::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 
-use crate::support::{Broker, Connection, MILLRACE, batch, metrics, wait_until};
+use crate::support::{Broker, Connection, MILLRACE, batch, metrics, replicas, wait_until};
 
 /// KAFKA_STORAGE_ERROR.
 const STORAGE_ERROR: i16 = 56;
@@ -164,6 +167,34 @@ fn a_removed_log_dir_is_offline_only_while_it_has_partitions() {
 
     connection.delete_topic("t");
     wait_until("no log dir is offline", || broker.sample("millrace_log_dirs_offline") == 0);
+}
+
+#[test]
+fn a_reassigned_replica_stops_counting_as_offline_but_its_failed_log_dir_does_not() {
+    let first_dirs = Dirs::new();
+    let first = first_dirs.start(&["a"]);
+    let dirs = Dirs::new();
+    let metadata_dir = format!("metadata.log.dir={}", dirs.path("metadata").display());
+    let arguments = ["--join", &first.address.to_string(), "--set", &metadata_dir];
+    let second = dirs.start_with(&["a", "b"], &arguments);
+    replicas::create(first.address, &[1, 2]);
+    replicas::produce(first.address, &batch(ProducerStamp::default(), ["value"]));
+    assert!(second.stop());
+
+    let failed = if dirs.partitions_in("a", replicas::TOPIC).is_empty() { "b" } else { "a" };
+    std::fs::remove_dir_all(dirs.path(failed)).unwrap();
+    std::fs::write(dirs.path(failed), "not a directory").unwrap();
+    let second = dirs.start_with(&["a", "b"], &arguments);
+    wait_until("the replica is offline", || second.sample("millrace_partitions_offline") == 1);
+
+    let partitions = vec![ReassignablePartition { partition_index: 0, replicas: Some(vec![1]) }];
+    let topics = vec![ReassignableTopic { name: replicas::TOPIC.to_owned(), partitions }];
+    let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+    let response = first.connect().request(&request, 0).unwrap();
+    assert_eq!(response.responses[0].partitions[0].error_code, 0);
+
+    wait_until("no replica is offline", || second.sample("millrace_partitions_offline") == 0);
+    assert_eq!(second.sample("millrace_log_dirs_offline"), 1);
 }
 
 #[test]

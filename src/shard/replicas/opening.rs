@@ -130,7 +130,7 @@ impl Replicas {
     ) {
         let id = PartitionId { topic: topic.id, index: partition.index };
         if !partition.replicas.contains(&BrokerId(cx.setup.node_id)) {
-            if self.partitions.contains(id) {
+            if self.partitions.contains(id) || self.partitions.is_offline(id) {
                 self.delete_partition(cx, id);
             }
         } else if self.partitions.contains(id) {

@@ -50,6 +50,16 @@ enum Readiness {
     Ready,
 }
 
+/// Whether a partition's storage works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Health {
+    Working,
+    /// The log has run out of disk space.
+    Full,
+    /// The log or its directory has failed. This lasts until the next startup.
+    Failed,
+}
+
 /// A partition that this shard owns.
 #[derive(Debug)]
 pub(crate) struct Partition {
@@ -78,9 +88,7 @@ pub(crate) struct Partition {
     is_awaited: bool,
     /// Whether shutdown waits for the log to close or fail.
     is_closing: bool,
-    has_failed: bool,
-    /// Whether the log has run out of disk space.
-    is_full: bool,
+    health: Health,
     /// Whether the log is being deleted. Requests no longer find it.
     is_deleted: bool,
     /// The replication state, if the partition is replicated across brokers.
@@ -101,13 +109,13 @@ impl Partition {
     /// Whether the log rejects requests until the next startup.
     #[inline]
     pub(crate) const fn has_failed(&self) -> bool {
-        self.has_failed
+        matches!(self.health, Health::Failed)
     }
 
     /// Whether the log can be read and appended to right now.
     pub(super) fn is_open(&self) -> bool {
         self.is_ready()
-            && !self.has_failed
+            && !self.has_failed()
             && self.log.is_running()
             && !self.log.is_being_truncated()
     }
@@ -119,7 +127,7 @@ impl Partition {
 
     /// Whether the log has run out of disk space.
     pub(super) const fn is_full(&self) -> bool {
-        self.is_full
+        matches!(self.health, Health::Full)
     }
 
     /// Whether a truncation of the log is in progress or has failed partway.
@@ -208,7 +216,7 @@ impl Partitions {
             );
             opening += usize::from(partition.is_awaited);
             closing += usize::from(partition.is_closing);
-            full += u64::from(partition.is_full);
+            full += u64::from(partition.is_full());
         }
 
         // The counts also include the partitions that are being deleted.
@@ -370,7 +378,7 @@ impl Partitions {
     /// Frees the slot of a deleted partition, and returns the partition.
     fn remove_deleted(&mut self, cx: &Context, slot: u32) -> Option<Box<Partition>> {
         // A deleted log must no longer count as being on a full disk, or keep shutdown waiting.
-        self.set_full(cx, slot, false);
+        self.set_health(cx, slot, Health::Working);
         self.end_closing(slot);
 
         let key = self.slab.key_at(slot)?;
@@ -388,15 +396,17 @@ impl Partitions {
         }
     }
 
-    /// Updates the count of full logs. Each log is tracked separately, because one may regain space
-    /// while others are still full.
-    fn set_full(&mut self, cx: &Context, slot: u32, is_full: bool) {
+    /// Changes the health of a log that has not failed, and updates the count of full logs.
+    fn set_health(&mut self, cx: &Context, slot: u32, health: Health) {
         let Some(partition) = self.slab.at_mut(slot) else { return };
-        if std::mem::replace(&mut partition.is_full, is_full) != is_full {
-            let full = &mut self.full;
-            *full = if is_full { *full + 1 } else { *full - 1 };
-            cx.counters.disk_full.set(*full);
+        if partition.has_failed() {
+            return;
         }
+
+        self.full -= u64::from(partition.is_full());
+        partition.health = health;
+        self.full += u64::from(partition.is_full());
+        cx.counters.disk_full.set(self.full);
     }
 }
 
@@ -435,8 +445,7 @@ impl Replicas {
             opening: opening.map(Box::new),
             is_awaited: true,
             is_closing: false,
-            has_failed: false,
-            is_full: false,
+            health: Health::Working,
             is_deleted: false,
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
         };
@@ -462,14 +471,13 @@ impl Replicas {
 
     /// Rejects all reads and writes of a partition until the next startup.
     fn refuse_partition(&mut self, cx: &mut Context, slot: u32) {
-        let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        partition.has_failed = true;
+        let Some(partition) = self.partitions.at(slot) else { return };
         self.reports.request_full_check();
         self.followers.activate(partition.id);
 
         self.partitions.end_opening(slot);
         self.partitions.end_closing(slot);
-        self.partitions.set_full(cx, slot, false);
+        self.partitions.set_health(cx, slot, Health::Failed);
         self.wake_waiters(cx, slot);
     }
 
@@ -595,7 +603,7 @@ impl Replicas {
         self.partitions.touch(key.slot);
         let partition = self.partitions.slab.get_mut(key)?;
 
-        if partition.has_failed && !is_group_listing(request) {
+        if partition.has_failed() && !is_group_listing(request) {
             // The offsets of a failed log are unknown, and its coordinator cannot know what the
             // next process will recover. Source: Kafka's ReplicaManager.getPartitionOrError.
             cx.respond(ticket, refuse(request, ErrorCode::KafkaStorageError));
@@ -787,7 +795,7 @@ impl Replicas {
             && let Some(key) = self.partitions.unclosed.pop()
         {
             let Some(partition) = self.partitions.slab.get_mut(key) else { continue };
-            if partition.has_failed {
+            if partition.has_failed() {
                 continue;
             }
             partition.log.close(cx.now, &mut cx.ops);

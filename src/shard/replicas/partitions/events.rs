@@ -9,8 +9,8 @@ use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use tracing::{error, warn};
 
-use super::Readiness;
 use super::requests::append_failure;
+use super::{Health, Readiness};
 use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
@@ -164,14 +164,14 @@ impl Replicas {
             LogEvent::Compaction(event) => self.compactions.on_event(slot, event),
             LogEvent::DiskFull => {
                 let id = partition.id;
-                self.partitions.set_full(cx, slot, true);
+                self.partitions.set_health(cx, slot, Health::Full);
                 request_fencing_for(cx, id);
                 self.reports.check_soon(cx, &mut self.deadlines);
             }
             LogEvent::Exhausted { action, error } => {
                 self.shortage.record(cx, format!("{}: {action}", partition.name()), error.errno);
             }
-            LogEvent::SpaceAvailable => self.partitions.set_full(cx, slot, false),
+            LogEvent::SpaceAvailable => self.partitions.set_health(cx, slot, Health::Working),
             LogEvent::Corrupt { segment, position, reason } => {
                 let id = partition.id;
                 self.scrubber().suspect_segment(cx, id, segment);

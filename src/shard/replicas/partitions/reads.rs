@@ -26,7 +26,7 @@ impl Replicas {
     ) -> Option<Result<ReadDone, ErrorCode>> {
         if let Some(key) = self.partitions.by_id.get(&id).copied()
             && self.partitions.slab.get(key).is_some_and(|partition| {
-                partition.is_ready() && !partition.has_failed && !partition.waits_for_tier
+                partition.is_ready() && !partition.has_failed() && !partition.waits_for_tier
             })
         {
             return self.read_locally(cx, key.slot, ticket, read);

@@ -328,7 +328,10 @@ impl Replicas {
         match timer {
             Timer::Log(slot) => self.on_log_due(cx, slot),
             Timer::Retention => self.enforce_retention(cx),
-            Timer::ProducerExpiry => self.expire_producers(cx),
+            Timer::ProducerExpiry => {
+                self.partitions.expire_producers(cx);
+                self.schedule_producer_expiry(cx);
+            }
             Timer::Scrub => self.scrubber().on_timer(cx, network),
             Timer::Tier => self.on_tier_due(cx),
             Timer::Compaction => self.compactions().on_timer(cx),

@@ -8,13 +8,14 @@ use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 
-use crate::shard::context::{Context, OwnerResponse, PartitionId};
-use crate::shard::replicas::Replicas;
+use crate::shard::context::{Context, OwnerResponse};
 use crate::shard::replicas::leading::Role;
+use crate::shard::replicas::partitions::Partition;
+use crate::shard::replicas::reports::Reports;
 
 /// A DeleteRecords request that waits for the followers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deletion {
+struct Deletion {
     ticket: Ticket,
     /// The records below this offset are deleted.
     offset: i64,
@@ -37,43 +38,60 @@ impl Deletion {
     }
 }
 
-impl Replicas {
+/// The DeleteRecords requests of one partition that wait for the followers.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    waiting: Vec<Deletion>,
+}
+
+impl Deletions {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Fails all requests, because this broker no longer leads the partition.
+    pub(super) fn fail_all(&mut self, cx: &mut Context) {
+        for deletion in std::mem::take(&mut self.waiting) {
+            let response = OwnerResponse::DeletedRecords(Err(ErrorCode::NotLeaderOrFollower));
+            cx.respond(deletion.ticket, response);
+        }
+    }
+}
+
+impl Partition {
     /// Responds to a local deletion once all live replicas have applied it. After `wait_ms` the
     /// request times out, but the deletion continues.
     pub(super) fn await_deletion(
         &mut self,
         cx: &mut Context,
-        id: PartitionId,
+        reports: &mut Reports,
         ticket: Ticket,
         result: Result<i64, ErrorCode>,
         wait_ms: u64,
     ) {
-        let replica = self.partitions.get_mut(id).and_then(|partition| partition.replica.as_mut());
-        if let (Ok(offset), Some(replica)) = (result, replica) {
+        if let (Ok(offset), Some(replica)) = (result, &mut self.replica) {
             let until = cx.now.mono.plus_ms(wait_ms);
-            replica.deletions.push(Deletion { ticket, offset, until });
+            replica.deletions.waiting.push(Deletion { ticket, offset, until });
             // The full periodic check is what times the request out.
-            self.reports.request_full_check();
-            self.settle_deletions(cx, id);
+            reports.request_full_check();
+            self.settle_deletions(cx);
         } else {
             cx.respond(ticket, OwnerResponse::DeletedRecords(result));
         }
     }
 
     /// Responds to the deletions that have completed, failed or timed out.
-    pub(super) fn settle_deletions(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(partition) = self.partitions.get_mut(id) else { return };
-        let Some(replica) =
-            partition.replica.as_mut().filter(|replica| !replica.deletions.is_empty())
-        else {
+    pub(super) fn settle_deletions(&mut self, cx: &mut Context) {
+        let Some(replica) = &mut self.replica else { return };
+        if replica.deletions.is_empty() {
             return;
-        };
+        }
 
-        let log_start = partition.log.log_start_offset().0;
-        for deletion in std::mem::take(&mut replica.deletions) {
+        let log_start = self.log.log_start_offset().0;
+        for deletion in std::mem::take(&mut replica.deletions.waiting) {
             match deletion.result(cx, &replica.role, log_start) {
                 Some(result) => cx.respond(deletion.ticket, OwnerResponse::DeletedRecords(result)),
-                None => replica.deletions.push(deletion),
+                None => replica.deletions.waiting.push(deletion),
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::shard::context::{
     PartitionRead,
 };
 use crate::shard::network::Network;
-use crate::shard::replicas::deletions::Deletion;
+use crate::shard::replicas::deletions::Deletions;
 use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
@@ -71,8 +71,7 @@ pub(crate) struct Replica {
     /// Whether the high watermark has reached `epoch_start`. A coordinator may load only then.
     pub(crate) is_settled: bool,
     epoch_start: i64,
-    /// The DeleteRecords requests that wait for the followers.
-    pub(super) deletions: Vec<Deletion>,
+    pub(super) deletions: Deletions,
     pub(super) throttled_sides: ThrottledSides,
     /// This is set while the balancer adds the replica.
     pub(super) backlog: Option<Box<Backlog>>,
@@ -90,7 +89,7 @@ impl Replica {
             min_isr,
             is_settled: false,
             epoch_start: 0,
-            deletions: Vec::new(),
+            deletions: Deletions::default(),
             throttled_sides: ThrottledSides::default(),
             backlog: None,
             catch_up: CatchUp::default(),
@@ -174,6 +173,21 @@ impl Replica {
             self.held.insert(index, HeldAppend { ticket, end, appended, since: now });
         }
         true
+    }
+
+    /// Fails all appends that wait for the ISR.
+    pub(super) fn fail_held_appends(&mut self, cx: &mut Context) {
+        for held in std::mem::take(&mut self.held) {
+            let failure = ErrorCode::NotLeaderOrFollower.into();
+            cx.respond(held.ticket, OwnerResponse::Appended(Err(failure)));
+        }
+    }
+
+    /// Fails all requests that wait for the followers, because this broker no longer leads.
+    pub(super) fn fail_waiting_requests(&mut self, cx: &mut Context) {
+        debug_assert!(!self.is_leading());
+        self.fail_held_appends(cx);
+        self.deletions.fail_all(cx);
     }
 
     pub(crate) const fn is_leading(&self) -> bool {
@@ -292,10 +306,11 @@ impl Replicas {
         if was_leading {
             self.events.push_back(ReplicaEvent::Resigned(id));
         }
+        replica.fail_waiting_requests(cx);
         self.switch_leader(cx, network, id, leader);
     }
 
-    /// Ends all that waits for a partition's previous leader, and follows `leader` if there is one.
+    /// Wakes the fetches that wait for a partition, and follows `leader` if there is one.
     fn switch_leader(
         &mut self,
         cx: &mut Context,
@@ -303,8 +318,6 @@ impl Replicas {
         id: PartitionId,
         leader: BrokerId,
     ) {
-        self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
-        self.settle_deletions(cx, id);
         self.wake_partition(cx, id);
 
         self.followers.stop(id);
@@ -373,15 +386,6 @@ impl Replicas {
         }
     }
 
-    /// Fails all appends that wait for the ISR.
-    pub(super) fn release_held(&mut self, cx: &mut Context, id: PartitionId, error: ErrorCode) {
-        let Some(partition) = self.partitions.get_mut(id) else { return };
-        let Some(replica) = &mut partition.replica else { return };
-        for held in std::mem::take(&mut replica.held) {
-            cx.respond(held.ticket, OwnerResponse::Appended(Err(error.into())));
-        }
-    }
-
     /// Runs the periodic check, which removes lagging followers from the ISR. While all replicas are
     /// healthy, it skips the partitions whose followers have all records.
     pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
@@ -404,7 +408,9 @@ impl Replicas {
             if let Role::Leading(leading) = &replica.role {
                 lag = lag.max(leading.lag(log.log_start_offset().0..log.written_offset().0));
                 self.advance_replica(cx, id);
-                self.settle_deletions(cx, id);
+                if let Some(partition) = self.partitions.get_mut(id) {
+                    partition.settle_deletions(cx);
+                }
             }
         }
         cx.counters.replica_lag_records_max.set(lag);
@@ -494,7 +500,9 @@ impl Replicas {
             && leading.on_fetch(fetched, end, now_ms)
         {
             self.advance_replica(cx, id);
-            self.settle_deletions(cx, id);
+            if let Some(partition) = self.partitions.get_mut(id) {
+                partition.settle_deletions(cx);
+            }
         }
     }
 

@@ -75,8 +75,8 @@ impl Replicas {
 
         if let Some(replica) = &mut partition.replica {
             replica.role = Role::Waiting;
+            replica.fail_held_appends(cx);
         }
-        self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
         self.assign_to_tier(cx, id);
     }
 

@@ -197,7 +197,10 @@ impl Replicas {
             if was_mirrored && !info.log_config.is_mirrored {
                 self.losses.check_new_leader(cx, &mut self.deadlines, id);
             }
-            self.reconfigure_partition(id, &info.log_config);
+            if let Some(partition) = self.partitions.touch_id(id) {
+                partition.log.update_config(Arc::clone(&info.log_config));
+                self.wals.track_log(partition);
+            }
             self.assign_to_tier(cx, id);
         }
         if cx.has_peers {
@@ -285,7 +288,7 @@ impl Replicas {
         let kept = opening.clone().map(|opening| Opening { tails: Vec::new(), ..opening });
         let is_new = opening.is_none();
         let name = Arc::clone(&topic.name);
-        self.add_partition(cx, id, name, log_dir, kept, |owner, cx| {
+        self.partitions.add(cx, id, name, log_dir, kept, |owner, cx| {
             let spec = LogSpec { owner, dir, topic_id: topic.id, config, leader_epoch };
             match opening {
                 Some(opening) => Log::open(spec, opening, cx.now, &mut cx.ops),

@@ -353,6 +353,12 @@ impl Partitions {
         cx.counters.partitions_offline.set(self.offline.len() as u64);
     }
 
+    fn remove_offline(&mut self, cx: &Context, id: PartitionId) {
+        if self.offline.remove(&id) {
+            cx.counters.partitions_offline.set(self.offline.len() as u64);
+        }
+    }
+
     /// Returns the error for a partition that this shard lacks. The requester's image may be newer
     /// or older than this shard's. Source: Kafka's ReplicaManager.getPartitionOrError.
     fn absence_error(&self, cx: &Context, id: PartitionId) -> ErrorCode {
@@ -373,6 +379,22 @@ impl Partitions {
         {
             self.opening -= 1;
         }
+    }
+
+    /// Hides a partition from requests, and returns it with its slot. It keeps the slot until
+    /// [`Self::remove_deleted`].
+    fn begin_deletion(&mut self, cx: &Context, id: PartitionId) -> Option<(u32, &mut Partition)> {
+        let key = self.by_id.remove(&id)?;
+        self.deleting.insert(id);
+        self.have_offsets_changed = true;
+        cx.counters.partitions.set(self.len() as u64);
+
+        let Some(partition) = self.slab.get_mut(key) else {
+            debug_assert!(false, "{id:?} has a stale key");
+            return None;
+        };
+        partition.is_deleted = true;
+        Some((key.slot, partition.as_mut()))
     }
 
     /// Frees the slot of a deleted partition, and returns the partition.
@@ -408,11 +430,9 @@ impl Partitions {
         self.full += u64::from(partition.is_full());
         cx.counters.disk_full.set(self.full);
     }
-}
 
-impl Replicas {
     /// Adds a partition. `make` receives the token owner and creates the log.
-    pub(super) fn add_partition(
+    pub(super) fn add(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
@@ -422,7 +442,7 @@ impl Replicas {
         make: impl FnOnce(u32, &mut Context) -> Log,
     ) {
         // The log's tokens contain the slot, so the slot is determined before the log is created.
-        let owner = LOG_OWNER_BASE + self.partitions.slab.next_slot();
+        let owner = LOG_OWNER_BASE + self.slab.next_slot();
         let mut log = make(owner, cx);
         if cx.setup.wal_bytes > 0 {
             log.offer_wal(cx.setup.dir(log_dir).keeps_reservations);
@@ -450,18 +470,70 @@ impl Replicas {
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
         };
 
-        let key = self.partitions.slab.insert(Box::new(partition));
+        let key = self.slab.insert(Box::new(partition));
         assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
-        self.partitions.by_id.insert(id, key);
-        if self.partitions.offline.remove(&id) {
-            cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
-        }
-        self.partitions.opening += 1;
-        self.partitions.have_offsets_changed = true;
-        self.partitions.touch(key.slot);
-        cx.counters.partitions.set(self.partitions.len() as u64);
+        self.by_id.insert(id, key);
+        self.remove_offline(cx, id);
+        self.opening += 1;
+        self.have_offsets_changed = true;
+        self.touch(key.slot);
+        cx.counters.partitions.set(self.len() as u64);
     }
 
+    fn enforce_retention(&mut self, cx: &mut Context) {
+        let keys: Vec<Key> = self.by_id.values().copied().collect();
+        for key in keys {
+            if let Some(partition) = self.slab.get_mut(key) {
+                partition.log.enforce_retention(cx.now, &mut cx.ops);
+                self.touch(key.slot);
+            }
+        }
+    }
+
+    /// Expires idle producers, and logs the partitions that are at the producer limit.
+    pub(super) fn expire_producers(&mut self, cx: &Context) {
+        let slots: Vec<u32> = self.by_id.values().map(|key| key.slot).collect();
+        for slot in slots {
+            let Some(partition) = self.at_mut(slot) else { continue };
+            partition.log.expire_producers(cx.now);
+            let count = partition.log.producers().len();
+            if count >= partition.log.spec().config.producers_max {
+                let name = self.name(slot);
+                warn!(
+                    target: target::STORAGE,
+                    partition = %name,
+                    "{}",
+                    ProducerError::TooManyProducers { count }
+                );
+            }
+        }
+    }
+
+    fn close_all(&mut self, cx: &mut Context) {
+        self.unclosed = self.by_id.values().rev().copied().collect();
+        self.close_more(cx);
+    }
+
+    /// Closes as many queued logs as the limit allows. Returns true if the queue became shorter.
+    fn close_more(&mut self, cx: &mut Context) -> bool {
+        let queued = self.unclosed.len();
+        while self.closing < LOGS_CLOSING_MAX
+            && let Some(key) = self.unclosed.pop()
+        {
+            let Some(partition) = self.slab.get_mut(key) else { continue };
+            if partition.has_failed() {
+                continue;
+            }
+            partition.log.close(cx.now, &mut cx.ops);
+            partition.is_closing = true;
+            self.closing += 1;
+            self.touch(key.slot);
+        }
+        queued > self.unclosed.len()
+    }
+}
+
+impl Replicas {
     /// Returns the shard's logs with topic and index, so that tests can check them against a model.
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, i32, &Log)> {
         self.partitions
@@ -511,36 +583,25 @@ impl Replicas {
         id: PartitionId,
         remove: impl FnOnce(&mut Log, u128, &mut Vec<Op<MessageBatch>>),
     ) {
-        if self.partitions.offline.remove(&id) {
-            // The partition's directory is renamed as a stray when its disk returns.
-            cx.counters.partitions_offline.set(self.partitions.offline.len() as u64);
-        }
+        // An offline partition's directory is renamed as a stray when its disk returns.
+        self.partitions.remove_offline(cx, id);
 
-        self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
-        if let Some(replica) =
-            self.partitions.get_mut(id).and_then(|partition| partition.replica.as_mut())
+        if let Some(partition) = self.partitions.get_mut(id)
+            && let Some(replica) = &mut partition.replica
         {
-            // Without a role, the DeleteRecords requests that wait for followers fail.
             replica.role = Role::Waiting;
-            self.settle_deletions(cx, id);
+            replica.fail_waiting_requests(cx);
         }
 
         // Every shard sees the deletion of every partition.
-        let Some(key) = self.partitions.by_id.remove(&id) else { return };
+        let Some((slot, partition)) = self.partitions.begin_deletion(cx, id) else { return };
         self.events.push_back(ReplicaEvent::Resigned(id));
-        self.partitions.deleting.insert(id);
-        let Some(partition) = self.partitions.slab.get_mut(key) else {
-            debug_assert!(false, "{id:?} has a stale key");
-            return;
-        };
-        partition.is_deleted = true;
         self.reports.request_full_check();
         let unique = cx.random.uuid().0;
         remove(&mut partition.log, unique, &mut cx.ops);
 
-        self.wake_waiters(cx, key.slot);
-        self.partitions.have_offsets_changed = true;
-        self.partitions.touch(key.slot);
+        self.wake_waiters(cx, slot);
+        self.partitions.touch(slot);
 
         self.followers.stop(id);
         self.moves.cancel(id);
@@ -549,21 +610,6 @@ impl Replicas {
         self.scrubber.forget(cx, id);
         self.rebuilds.forget(id);
         self.assign_to_tier(cx, id);
-        cx.counters.partitions.set(self.partitions.len() as u64);
-    }
-
-    pub(super) fn reconfigure_partition(
-        &mut self,
-        id: PartitionId,
-        config: &Arc<millrace_engine::LogConfig>,
-    ) {
-        if let Some(key) = self.partitions.by_id.get(&id).copied()
-            && let Some(partition) = self.partitions.slab.get_mut(key)
-        {
-            partition.log.update_config(Arc::clone(config));
-            self.wals.track_log(partition);
-            self.partitions.touch(key.slot);
-        }
     }
 
     /// Sends a request to the shard that owns a partition, which may be this one.
@@ -707,7 +753,7 @@ impl Replicas {
             }
             OwnerRequest::DeleteRecords { offset, wait_ms } => {
                 let result = partition.delete_records(cx, offset);
-                return self.await_deletion(cx, id, ticket, result, wait_ms);
+                return partition.await_deletion(cx, &mut self.reports, ticket, result, wait_ms);
             }
             OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
             OwnerRequest::Size => {
@@ -740,38 +786,10 @@ impl Replicas {
     /// Runs a retention pass over all owned partitions.
     pub(super) fn enforce_retention(&mut self, cx: &mut Context) {
         self.check_invariants();
-
-        let keys: Vec<Key> = self.partitions.by_id.values().copied().collect();
-        for key in keys {
-            if let Some(partition) = self.partitions.slab.get_mut(key) {
-                partition.log.enforce_retention(cx.now, &mut cx.ops);
-                self.partitions.touch(key.slot);
-            }
-        }
+        self.partitions.enforce_retention(cx);
 
         let next = cx.now.mono.plus_ms(cx.setup.retention_check_ms);
         self.deadlines.add(next, Timer::Retention);
-    }
-
-    /// Expires idle producers, logs partitions at the producer limit, and schedules the next check.
-    pub(super) fn expire_producers(&mut self, cx: &mut Context) {
-        let slots: Vec<u32> = self.partitions.by_id.values().map(|key| key.slot).collect();
-        for slot in slots {
-            let Some(partition) = self.partitions.at_mut(slot) else { continue };
-            partition.log.expire_producers(cx.now);
-            let count = partition.log.producers().len();
-            if count >= partition.log.spec().config.producers_max {
-                let name = self.partitions.name(slot);
-                warn!(
-                    target: target::STORAGE,
-                    partition = %name,
-                    "{}",
-                    ProducerError::TooManyProducers { count }
-                );
-            }
-        }
-
-        self.schedule_producer_expiry(cx);
     }
 
     pub(super) fn schedule_producer_expiry(&mut self, cx: &Context) {
@@ -784,26 +802,12 @@ impl Replicas {
     /// Starts closing all logs, [`LOGS_CLOSING_MAX`] at a time.
     pub(crate) fn close_logs(&mut self, cx: &mut Context) {
         self.check_invariants();
-        self.partitions.unclosed = self.partitions.by_id.values().rev().copied().collect();
-        self.close_more(cx);
+        self.partitions.close_all(cx);
     }
 
     /// Closes the next logs during shutdown. Returns true if there were any.
     pub(crate) fn close_more(&mut self, cx: &mut Context) -> bool {
-        let queued = self.partitions.unclosed.len();
-        while self.partitions.closing < LOGS_CLOSING_MAX
-            && let Some(key) = self.partitions.unclosed.pop()
-        {
-            let Some(partition) = self.partitions.slab.get_mut(key) else { continue };
-            if partition.has_failed() {
-                continue;
-            }
-            partition.log.close(cx.now, &mut cx.ops);
-            partition.is_closing = true;
-            self.partitions.closing += 1;
-            self.partitions.touch(key.slot);
-        }
-        queued > self.partitions.unclosed.len()
+        self.partitions.close_more(cx)
     }
 
     /// Refuses all requests for the partitions in a log directory until the next startup.

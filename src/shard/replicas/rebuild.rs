@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::compaction::checkpoints::CleanerKey;
-use crate::shard::replicas::damage::Remedy;
+use crate::shard::replicas::damage::{DamagedSegments, Remedy};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::{ReplicaMessage, Replicas};
@@ -37,6 +37,47 @@ enum Stage {
     Leaving,
     /// The replica does not fetch, because the leader would add it to the ISR again.
     Outside { since: Mono, mismatch: Option<Mismatch> },
+}
+
+impl Stage {
+    /// Returns the stage that a replica's damage and its ISR call for, or `None` if it is complete.
+    fn next(
+        self,
+        cx: &Context,
+        partitions: &Partitions,
+        damaged: &DamagedSegments,
+        id: PartitionId,
+    ) -> Option<Self> {
+        let now = cx.now.mono;
+        let own_id = BrokerId(cx.setup.node_id);
+        let metadata = cx.partition_metadata(id);
+        let is_leader = metadata.is_some_and(|metadata| metadata.leader == own_id);
+        let is_member = metadata.is_some_and(|metadata| {
+            metadata.isr.contains(&own_id) || metadata.eligible_leader_replicas.contains(&own_id)
+        });
+        let remedy = damaged.remedy(now, id);
+        let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
+
+        match self {
+            Self::Outside { since, mismatch }
+                if !is_leader && (must_leave || mismatch.is_some()) =>
+            {
+                // The wait for the rebuild begins only when the controller has removed the replica.
+                let since = if is_member { now } else { since };
+                Some(Self::Outside { since, mismatch })
+            }
+            _ if must_leave && is_member => Some(Self::Leaving),
+            Self::Leaving if must_leave => {
+                warn!(
+                    target: target::REPLICATION,
+                    partition = partitions.get(id).map(Partition::name),
+                    "this replica lacks records, and has left the ISR until it is repaired"
+                );
+                Some(Self::Outside { since: now, mismatch: None })
+            }
+            Self::Damaged | Self::Leaving | Self::Outside { .. } => remedy.map(|_| Self::Damaged),
+        }
+    }
 }
 
 /// How an undamaged follower of a compacted log differs from its leader.
@@ -73,6 +114,13 @@ impl Rebuilds {
         self.stages.remove(&id);
         self.old_copies.remove(&id);
         self.moved_starts.remove(&id);
+    }
+
+    fn set_stage(&mut self, id: PartitionId, stage: Option<Stage>) {
+        match stage {
+            Some(stage) => self.stages.insert(id, stage),
+            None => self.stages.remove(&id),
+        };
     }
 
     /// Whether a follower must not fetch.
@@ -156,7 +204,7 @@ impl Replicas {
     #[cold]
     pub(super) fn on_mismatch(&mut self, cx: &Context, id: PartitionId, mismatch: Mismatch) {
         let stage = Stage::Outside { since: cx.now.mono, mismatch: Some(mismatch) };
-        self.rebuilds.stages.insert(id, stage);
+        self.rebuilds.set_stage(id, Some(stage));
         self.reports.check_soon(cx, &mut self.deadlines);
     }
 
@@ -178,42 +226,9 @@ impl Replicas {
     /// Follows a change of a replica's damage or of its partition's ISR.
     pub(super) fn update_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
         let Some(&stage) = self.rebuilds.stages.get(&id) else { return };
-        let now = cx.now.mono;
-        let own_id = BrokerId(cx.setup.node_id);
-        let metadata = cx.partition_metadata(id);
-        let is_leader = metadata.is_some_and(|metadata| metadata.leader == own_id);
-        let is_member = metadata.is_some_and(|metadata| {
-            metadata.isr.contains(&own_id) || metadata.eligible_leader_replicas.contains(&own_id)
-        });
-        let remedy = self.scrubber.damaged().remedy(now, id);
-        let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
+        let next = stage.next(cx, &self.partitions, self.scrubber.damaged(), id);
+        self.rebuilds.set_stage(id, next);
 
-        let next = match stage {
-            Stage::Outside { since, mismatch }
-                if !is_leader && (must_leave || mismatch.is_some()) =>
-            {
-                // The wait for the rebuild begins only when the controller has removed the replica.
-                let since = if is_member { now } else { since };
-                Some(Stage::Outside { since, mismatch })
-            }
-            _ if must_leave && is_member => Some(Stage::Leaving),
-            Stage::Leaving if must_leave => {
-                warn!(
-                    target: target::REPLICATION,
-                    partition = self.partitions.get(id).map(Partition::name),
-                    "this replica lacks records, and has left the ISR until it is repaired"
-                );
-                Some(Stage::Outside { since: now, mismatch: None })
-            }
-            Stage::Damaged | Stage::Leaving | Stage::Outside { .. } => {
-                remedy.map(|_| Stage::Damaged)
-            }
-        };
-
-        match next {
-            Some(next) => self.rebuilds.stages.insert(id, next),
-            None => self.rebuilds.stages.remove(&id),
-        };
         self.reports.request_full_check();
         if next != Some(stage) {
             self.followers.activate(id);

@@ -5,7 +5,6 @@ use std::path::Path;
 use millrace_engine::{LogEvent, Offset, RecoveryReport};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, ShardId};
-use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use tracing::{error, warn};
 
@@ -175,11 +174,11 @@ impl Replicas {
             LogEvent::Corrupt { segment, position, reason } => {
                 let id = partition.id;
                 self.scrubber().suspect_segment(cx, id, segment);
-                self.log_corruption(cx, slot, segment, position, reason);
+                log_corruption(cx, &self.partitions.name(slot), segment, position, reason);
             }
             LogEvent::Fatal { reason } => {
                 self.events.push_back(ReplicaEvent::LogFailed(partition.log_dir));
-                self.log_failure(cx, slot, &reason);
+                log_failure(cx, &partition.name(), &reason);
                 self.refuse_partition(cx, slot);
             }
             LogEvent::RemovalFailed { path, error } => log_remains(&path, error),
@@ -223,7 +222,7 @@ impl Replicas {
         if was_changed {
             self.suspect_loss(cx, id);
         }
-        self.log_recovery(cx, slot, report);
+        log_recovery(cx, &self.partitions.name(slot), report);
         self.assign_to_tier(cx, id);
 
         // A log that was opened again may have other offsets.
@@ -252,7 +251,6 @@ impl Replicas {
         result: Result<Appended, AppendFailure>,
     ) {
         let Some(partition) = self.partitions.slab.at_mut(slot) else { return };
-        let id = partition.id;
         let Some(replica) = &mut partition.replica else {
             return cx.respond(ticket, OwnerResponse::Appended(result));
         };
@@ -265,12 +263,11 @@ impl Replicas {
             }
         };
 
-        let is_leading = replica.is_leading();
         if !is_held {
             cx.respond(ticket, OwnerResponse::Appended(result));
-        } else if !is_leading {
+        } else if !replica.is_leading() {
             // Another broker became the leader during the append and may not have the batch.
-            self.release_held(cx, id, ErrorCode::NotLeaderOrFollower);
+            replica.fail_held_appends(cx);
         }
     }
 
@@ -288,53 +285,43 @@ impl Replicas {
         // Followers read to the log end, so they are woken even if the high watermark is unchanged.
         self.wake_waiters(cx, slot);
     }
+}
 
-    /// Logs any notable results of a log's recovery.
-    fn log_recovery(&mut self, cx: &mut Context, slot: u32, report: &RecoveryReport) {
-        cx.counters.corruptions.add(u64::from(report.damaged_batches));
-        cx.counters.corruptions.add(u64::from(report.skipped.is_some()));
+/// Logs any notable results of a log's recovery.
+fn log_recovery(cx: &Context, name: &str, report: &RecoveryReport) {
+    cx.counters.corruptions.add(u64::from(report.damaged_batches));
+    cx.counters.corruptions.add(u64::from(report.skipped.is_some()));
 
-        let messages = report.messages();
-        let name = self.partitions.name(slot);
-        if let Some(offset) = report.replayed.missing_segment {
-            error!(
-                target: target::STORAGE,
-                partition = name,
-                "its last segment is missing; acknowledged records from offset {offset} on are lost"
-            );
-        }
-        for remark in messages {
-            warn!(target: target::STORAGE, partition = name, "{remark}");
-        }
-    }
-
-    fn log_corruption(
-        &mut self,
-        cx: &mut Context,
-        slot: u32,
-        segment: Offset,
-        position: u64,
-        reason: &str,
-    ) {
-        cx.counters.corruptions.add(1);
-        let name = self.partitions.name(slot);
+    let messages = report.messages();
+    if let Some(offset) = report.replayed.missing_segment {
         error!(
             target: target::STORAGE,
-            partition = %name,
-            "segment {segment} is corrupt from byte {position} ({reason}); the corrupt range is \
-             not served"
+            partition = name,
+            "its last segment is missing; acknowledged records from offset {offset} on are lost"
         );
     }
+    for remark in messages {
+        warn!(target: target::STORAGE, partition = name, "{remark}");
+    }
+}
 
-    fn log_failure(&mut self, cx: &mut Context, slot: u32, reason: &str) {
-        cx.counters.logs_failed.add(1);
-        let name = self.partitions.name(slot);
-        error!(
-            target: target::STORAGE,
-            partition = %name,
-            "the log failed and is offline until the broker restarts: {reason}"
-        );
-    }
+fn log_corruption(cx: &Context, name: &str, segment: Offset, position: u64, reason: &str) {
+    cx.counters.corruptions.add(1);
+    error!(
+        target: target::STORAGE,
+        partition = %name,
+        "segment {segment} is corrupt from byte {position} ({reason}); the corrupt range is \
+         not served"
+    );
+}
+
+fn log_failure(cx: &Context, name: &str, reason: &str) {
+    cx.counters.logs_failed.add(1);
+    error!(
+        target: target::STORAGE,
+        partition = %name,
+        "the log failed and is offline until the broker restarts: {reason}"
+    );
 }
 
 /// Logs that the directory of a deleted partition cannot be removed. If it was not renamed, it also

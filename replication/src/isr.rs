@@ -20,25 +20,33 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::image::{Image, Partition};
-use crate::types::BrokerId;
+use crate::types::{BrokerId, NO_BROKER_EPOCH};
 
 /// What the leader knows of a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Follower {
-    /// The follower's log end offset, or -1 before its first fetch.
-    end: i64,
+    /// The follower's log end offset, once a fetch has reported it.
+    end: Option<i64>,
     /// The leader's log end offset at an earlier fetch, whose time is `fetched_ms`. A follower that
     /// reaches this offset was caught up as of that time.
     leader_end_at_fetch: i64,
     fetched_ms: u64,
     /// The last time at which the follower was fully caught up, in ms.
     caught_up_ms: u64,
-    /// The broker epoch in the follower's last fetch, or -1 if it sent none.
+    /// The broker epoch in the follower's last fetch, or [`NO_BROKER_EPOCH`].
     broker_epoch: i64,
     /// The follower's log start offset.
     log_start: i64,
     /// Whether the log has not grown since the follower fetched at its end.
     is_idle: bool,
+}
+
+impl Follower {
+    /// Whether the follower is known to have all records before `offset`.
+    #[inline]
+    fn has_reached(&self, offset: i64) -> bool {
+        self.end.is_some_and(|end| end >= offset)
+    }
 }
 
 /// An ISR change to send to the controller.
@@ -108,7 +116,7 @@ impl Leading {
         let mut leading = Self {
             me,
             leader_epoch: partition.leader_epoch,
-            partition_epoch: -1,
+            partition_epoch: partition.partition_epoch,
             epoch_start: end,
             isr: Vec::new(),
             is_recovering: false,
@@ -158,8 +166,8 @@ impl Leading {
         let previous = std::mem::take(&mut self.followers);
         for id in others {
             // A new ISR member counts as just caught up. Nothing is known about other new replicas.
-            let in_sync = Follower { end: -1, caught_up_ms: now_ms, ..Follower::default() };
-            let unknown = Follower { end: -1, broker_epoch: -1, ..Follower::default() };
+            let in_sync = Follower { caught_up_ms: now_ms, ..Follower::default() };
+            let unknown = Follower { broker_epoch: NO_BROKER_EPOCH, ..Follower::default() };
             let new = if self.isr.contains(id) { in_sync } else { unknown };
             self.followers.insert(*id, previous.get(id).copied().unwrap_or(new));
         }
@@ -177,7 +185,7 @@ impl Leading {
         } else if follower.fetched_ms > 0 && fetched.offset >= follower.leader_end_at_fetch {
             follower.caught_up_ms = follower.caught_up_ms.max(follower.fetched_ms);
         }
-        follower.end = fetched.offset;
+        follower.end = (fetched.offset >= 0).then_some(fetched.offset);
         follower.broker_epoch = fetched.broker_epoch;
         follower.log_start = fetched.log_start;
 
@@ -200,7 +208,7 @@ impl Leading {
     pub fn on_idle_fetches(&mut self, end: i64, fetched_ms: impl Fn(BrokerId) -> u64) {
         for (id, follower) in self.followers.iter_mut().filter(|(_, follower)| follower.is_idle) {
             follower.caught_up_ms = follower.caught_up_ms.max(fetched_ms(*id));
-            follower.is_idle = follower.end >= end;
+            follower.is_idle = follower.has_reached(end);
         }
     }
 
@@ -211,7 +219,7 @@ impl Leading {
     pub fn on_log_end_rewound(&mut self, end: i64) {
         self.epoch_start = self.epoch_start.min(end);
         for follower in self.followers.values_mut() {
-            follower.end = follower.end.min(end);
+            follower.end = follower.end.map(|reported| reported.min(end));
         }
     }
 
@@ -236,7 +244,7 @@ impl Leading {
         let wanted = rack(near)?;
 
         let is_near = |(id, follower): &(&BrokerId, &Follower)| {
-            let has_offset = follower.log_start <= offset && follower.end >= offset;
+            let has_offset = follower.log_start <= offset && follower.has_reached(offset);
             has_offset
                 && rack(**id) == Some(wanted)
                 && self.isr.contains(id)
@@ -279,12 +287,12 @@ impl Leading {
                 is_recent && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
             };
             if self.maximal_isr().any(|member| member == *id) || is_joining() {
-                smallest = smallest.min(follower.end);
+                // A member that has not fetched yet may lack any record.
+                smallest = smallest.min(follower.end?);
             }
         }
 
-        // A member that has not fetched yet has the offset -1.
-        (smallest >= 0).then_some(smallest)
+        Some(smallest)
     }
 
     /// Returns the lag of the slowest follower, in offsets. `log` is the offset range of the
@@ -296,16 +304,18 @@ impl Leading {
         let reported = self
             .followers
             .iter()
-            .filter(|(id, follower)| follower.end >= 0 || !self.isr.contains(id));
-        let slowest =
-            reported.map(|(_, follower)| follower.end.max(log.start)).min().unwrap_or(log.end);
+            .filter(|(id, follower)| follower.end.is_some() || !self.isr.contains(id));
+        let slowest = reported
+            .map(|(_, follower)| follower.end.map_or(log.start, |end| end.max(log.start)))
+            .min()
+            .unwrap_or(log.end);
         // A follower can be ahead of a new leader, which is no lag.
         u64::try_from(log.end - slowest).unwrap_or(0)
     }
 
     /// Whether every follower's log is known to end at `end`.
     pub fn is_replicated_to(&self, end: i64) -> bool {
-        self.followers.values().all(|follower| follower.end == end)
+        self.followers.values().all(|follower| follower.end == Some(end))
     }
 
     /// Whether all replicas are in sync.
@@ -336,7 +346,7 @@ impl Leading {
         let is_lagging = |id: &BrokerId| {
             self.followers
                 .get(id)
-                .is_some_and(|follower| follower.end != end && !lag.allows(follower))
+                .is_some_and(|follower| follower.end != Some(end) && !lag.allows(follower))
         };
         let joins = |id: &BrokerId, follower: &Follower| {
             // With a stalled high watermark, a follower that was just removed for lagging would
@@ -344,7 +354,7 @@ impl Leading {
             !self.isr.contains(id)
                 && !is_lagging(id)
                 && follower.fetched_ms > 0
-                && follower.end >= high_watermark.max(self.epoch_start)
+                && follower.has_reached(high_watermark.max(self.epoch_start))
                 && is_eligible(image, *id, follower)
         };
 
@@ -360,8 +370,9 @@ impl Leading {
         let isr: Vec<BrokerId> = staying.chain(joining.map(|(id, _)| id)).copied().collect();
         // A member that has sent no broker epoch, such as the leader, gets the registered one.
         let epoch_of = |id: &BrokerId| {
-            let fetched = self.followers.get(id).map_or(-1, |follower| follower.broker_epoch);
-            let registered = image.broker(*id).map_or(-1, |broker| broker.epoch);
+            let fetched =
+                self.followers.get(id).map_or(NO_BROKER_EPOCH, |follower| follower.broker_epoch);
+            let registered = image.broker(*id).map_or(NO_BROKER_EPOCH, |broker| broker.epoch);
             (*id, if fetched > 0 { fetched } else { registered })
         };
         let proposal = Proposal {
@@ -444,7 +455,7 @@ mod tests {
                 let change = BrokerRegistrationChangeRecord {
                     broker_id,
                     broker_epoch,
-                    fenced: -1,
+                    fenced: BrokerRegistrationChangeRecord::UNFENCE,
                     in_controlled_shutdown: 0,
                     log_dirs: Vec::new(),
                     cordoned_log_dirs: None,

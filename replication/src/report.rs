@@ -68,9 +68,9 @@ pub struct LogSummary {
 }
 
 impl LogSummary {
-    /// The epoch of the last record and the end offset.
-    pub(crate) fn position(&self) -> (i32, i64) {
-        (self.epochs.last().map_or(-1, |(epoch, _)| *epoch), self.end)
+    /// The epoch of the last record, if there is one, and the end offset.
+    pub(crate) fn position(&self) -> (Option<i32>, i64) {
+        (self.epochs.last().map(|(epoch, _)| *epoch), self.end)
     }
 
     /// Whether this log is a better choice for the leader than `other`: it continues `other`, or it has committed

@@ -2,6 +2,9 @@
 
 use millrace_wire::Uuid;
 
+/// The broker epoch that a request or record carries if it names no registration.
+pub(crate) const NO_BROKER_EPOCH: i64 = -1;
+
 /// A broker's or controller's `node.id`. Kafka allows 0 and up; -1 on the wire means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BrokerId(pub i32);

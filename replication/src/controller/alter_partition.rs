@@ -14,7 +14,7 @@ use super::partition_plan::{BrokerTransition, PartitionPlan, RECOVERING, deposes
 use super::{Decision, Refusal, RefusalKind};
 use crate::image::{Image, Partition};
 use crate::record::Record;
-use crate::types::BrokerId;
+use crate::types::{BrokerId, NO_BROKER_EPOCH};
 
 /// An ISR change that a partition leader requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,7 +138,7 @@ fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result
 
     for (id, epoch) in &change.isr {
         let is_eligible = image.broker(*id).is_some_and(|broker| {
-            let has_epoch = *epoch == -1 || *epoch == broker.epoch;
+            let has_epoch = *epoch == NO_BROKER_EPOCH || *epoch == broker.epoch;
             broker.is_live() && has_epoch
         });
         if !is_eligible {

@@ -55,7 +55,7 @@ pub fn register_broker(
         Record::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
             broker_id: request.id,
             broker_epoch: next_offset,
-            fenced: -1,
+            fenced: BrokerRegistrationChangeRecord::UNFENCE,
             in_controlled_shutdown: 0,
             log_dirs: Vec::new(),
             cordoned_log_dirs: None,

@@ -70,14 +70,15 @@ pub fn fence_broker(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
 
     let mut records = plan_leave(state, broker);
     let epoch = registration.epoch;
-    records.push(BrokerRegistrationChangeRecord { fenced: 1, ..unchanged(broker, epoch) }.into());
+    let fenced = BrokerRegistrationChangeRecord::FENCE;
+    records.push(BrokerRegistrationChangeRecord { fenced, ..unchanged(broker, epoch) }.into());
     records
 }
 
 /// Returns the records that unfence a broker and elect it in the leaderless partitions it may lead.
 pub(super) fn unfence_broker(state: &ClusterState, broker: BrokerId, epoch: i64) -> Vec<Record> {
-    // In a change record, -1 unfences the broker.
-    let change = BrokerRegistrationChangeRecord { fenced: -1, ..unchanged(broker, epoch) };
+    let fenced = BrokerRegistrationChangeRecord::UNFENCE;
+    let change = BrokerRegistrationChangeRecord { fenced, ..unchanged(broker, epoch) };
     let waiting = state.replicas.leaderless();
     let own = waiting.filter(|key| {
         state.partition(*key).is_some_and(|(_, partition)| partition.replicas.contains(&broker))

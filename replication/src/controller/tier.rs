@@ -216,7 +216,8 @@ pub(super) fn check_topic(
     }
 
     let is_read_only = is_set(after, COPY_DISABLE);
-    let limit = |name| Limit { name, value: effective(name).trim().parse().unwrap_or(-1) };
+    let limit =
+        |name| Limit { name, value: effective(name).trim().parse().unwrap_or(Limit::UNLIMITED) };
     check_limits(
         limit("retention.bytes"),
         limit("local.retention.bytes"),
@@ -231,10 +232,16 @@ pub(super) fn check_topic(
     )
 }
 
-/// A size or time setting with its effective value. A value of -1 means no limit.
+/// A size or time setting with its effective value.
 struct Limit {
     name: &'static str,
     value: i64,
+}
+
+impl Limit {
+    const UNLIMITED: i64 = -1;
+    /// The local retention that stands for the total retention.
+    const SAME_AS_TOTAL: i64 = -2;
 }
 
 /// Checks that the copy lag is within local retention, and local retention within total retention.
@@ -242,12 +249,11 @@ fn check_limits(total: Limit, local: Limit, lag: Limit, is_read_only: bool) -> R
     let Limit { name: total_name, value: total } = total;
     let Limit { name: local_name, value: local } = local;
     let Limit { name: lag_name, value: lag } = lag;
-    // A local retention of -2 stands for the total retention.
-    let local = if local == -2 { total } else { local };
+    let local = if local == Limit::SAME_AS_TOTAL { total } else { local };
 
     let invalid =
         format!("Invalid value {local} for configuration {local_name}: Value must not be");
-    let message = if total >= 0 && local == -1 {
+    let message = if total >= 0 && local == Limit::UNLIMITED {
         format!("{invalid} -1 as {total_name} value is set as {total}.")
     } else if total >= 0 && local > total {
         format!("{invalid} more than {total_name} property value: {total}")

@@ -7,7 +7,7 @@ use crate::record::{
     ClientQuotaRecord, ConfigRecord, EntityField, FeatureLevelRecord, PartitionRecord,
     ProducerIdsRecord, Record, RegisterBrokerRecord, RegisterControllerRecord, TopicRecord,
 };
-use crate::types::BrokerId;
+use crate::types::{BrokerId, NO_BROKER_EPOCH};
 
 /// The maximum number of records in one snapshot batch. It equals Kafka's, so that the batches fit
 /// the read buffers of every Kafka version.
@@ -37,7 +37,7 @@ impl Image {
         if self.next_producer_id > 0 {
             records.push(Record::ProducerIds(ProducerIdsRecord {
                 broker_id: BrokerId::NONE,
-                broker_epoch: -1,
+                broker_epoch: NO_BROKER_EPOCH,
                 next_producer_id: self.next_producer_id,
             }));
         }

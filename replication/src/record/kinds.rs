@@ -13,6 +13,8 @@ use crate::types::BrokerId;
 
 /// The `leader` value in a [`PartitionChangeRecord`] that leaves the leader unchanged.
 pub const NO_LEADER_CHANGE: BrokerId = BrokerId(-2);
+/// The `leader_recovery_state` value in a [`PartitionChangeRecord`] that leaves it unchanged.
+const NO_RECOVERY_CHANGE: i8 = -1;
 
 record! {
     /// The address of a broker or controller on one of its listeners.
@@ -192,7 +194,7 @@ record! {
         /// The new adding replicas.
         4 => adding_replicas: Option<Vec<BrokerId>> = None,
         /// The new recovery state, -1 for no change.
-        5 => leader_recovery_state: i8 = -1,
+        5 => leader_recovery_state: i8 = NO_RECOVERY_CHANGE,
         /// The new eligible leader replicas.
         6 [since 2] => eligible_leader_replicas: Option<Vec<BrokerId>> = None,
         /// The new last known eligible leader replicas.
@@ -213,7 +215,7 @@ impl PartitionChangeRecord {
             replicas: None,
             removing_replicas: None,
             adding_replicas: None,
-            leader_recovery_state: -1,
+            leader_recovery_state: NO_RECOVERY_CHANGE,
             eligible_leader_replicas: None,
             last_known_elr: None,
             directories: None,
@@ -341,6 +343,13 @@ record! {
         /// New ids of the directories that get no new replicas.
         3 [since 3] => cordoned_log_dirs: Option<Vec<Uuid>> = None,
     }
+}
+
+impl BrokerRegistrationChangeRecord {
+    /// The value of `fenced` that fences the broker.
+    pub const FENCE: i8 = 1;
+    /// The value of `fenced` that unfences the broker.
+    pub const UNFENCE: i8 = -1;
 }
 
 record! {

@@ -5,7 +5,7 @@
 //! result is a file range. The messages of one turn are sent as one batch.
 
 use millrace_coordinator::{GroupRequest, GroupResponse};
-use millrace_engine::{ReadPlan, ValidatedBatch};
+use millrace_engine::{EpochEnd, ReadPlan, ValidatedBatch};
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -212,8 +212,8 @@ pub(crate) enum OwnerResponse {
     Appended(Result<Appended, AppendFailure>),
     Read(Result<ReadDone, ErrorCode>),
     Offset(Result<ListedOffset, ErrorCode>),
-    /// Holds the epoch that was found and its end offset, or -1 for both.
-    EpochEnd(Result<(i32, i64), ErrorCode>),
+    /// Holds the epoch that was found and its end offset, if there is one.
+    EpochEnd(Result<Option<EpochEnd>, ErrorCode>),
     /// Holds the new log start offset.
     DeletedRecords(Result<i64, ErrorCode>),
     Producers(Result<Vec<ProducerState>, ErrorCode>),

@@ -54,8 +54,8 @@ impl Partition {
             event = "records_deleted",
             first_offset = from.0,
             last_offset = to.0 - 1,
-            retention_ms = config.retention_ms.filter(|_| is_retention),
-            retention_bytes = config.retention_bytes.filter(|_| is_retention),
+            retention_ms = if is_retention { config.retention_ms } else { None },
+            retention_bytes = if is_retention { config.retention_bytes } else { None },
             "deleted records because {reason}"
         );
     }

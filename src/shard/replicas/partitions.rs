@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_coordinator::GroupRequest;
-use millrace_engine::{Log, LogEvent, Opening, ProducerError, Shedding};
+use millrace_engine::{LeaderEpoch, Log, LogEvent, Opening, ProducerError, Shedding};
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
@@ -748,7 +748,7 @@ impl Replicas {
             OwnerRequest::EpochEnd { current_leader_epoch, leader_epoch } => {
                 let end = partition
                     .check_leader(current_leader_epoch)
-                    .map(|()| partition.epoch_end(leader_epoch));
+                    .map(|()| partition.epoch_end(LeaderEpoch(leader_epoch)));
                 Some(OwnerResponse::EpochEnd(end))
             }
             OwnerRequest::DeleteRecords { offset, wait_ms } => {

@@ -24,6 +24,9 @@ use crate::error_map::append_error;
 use crate::shard::context::{AppendFailure, OwnerResponse, Verified};
 use crate::shard::replicas::partitions::Partition;
 
+/// The guard of a producer that has no state in the partition. It differs from every offset.
+const NEVER_WRITTEN: i64 = -1;
+
 impl Partition {
     /// Returns the response that rejects a transactional write or demands its verification, if any.
     /// `base_sequence` is that of the batch, or `None` for a group's offset commit.
@@ -42,15 +45,14 @@ impl Partition {
             let error =
                 ProducerError::InvalidEpoch { producer_id: id, epoch: producer.epoch, current };
             let (error, message) = append_error(&AppendError::Producer(error));
-            let failure =
-                AppendFailure { error, message, records: Vec::new(), log_start_offset: -1 };
+            let failure = AppendFailure { message, ..AppendFailure::from(error) };
             return Some(OwnerResponse::Appended(Err(failure)));
         }
 
         if producers.is_in_transaction(id, producer.epoch) {
             return None;
         }
-        let guard = entry.map_or(-1, |entry| entry.last_seen().0);
+        let guard = entry.map_or(NEVER_WRITTEN, |entry| entry.last_seen().0);
         let Some(verified) = verified.filter(|verified| verified.guard == guard) else {
             return Some(OwnerResponse::Unverified(guard));
         };

@@ -148,7 +148,10 @@ impl Handler<'_> {
             {
                 let OwnerResponse::EpochEnd(result) = result else { continue };
                 match result {
-                    Ok(end) => (partition.leader_epoch, partition.end_offset) = end,
+                    Ok(end) => {
+                        partition.leader_epoch = end.map_or(-1, |end| end.epoch.0);
+                        partition.end_offset = end.map_or(-1, |end| end.end_offset.0);
+                    }
                     Err(error) => partition.error_code = error.code(),
                 }
             }

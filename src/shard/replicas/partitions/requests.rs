@@ -1,8 +1,8 @@
 //! Serves requests from the log of one partition.
 
 use millrace_engine::{
-    AppendError, AppendOutcome, LeaderEpoch, LogStartError, Offset, TimestampOutcome,
-    ValidatedBatch,
+    AppendError, AppendOutcome, EpochEnd, LeaderEpoch, LogStartError, NO_TIMESTAMP, Offset,
+    TimestampOutcome, ValidatedBatch,
 };
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
@@ -17,6 +17,9 @@ use crate::shard::context::{
     ReadRedirect,
 };
 use crate::shard::replicas::leading::Role;
+
+/// The offset with which DeleteRecords asks to delete everything below the high watermark.
+const DELETE_TO_HIGH_WATERMARK: i64 = -1;
 
 impl Partition {
     /// Appends a batch. Returns the response immediately if it need not wait for a write.
@@ -61,9 +64,9 @@ impl Partition {
 
     /// Rejects a request whose leader epoch differs from this replica's. Source: KIP-320.
     pub(super) fn check_epoch(&self, current: i32) -> Result<(), ErrorCode> {
-        let ours = self.log.spec().leader_epoch.0;
-        match current {
-            -1 => Ok(()),
+        let ours = self.log.spec().leader_epoch;
+        match LeaderEpoch(current) {
+            LeaderEpoch::NONE => Ok(()),
             epoch if epoch < ours => Err(ErrorCode::FencedLeaderEpoch),
             epoch if epoch > ours => Err(ErrorCode::UnknownLeaderEpoch),
             _ => Ok(()),
@@ -122,27 +125,30 @@ impl Partition {
             return Ok(None);
         }
 
-        let (epoch, end) = self.epoch_end(request.last_fetched_epoch);
+        let EpochEnd { epoch: LeaderEpoch(epoch), end_offset: Offset(end) } = self
+            .epoch_end(LeaderEpoch(request.last_fetched_epoch))
+            .ok_or(ErrorCode::OffsetOutOfRange)?;
         let has_diverged = epoch < request.last_fetched_epoch || end < request.offset;
-        if epoch < 0 {
-            return Err(ErrorCode::OffsetOutOfRange);
-        }
         Ok(has_diverged.then_some(ReadRedirect::Diverging(epoch, end)))
     }
 
-    /// Returns the latest epoch up to `epoch` and its end offset, or -1 for both.
-    pub(super) fn epoch_end(&self, epoch: i32) -> (i32, i64) {
-        let end = self.log.epoch_end(LeaderEpoch(epoch));
-        // A mirrored log does not record its leader's epoch, which ends all epochs of the source.
-        if end.is_none() && (0..self.log.spec().leader_epoch.0).contains(&epoch) {
-            let latest = self.log.epochs().latest().map_or(epoch, |latest| latest.epoch.0);
-            return (latest, self.log.written_offset().0);
+    /// Returns the latest epoch up to `epoch` and its end offset, unless `epoch` is unknown.
+    pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
+        if let Some(end) = self.log.epoch_end(epoch) {
+            return Some(end);
         }
 
-        // The leader's own epoch exists from its election, even before it has a record.
-        let is_own = epoch == self.log.spec().leader_epoch.0;
-        let fallback = if is_own { (epoch, self.log.committed_offset().0) } else { (-1, -1) };
-        end.map_or(fallback, |end| (end.epoch.0, end.end_offset.0))
+        let own_epoch = self.log.spec().leader_epoch;
+        if epoch == own_epoch {
+            // The leader's own epoch exists from its election, even before it has a record.
+            Some(EpochEnd { epoch, end_offset: self.log.committed_offset() })
+        } else if (0..own_epoch.0).contains(&epoch.0) {
+            // A mirrored log does not record its leader's epoch, which ends all epochs of the source.
+            let latest = self.log.epochs().latest().map_or(epoch, |latest| latest.epoch);
+            Some(EpochEnd { epoch: latest, end_offset: self.log.written_offset() })
+        } else {
+            None
+        }
     }
 
     /// Returns the query of ListOffsets, if its result depends on the tier.
@@ -175,13 +181,13 @@ impl Partition {
         let response_with = |offset: Offset, leader_epoch| {
             OwnerResponse::Offset(Ok(ListedOffset {
                 offset: offset.0,
-                timestamp: -1,
+                timestamp: NO_TIMESTAMP,
                 leader_epoch,
             }))
         };
         // A start offset has the epoch of its record, unless that is yet to be written.
         let start_at = |offset: Offset| {
-            let recorded = self.log.epoch_of(offset).map_or(-1, |recorded| recorded.0);
+            let recorded = self.log.epoch_of(offset).unwrap_or(LeaderEpoch::NONE).0;
             response_with(offset, if offset < self.log.written_offset() { recorded } else { epoch })
         };
 
@@ -248,7 +254,8 @@ impl Partition {
         offset: i64,
     ) -> Result<i64, ErrorCode> {
         let high_watermark = self.log.high_watermark();
-        let target = if offset == -1 { high_watermark } else { Offset(offset) };
+        let target =
+            if offset == DELETE_TO_HIGH_WATERMARK { high_watermark } else { Offset(offset) };
         if target.0 < 0 || target > high_watermark {
             return Err(ErrorCode::OffsetOutOfRange);
         }
@@ -281,7 +288,10 @@ const NOTHING_FOUND: ListedOffset = ListedOffset { offset: -1, timestamp: -1, le
 pub(super) fn append_failure(partition: &Partition, error: AppendError) -> AppendFailure {
     // Kafka returns the log start offset only if the producer state rejected the batch.
     let is_producer_error = matches!(error, AppendError::Producer(_));
-    let log_start_offset = if is_producer_error { partition.log.log_start_offset().0 } else { -1 };
     let (error, message) = error_map::append_error(&error);
-    AppendFailure { error, message, records: Vec::new(), log_start_offset }
+    let mut failure = AppendFailure { message, ..AppendFailure::from(error) };
+    if is_producer_error {
+        failure.log_start_offset = partition.log.log_start_offset().0;
+    }
+    failure
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_engine::{
-    BatchBuilder, BatchSpec, LeaderEpoch, Log, LogConfig, Offset, Opening, OtherReplicas,
-    ReadError, ReadOutcome, ReadRequest, TimestampOutcome,
+    BatchBuilder, BatchSpec, LeaderEpoch, Log, LogConfig, NO_TIMESTAMP, Offset, Opening,
+    OtherReplicas, ReadError, ReadOutcome, ReadRequest, TimestampOutcome,
 };
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono, ShardId};
@@ -497,8 +497,9 @@ impl Replicas {
         let packed_ticket = ticket.pack();
         let outcome = match result {
             LookupResult::Boundary(offset) => {
-                let leader_epoch = log.epoch_of(offset).map_or(-1, |epoch| epoch.0);
-                let boundary = ListedOffset { offset: offset.0, timestamp: -1, leader_epoch };
+                let leader_epoch = log.epoch_of(offset).unwrap_or(LeaderEpoch::NONE).0;
+                let boundary =
+                    ListedOffset { offset: offset.0, timestamp: NO_TIMESTAMP, leader_epoch };
                 return cx.respond(ticket, OwnerResponse::Offset(Ok(boundary)));
             }
             LookupResult::Record(record) => TimestampOutcome::Found(record),

@@ -8,7 +8,7 @@ ARG MILLRACE_PROFILE=release
 ARG MILLRACE_COMMIT
 WORKDIR /src
 COPY . .
-RUN CARGO_PROFILE_RELEASE_DEBUG=0 deploy/compile.sh "$(uname -m)" millrace && deploy/context.sh "$(uname -m)" / && rm -r target
+RUN deploy/compile.sh "$(uname -m)" millrace && deploy/context.sh "$(uname -m)" / && rm -r target
 
 # .ci/installed checks that this stage equals deploy/Containerfile.
 FROM scratch

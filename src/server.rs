@@ -39,7 +39,10 @@ use crate::config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View, setting}
 use crate::descriptors::Descriptors;
 use crate::logging::{self, target};
 use crate::memory::Memory;
-use crate::setup::{BoundListener, METADATA_DIRECTORY, OffsetFileIntervals, Setup, SharedState};
+use crate::setup::{
+    BoundListener, ClientLimits, HostInfo, METADATA_DIRECTORY, OffsetFileIntervals, SecurityConfig,
+    Setup, SharedState, StorageConfig, TopicPolicy,
+};
 use crate::shard::{MessageBatch, Shard};
 use crate::shard_loads::ShardLoads;
 
@@ -431,9 +434,11 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         endpoints,
         controller_endpoints,
         listeners: bound_listeners(config, bound),
-        authorizer: config.authorizer.clone(),
-        delegation: config.delegation.clone(),
-        kernel_tls_bytes: keystores::kernel_tls_bytes(config, tls),
+        security: SecurityConfig {
+            authorizer: config.authorizer.clone(),
+            delegation: config.delegation.clone(),
+            kernel_tls_bytes: keystores::kernel_tls_bytes(config, tls),
+        },
         membership: config.membership.clone(),
         controller_quorum: config.controller_quorum.clone(),
         to_brokers: config.to_brokers.clone(),
@@ -444,44 +449,54 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         tier: crate::config::tier::settings(&view, shards, memory),
         tables: TABLES,
         statics: loaded.statics.clone(),
-        partitions_default: view.int(setting!("num.partitions")),
-        replication_factor_default: i16::try_from(
-            view.number(setting!("default.replication.factor")),
-        )
-        .unwrap_or(i16::MAX),
-        auto_create_topics: view.flag(setting!("auto.create.topics.enable")),
-        delete_topics: view.flag(setting!("delete.topic.enable")),
-        request_bytes_max: count(setting!("socket.request.max.bytes")),
-        small_request_bytes_max: count(setting!("millrace.small.request.max.bytes")),
-        fetch_bytes_max: u32::try_from(view.int(setting!("fetch.max.bytes"))).unwrap_or(0),
-        fetch_sessions_max: count(setting!("max.incremental.fetch.session.cache.slots")),
-        hosts: config
-            .connections
-            .per_ip_overrides
-            .keys()
-            .map(|host| (host.clone(), addresses_of(host)))
-            .collect(),
-        connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
-        retention_check_ms: unsigned(setting!("log.retention.check.interval.ms")),
-        initial_task_delay_ms: unsigned(setting!("log.initial.task.delay.ms")),
-        metadata_snapshot_bytes: unsigned(setting!(
-            "metadata.log.max.record.bytes.between.snapshots"
-        )),
-        group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
-        wal_bytes: unsigned(setting!("millrace.wal.bytes")),
-        logs_awaited: LOGS_AWAITED,
-        // After a crash, the log start offsets come from the shard's checkpoint.
-        checkpoint_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms"))
-            .clamp(CHECKPOINT_MS_MIN, CHECKPOINT_MS_MAX),
-        offset_files: OffsetFileIntervals {
-            recovery_points_ms: unsigned(setting!("log.flush.offset.checkpoint.interval.ms")),
-            log_starts_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms")),
-            high_watermarks_ms: unsigned(setting!("replica.high.watermark.checkpoint.interval.ms")),
+        topics: TopicPolicy {
+            partitions_default: view.int(setting!("num.partitions")),
+            replication_factor_default: i16::try_from(
+                view.number(setting!("default.replication.factor")),
+            )
+            .unwrap_or(i16::MAX),
+            auto_create_topics: view.flag(setting!("auto.create.topics.enable")),
+            delete_topics: view.flag(setting!("delete.topic.enable")),
+        },
+        limits: ClientLimits {
+            request_bytes_max: count(setting!("socket.request.max.bytes")),
+            small_request_bytes_max: count(setting!("millrace.small.request.max.bytes")),
+            fetch_bytes_max: u32::try_from(view.int(setting!("fetch.max.bytes"))).unwrap_or(0),
+            fetch_sessions_max: count(setting!("max.incremental.fetch.session.cache.slots")),
+            hosts: config
+                .connections
+                .per_ip_overrides
+                .keys()
+                .map(|host| (host.clone(), addresses_of(host)))
+                .collect(),
+            connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
+        },
+        storage: StorageConfig {
+            retention_check_ms: unsigned(setting!("log.retention.check.interval.ms")),
+            initial_task_delay_ms: unsigned(setting!("log.initial.task.delay.ms")),
+            metadata_snapshot_bytes: unsigned(setting!(
+                "metadata.log.max.record.bytes.between.snapshots"
+            )),
+            group_snapshot_bytes: GROUP_SNAPSHOT_BYTES,
+            wal_bytes: unsigned(setting!("millrace.wal.bytes")),
+            logs_awaited: LOGS_AWAITED,
+            // After a crash, the log start offsets come from the shard's checkpoint.
+            checkpoint_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms"))
+                .clamp(CHECKPOINT_MS_MIN, CHECKPOINT_MS_MAX),
+            offset_files: OffsetFileIntervals {
+                recovery_points_ms: unsigned(setting!("log.flush.offset.checkpoint.interval.ms")),
+                log_starts_ms: unsigned(setting!("log.flush.start.offset.checkpoint.interval.ms")),
+                high_watermarks_ms: unsigned(setting!(
+                    "replica.high.watermark.checkpoint.interval.ms"
+                )),
+            },
         },
         stop_grace_ms: STOP_GRACE_MS,
-        boot_id: machine.boot_id,
-        page_bytes: sys::page_bytes() as u64,
-        secret: machine.secret,
+        host: HostInfo {
+            boot_id: machine.boot_id,
+            page_bytes: sys::page_bytes() as u64,
+            secret: machine.secret,
+        },
         shared: SharedState {
             tls: names().map(|name| tls.get(name).cloned()).collect(),
             controller_tls: member

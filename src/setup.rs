@@ -117,13 +117,8 @@ pub struct Setup {
     pub controller_endpoints: Vec<Endpoint>,
     /// The listeners, indexed by the driver's listener number.
     pub listeners: Vec<BoundListener>,
-    /// The authorizer, if one is configured. Without one, every request is allowed.
-    pub authorizer: Option<AuthorizerConfig>,
-    /// The delegation token settings, if tokens are enabled.
-    pub delegation: Option<DelegationConfig>,
-    /// The minimum size of a file range at which a connection switches to kernel TLS. `None` if
-    /// kernel TLS is not used.
-    pub kernel_tls_bytes: Option<u32>,
+    /// The security settings that apply to all listeners.
+    pub security: SecurityConfig,
     /// The cluster that the settings make this node a member of. `None` if its stored state decides.
     /// Shards call the method of the same name, which covers both cases.
     pub membership: Option<Membership>,
@@ -146,6 +141,35 @@ pub struct Setup {
     pub tables: ConfigTables,
     /// The static settings, which dynamic settings override.
     pub statics: crate::config::Statics,
+    /// How topics are created and deleted.
+    pub topics: TopicPolicy,
+    /// The limits on requests and connections.
+    pub limits: ClientLimits,
+    /// The sizes and intervals of the work that maintains the logs.
+    pub storage: StorageConfig,
+    /// How long a shutdown waits for in-flight requests.
+    pub stop_grace_ms: u64,
+    /// The values that the operating system supplied at startup.
+    pub host: HostInfo,
+    /// The state that changes while the process runs.
+    pub shared: SharedState,
+}
+
+/// The security settings that apply to all listeners.
+#[derive(Clone, Debug)]
+pub struct SecurityConfig {
+    /// The authorizer, if one is configured. Without one, every request is allowed.
+    pub authorizer: Option<AuthorizerConfig>,
+    /// The delegation token settings, if tokens are enabled.
+    pub delegation: Option<DelegationConfig>,
+    /// The minimum size of a file range at which a connection switches to kernel TLS. `None` if
+    /// kernel TLS is not used.
+    pub kernel_tls_bytes: Option<u32>,
+}
+
+/// How topics are created and deleted.
+#[derive(Clone, Debug)]
+pub struct TopicPolicy {
     /// `num.partitions`.
     pub partitions_default: i32,
     /// `default.replication.factor`.
@@ -154,6 +178,11 @@ pub struct Setup {
     pub auto_create_topics: bool,
     /// `delete.topic.enable`.
     pub delete_topics: bool,
+}
+
+/// The limits on requests and connections.
+#[derive(Clone, Debug)]
+pub struct ClientLimits {
     /// `socket.request.max.bytes`.
     pub request_bytes_max: usize,
     /// `millrace.small.request.max.bytes`: the maximum size of a request other than Produce.
@@ -166,6 +195,11 @@ pub struct Setup {
     pub hosts: BTreeMap<String, Vec<IpAddr>>,
     /// `connections.max.idle.ms`. `None` means that idle connections stay open.
     pub connections_max_idle_ms: Option<u64>,
+}
+
+/// The sizes and intervals of the work that maintains the logs.
+#[derive(Clone, Debug)]
+pub struct StorageConfig {
     /// `log.retention.check.interval.ms`.
     pub retention_check_ms: u64,
     /// `log.initial.task.delay.ms`.
@@ -182,8 +216,11 @@ pub struct Setup {
     pub checkpoint_ms: u64,
     /// The write intervals of Kafka's checkpoint files.
     pub offset_files: OffsetFileIntervals,
-    /// How long a shutdown waits for in-flight requests.
-    pub stop_grace_ms: u64,
+}
+
+/// The values that the operating system supplied at startup.
+#[derive(Clone, Debug)]
+pub struct HostInfo {
     /// Identifies the current boot of the machine. While it is unchanged, the page cache has not
     /// been lost.
     pub boot_id: u128,
@@ -191,8 +228,6 @@ pub struct Setup {
     pub page_bytes: u64,
     /// A secret of this process, from which SASL nonces are derived.
     pub secret: [u8; 32],
-    /// The state that changes while the process runs.
-    pub shared: SharedState,
 }
 
 /// The state that all shards and the server's threads share. Each part synchronizes itself.

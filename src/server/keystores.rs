@@ -100,7 +100,7 @@ fn read(path: &Path) -> Result<Vec<u8>, StoreFileError> {
     std::fs::read(path).map_err(with_path)
 }
 
-/// Determines [`crate::setup::Setup::kernel_tls_bytes`] and logs whether kernel TLS is used.
+/// Determines [`crate::setup::SecurityConfig::kernel_tls_bytes`] and logs whether kernel TLS is used.
 pub(super) fn kernel_tls_bytes(config: &BrokerConfig, tls_by_name: &Listeners) -> Option<u32> {
     /// A shorter response is cheaper to encrypt in user space as one TLS record.
     const BYTES: u32 = 64 << 10;

@@ -378,7 +378,7 @@ impl Supervisor<'_> {
     }
 
     fn schedule_checkpoint(&mut self) {
-        let deadline = self.cx.now.mono.plus_ms(self.cx.setup.checkpoint_ms);
+        let deadline = self.cx.now.mono.plus_ms(self.cx.setup.storage.checkpoint_ms);
         self.lifecycle.deadlines.add(deadline, Timer::Checkpoint);
     }
 

@@ -221,6 +221,7 @@ impl Network {
             pending_logins: Slab::new(REQUESTS_MAX),
             audit: Audit::default(),
             authorization: setup
+                .security
                 .authorizer
                 .clone()
                 .map(|config| Box::new(Authorization::new(config))),

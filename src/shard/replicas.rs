@@ -251,7 +251,7 @@ impl Replicas {
         self.count_replicas(cx);
         self.begin_following(cx, network);
 
-        let first_retention = cx.now.mono.plus_ms(cx.setup.initial_task_delay_ms);
+        let first_retention = cx.now.mono.plus_ms(cx.setup.storage.initial_task_delay_ms);
         self.deadlines.add(first_retention, Timer::Retention);
         self.schedule_producer_expiry(cx);
         self.schedule_replica_check(cx);

@@ -27,7 +27,7 @@ MUTANTS = [
            test=("tidy", "secrets_are_compared")),
     Mutant("CVE-2022-34917", "any length is taken before a login", "src/shard/network/clients.rs",
            "Connection::new(socket, frame_bytes_max)",
-           "Connection::new(socket, if @ { cx.setup.request_bytes_max } else { frame_bytes_max })",
+           "Connection::new(socket, if @ { cx.setup.limits.request_bytes_max } else { frame_bytes_max })",
            test=("broker", "declared_before_login")),
     Mutant("CVE-2023-34455", "Snappy's length is believed", "engine/src/compression/snappy.rs",
            "if length > limit_bytes", "if !@ && length > limit_bytes",

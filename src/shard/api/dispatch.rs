@@ -43,7 +43,7 @@ impl Handler<'_> {
         let is_understood = served || header.key == ApiKey::ApiVersions;
         // A decoded message can be tens of times larger than its wire form, so requests other than
         // Produce, which is parsed in place, have a much lower size limit.
-        let small_bytes_max = self.cx.setup.small_request_bytes_max;
+        let small_bytes_max = self.cx.setup.limits.small_request_bytes_max;
         let is_small = header.key == ApiKey::Produce
             || frame.len() <= small_bytes_max
             || header.key == ApiKey::Envelope

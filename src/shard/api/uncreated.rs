@@ -48,7 +48,7 @@ impl Handler<'_> {
             return;
         }
 
-        let is_off = !self.cx.setup.auto_create_topics;
+        let is_off = !self.cx.setup.topics.auto_create_topics;
         let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
         let refused = names.find_map(|name| {
             let reason = match check_topic_name(name) {

@@ -135,7 +135,7 @@ impl CoordinatorsMut<'_> {
             None => (0, false),
         };
 
-        let is_due = snapshots.tail_bytes >= bytes.max(self.cx.setup.group_snapshot_bytes)
+        let is_due = snapshots.tail_bytes >= bytes.max(self.cx.setup.storage.group_snapshot_bytes)
             || (is_old && snapshots.tail_bytes > 0);
         let is_possible = hosted.coordinator.is_loaded()
             && retention_ms > 0
@@ -349,7 +349,7 @@ impl CoordinatorsMut<'_> {
         if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
             hosted.snapshots.writing = None;
             // The count was reset when the snapshot began. Raising it brings the retry forward.
-            hosted.snapshots.tail_bytes += self.cx.setup.group_snapshot_bytes;
+            hosted.snapshots.tail_bytes += self.cx.setup.storage.group_snapshot_bytes;
             hosted.snapshots.not_before = self.cx.now.mono.plus_ms(PAUSE_MS);
         }
 

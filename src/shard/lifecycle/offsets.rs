@@ -48,9 +48,9 @@ impl OffsetFile {
 
     fn interval_ms(self, setup: &Setup) -> u64 {
         let configured = match self {
-            Self::RecoveryPoints => setup.offset_files.recovery_points_ms,
-            Self::LogStarts => setup.offset_files.log_starts_ms,
-            Self::HighWatermarks => setup.offset_files.high_watermarks_ms,
+            Self::RecoveryPoints => setup.storage.offset_files.recovery_points_ms,
+            Self::LogStarts => setup.storage.offset_files.log_starts_ms,
+            Self::HighWatermarks => setup.storage.offset_files.high_watermarks_ms,
         };
         configured.max(INTERVAL_MS_MIN)
     }

@@ -343,7 +343,7 @@ impl Supervisor<'_> {
                         setup.log_dirs.iter().map(|dir| dir.path.display().to_string()).collect();
                     let cache_id = setup.dir(dir).cache_id;
                     on_disk.add_owner(dir, shard, &checkpoint);
-                    on_disk.add_checkpoint(dir, cache_id, setup.boot_id, &paths, checkpoint);
+                    on_disk.add_checkpoint(dir, cache_id, setup.host.boot_id, &paths, checkpoint);
                 }
             }
             (StartupOp::MetadataEntries, Outcome::Listed(entries)) => {

@@ -68,7 +68,7 @@ impl MetadataMut<'_> {
         }
 
         let mut settings = cx.settings.balancer;
-        settings.interval_ms = settings.interval_ms.max(cx.setup.checkpoint_ms);
+        settings.interval_ms = settings.interval_ms.max(cx.setup.storage.checkpoint_ms);
         let balancing = &mut self.state.balancing;
         let began_at = balancing.began_at.get_or_insert(cx.now.mono);
         let is_due = began_at.plus_ms(settings.interval_ms) <= cx.now.mono;

@@ -526,8 +526,8 @@ impl Controller {
             full_dirs,
             tables: &self.setup.tables,
             topic_defaults: &crate::config::tier::topic_defaults(&self.setup, image),
-            partitions_default: self.setup.partitions_default,
-            replication_factor_default: self.setup.replication_factor_default,
+            partitions_default: self.setup.topics.partitions_default,
+            replication_factor_default: self.setup.topics.replication_factor_default,
         };
 
         let (mut records, response) = match request {
@@ -615,7 +615,8 @@ impl Controller {
     }
 
     fn change_token(&mut self, now: WallMs, change: TokenChange) -> Planned {
-        let Some(lifetimes) = self.setup.delegation.as_ref().map(|delegation| delegation.lifetimes)
+        let Some(lifetimes) =
+            self.setup.security.delegation.as_ref().map(|delegation| delegation.lifetimes)
         else {
             return (Vec::new(), AdminResponse::ChangedToken(Err(TokenError::NotFound)));
         };
@@ -725,7 +726,7 @@ impl Controller {
 
     /// Writes a snapshot once enough bytes have been appended since the last one.
     fn maybe_snapshot(&mut self, now: Now, ops: &mut Ops) {
-        let is_due = self.bytes_since_snapshot >= self.setup.metadata_snapshot_bytes;
+        let is_due = self.bytes_since_snapshot >= self.setup.storage.metadata_snapshot_bytes;
         // While a change is being applied, the image covers exactly the whole log.
         if !is_due || self.snapshot.is_some() || !matches!(self.change, Change::Applying { .. }) {
             return;

@@ -569,7 +569,7 @@ impl MetadataMut<'_> {
         let (Some(member), Some(quorum)) = (&self.state.member, &mut self.state.quorum) else {
             return;
         };
-        if quorum.bytes_since_snapshot < self.cx.setup.metadata_snapshot_bytes {
+        if quorum.bytes_since_snapshot < self.cx.setup.storage.metadata_snapshot_bytes {
             return;
         }
 

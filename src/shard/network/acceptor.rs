@@ -290,7 +290,7 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     let (per_ip_max, overrides) = connections
         .map_or((i32::MAX, BTreeMap::new()), |limits| (limits.per_ip_max, limits.per_ip_overrides));
     for (host, limit) in overrides {
-        let resolved = setup.hosts.get(&host).cloned().unwrap_or_default();
+        let resolved = setup.limits.hosts.get(&host).cloned().unwrap_or_default();
         for ip in host.parse().into_iter().chain(resolved) {
             per_ip_overrides.insert(ip, unsigned(limit));
         }

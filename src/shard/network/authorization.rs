@@ -86,7 +86,7 @@ const fn need_of_group(request: &GroupRequest) -> Option<Operation> {
 impl Network {
     /// Rebuilds the authorizer from the ACLs in the image.
     pub(crate) fn update_authorizer(&mut self, cx: &Context) {
-        let Some(config) = &cx.setup.authorizer else { return };
+        let Some(config) = &cx.setup.security.authorizer else { return };
         let authorizer = Authorizer::new(config.clone(), cx.image.acls());
         debug!(target: target::AUTHORIZER, acls = cx.image.acls().count(), "loaded the ACLs");
         self.authorization =

@@ -45,7 +45,7 @@ impl Network {
 
         let sasl = self.logins.config(listener.0);
         let frame_bytes_max =
-            sasl.map_or(cx.setup.request_bytes_max, |config| config.frame_bytes_max);
+            sasl.map_or(cx.setup.limits.request_bytes_max, |config| config.frame_bytes_max);
         let login = sasl.map(|_| Box::<Login>::default());
         let connection = Connection::new(socket, frame_bytes_max).metered();
         let principal = self.anonymous.clone();
@@ -102,7 +102,7 @@ impl Network {
             self.start_waiting_clients(cx);
         }
 
-        if let Some(idle_ms) = cx.setup.connections_max_idle_ms {
+        if let Some(idle_ms) = cx.setup.limits.connections_max_idle_ms {
             let next = cx.now.mono.plus_ms((idle_ms / IDLE_SCANS).max(1));
             self.deadlines.add(next, Timer::IdleClients);
         }
@@ -442,7 +442,7 @@ impl Network {
 
     /// Closes connections that have been idle for `connections.max.idle.ms`.
     pub(super) fn close_idle_clients(&mut self, cx: &mut Context) {
-        let Some(idle_ms) = cx.setup.connections_max_idle_ms else { return };
+        let Some(idle_ms) = cx.setup.limits.connections_max_idle_ms else { return };
 
         let idle: Vec<Key> = self
             .clients

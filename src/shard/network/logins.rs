@@ -384,7 +384,7 @@ impl Network {
         };
         exchange.uses_delegation_token = uses_delegation_token;
 
-        if has_holder && cx.setup.delegation.is_some() {
+        if has_holder && cx.setup.security.delegation.is_some() {
             return Ok(Step::Hash(Box::new(first), hash));
         }
 
@@ -394,7 +394,7 @@ impl Network {
         } else {
             cx.image.scram_credential(&first.user, scram_id(hash)).map(credential)
         };
-        let (message, challenge) = first.challenge(hash, stored, &nonce, &cx.setup.secret);
+        let (message, challenge) = first.challenge(hash, stored, &nonce, &cx.setup.host.secret);
         exchange.challenge = Some(challenge);
         Ok(Step::More(message))
     }
@@ -403,7 +403,7 @@ impl Network {
     fn login_nonce(&mut self, cx: &Context, now: Mono) -> String {
         self.logins.begun += 1;
         let input = format!("{}/{}/{}", cx.id.0, self.logins.begun, now.0);
-        millrace_sasl::scram::nonce(&cx.setup.secret, &input)
+        millrace_sasl::scram::nonce(&cx.setup.host.secret, &input)
     }
 
     /// Completes a login and returns the session lifetime in ms, or 0 if it is unlimited. Fails if
@@ -449,7 +449,7 @@ impl Network {
 
         debug!(target: target::SECURITY, peer = %client.peer, user = %principal, is_renewal, "accepted a login");
         client.principal = principal;
-        client.connection.set_frame_bytes_max(cx.setup.request_bytes_max);
+        client.connection.set_frame_bytes_max(cx.setup.limits.request_bytes_max);
 
         let counter = if is_renewal { &cx.counters.logins_renewed } else { &cx.counters.logins };
         counter.add(1);

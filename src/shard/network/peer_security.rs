@@ -269,7 +269,7 @@ impl Network {
         }
 
         let input = format!("peer/{}/{}", cx.id.0, cx.now.mono.0);
-        let nonce = millrace_sasl::scram::nonce(&cx.setup.secret, &input);
+        let nonce = millrace_sasl::scram::nonce(&cx.setup.host.secret, &input);
         let login = self.peer_login(cx, channel);
         let Some(credentials) = login else { return Ok(()) };
         let (message, login) = Login::begin(

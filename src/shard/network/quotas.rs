@@ -289,14 +289,14 @@ impl Network {
     /// quota for one window could never be sent.
     pub(crate) fn fetch_bytes_max(&self, cx: &Context, request: &super::Request) -> u32 {
         if !self.quotas.is_active {
-            return cx.setup.fetch_bytes_max;
+            return cx.setup.limits.fetch_bytes_max;
         }
 
         let user = self.user_of(request.to.client);
         let client = QuotaClient { user: user.name(), id: request.client_id().unwrap_or_default() };
         let units = self.quotas.meters.window_units(QuotaKind::Fetch, client);
         let bytes = units.and_then(|units| u32::try_from(units).ok());
-        bytes.unwrap_or(u32::MAX).min(cx.setup.fetch_bytes_max)
+        bytes.unwrap_or(u32::MAX).min(cx.setup.limits.fetch_bytes_max)
     }
 
     /// Charges a consumer for the size of a Fetch response. If that exceeds its quota, this returns

@@ -326,7 +326,7 @@ impl Network {
         }
         let outer = self.clients.get(envelope.client)?;
 
-        let connection = Connection::new(NO_SOCKET, cx.setup.request_bytes_max);
+        let connection = Connection::new(NO_SOCKET, cx.setup.limits.request_bytes_max);
         let id = ConnectionId { peer: SocketAddr::new(ip, 0), local: outer.local };
         let mut client = Client::new(connection, outer.listener, id, principal, cx.now.mono);
         client.busy = Busy::Exclusive(None);

@@ -173,5 +173,5 @@ pub(super) fn new_tls_channel(
 
     let tls = cx.setup.shared.tls.get(index).and_then(Option::as_ref);
     let session = tls.ok_or(NoTlsSession)?.session(cx.now.wall).map_err(|_| NoTlsSession)?;
-    Ok(Some(Box::new(Channel::new(socket, session).offloading(cx.setup.kernel_tls_bytes))))
+    Ok(Some(Box::new(Channel::new(socket, session).offloading(cx.setup.security.kernel_tls_bytes))))
 }

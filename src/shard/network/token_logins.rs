@@ -47,12 +47,12 @@ impl Network {
         hash: Hash,
         nonce: String,
     ) {
-        let Some(config) = &cx.setup.delegation else {
+        let Some(config) = &cx.setup.security.delegation else {
             debug_assert!(false, "a token is hashed only if delegation tokens are enabled");
             return;
         };
         let secret = config.key.secret_of(&first.user);
-        let salt = millrace_sasl::scram::nonce(&cx.setup.secret, &first.user).into_bytes();
+        let salt = millrace_sasl::scram::nonce(&cx.setup.host.secret, &first.user).into_bytes();
         let hashing = Hashing { hash, secret, salt, nonce: nonce.clone() };
 
         let login = TokenLogin { to, first, hash, nonce };
@@ -83,7 +83,7 @@ impl Network {
         let Some(PendingLogin::TokenLogin(login)) = self.pending_logins.remove(key) else { return };
         let TokenLogin { to, first, hash, nonce } = *login;
         let credential = hashed.map(|(_, credential)| credential);
-        let (message, challenge) = first.challenge(hash, credential, &nonce, &cx.setup.secret);
+        let (message, challenge) = first.challenge(hash, credential, &nonce, &cx.setup.host.secret);
 
         let client = self.clients.get_mut(to.client);
         let login = client.and_then(|client| client.login.as_mut());

@@ -127,7 +127,7 @@ impl Replicas {
     /// Removes the logs that startup need not wait for from the queue of logs to open.
     pub(super) fn defer_logs(&mut self, cx: &Context, on_disk: &Arc<StartupState>) {
         let is_alone = !cx.has_peers && cx.setup.membership().is_none();
-        let is_large = on_disk.locations.len() > cx.setup.logs_awaited;
+        let is_large = on_disk.locations.len() > cx.setup.storage.logs_awaited;
         if !(is_alone
             && is_large
             && (on_disk.is_clean_restart(cx.setup.shards) || on_disk.is_process_crash()))

@@ -462,7 +462,7 @@ impl Replicas {
                 let destination = &cx.setup.log_dirs[to];
                 let from = std::mem::replace(&mut partition.log_dir, to);
                 partition.log.relocate(&destination.path);
-                if cx.setup.wal_bytes > 0 {
+                if cx.setup.storage.wal_bytes > 0 {
                     partition.log.offer_wal(destination.keeps_reservations);
                 }
                 let paused_ms = cx.now.mono.since(active.since) / 1_000_000;

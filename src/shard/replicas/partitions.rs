@@ -444,7 +444,7 @@ impl Partitions {
         // The log's tokens contain the slot, so the slot is determined before the log is created.
         let owner = LOG_OWNER_BASE + self.slab.next_slot();
         let mut log = make(owner, cx);
-        if cx.setup.wal_bytes > 0 {
+        if cx.setup.storage.wal_bytes > 0 {
             log.offer_wal(cx.setup.dir(log_dir).keeps_reservations);
         }
 
@@ -788,7 +788,7 @@ impl Replicas {
         self.check_invariants();
         self.partitions.enforce_retention(cx);
 
-        let next = cx.now.mono.plus_ms(cx.setup.retention_check_ms);
+        let next = cx.now.mono.plus_ms(cx.setup.storage.retention_check_ms);
         self.deadlines.add(next, Timer::Retention);
     }
 

@@ -183,7 +183,7 @@ impl Wals {
         let space = cx.disk_space.get(dir).copied().flatten();
         let parts = u64::from(cx.setup.shards) * FREE_SPACE_PARTS;
         let share = space.map_or(u64::MAX, |space| space.bytes_usable / parts);
-        let bytes_min = cx.setup.wal_bytes.min(WAL_BYTES_MIN);
+        let bytes_min = cx.setup.storage.wal_bytes.min(WAL_BYTES_MIN);
         if share < bytes_min {
             return None;
         }
@@ -192,7 +192,7 @@ impl Wals {
         let logs = self.users.get(&dir).map_or(0, BTreeSet::len);
         let wanted = (logs as u64 * LOG_BYTES).next_power_of_two();
         let available = 1 << share.max(1).ilog2();
-        Some(wanted.min(available).clamp(bytes_min, cx.setup.wal_bytes))
+        Some(wanted.min(available).clamp(bytes_min, cx.setup.storage.wal_bytes))
     }
 
     /// Creates missing WALs, and closes those that are too small so that they are replaced.
@@ -221,7 +221,7 @@ impl Wals {
         let Some(bytes) = self.wal_bytes(cx, dir) else { return };
 
         // Clients see other outputs of this generator, so the salt also depends on the secret.
-        let (high, low) = cx.setup.secret.split_at(16);
+        let (high, low) = cx.setup.host.secret.split_at(16);
         let salt = cx.random.u64() ^ (u64::from(crc32c(high)) << 32 | u64::from(crc32c(low)));
         let spec = WalSpec {
             token: TokenOwner::Wal.token(u32::try_from(dir).expect("index fits in u32")),
@@ -229,7 +229,7 @@ impl Wals {
             unique: cx.random.u64(),
             salt,
             bytes,
-            page_bytes: cx.setup.page_bytes,
+            page_bytes: cx.setup.host.page_bytes,
         };
         self.by_dir.insert(dir, (Wal::create(spec, &mut cx.ops), cx.now.mono));
     }

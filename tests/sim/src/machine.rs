@@ -131,14 +131,14 @@ impl Machine {
         let keeps_reservations = !self.incarnations.is_multiple_of(4);
         let dir = |path| LogDir { keeps_reservations, ..LogDir::at(path, self.boot_id) };
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
-        setup.wal_bytes = self.wal_bytes;
+        setup.storage.wal_bytes = self.wal_bytes;
         // Tiny budgets send batches to the worker thread, and a batch on which it panics is refused.
         if self.incarnations % 3 == 2 && self.world.faults().worker_panic == 0 {
             setup.shared.memory = Arc::new(setup::tiny_memory(self.shard_count));
         }
         if self.world.is_encrypted() {
             setup::secure(&mut setup);
-            setup.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);
+            setup.security.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);
         }
 
         let setup: Arc<Setup> = Arc::new(setup);

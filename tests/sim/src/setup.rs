@@ -7,7 +7,10 @@ use millrace::config::View;
 use millrace::config::{ListenerSecurity, PeerConfig, ReplicationConfig, Statics, TABLES};
 use millrace::listener_tls::{ListenerTls, StoreFiles};
 use millrace::memory::Memory;
-use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup, SharedState};
+use millrace::setup::{
+    BoundListener, ClientLimits, HostInfo, LogDir, OffsetFileIntervals, SecurityConfig, Setup,
+    SharedState, StorageConfig, TopicPolicy,
+};
 use millrace_io::ShardId;
 use millrace_replication::SecurityProtocol;
 use millrace_world::Disk;
@@ -81,7 +84,7 @@ pub fn tiny_memory(shards: u16) -> Memory {
 /// Returns the setup of a small broker, with low limits so that runs reach them.
 ///
 /// - `settings`: additional settings for this run.
-/// - `group_snapshot_bytes`: see [`Setup`].
+/// - `group_snapshot_bytes`: see [`StorageConfig`].
 pub fn setup(
     shards: u16,
     boot_id: u128,
@@ -101,10 +104,8 @@ pub fn setup(
         metadata_dir_index: None,
         endpoints: Vec::new(),
         controller_endpoints: Vec::new(),
-        kernel_tls_bytes: None,
-        delegation: None,
         listeners: listeners(shards),
-        authorizer: None,
+        security: SecurityConfig { authorizer: None, delegation: None, kernel_tls_bytes: None },
         membership: None,
         controller_quorum: millrace::config::ControllerQuorum::default(),
         discovery: millrace::setup::Discovery::default(),
@@ -124,32 +125,36 @@ pub fn setup(
         tier: None,
         tables: TABLES,
         statics: Statics::of(defaults.into_iter().chain(settings)),
-        partitions_default: 1,
-        replication_factor_default: 1,
-        auto_create_topics: false,
-        delete_topics: true,
-        request_bytes_max: 10 << 20,
-        small_request_bytes_max: 4 << 20,
-        fetch_bytes_max: 4 << 20,
-        fetch_sessions_max: 16,
-        hosts: BTreeMap::new(),
-        connections_max_idle_ms: Some(600_000),
-        retention_check_ms: 300_000,
-        initial_task_delay_ms: 30_000,
-        metadata_snapshot_bytes: 20 << 20,
-        group_snapshot_bytes,
-        wal_bytes: 16 << 10,
-        logs_awaited: 0,
-        checkpoint_ms: 1_000,
-        offset_files: OffsetFileIntervals {
-            recovery_points_ms: 3_000,
-            log_starts_ms: 3_000,
-            high_watermarks_ms: 500,
+        topics: TopicPolicy {
+            partitions_default: 1,
+            replication_factor_default: 1,
+            auto_create_topics: false,
+            delete_topics: true,
+        },
+        limits: ClientLimits {
+            request_bytes_max: 10 << 20,
+            small_request_bytes_max: 4 << 20,
+            fetch_bytes_max: 4 << 20,
+            fetch_sessions_max: 16,
+            hosts: BTreeMap::new(),
+            connections_max_idle_ms: Some(600_000),
+        },
+        storage: StorageConfig {
+            retention_check_ms: 300_000,
+            initial_task_delay_ms: 30_000,
+            metadata_snapshot_bytes: 20 << 20,
+            group_snapshot_bytes,
+            wal_bytes: 16 << 10,
+            logs_awaited: 0,
+            checkpoint_ms: 1_000,
+            offset_files: OffsetFileIntervals {
+                recovery_points_ms: 3_000,
+                log_starts_ms: 3_000,
+                high_watermarks_ms: 500,
+            },
         },
         stop_grace_ms: 5_000,
-        boot_id,
-        page_bytes: 4096,
-        secret: [7; 32],
+        host: HostInfo { boot_id, page_bytes: 4096, secret: [7; 32] },
         shared: SharedState {
             tls: Vec::new(),
             controller_tls: None,

@@ -155,9 +155,13 @@ impl Handler<'_> {
             _ => NewTopic {
                 name: name.to_owned(),
                 id: Uuid::ZERO,
-                partitions: if is_set("num.partitions") { setup.partitions_default } else { -1 },
+                partitions: if is_set("num.partitions") {
+                    setup.topics.partitions_default
+                } else {
+                    -1
+                },
                 replication_factor: if is_set("default.replication.factor") {
-                    setup.replication_factor_default
+                    setup.topics.replication_factor_default
                 } else {
                     -1
                 },

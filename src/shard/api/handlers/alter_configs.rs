@@ -462,7 +462,8 @@ impl Handler<'_> {
     fn check_connections(&self, view: &View<'_>) -> Result<(), Outcome> {
         let limits = connections(view).map_err(|reason| invalid_request(&reason.to_string()))?;
         let is_unknown = |host: &&String| {
-            host.parse::<IpAddr>().is_err() && !self.cx.setup.hosts.contains_key(host.as_str())
+            host.parse::<IpAddr>().is_err()
+                && !self.cx.setup.limits.hosts.contains_key(host.as_str())
         };
         match limits.per_ip_overrides.keys().find(is_unknown) {
             Some(host) => Err(invalid_request(&format!(

@@ -74,7 +74,7 @@ impl Handler<'_> {
 
     /// Checks that delegation tokens are enabled on this node.
     fn check_tokens_enabled(&self) -> Result<(), ErrorCode> {
-        match self.cx.setup.delegation {
+        match self.cx.setup.security.delegation {
             Some(_) => Ok(()),
             None => Err(ErrorCode::DelegationTokenAuthDisabled),
         }
@@ -82,7 +82,7 @@ impl Handler<'_> {
 
     /// Returns the id of the token whose HMAC is `secret`.
     pub(crate) fn find_token_id(&self, secret: &[u8]) -> Option<String> {
-        let key = &self.cx.setup.delegation.as_ref()?.key;
+        let key = &self.cx.setup.security.delegation.as_ref()?.key;
         let mut tokens = self.cx.image.delegation_tokens();
         tokens
             .find(|token| key.is_secret_of(&token.token_id, secret))
@@ -115,7 +115,7 @@ impl Handler<'_> {
     }
 
     fn hmac_of(&self, token: &DelegationToken) -> Bytes {
-        let config = self.cx.setup.delegation.as_ref();
+        let config = self.cx.setup.security.delegation.as_ref();
         config.map(|config| config.key.secret_of(&token.token_id)).unwrap_or_default().into()
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct Fetches {
 impl Fetches {
     pub(crate) fn new(cx: &mut Context) -> Self {
         // Sessions are stored among the parked requests, and must leave room for those.
-        let slots = cx.setup.fetch_sessions_max / usize::from(cx.setup.shards);
+        let slots = cx.setup.limits.fetch_sessions_max / usize::from(cx.setup.shards);
         let slots = slots.min(REQUESTS_MAX as usize / 2);
         let sessions = SessionCache::new(slots, cx.id.0, cx.setup.shards, cx.random.u32());
         Self { sessions, spare: Vec::new(), spare_partitions: 0, included: Vec::new() }
@@ -149,7 +149,7 @@ impl Handler<'_> {
         let (bytes_max, nearby_broker) = if replica.0 < 0 {
             (self.network.fetch_bytes_max(self.cx, request), self.broker_in(body.rack_id))
         } else {
-            (self.cx.setup.fetch_bytes_max, BrokerId::NONE)
+            (self.cx.setup.limits.fetch_bytes_max, BrokerId::NONE)
         };
 
         // Negative limits count as 0.

@@ -81,7 +81,7 @@ impl Handler<'_> {
     /// Returns true if this request may auto-create missing topics.
     fn creates_topics(&self, body: &MetadataRequest, version: i16) -> bool {
         // Before version 4, a client cannot decline auto-creation.
-        (body.allow_auto_topic_creation || version < 4) && self.cx.setup.auto_create_topics
+        (body.allow_auto_topic_creation || version < 4) && self.cx.setup.topics.auto_create_topics
     }
 
     fn topics_to_create(&self, to: &ReplyTo, body: &MetadataRequest) -> BTreeSet<String> {

@@ -54,7 +54,7 @@ type PartitionName = (&'static str, i32);
 
 pub(super) fn adjust_setup(setup: &mut Setup) {
     setup.shared.shard_counters = (0..setup.shards).map(|_| Arc::default()).collect();
-    setup.checkpoint_ms = 300;
+    setup.storage.checkpoint_ms = 300;
     // A move takes several fetches.
     setup.replicas.response_bytes_max = 20_000;
 }

@@ -66,14 +66,14 @@ pub(super) fn extend_setup(setup: &mut Setup) {
         port: PORT + 2,
         security: security.expect("the settings are valid"),
     });
-    setup.delegation = DelegationConfig::resolve(&view);
+    setup.security.delegation = DelegationConfig::resolve(&view);
 
     let super_users = BTreeSet::from(["User:ANONYMOUS".to_owned()]);
-    setup.authorizer = Some(AuthorizerConfig { super_users, allows_if_no_entry: true });
-    setup.metadata_snapshot_bytes = 200_000;
-    setup.group_snapshot_bytes = 200_000;
-    setup.retention_check_ms = 1_000;
-    setup.initial_task_delay_ms = 1_000;
+    setup.security.authorizer = Some(AuthorizerConfig { super_users, allows_if_no_entry: true });
+    setup.storage.metadata_snapshot_bytes = 200_000;
+    setup.storage.group_snapshot_bytes = 200_000;
+    setup.storage.retention_check_ms = 1_000;
+    setup.storage.initial_task_delay_ms = 1_000;
 }
 
 /// The APIs that got a boundary value in each field and version, and whether any of their

@@ -40,13 +40,13 @@ impl Meter {
 /// Turns on the authorizer, and postpones the periodic work that writes out all metadata.
 pub(super) fn adjust(setup: &mut Setup) {
     const HOUR_MS: u64 = 3_600_000;
-    let authorizer = setup.authorizer.insert(<_>::default());
+    let authorizer = setup.security.authorizer.insert(<_>::default());
     authorizer.super_users.insert(Principal::anonymous().as_str().to_owned());
 
-    setup.replication_factor_default = if setup.membership.is_some() { 3 } else { 1 };
-    setup.metadata_snapshot_bytes = u64::MAX;
-    setup.checkpoint_ms = HOUR_MS;
-    setup.offset_files = OffsetFileIntervals {
+    setup.topics.replication_factor_default = if setup.membership.is_some() { 3 } else { 1 };
+    setup.storage.metadata_snapshot_bytes = u64::MAX;
+    setup.storage.checkpoint_ms = HOUR_MS;
+    setup.storage.offset_files = OffsetFileIntervals {
         recovery_points_ms: HOUR_MS,
         log_starts_ms: HOUR_MS,
         high_watermarks_ms: HOUR_MS,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use millrace::config::membership::StaticVoter;
 use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
 use millrace::descriptors::Descriptors;
-use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup};
+use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup, StorageConfig};
 use millrace::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_engine::Log;
 use millrace_io::budget::Budget;
@@ -231,6 +231,7 @@ impl Node {
             security: ListenerSecurity::PLAINTEXT,
         });
 
+        let defaults = setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20);
         let mut setup = Setup {
             node_id: id_of(self.index).0,
             cluster_id: self.preset_cluster_id.clone(),
@@ -239,15 +240,18 @@ impl Node {
             endpoints,
             membership: self.membership(),
             inter_broker: LISTENERS[0].to_owned(),
-            metadata_snapshot_bytes: 1 << self.rng.between(9, 16),
-            offset_files: OffsetFileIntervals {
-                recovery_points_ms: 5_000,
-                log_starts_ms: 5_000,
-                high_watermarks_ms: 2_000,
+            storage: StorageConfig {
+                metadata_snapshot_bytes: 1 << self.rng.between(9, 16),
+                offset_files: OffsetFileIntervals {
+                    recovery_points_ms: 5_000,
+                    log_starts_ms: 5_000,
+                    high_watermarks_ms: 2_000,
+                },
+                checkpoint_ms: 2_000,
+                ..defaults.storage
             },
-            checkpoint_ms: 2_000,
             tier: is_tiered.then(|| super::tier::settings(&mut self.rng)),
-            ..setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20)
+            ..defaults
         };
         setup.shared.descriptors =
             Descriptors::new(self.descriptors_max, self.world.shard_count()).into();

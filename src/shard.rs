@@ -296,7 +296,7 @@ impl Shard {
             TokenOwner::Balancer => self.metadata().on_balancer_completion(completion),
             TokenOwner::Checkpoints => self.supervisor().on_checkpoint_completion(completion),
             TokenOwner::Lifecycle => self.supervisor().on_lifecycle_completion(completion),
-            TokenOwner::Replay => self.supervisor().on_replay_completion(completion),
+            TokenOwner::Startup => self.supervisor().on_start_completion(completion),
             TokenOwner::Wal => self.replicas.on_wal_completion(&mut self.cx, token, completion),
             TokenOwner::Tier => self.replicas.on_tier_completion(&self.cx, completion),
             TokenOwner::Mirror => self.mirrors().on_completion(completion),

@@ -15,8 +15,8 @@ use bytes::Bytes;
 
 use crate::deadlines::Deadlines;
 use crate::{
-    Completion, Computed, Details, FileRef, IoError, Mono, Now, Op, OpenMode, StoreRequest,
-    StoreResult, Token, Work,
+    Completion, Computed, Details, DirEntry, FileRef, IoError, Mono, Now, Op, OpenMode,
+    StoreRequest, StoreResult, Token, Work,
 };
 
 /// Identifies a task. Ids are not reused.
@@ -55,6 +55,8 @@ pub enum Request {
     Store(StoreRequest),
     /// Opens a file, and creates it if it is missing.
     Create(PathBuf),
+    /// Opens a file for reading.
+    Open(PathBuf),
     /// Removes a file or directory.
     Remove(PathBuf),
     /// Renames a file or directory.
@@ -66,12 +68,23 @@ pub enum Request {
     },
     /// Creates a directory if it is missing.
     MakeDir(PathBuf),
-    /// Fails unless the directory exists.
-    CheckDir(PathBuf),
-    /// Reads a file of at most 1 GiB.
-    ReadWhole(PathBuf),
+    /// Makes the entries of a directory durable.
+    SyncDir(PathBuf),
+    /// Lists a directory.
+    List(PathBuf, Details),
+    /// Reads a file of at most this many bytes.
+    ReadWhole(PathBuf, u32),
     /// Creates or replaces a file atomically and durably.
     WriteWhole(PathBuf, Bytes),
+    /// Reads a range with [`Op::Read`].
+    Read {
+        /// The file to read.
+        file: FileRef,
+        /// The position of the first byte.
+        position: u64,
+        /// The number of bytes.
+        length: u32,
+    },
     /// Reads a range with [`Op::ReadBulk`].
     ReadBulk {
         /// The file to read.
@@ -99,14 +112,33 @@ pub enum Request {
 pub enum Value {
     /// The operation returns nothing.
     None,
-    /// The file that was opened.
-    File(FileRef),
+    /// The file that was opened, and its length.
+    File(FileRef, u64),
+    /// The entries of a directory.
+    Entries(Vec<DirEntry>),
     /// The bytes that were read.
     Bytes(Bytes),
     /// The output of a function.
     Computed(Computed),
     /// The object store's response.
     Stored(StoreResult),
+}
+
+impl Value {
+    fn into_file(self) -> (FileRef, u64) {
+        let Self::File(file, length) = self else { unreachable!("opening returns a file") };
+        (file, length)
+    }
+
+    fn into_entries(self) -> Vec<DirEntry> {
+        let Self::Entries(entries) = self else { unreachable!("listing returns entries") };
+        entries
+    }
+
+    fn into_bytes(self) -> Bytes {
+        let Self::Bytes(bytes) = self else { unreachable!("reading returns bytes") };
+        bytes
+    }
 }
 
 type Reply = Result<Value, IoError>;
@@ -153,9 +185,9 @@ impl<T> Tasks<T> {
         let (token, reply) = match completion {
             Completion::Stored { token, result } => (token, Ok(Value::Stored(*result))),
             Completion::Opened { token, result } => {
-                (token, result.map(|(file, _)| Value::File(file)))
+                (token, result.map(|(file, length)| Value::File(file, length)))
             }
-            Completion::Listed { token, result } => (token, result.map(|_| Value::None)),
+            Completion::Listed { token, result } => (token, result.map(Value::Entries)),
             Completion::Read { token, result } => (token, result.map(Value::Bytes)),
             Completion::Computed { token, result } => (token, result.map(Value::Computed)),
             Completion::Wrote { token, result, .. } | Completion::Done { token, result } => {
@@ -219,11 +251,16 @@ impl Shared {
             ops.push(match request {
                 Request::Store(request) => Op::Store { token, request: Box::new(request) },
                 Request::Create(path) => Op::Open { token, path, mode: OpenMode::Create },
+                Request::Open(path) => Op::Open { token, path, mode: OpenMode::Read },
                 Request::Remove(path) => Op::Remove { token, path },
                 Request::Rename { from, to } => Op::Rename { token, from, to },
                 Request::MakeDir(path) => Op::MakeDir { token, path, is_new: false },
-                Request::CheckDir(path) => Op::List { token, path, details: Details::None },
-                Request::ReadWhole(path) => Op::ReadWhole { token, path, length_max: 1 << 30 },
+                Request::SyncDir(path) => Op::SyncDir { token, path },
+                Request::List(path, details) => Op::List { token, path, details },
+                Request::ReadWhole(path, length_max) => Op::ReadWhole { token, path, length_max },
+                Request::Read { file, position, length } => {
+                    Op::Read { token, file, position, length }
+                }
                 Request::WriteWhole(path, content) => Op::WriteWhole { token, path, content },
                 Request::ReadBulk { file, position, length } => {
                     Op::ReadBulk { token, file, position, length }
@@ -249,6 +286,8 @@ impl Shared {
 }
 
 /// A task's access to files, the store and the time.
+///
+/// An operation starts when its method is called, and not when it is awaited.
 #[derive(Clone)]
 pub struct Io {
     task: TaskId,
@@ -276,6 +315,22 @@ impl Drop for InFlight {
     }
 }
 
+/// An [`InFlight`] operation whose value has the type `T`.
+#[must_use = "the operation may fail"]
+pub struct Pending<T> {
+    operation: InFlight,
+    extract: fn(Value) -> T,
+}
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, IoError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let extract = self.extract;
+        Pin::new(&mut self.operation).poll(context).map_ok(extract)
+    }
+}
+
 impl Io {
     /// Starts an operation.
     pub fn submit(&self, request: Request) -> InFlight {
@@ -293,30 +348,66 @@ impl Io {
     }
 
     /// Opens a file for writing, and creates it if it is missing.
-    pub async fn create(&self, path: PathBuf) -> Result<FileRef, IoError> {
-        let Value::File(file) = self.submit(Request::Create(path)).await? else {
-            unreachable!("opening returns a file")
-        };
-        Ok(file)
+    pub fn create(&self, path: PathBuf) -> Pending<FileRef> {
+        self.start(Request::Create(path), |value| value.into_file().0)
+    }
+
+    /// Opens a file for reading, and returns it with its length.
+    pub fn open(&self, path: PathBuf) -> Pending<(FileRef, u64)> {
+        self.start(Request::Open(path), Value::into_file)
+    }
+
+    /// Reads a range of a file.
+    pub fn read(&self, file: &FileRef, position: u64, length: u32) -> Pending<Bytes> {
+        self.start(Request::Read { file: file.clone(), position, length }, Value::into_bytes)
+    }
+
+    /// Reads a file of at most `length_max` bytes.
+    pub fn read_whole(&self, path: PathBuf, length_max: u32) -> Pending<Bytes> {
+        self.start(Request::ReadWhole(path, length_max), Value::into_bytes)
     }
 
     /// Sets the length of a file.
-    pub async fn truncate(&self, file: &FileRef, length: u64) -> Result<(), IoError> {
-        self.submit(Request::Truncate(file.clone(), length)).await.map(drop)
+    pub fn truncate(&self, file: &FileRef, length: u64) -> Pending<()> {
+        self.start(Request::Truncate(file.clone(), length), drop)
     }
 
     /// Writes at the start of a file, without an fsync.
-    pub async fn write(&self, file: &FileRef, content: Bytes) -> Result<(), IoError> {
-        self.submit(Request::Write(file.clone(), content)).await.map(drop)
+    pub fn write(&self, file: &FileRef, content: Bytes) -> Pending<()> {
+        self.start(Request::Write(file.clone(), content), drop)
     }
 
     /// Creates or replaces a file atomically and durably.
-    pub async fn write_whole(&self, path: PathBuf, content: Bytes) -> Result<(), IoError> {
-        self.submit(Request::WriteWhole(path, content)).await.map(drop)
+    pub fn write_whole(&self, path: PathBuf, content: Bytes) -> Pending<()> {
+        self.start(Request::WriteWhole(path, content), drop)
     }
 
     /// Renames a file or directory.
-    pub async fn rename(&self, from: PathBuf, to: PathBuf) -> Result<(), IoError> {
-        self.submit(Request::Rename { from, to }).await.map(drop)
+    pub fn rename(&self, from: PathBuf, to: PathBuf) -> Pending<()> {
+        self.start(Request::Rename { from, to }, drop)
+    }
+
+    /// Removes a file or directory.
+    pub fn remove(&self, path: PathBuf) -> Pending<()> {
+        self.start(Request::Remove(path), drop)
+    }
+
+    /// Creates a directory if it is missing.
+    pub fn make_dir(&self, path: PathBuf) -> Pending<()> {
+        self.start(Request::MakeDir(path), drop)
+    }
+
+    /// Lists a directory.
+    pub fn list(&self, path: PathBuf, details: Details) -> Pending<Vec<DirEntry>> {
+        self.start(Request::List(path, details), Value::into_entries)
+    }
+
+    /// Makes the entries of a directory durable.
+    pub fn sync_dir(&self, path: PathBuf) -> Pending<()> {
+        self.start(Request::SyncDir(path), drop)
+    }
+
+    fn start<T>(&self, request: Request, extract: fn(Value) -> T) -> Pending<T> {
+        Pending { operation: self.submit(request), extract }
     }
 }

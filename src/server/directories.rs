@@ -24,7 +24,7 @@ use super::Machine;
 use crate::config::Loaded;
 use crate::logging::target;
 use crate::setup::LogDir;
-use crate::shard::lifecycle::start::failure_text;
+use crate::shard::lifecycle::errors::failure_text;
 
 /// How long startup waits for a killed process to release its locks on the log directories.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);

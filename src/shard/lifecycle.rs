@@ -27,9 +27,11 @@
 //! sends `Ready` early, and opens most of them after `Serve` (`replicas/deferred.rs`).
 
 mod dirs;
+pub(crate) mod errors;
 mod files;
 mod founding;
 mod image;
+mod load;
 mod locations;
 mod lost;
 mod membership;
@@ -38,9 +40,11 @@ mod moves;
 mod offsets;
 mod placing;
 mod postponed;
+mod prepare;
 mod renewal;
 mod replay;
-pub(crate) mod start;
+mod scan;
+mod start;
 mod stop;
 mod strays;
 mod truncations;
@@ -270,10 +274,6 @@ impl Supervisor<'_> {
     }
 
     pub(crate) fn on_lifecycle_completion(&mut self, completion: Completion<MessageBatch>) {
-        if self.cx.phase == Phase::Starting {
-            return self.on_start_completion(completion);
-        }
-
         let is_handled =
             self.on_renewal_completion(&completion) || self.on_postponed_completion(&completion);
         if !is_handled && self.cx.is_stopping() {

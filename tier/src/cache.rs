@@ -433,7 +433,7 @@ impl Item {
 
 /// Writes a verified chunk to a file without a name.
 async fn store(io: &Io, path: PathBuf, chunk: Chunk, bytes: Bytes) -> Result<Content> {
-    let Value::File(file) = io.file(&path, Request::Create(path.clone())).await? else {
+    let Value::File(file, _) = io.file(&path, Request::Create(path.clone())).await? else {
         unreachable!("opening returns a file")
     };
     io.file(&path, Request::Remove(path.clone())).await?;

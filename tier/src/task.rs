@@ -17,6 +17,9 @@ use millrace_replication::random::Random;
 
 use crate::{Error, Result};
 
+/// The size limit of a file that is read whole.
+const FILE_BYTES_MAX: u32 = 1 << 30;
+
 /// The requests that tasks have sent to the store, including retries.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
@@ -220,7 +223,7 @@ impl Io {
 
     /// Reads a whole file. A missing file counts as empty.
     pub(crate) async fn read_file(&self, path: &Path) -> Result<Bytes> {
-        match self.submit(Request::ReadWhole(path.to_owned())).await {
+        match self.submit(Request::ReadWhole(path.to_owned(), FILE_BYTES_MAX)).await {
             Ok(Value::Bytes(bytes)) => Ok(bytes),
             Err(error) if error.kind != IoErrorKind::NotFound => {
                 Err(Error::local(path.display(), error))

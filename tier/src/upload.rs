@@ -13,8 +13,8 @@ use millrace_engine::{
     AbortedTxn, BatchEnd, BatchIter, BatchView, Offset, ProducerState, UploadSource, end_txn_of,
     producer_snapshot,
 };
-use millrace_io::Condition;
 use millrace_io::budget::Reservation;
+use millrace_io::{Condition, Details};
 
 use crate::format::{Chunk, Entry, Gap, INDEX, Index, LOG, Manifest, ObjectId, PROVISIONAL};
 use crate::settings::reserve;
@@ -163,7 +163,7 @@ async fn read_snapshot(io: &Io, path: &Path) -> Result<Bytes> {
     if snapshot.is_empty()
         && let Some(directory) = path.parent()
     {
-        io.file(directory, Request::CheckDir(directory.to_owned())).await?;
+        io.file(directory, Request::List(directory.to_owned(), Details::None)).await?;
     }
     Ok(snapshot)
 }

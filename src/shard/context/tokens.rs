@@ -19,7 +19,7 @@ macro_rules! token_owners {
 }
 
 token_owners! {
-    /// File operations of startup and shutdown.
+    /// File operations of the renewal, of postponed startup steps and of shutdown.
     Lifecycle,
     /// The metadata log.
     Metadata,
@@ -43,8 +43,8 @@ token_owners! {
     Quorum,
     /// Write-ahead logs.
     Wal,
-    /// The replay of write-ahead logs at startup.
-    Replay,
+    /// The tasks of startup.
+    Startup,
     /// Snapshots of group coordinators, and the matching of their regular expressions.
     GroupTasks,
     /// Tiered storage.

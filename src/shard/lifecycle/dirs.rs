@@ -1,7 +1,7 @@
 //! Validates that the node's directories belong together, and finds the one with the metadata log.
 //! The decision depends on their contents, never on their order or paths.
 //!
-//! An inconsistency aborts startup before anything is modified. This module does no I/O: `start.rs`
+//! An inconsistency aborts startup before anything is modified. This module does no I/O: `scan.rs`
 //! scans the directories. `locations.rs` locates the partitions after the metadata log is read.
 //!
 //! Source: Kafka's `MetaPropertiesEnsemble.verify` and `KafkaRaftServer.initializeLogDirs`.
@@ -29,6 +29,8 @@ pub(super) struct DirScan {
     pub has_metadata_log: bool,
     /// Whether that log has more than what formatting writes.
     pub has_metadata_records: bool,
+    /// The end offset and file name of its newest metadata snapshot.
+    pub snapshot: Option<(i64, String)>,
     /// One of its partition directories. This is searched for only if there is no metadata log.
     pub partition: Option<String>,
     /// Why the directory is unusable.

@@ -15,29 +15,13 @@ use crate::logging::target;
 use crate::setup::METADATA_LEADER_EPOCH;
 use crate::shard::context::{MessageBatch, TokenOwner};
 use crate::shard::lifecycle::membership::StartMode;
-use crate::shard::lifecycle::start::StartupOp;
 use crate::shard::lifecycle::{Supervisor, Timer};
-use crate::shard::metadata::{controller, metadata_log_config, snapshot};
+use crate::shard::metadata::{controller, metadata_log_config};
 
 /// The size of one read of the metadata log.
 const REPLAY_BYTES: u32 = 4 << 20;
 
 impl Supervisor<'_> {
-    /// Reads the bootstrap records, in case this controller becomes the cluster's first leader.
-    pub(super) fn read_bootstrap_records(&mut self) {
-        if self.cx.setup.controller_endpoints.is_empty() {
-            return;
-        }
-
-        let directory = self.cx.metadata_directory();
-        for path in [
-            directory.join(snapshot::name(0, 0)),
-            directory.with_file_name(snapshot::BOOTSTRAP_FILE),
-        ] {
-            self.start_read(StartupOp::Bootstrap, self.cx.metadata_dir, path);
-        }
-    }
-
     pub(super) fn open_metadata(&mut self) {
         let spec = LogSpec {
             owner: TokenOwner::Metadata.id(),
@@ -207,10 +191,7 @@ impl Supervisor<'_> {
 
         match stored.start_mode(&self.cx.setup) {
             Err(error) => return self.cx.fail(error.to_string()),
-            Ok(StartMode::OwnController) => {
-                self.lifecycle.start.image = Some(image);
-                return self.next_stage();
-            }
+            Ok(StartMode::OwnController) => return self.on_metadata_caught_up(image),
             Ok(StartMode::ControllerQuorum) => self.enter_controller_quorum(),
             Ok(StartMode::JoinedQuorum) => {}
         }

@@ -14,16 +14,18 @@
 
 use std::collections::BTreeSet;
 
-use millrace_io::Op;
+use millrace_io::task::Io;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 use tracing::{info, warn};
 
 use crate::logging::target;
+use crate::setup::Setup;
 use crate::shard::context::PartitionId;
 use crate::shard::context::move_id::{DELETE, FUTURE, MoveId, split_suffixed, suffixed_name};
 use crate::shard::lifecycle::Supervisor;
-use crate::shard::lifecycle::start::StartupOp;
+use crate::shard::lifecycle::errors::StartError;
+use crate::shard::lifecycle::prepare::{Rename, sync_dirs};
 use crate::shard::lifecycle::strays::partition_of;
 
 /// The replica that a directory of a move belongs to.
@@ -41,6 +43,35 @@ struct Remnant {
     name: String,
     unique: MoveId,
     replica: Option<Replica>,
+}
+
+/// The file operations that complete the committed moves.
+pub(super) struct CommittedMoves {
+    /// The log directories in which a rename to `-delete` has committed a move.
+    sources: BTreeSet<usize>,
+    /// The copies that take the names of their partitions.
+    promotions: Vec<Rename>,
+}
+
+/// Makes the renames that committed the moves durable, and then lets the copies take over.
+pub(super) async fn complete_moves(
+    io: &Io,
+    setup: &Setup,
+    moves: CommittedMoves,
+) -> Result<(), StartError> {
+    sync_dirs(io, setup, moves.sources).await?;
+
+    let mut renames = Vec::new();
+    for Rename { dir, from, to } in moves.promotions {
+        let parent = &setup.dir(dir).path;
+        info!(target: target::STORAGE, partition = to, "completing the move to {}", parent.display());
+        renames.push((dir, io.rename(parent.join(from), parent.join(to))));
+    }
+
+    for (dir, rename) in renames {
+        rename.await.map_err(|error| StartError::directory(setup.dir(dir), error))?;
+    }
+    Ok(())
 }
 
 impl Supervisor<'_> {
@@ -74,21 +105,15 @@ impl Supervisor<'_> {
         start.directories.iter().filter_map(parse).collect()
     }
 
-    /// Makes the renames that committed moves durable, before their copies take over.
-    pub(super) fn sync_replaced(&mut self) {
-        let replaced = self.remnants(DELETE).into_iter().filter(|remnant| remnant.unique.is_own());
-        for dir in replaced.map(|remnant| remnant.dir).collect::<BTreeSet<_>>() {
-            let path = self.cx.setup.log_dirs[dir].path.clone();
-            self.start_op(StartupOp::Directory, dir, |token| Op::SyncDir { token, path });
-        }
-    }
-
     /// Decides what happens to each `-future` and `-delete` directory, as in the module's table.
-    pub(super) fn resolve_moves(&mut self) {
+    pub(super) fn resolve_moves(&mut self) -> CommittedMoves {
         let mut replaced = self.remnants(DELETE);
-        replaced.retain(|remnant| remnant.unique.is_own() && remnant.replica.is_some());
+        replaced.retain(|remnant| remnant.unique.is_own());
+        let sources = replaced.iter().map(|remnant| remnant.dir).collect();
+        replaced.retain(|remnant| remnant.replica.is_some());
         let committed: BTreeSet<MoveId> = replaced.iter().map(|remnant| remnant.unique).collect();
 
+        let mut promotions = Vec::new();
         let mut futures = self.remnants(FUTURE);
         // Committed copies come first, so that the other copies find the partition's directory.
         futures.sort_by_key(|remnant| !committed.contains(&remnant.unique));
@@ -101,7 +126,8 @@ impl Supervisor<'_> {
             let exists = self.has_directory(&replica.name);
             let is_assigned = !unique.is_own() && self.directory_id(dir) == Some(replica.assigned);
             if committed.contains(&unique) || (is_assigned && !exists) {
-                self.promote(dir, &name, replica.name);
+                self.record_promotion(dir, replica.name.clone());
+                promotions.push(Rename { dir, from: name, to: replica.name });
             } else if exists {
                 self.lifecycle.start.on_disk.futures.push((Some(replica.id), dir, name));
             } else {
@@ -124,21 +150,15 @@ impl Supervisor<'_> {
                 self.lifecycle.start.moved_away.insert(replica.id);
             }
         }
+        CommittedMoves { sources, promotions }
     }
 
     fn has_directory(&self, name: &str) -> bool {
         self.lifecycle.start.on_disk.names.iter().any(|names| names.contains(name))
     }
 
-    /// Renames the copy `future` to the partition's directory name.
-    fn promote(&mut self, dir: usize, future: &str, name: String) {
-        let parent = &self.cx.setup.log_dirs[dir].path;
-        info!(target: target::STORAGE, partition = name, "completing the move to {}", parent.display());
-
-        let from = parent.join(future);
-        let to = parent.join(&name);
-        self.start_op(StartupOp::Directory, dir, |token| Op::Rename { token, from, to });
-
+    /// Records that a copy will become the partition directory `name`.
+    fn record_promotion(&mut self, dir: usize, name: String) {
         let start = &mut self.lifecycle.start;
         start.on_disk.names[dir].insert(name.clone());
         start.directories.push((dir, name));

@@ -1,4 +1,4 @@
-//! Acts on the partitions' locations at startup. It formats new log directories, logs what is
+//! Acts on the partitions' locations at startup. It gives new log directories ids, logs what is
 //! offline, and aborts if the metadata log cannot belong to these directories.
 
 use bytes::Bytes;
@@ -6,7 +6,6 @@ use millrace_engine::partition_metadata::{
     META_PROPERTIES_FILE, MetaProperties, write_meta_properties,
 };
 use millrace_engine::{Offset, OtherReplicas};
-use millrace_io::Op;
 use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::controller::tier::any_tiered_topic;
 use millrace_replication::{BrokerId, Image, directory};
@@ -17,8 +16,7 @@ use crate::logging::target;
 use crate::shard::context::{PartitionId, other_replicas};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::locations::{self, Duplicate, Locations, Rules, Source};
-use crate::shard::lifecycle::postponed::Job;
-use crate::shard::lifecycle::start::StartupOp;
+use crate::shard::lifecycle::prepare::PropertiesFile;
 use crate::shard::metadata::Registration;
 
 /// The most partitions that one log line names.
@@ -26,7 +24,7 @@ const NAMED_MAX: usize = 5;
 
 /// The partition directories conflict with each other or with the metadata.
 #[derive(Debug, thiserror::Error)]
-enum PlacementError {
+pub(super) enum PlacementError {
     #[error(
         "{first} and {second} are the same partition, and only one can be served; move the older \
          one away (millrace log verify shows where each ends) and restart"
@@ -37,49 +35,46 @@ enum PlacementError {
          metadata log that belongs to these log directories, and restart"
     )]
     OutdatedMetadata { metadata: String, partition: String },
+    #[error("topic {0} is tiered, so this node needs millrace.tier.url")]
+    NoObjectStore(String),
 }
 
 impl Supervisor<'_> {
-    /// Locates the partitions and starts using new log directories.
+    /// Locates the partitions and returns the files that format new log directories.
     ///
     /// An empty directory may be the mount point of a missing disk, which would hide anything
     /// written there when it returns. While partitions are offline, a new directory is therefore
     /// used only if a filesystem is mounted on it.
-    pub(super) fn place_partitions(&mut self) {
-        if let Err(reason) = self.check_strays() {
-            return self.cx.fail(reason.to_string());
-        }
-        let Some(image) = self.lifecycle.start.image.clone() else { return };
+    pub(super) fn place_partitions(
+        &mut self,
+        image: &Image,
+    ) -> Result<Vec<PropertiesFile>, PlacementError> {
+        self.check_strays()?;
         if self.cx.setup.tier.is_none()
-            && let Some(topic) = any_tiered_topic(&image)
+            && let Some(topic) = any_tiered_topic(image)
         {
-            return self
-                .cx
-                .fail(format!("topic {topic} is tiered, so this node needs millrace.tier.url"));
+            return Err(PlacementError::NoObjectStore(topic.to_owned()));
         }
 
-        self.resolve_kafka_duplicates(&image);
-        let has_lost_records = self.find_missing_directories(&image);
+        self.resolve_kafka_duplicates(image);
+        let has_lost_records = self.find_missing_directories(image);
 
         let dirs = 0..self.cx.setup.log_dirs.len();
         let stored_ids: Vec<Option<Uuid>> = dirs.map(|dir| self.directory_id(dir)).collect();
         let (mut ids, mut unused) = self.assign_directory_ids(&stored_ids);
-        let mut locations = match self.find_locations(&image, &ids) {
-            Ok(locations) => locations,
-            Err(reason) => return self.cx.fail(reason.to_string()),
-        };
+        let mut locations = self.find_locations(image, &ids)?;
 
         // If no partition is offline, no disk is missing, so the empty directories can be used too.
         if locations.offline.is_empty() && !unused.is_empty() {
             for dir in unused.drain(..) {
                 ids[dir] = Some(self.cx.random.uuid());
             }
-            locations = self.find_locations(&image, &ids).unwrap_or(locations);
+            locations = self.find_locations(image, &ids).unwrap_or(locations);
         }
 
         self.report_offline(&locations, &unused);
         self.report_unclean_dirs(&stored_ids);
-        let metadata = self.write_properties(&stored_ids, &ids);
+        let (metadata, files) = self.plan_properties(&stored_ids, &ids);
         self.lifecycle.registration = Registration {
             log_dirs: ids.iter().flatten().copied().collect(),
             metadata,
@@ -96,8 +91,9 @@ impl Supervisor<'_> {
         let on_disk = &mut self.lifecycle.start.on_disk;
         on_disk.locations = locations.by_partition;
         on_disk.has_new_disks =
-            locations::are_all_new(&image, BrokerId(self.cx.setup.node_id), &ids);
+            locations::are_all_new(image, BrokerId(self.cx.setup.node_id), &ids);
         on_disk.directory_ids = ids;
+        Ok(files)
     }
 
     /// Returns the id of each log directory, with new ids for those that are safe to use. The second
@@ -320,25 +316,13 @@ impl Supervisor<'_> {
         MetaProperties { cluster_id, node_id: self.cx.setup.node_id, directory_id: Some(id) }
     }
 
-    /// Persists this node's identity before it accepts a record or casts a vote, because the next
-    /// process must have the same identity.
-    pub(super) fn mark_metadata_dir(&mut self) {
-        let dir = self.cx.metadata_dir;
-        let id = self.plan_directory_id();
-        let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
-        if let Some(failure) = &self.lifecycle.start.scans[dir].failure {
-            return self.cx.fail(format!("{}: {failure}", path.display()));
-        }
-
-        let properties = self.properties(id);
-        let content = Bytes::from(write_meta_properties(&properties));
-        self.lifecycle.start.scans[dir].properties = Some(properties);
-        self.start_op(StartupOp::Directory, dir, |token| Op::WriteWhole { token, path, content });
-    }
-
-    /// Writes `meta.properties` to each directory that has just received an id, including a
-    /// separate metadata directory. Returns the id of the metadata directory.
-    fn write_properties(&mut self, stored_ids: &[Option<Uuid>], ids: &[Option<Uuid>]) -> Uuid {
+    /// Returns the id of the metadata directory, and a `meta.properties` for each directory that
+    /// has just received an id, including a separate metadata directory.
+    fn plan_properties(
+        &mut self,
+        stored_ids: &[Option<Uuid>],
+        ids: &[Option<Uuid>],
+    ) -> (Uuid, Vec<PropertiesFile>) {
         let has_stored_cluster_id =
             self.lifecycle.start.scans.iter().any(|dir| dir.properties.is_some());
         let mut unwritten: Vec<(usize, Uuid)> = Vec::new();
@@ -359,17 +343,12 @@ impl Supervisor<'_> {
             unwritten.push((metadata_dir, metadata_id));
         }
 
-        for (dir, id) in unwritten {
-            let path = self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE);
-            let content = Bytes::from(write_meta_properties(&self.properties(id)));
-            let job = Job::Properties { path: path.clone(), content: content.clone() };
-            let write = |token| Op::WriteWhole { token, path, content };
-            let seq = self.start_op(StartupOp::Directory, dir, write);
-            // The write may be postponed on a full disk only if the cluster id is stored already.
-            if has_stored_cluster_id {
-                self.lifecycle.start.deferrable.insert(seq, job);
-            }
-        }
-        metadata_id
+        let files = unwritten.into_iter().map(|(dir, id)| PropertiesFile {
+            dir,
+            path: self.cx.setup.dir(dir).path.join(META_PROPERTIES_FILE),
+            content: Bytes::from(write_meta_properties(&self.properties(id))),
+            may_postpone: has_stored_cluster_id,
+        });
+        (metadata_id, files.collect())
     }
 }

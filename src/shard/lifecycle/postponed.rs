@@ -45,24 +45,8 @@ pub(super) struct Postponed {
 impl Supervisor<'_> {
     /// Postpones a startup step that failed because the disk is full.
     pub(super) fn postpone(&mut self, job: Job) {
-        match &job {
-            Job::Properties { path, .. } => {
-                warn!(
-                    target: target::STORAGE,
-                    "{}: the disk is full; the file will be written when there is space",
-                    path.display()
-                );
-            }
-            Job::Stray { dir, directory, .. } | Job::Sync { dir, directory, .. } => {
-                let parent = self.cx.setup.log_dirs[*dir].path.display();
-                warn!(
-                    target: target::STORAGE,
-                    "{parent}: {directory} is not a replica of this node and cannot be \
-                     renamed because the disk is full; a new partition of that name stays offline \
-                     until there is space"
-                );
-                self.lifecycle.start.on_disk.occupied.insert((*dir, directory.clone()));
-            }
+        if let Job::Stray { dir, directory, .. } = &job {
+            self.lifecycle.start.on_disk.occupied.insert((*dir, directory.clone()));
         }
         self.lifecycle.postponed.jobs.push_back(job);
     }

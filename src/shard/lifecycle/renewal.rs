@@ -29,7 +29,7 @@ use crate::logging::target;
 use crate::shard::context::{
     MARKER_SHARD, MessageBatch, PartitionId, Phase, StartupState, checkpoint_name,
 };
-use crate::shard::lifecycle::replay::with_advice;
+use crate::shard::lifecycle::errors::with_advice;
 use crate::shard::lifecycle::{LifecycleMessage, Supervisor, Timer, token};
 
 const TOKEN: Token = token((1 << 28) + 1);

@@ -14,30 +14,39 @@
 //!
 //! Source: Kafka's `LogManager.isStrayKraftReplica`, KIP-858.
 
+use std::path::PathBuf;
+
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
-use millrace_io::{Details, IoError, Op};
+use millrace_io::task::Io;
+use millrace_io::{Details, DirEntry, IoError};
 use millrace_replication::{BrokerId, Image};
 use tracing::warn;
 
 use crate::logging::target;
-use crate::setup::METADATA_DIRECTORY;
+use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::shard::context::PartitionId;
 use crate::shard::context::move_id::{DELETE, split_suffixed, suffixed_name};
-use crate::shard::context::{PartitionId, TokenOwner};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
-use crate::shard::lifecycle::postponed::Job;
-use crate::shard::lifecycle::start::{Outcome, StartupOp};
+use crate::shard::lifecycle::load::TEXT_BYTES_MAX;
+use crate::shard::lifecycle::prepare::Rename;
 
-/// The token sequence number of removals whose result is ignored.
-const SEQ_REMOVAL: u32 = (1 << 29) - 1;
+/// The directories whose names are not enough to accept them. Each number is a log directory.
+#[derive(Default)]
+pub(super) struct Suspects {
+    /// These are left over from interrupted deletions.
+    leftovers: Vec<PathBuf>,
+    /// This node has no partitions with these names.
+    unknown: Vec<(usize, String)>,
+    /// These have the name of a partition, but may belong to an earlier topic.
+    unverified: Vec<(usize, String, PartitionId)>,
+}
 
-/// A directory whose contents must be inspected.
-#[derive(Clone, Debug)]
-pub(crate) struct Suspect {
-    pub(super) dir: usize,
-    pub(super) directory: String,
-    /// The partition with this name, or `None` if there is none or the metadata is not loaded yet.
-    pub(super) partition: Option<PartitionId>,
+/// What the suspects turned out to be. Each number is a log directory.
+#[derive(Default)]
+pub(super) struct Inspection {
+    pub(super) partitions: Vec<(usize, PartitionId)>,
+    pub(super) strays: Vec<(usize, String)>,
 }
 
 /// The classification of a directory by its name alone.
@@ -86,120 +95,98 @@ fn stray_name(directory: &str, unique: u128) -> String {
     suffixed_name(topic, index, unique, "stray")
 }
 
-impl Supervisor<'_> {
-    /// Classifies all directories by name, and inspects those for which the name is not enough.
-    pub(super) fn find_strays(&mut self) {
-        let Some(image) = self.lifecycle.start.image.clone() else { return };
-        let directories = std::mem::take(&mut self.lifecycle.start.directories);
+/// Whether a directory could be listed and has the files of a partition.
+pub(super) fn holds_partition(listing: Result<Vec<DirEntry>, IoError>) -> bool {
+    listing.is_ok_and(|entries| is_partition(entries.iter().map(|entry| entry.name.as_str())))
+}
 
-        for (dir, directory) in directories {
-            match classify(&image, BrokerId(self.cx.setup.node_id), &directory) {
-                DirectoryKind::Other => {}
-                DirectoryKind::Leftover => {
-                    let path = self.cx.setup.log_dirs[dir].path.join(&directory);
-                    let token = TokenOwner::Lifecycle.token(SEQ_REMOVAL);
-                    self.cx.ops.push(Op::Remove { token, path });
-                }
-                DirectoryKind::Stray => {
-                    self.inspect_directory(Suspect { dir, directory, partition: None });
-                }
-                DirectoryKind::Named(id)
-                    if self.lifecycle.start.on_disk.vouches_for(dir, &directory, id.topic) =>
-                {
-                    self.lifecycle.start.partition_dirs.entry(id).or_default().push(dir);
-                }
-                DirectoryKind::Named(id) => {
-                    self.inspect_directory(Suspect { dir, directory, partition: Some(id) });
-                }
-            }
-        }
+/// Inspects all suspects concurrently. One that cannot be read is never a stray.
+pub(super) async fn inspect(io: &Io, setup: &Setup, suspects: Suspects) -> Inspection {
+    for path in suspects.leftovers {
+        // Startup does not wait for the removal. If it fails, the next startup repeats it.
+        drop(io.remove(path));
     }
 
-    /// Reads a directory's topic id. If no partition has its name, it lists the directory instead,
-    /// to see whether it holds a partition.
-    pub(super) fn inspect_directory(&mut self, suspect: Suspect) {
-        let path = self.cx.setup.log_dirs[suspect.dir].path.join(&suspect.directory);
-        let seq = if suspect.partition.is_some() {
-            self.start_read(
-                StartupOp::PartitionMetadata,
-                suspect.dir,
-                path.join(PARTITION_METADATA_FILE),
-            )
+    let mut listings = Vec::new();
+    for (dir, directory) in suspects.unknown {
+        let path = setup.dir(dir).path.join(&directory);
+        listings.push((dir, directory, io.list(path, Details::All)));
+    }
+
+    let mut reads = Vec::new();
+    for (dir, directory, id) in suspects.unverified {
+        let path = setup.dir(dir).path.join(&directory).join(PARTITION_METADATA_FILE);
+        reads.push((dir, directory, id, io.read_whole(path, TEXT_BYTES_MAX)));
+    }
+
+    let mut inspection = Inspection::default();
+    for (dir, directory, listing) in listings {
+        if holds_partition(listing.await) {
+            inspection.strays.push((dir, directory));
+        }
+    }
+    for (dir, directory, id, read) in reads {
+        if read.await.is_ok_and(|content| names_other_topic(&content, &directory, id)) {
+            inspection.strays.push((dir, directory));
         } else {
-            let list = |token| Op::List { token, path, details: Details::All };
-            self.start_op(StartupOp::PartitionEntries, suspect.dir, list)
-        };
-        self.lifecycle.start.suspects.insert(seq, suspect);
-    }
-
-    /// Handles the result of inspecting a directory.
-    pub(super) fn on_suspect(&mut self, suspect: Suspect, outcome: Result<Outcome, IoError>) {
-        let Suspect { dir, directory, partition } = suspect;
-        let start = &mut self.lifecycle.start;
-        let Some(id) = partition else {
-            let Ok(Outcome::Listed(entries)) = outcome else { return };
-            if !is_partition(entries.iter().map(|entry| entry.name.as_str())) {
-                return;
-            }
-
-            // Before the metadata is loaded, a partition only shows that the directory was in use.
-            if start.image.is_some() {
-                start.strays.push((dir, directory));
-            } else {
-                start.scans[dir].partition.get_or_insert(directory);
-            }
-            return;
-        };
-
-        if let Ok(Outcome::Read(content)) = outcome {
-            match read_partition_metadata(&content) {
-                Ok(topic) if topic == id.topic => {}
-                Ok(_) => return start.strays.push((dir, directory)),
-                Err(error) => warn!(
-                    target: target::STORAGE,
-                    partition = %directory,
-                    "cannot read {PARTITION_METADATA_FILE}: {error}; assuming that the directory \
-                     belongs to the topic of that name"
-                ),
-            }
+            inspection.partitions.push((dir, id));
         }
-        self.lifecycle.start.partition_dirs.entry(id).or_default().push(dir);
     }
+    inspection
+}
 
-    /// Renames the stray directories.
-    pub(super) fn rename_strays(&mut self) {
-        let strays = std::mem::take(&mut self.lifecycle.start.strays);
-        for (dir, directory) in strays {
-            let parent = self.cx.setup.log_dirs[dir].path.clone();
-            let name = stray_name(&directory, self.cx.random.uuid().0);
+/// Whether the `partition.metadata` of `directory` has another topic id than `id`.
+fn names_other_topic(content: &[u8], directory: &str, id: PartitionId) -> bool {
+    match read_partition_metadata(content) {
+        Ok(topic) => topic != id.topic,
+        Err(error) => {
             warn!(
                 target: target::STORAGE,
-                "{}: {directory} is not a replica of this node, as after a move or a deletion; it \
-                 is renamed to {name}, which you can delete if its records are not needed",
-                parent.display()
+                partition = %directory,
+                "cannot read {PARTITION_METADATA_FILE}: {error}; assuming that the directory \
+                 belongs to the topic of that name"
             );
-
-            self.lifecycle.start.on_disk.names[dir].remove(&directory);
-            let from = parent.join(&directory);
-            let to = parent.join(&name);
-            let rename = |token| Op::Rename { token, from, to };
-            let seq = self.start_op(StartupOp::Directory, dir, rename);
-            self.lifecycle.start.deferrable.insert(seq, Job::Stray { dir, directory, name });
-            self.lifecycle.start.renamed_in.insert(dir);
+            false
         }
     }
+}
 
-    /// Fsyncs the log directories to make the renames durable. That includes those of a crashed
-    /// process, so that a power failure cannot bring back a checkpoint that it had replaced.
-    pub(super) fn sync_stray_dirs(&mut self) {
+impl Supervisor<'_> {
+    /// Classifies all directories by name, and returns those for which the name is not enough.
+    pub(super) fn classify_directories(&mut self, image: &Image) -> Suspects {
         let start = &mut self.lifecycle.start;
-        let is_unclean = |dir: &usize| start.on_disk.clean[*dir].is_none();
-        start.renamed_in.extend(start.on_disk.used_dirs().filter(is_unclean));
+        let mut suspects = Suspects::default();
 
-        for dir in std::mem::take(&mut start.renamed_in) {
-            let path = self.cx.setup.log_dirs[dir].path.clone();
-            self.start_op(StartupOp::Directory, dir, |token| Op::SyncDir { token, path });
+        for (dir, directory) in std::mem::take(&mut start.directories) {
+            match classify(image, BrokerId(self.cx.setup.node_id), &directory) {
+                DirectoryKind::Other => {}
+                DirectoryKind::Leftover => {
+                    suspects.leftovers.push(self.cx.setup.log_dirs[dir].path.join(directory));
+                }
+                DirectoryKind::Stray => suspects.unknown.push((dir, directory)),
+                DirectoryKind::Named(id)
+                    if start.on_disk.vouches_for(dir, &directory, id.topic) =>
+                {
+                    start.partition_dirs.entry(id).or_default().push(dir);
+                }
+                DirectoryKind::Named(id) => suspects.unverified.push((dir, directory, id)),
+            }
         }
+        suspects
+    }
+
+    /// Chooses the new names of the stray directories.
+    pub(super) fn plan_stray_renames(&mut self) -> Vec<Rename> {
+        let start = &mut self.lifecycle.start;
+        let mut renames = Vec::new();
+
+        for (dir, from) in std::mem::take(&mut start.strays) {
+            start.on_disk.names[dir].remove(&from);
+            start.renamed_in.insert(dir);
+            let to = stray_name(&from, self.cx.random.uuid().0);
+            renames.push(Rename { dir, from, to });
+        }
+        renames
     }
 }
 

@@ -82,12 +82,14 @@ impl PooledBuffer {
 impl std::ops::Deref for PooledBuffer {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 impl AsRef<[u8]> for PooledBuffer {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -49,6 +49,7 @@ impl fmt::Debug for FileRef {
 }
 
 impl PartialEq for FileRef {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.id == other.id
     }

@@ -392,6 +392,7 @@ pub enum Chunk {
 
 impl Chunk {
     /// Returns the chunk's length in bytes.
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.len(),
@@ -401,6 +402,7 @@ impl Chunk {
     }
 
     /// True if the chunk sends nothing.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

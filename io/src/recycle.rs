@@ -45,11 +45,13 @@ impl Element for Chunk {
 }
 
 /// Returns an empty vector, which has the capacity of a recycled one if there is any.
+#[inline]
 pub fn take<T: Element>() -> Vec<T> {
     T::with_free(Vec::pop).unwrap_or_default()
 }
 
 /// Drops the elements of a vector, and keeps its memory for [`take`] if it is small.
+#[inline]
 pub fn put<T: Element>(mut vector: Vec<T>) {
     vector.clear();
     if (1..=SMALL_BYTES_MAX / size_of::<T>()).contains(&vector.capacity()) {

@@ -13,11 +13,13 @@ impl Mono {
 
     /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
+    #[inline]
     pub const fn plus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms.saturating_mul(1_000_000)))
     }
 
     /// Returns the nanoseconds elapsed since `earlier`, or zero if `earlier` is later.
+    #[inline]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }

@@ -300,6 +300,7 @@ impl ApiKey {
     ];
 
     /// The key with this number, if it was ever assigned.
+    #[inline]
     pub fn from_code(code: i16) -> Option<Self> {
         Self::ALL.get(usize::try_from(code).ok()?).copied()
     }
@@ -315,6 +316,7 @@ impl ApiKey {
     }
 
     /// The first version with compact lengths and tagged fields, if there is one.
+    #[inline]
     pub const fn flexible_from(self) -> Option<i16> {
         match TABLE[self as usize].1 {
             NEVER => None,
@@ -323,6 +325,7 @@ impl ApiKey {
     }
 
     /// True when `version` of this API uses compact lengths and tagged fields.
+    #[inline]
     pub const fn is_flexible(self, version: i16) -> bool {
         version >= TABLE[self as usize].1
     }

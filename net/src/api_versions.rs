@@ -34,6 +34,7 @@ pub struct Advertised {
 
 impl Advertised {
     /// Returns whether `version` is served. Any other version gets UNSUPPORTED_VERSION.
+    #[inline]
     pub fn serves(&self, version: i16) -> bool {
         let min = if self.key == ApiKey::Produce { PRODUCE_SERVED_MIN } else { self.min };
         (min..=self.max).contains(&version)
@@ -41,6 +42,7 @@ impl Advertised {
 }
 
 /// The row of an API, if the codec has it.
+#[inline]
 pub fn advertised(key: ApiKey) -> Option<&'static Advertised> {
     TABLE.iter().find(|row| row.key == key)
 }

@@ -162,6 +162,7 @@ impl Connection {
     }
 
     /// Returns the in-memory size of the replies that have not been sent yet.
+    #[inline]
     pub const fn unsent_bytes(&self) -> usize {
         self.replies.bytes() + self.sending_bytes
     }
@@ -482,12 +483,14 @@ impl Connection {
     }
 
     /// Reserves the next slot in the reply order.
+    #[inline]
     pub const fn expect_reply(&mut self) -> ReplySlot {
         self.replies.reserve()
     }
 
     /// Stores a reply, including its length prefix, in its slot. An empty reply only frees the
     /// slot.
+    #[inline]
     pub fn reply(&mut self, slot: ReplySlot, chunks: Vec<Chunk>) {
         self.replies.put_chunks(slot, chunks);
     }
@@ -513,6 +516,7 @@ impl Connection {
     }
 
     /// Handles a completed send, after which [`Self::flush`] can send again.
+    #[inline]
     pub fn on_sent(&mut self) {
         assert!(self.sending, "a send ends that never began");
         self.sending = false;

@@ -138,6 +138,7 @@ impl<'a> FetchRequestView<'a> {
     }
 
     /// The topics in the order of the request.
+    #[inline]
     pub fn topics(&self) -> impl Iterator<Item = FetchTopicView<'a>> + use<'a> {
         let mut reader = self.topics.clone();
         let version = self.version;
@@ -168,6 +169,7 @@ impl<'a> FetchRequestView<'a> {
 
 impl FetchTopicView<'_> {
     /// The partitions in the order of the request.
+    #[inline]
     pub fn partitions(&self) -> impl Iterator<Item = FetchPartition> + use<'_> {
         let mut reader = self.partitions.clone();
         let version = self.version;

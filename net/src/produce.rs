@@ -106,6 +106,7 @@ impl<'a> ProduceRequestView<'a> {
     }
 
     /// The topics in the order of the request.
+    #[inline]
     pub fn topics(&self) -> impl Iterator<Item = ProduceTopicView<'a>> + use<'a> {
         let mut reader = self.topics.clone();
         let version = self.version;
@@ -126,6 +127,7 @@ impl<'a> ProduceRequestView<'a> {
 
 impl ProduceTopicView<'_> {
     /// The partitions in the order of the request.
+    #[inline]
     pub fn partitions(&self) -> impl Iterator<Item = ProducePartitionView> + use<'_> {
         let mut reader = self.partitions.clone();
         let form = self.form;

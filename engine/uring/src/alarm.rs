@@ -36,6 +36,7 @@ impl Alarm {
 
     /// Returns the timeout of a wait that must end by `deadline`, or `None` if the alarm ends it.
     /// The alarm is set for that if necessary.
+    #[inline]
     pub(crate) fn timeout_ns(
         &mut self,
         deadline: Mono,

@@ -143,17 +143,20 @@ pub struct Counter(AtomicU64);
 
 impl Counter {
     /// Adds one. Only the owning shard's thread may call this.
+    #[inline]
     pub(crate) fn bump(&self) {
         self.add(1);
     }
 
     /// Adds `n`. Only the owning shard's thread may call this.
+    #[inline]
     pub(crate) fn add(&self, n: u64) {
         let value = self.0.load(Ordering::Relaxed);
         self.0.store(value.wrapping_add(n), Ordering::Relaxed);
     }
 
     /// Returns the current value.
+    #[inline]
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

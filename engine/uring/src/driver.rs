@@ -652,6 +652,7 @@ impl Shared {
     }
 }
 
+#[inline]
 fn bytes_of(chunks: &[Bytes]) -> usize {
     chunks.iter().map(Bytes::len).sum()
 }

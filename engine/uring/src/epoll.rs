@@ -226,6 +226,7 @@ impl Epoll {
         self.sockets.len()
     }
 
+    #[inline]
     fn enqueue(&mut self, key: Key) {
         if let Some(socket) = self.sockets.get_mut(key)
             && !socket.queued
@@ -243,6 +244,7 @@ impl Epoll {
     }
 
     /// Returns whether the next turn already has work.
+    #[inline]
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -283,6 +285,7 @@ impl Epoll {
     }
 
     /// Records the readiness of a socket, unless it has been closed since the event.
+    #[inline]
     fn on_edge(&mut self, key: Key, mask: EventFlags) {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
@@ -394,6 +397,7 @@ fn watch_listener(epoll: BorrowedFd<'_>, listener: BorrowedFd<'_>, index: u16) -
 }
 
 impl Socket {
+    #[inline]
     fn has_work(&self) -> bool {
         let receives = !matches!(self.receive, Receive::Stopped) && !self.reported_eof;
         (receives && self.readable && !self.reported_error)

@@ -120,6 +120,7 @@ impl FileHandle {
     }
 
     /// Returns whether repeated slow writes still keep the file's writes off the shard's thread.
+    #[inline]
     pub(crate) fn is_slow(&self, now: Mono) -> bool {
         now.0 < self.slow_until.load(Ordering::Relaxed)
     }
@@ -185,6 +186,7 @@ pub(crate) fn slices(from: u64, until: u64, bytes: u64) -> impl Iterator<Item = 
 }
 
 impl AsFd for FileHandle {
+    #[inline]
     fn as_fd(&self) -> BorrowedFd<'_> {
         let fd = self.fd.as_ref();
         fd.expect("the descriptor is taken out only in drop").as_fd()
@@ -206,6 +208,7 @@ impl Drop for FileHandle {
 }
 
 /// Returns the handle of a file. Panics if the file was not opened by a driver of this crate.
+#[inline]
 pub fn handle(file: &FileRef) -> &FileHandle {
     file.handle().expect("files are opened by the drivers of this crate")
 }

@@ -23,17 +23,20 @@ impl Parking {
     }
 
     /// Sets the flag. The shard calls this before its last check of the queues.
+    #[inline]
     pub(crate) fn prepare_to_park(&self) {
         self.asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
     /// Clears the flag after the shard has woken or decided not to sleep.
+    #[inline]
     pub(crate) fn unpark(&self) {
         self.asleep.store(false, Ordering::Relaxed);
     }
 
     /// Returns false if the shard will find work that was just published without being woken.
+    #[inline]
     pub(crate) fn is_asleep(&self) -> bool {
         fence(Ordering::SeqCst);
         self.asleep.load(Ordering::Relaxed)
@@ -41,6 +44,7 @@ impl Parking {
 
     /// Clears the flag, and returns whether the caller must wake the shard for work that was just
     /// published. Only one of several senders gets true.
+    #[inline]
     pub(crate) fn must_wake(&self) -> bool {
         // A swap would be correct too. But it also writes when the flag is clear, and loom may order
         // that write after a later `prepare_to_park`, which the memory model forbids.

@@ -50,6 +50,7 @@ impl ReceiveBuffers {
     }
 
     /// Returns an empty buffer for one receive.
+    #[inline]
     pub(crate) fn take(&mut self) -> BytesMut {
         self.whole.take()
     }

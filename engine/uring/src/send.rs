@@ -68,6 +68,7 @@ impl Sending {
     }
 
     /// Returns the remaining data if it is one in-memory chunk.
+    #[inline]
     pub(crate) fn only_bytes(&self) -> Option<&[u8]> {
         let [Chunk::Bytes(only)] = &self.chunks[self.index..] else { return None };
         Some(&only[self.offset..])
@@ -191,6 +192,7 @@ impl Sending {
     }
 
     /// Advances by `count` sent bytes and skips empty chunks.
+    #[inline]
     pub(crate) fn consume(&mut self, count: usize) {
         self.offset += count;
         while let Some(chunk) = self.chunks.get(self.index) {

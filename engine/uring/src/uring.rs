@@ -363,6 +363,7 @@ impl Uring {
         }
     }
 
+    #[inline]
     fn enqueue(&mut self, key: Key) {
         if let Some(socket) = self.sockets.get_mut(key)
             && !socket.queued
@@ -380,11 +381,13 @@ impl Uring {
         self.sends = 0;
     }
 
+    #[inline]
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// Returns the next time at which the backend itself has work.
+    #[inline]
     pub(crate) fn deadline(&self) -> Option<Mono> {
         self.resume_accepting_at
     }

@@ -68,6 +68,7 @@ impl Inbox {
         asleep
     }
 
+    #[inline]
     pub(crate) fn has_more(&self) -> bool {
         self.pending.load(Ordering::Acquire)
     }

@@ -43,6 +43,7 @@ pub(super) struct Replies {
 
 impl Replies {
     /// Returns the number of reserved slots that have not been sent.
+    #[inline]
     pub(super) fn len(&self) -> usize {
         usize::try_from(self.end - self.unsent).unwrap_or(usize::MAX)
     }
@@ -56,6 +57,7 @@ impl Replies {
         ReplySlot(self.end - 1)
     }
 
+    #[inline]
     pub(super) fn put_chunks(&mut self, slot: ReplySlot, chunks: Vec<Chunk>) {
         self.bytes += memory_bytes(&chunks);
         self.put(slot, Reply::Chunks(chunks));
@@ -172,6 +174,7 @@ impl Replies {
 }
 
 /// Returns the in-memory size of a reply, which excludes file ranges.
+#[inline]
 fn memory_bytes(chunks: &[Chunk]) -> usize {
     chunks.iter().filter(|chunk| matches!(chunk, Chunk::Bytes(_))).map(Chunk::len).sum()
 }

@@ -56,6 +56,7 @@ impl SessionCache {
 
     /// Checks an incremental fetch and advances the epoch. Returns the session's key, and its rank
     /// for the caller to update.
+    #[inline]
     pub fn resume(
         &mut self,
         now: Mono,

@@ -98,6 +98,7 @@ impl ProduceResponseWriter {
             .expect("the response is complete")
     }
 
+    #[inline]
     const fn form(&self) -> Form {
         field::form(self.version, FLEXIBLE_FROM)
     }

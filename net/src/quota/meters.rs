@@ -62,6 +62,7 @@ impl Meters {
     }
 
     /// Returns whether any limit of this kind is set.
+    #[inline]
     pub const fn has_limits(&self, kind: QuotaKind) -> bool {
         !self.rules[kind as usize].is_empty()
     }

@@ -200,6 +200,7 @@ pub fn null_or_empty<T: Default>(value: Option<T>, allowed: bool) -> Option<T> {
 }
 
 /// Writes a nullable string in the given encoding.
+#[inline]
 pub fn write_nullable_string(writer: &mut Writer, form: Form, value: Option<&str>) {
     match form {
         Form::Classic => writer.nullable_string(value),
@@ -208,6 +209,7 @@ pub fn write_nullable_string(writer: &mut Writer, form: Form, value: Option<&str
 }
 
 /// Writes a non-null string in the given encoding.
+#[inline]
 pub fn write_string(writer: &mut Writer, form: Form, value: &str) {
     write_nullable_string(writer, form, Some(value));
 }

@@ -139,6 +139,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a boolean. Any non-zero byte is true.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, WireError> {
         Ok(self.u8()? != 0)
     }

@@ -88,16 +88,19 @@ impl Writer {
     }
 
     /// Returns the bytes written so far.
+    #[inline]
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Returns the written bytes mutably, for patching a length or checksum in place.
+    #[inline]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.bytes
     }
 
     /// Consumes the writer and returns its buffer.
+    #[inline]
     pub fn into_vec(self) -> Vec<u8> {
         self.bytes
     }
@@ -134,11 +137,13 @@ impl Writer {
     }
 
     /// Writes a boolean as one byte.
+    #[inline]
     pub fn bool(&mut self, value: bool) {
         self.bytes.push(u8::from(value));
     }
 
     /// Writes a 16-byte UUID.
+    #[inline]
     pub fn uuid(&mut self, value: Uuid) {
         self.bytes.extend_from_slice(&value.0.to_be_bytes());
     }
@@ -150,11 +155,13 @@ impl Writer {
     }
 
     /// Writes a zig-zag varint, as used in record fields.
+    #[inline]
     pub fn varint(&mut self, value: i32) {
         self.varint_bits(((value << 1) ^ (value >> 31)).cast_unsigned().into());
     }
 
     /// Writes a zig-zag varint of up to 10 bytes, as used in record timestamps.
+    #[inline]
     pub fn varlong(&mut self, value: i64) {
         self.varint_bits(((value << 1) ^ (value >> 63)).cast_unsigned());
     }

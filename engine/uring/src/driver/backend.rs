@@ -118,6 +118,7 @@ impl ActiveBackend {
         }
     }
 
+    #[inline]
     pub(super) fn send(&mut self, socket: SocketId, chunks: Vec<Chunk>) {
         match self {
             Self::Epoll(epoll) => epoll.send(socket, chunks),

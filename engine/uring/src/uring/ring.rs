@@ -298,6 +298,7 @@ impl Ring {
     }
 
     /// Takes back the vector of [`Self::take_reaped`] for reuse.
+    #[inline]
     pub(crate) fn recycle_reaped(&mut self, mut entries: Vec<cqueue::Entry>) {
         entries.clear();
         if self.reaped.is_empty() {

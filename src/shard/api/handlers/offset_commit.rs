@@ -1,7 +1,7 @@
 //! OffsetCommit and OffsetDelete.
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupRequest, GroupResponse, commit_response};
+use millrace_coordinator::{GroupRequest, GroupResponse, Requester, commit_response};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use millrace_net::messages::offset_delete::{
@@ -31,7 +31,9 @@ impl Handler<'_> {
             return self.reply(to, &response);
         }
 
-        let query = GroupRequest::Commit(body, self.requester(to));
+        // A commit records no member, so the coordinator needs no client id or address.
+        let requester = Requester { version: to.version, ..Requester::default() };
+        let query = GroupRequest::Commit(body, requester);
         self.request_from_group(to, query, move |result| {
             let GroupResponse::Committed(committed) = result else { return None };
             put_codes(&mut response, codes_of(committed));
@@ -53,7 +55,7 @@ impl Handler<'_> {
             let existing =
                 if by_id { image.topic_by_id(topic.topic_id) } else { image.topic(&topic.name) };
             if let Some(existing) = existing {
-                topic.name = existing.name.to_string();
+                (*existing.name).clone_into(&mut topic.name);
                 topic.topic_id = existing.id;
             }
 

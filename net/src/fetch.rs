@@ -48,6 +48,7 @@ pub struct FetchResponseHead {
 
 impl FetchResponseWriter {
     /// Starts a response in `version` with `topic_count` topics.
+    #[inline]
     pub fn new(
         correlation_id: i32,
         version: i16,
@@ -82,6 +83,7 @@ impl FetchResponseWriter {
 
     /// Starts a topic with `partition_count` partitions. It encodes the name before version 13, and
     /// the ID from then on.
+    #[inline]
     pub fn topic(&mut self, name: &str, topic_id: Uuid, partition_count: usize) {
         assert!(self.topics_left > 0, "more topics than announced");
         let left = self.partitions_left;
@@ -157,6 +159,7 @@ impl FetchResponseWriter {
     }
 
     /// Returns the frame's chunks in wire order. `node_endpoints` is encoded from version 16 on.
+    #[inline]
     pub fn finish(mut self, node_endpoints: &[NodeEndpoint]) -> Vec<Chunk> {
         let topics = self.topics_left;
         let partitions = self.partitions_left;
@@ -186,6 +189,7 @@ impl FetchResponseWriter {
     }
 
     /// Ends the current run of fields. The following ones are written to `next`.
+    #[inline]
     fn end_fields(&mut self, next: Vec<u8>) {
         let fields = std::mem::replace(&mut self.writer, Writer::over(next)).into_vec();
         if self.head.is_none() {
@@ -197,6 +201,7 @@ impl FetchResponseWriter {
         }
     }
 
+    #[inline]
     fn end_struct(&mut self) {
         if self.form == Form::Compact {
             self.writer.no_tagged_fields();

@@ -3,6 +3,8 @@
 //! [`FetchRequestView::decode`] validates the whole request once, so iterating over the view cannot
 //! fail.
 
+#![expect(clippy::inline_always, reason = "a call would copy the reader and the views")]
+
 use crate::messages::fetch::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState,
 };
@@ -116,7 +118,9 @@ impl<'a> FetchRequestView<'a> {
         view.topic_count = field::not_null(field::read_count(reader, form, TOPIC_BYTES_MIN)?)?;
         view.topics = reader.clone();
         for _ in 0..view.topic_count {
-            view.partition_count += read_topic(reader, version)?.partition_count;
+            let count = read_topic(reader, version)?.partition_count;
+            skip_partitions(reader, version, count)?;
+            view.partition_count += count;
         }
 
         if version >= SESSION_FROM {
@@ -143,7 +147,14 @@ impl<'a> FetchRequestView<'a> {
         let mut reader = self.topics.clone();
         let version = self.version;
         // The request was already validated, so decoding a topic cannot fail.
-        (0..self.topic_count).map_while(move |_| read_topic(&mut reader, version).ok())
+        (0..self.topic_count).rev().map_while(move |following| {
+            let topic = read_topic(&mut reader, version).ok()?;
+            // The last topic's partitions need not be skipped, because nothing follows.
+            if following > 0 {
+                skip_partitions(&mut reader, version, topic.partition_count).ok()?;
+            }
+            Some(topic)
+        })
     }
 
     /// Iterates over the topics to remove from the session, in request order.
@@ -186,13 +197,20 @@ impl ForgottenTopicView<'_> {
     }
 }
 
-/// Reads a topic and all its partitions.
+/// Reads a topic up to its first partition.
+#[inline(always)]
 fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicView<'a>, WireError> {
     let form = field::form(version, FetchRequest::FLEXIBLE_FROM);
     let (name, topic_id) = read_name_or_id(reader, version)?;
     let count = field::read_count(reader, form, PARTITION_BYTES_MIN)?;
     let partition_count = field::not_null(count)?;
-    let partitions = reader.clone();
+    Ok(FetchTopicView { name, topic_id, partition_count, version, partitions: reader.clone() })
+}
+
+/// Validates and skips the rest of a topic.
+#[inline]
+fn skip_partitions(reader: &mut Reader<'_>, version: i16, count: usize) -> Result<(), WireError> {
+    let form = field::form(version, FetchRequest::FLEXIBLE_FROM);
 
     // This is the size of a partition without its tagged fields.
     let fixed_bytes = match version {
@@ -201,7 +219,7 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicVie
         9..=11 => 28,
         12.. => 32,
     };
-    for _ in 0..partition_count {
+    for _ in 0..count {
         // Only tagged fields can be invalid, so a partition without any is skipped.
         if form == Form::Classic {
             reader.raw(fixed_bytes)?;
@@ -212,8 +230,7 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicVie
         }
     }
 
-    end_struct(reader, form)?;
-    Ok(FetchTopicView { name, topic_id, partition_count, version, partitions })
+    end_struct(reader, form)
 }
 
 fn read_forgotten_topic<'a>(
@@ -230,6 +247,7 @@ fn read_forgotten_topic<'a>(
     Ok(ForgottenTopicView { name, topic_id, partition_count, partitions })
 }
 
+#[inline(always)]
 fn read_name_or_id<'a>(
     reader: &mut Reader<'a>,
     version: i16,
@@ -243,6 +261,7 @@ fn read_name_or_id<'a>(
 }
 
 /// Skips the tagged fields at the end of a flexible struct.
+#[inline(always)]
 fn end_struct(reader: &mut Reader<'_>, form: Form) -> Result<(), WireError> {
     match form {
         Form::Classic => Ok(()),

@@ -329,7 +329,16 @@ impl TaggedFields {
     }
 
     /// Writes the field count, followed by the fields.
-    pub fn finish(mut self, writer: &mut Writer) {
+    #[inline]
+    pub fn finish(self, writer: &mut Writer) {
+        if self.count == 0 {
+            writer.no_tagged_fields();
+        } else {
+            self.write_fields(writer);
+        }
+    }
+
+    fn write_fields(mut self, writer: &mut Writer) {
         if self.section.check().is_err() {
             writer.set_too_long();
         }

@@ -56,8 +56,10 @@ impl std::error::Error for WireError {}
 /// Reads Kafka's primitive types sequentially from a byte slice, without copying.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
+    /// The unread bytes. Unlike a position, they need only one bounds check for each read.
+    rest: &'a [u8],
+    /// The size of the whole input.
+    input_bytes: usize,
     /// The size of the long strings in the structs that enclose the position.
     pub(crate) enclosing_text_bytes: u32,
     pub(crate) repeated_text_bytes: u32,
@@ -79,7 +81,12 @@ macro_rules! fixed {
 impl<'a> Reader<'a> {
     /// Creates a reader at the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0, enclosing_text_bytes: 0, repeated_text_bytes: 0 }
+        Self {
+            rest: bytes,
+            input_bytes: bytes.len(),
+            enclosing_text_bytes: 0,
+            repeated_text_bytes: 0,
+        }
     }
 
     /// Returns the size of the long strings in the decoded messages, each counted once for every
@@ -92,31 +99,32 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the position of the next byte in the input.
+    #[inline]
     pub const fn position(&self) -> usize {
-        self.at
+        self.input_bytes - self.rest.len()
     }
 
     /// Returns the number of unread bytes.
+    #[inline]
     pub const fn remaining(&self) -> usize {
-        self.bytes.len() - self.at
+        self.rest.len()
     }
 
     /// Returns the unread bytes without consuming them.
     #[inline]
-    pub fn rest(&self) -> &'a [u8] {
-        &self.bytes[self.at..]
+    pub const fn rest(&self) -> &'a [u8] {
+        self.rest
     }
 
     /// Reads the next `length` bytes.
     #[inline(always)]
     pub fn raw(&mut self, length: usize) -> Result<&'a [u8], WireError> {
-        let left = self.remaining();
-        if length > left {
-            return Err(WireError::Short { at: self.bytes.len(), needed: length - left });
-        }
-        let start = self.at;
-        self.at += length;
-        Ok(&self.bytes[start..self.at])
+        let Some((bytes, rest)) = self.rest.split_at_checked(length) else {
+            let needed = length - self.remaining();
+            return Err(WireError::Short { at: self.input_bytes, needed });
+        };
+        self.rest = rest;
+        Ok(bytes)
     }
 
     fixed! {
@@ -158,7 +166,7 @@ impl<'a> Reader<'a> {
         if let Some(value) = self.short_varint() {
             return Ok(value);
         }
-        let start = self.at;
+        let start = self.position();
         let wide = self.varint_bits(5)?;
         u32::try_from(wide).map_err(|_| WireError::Varint { at: start })
     }
@@ -185,13 +193,13 @@ impl<'a> Reader<'a> {
         // The call gets a copy of the reader, so that this one can stay in registers.
         let mut copy = self.clone();
         let value = copy.long_varint(width_max);
-        self.at = copy.at;
+        self.rest = copy.rest;
         value
     }
 
     #[inline(never)]
     fn long_varint(&mut self, width_max: usize) -> Result<u64, WireError> {
-        let start = self.at;
+        let start = self.position();
         let mut value = 0_u64;
         for index in 0..width_max {
             let byte = self.u8()?;
@@ -211,12 +219,14 @@ impl<'a> Reader<'a> {
     /// Reads a varint of one or two bytes, as nearly all are. Otherwise it consumes nothing.
     #[inline(always)]
     fn short_varint(&mut self) -> Option<u32> {
-        let (value, width) = match *self.bytes.get(self.at..)? {
-            [low, ..] if low < 0x80 => (u32::from(low), 1),
-            [low, high, ..] if high < 0x80 => (u32::from(low & 0x7f) | u32::from(high) << 7, 2),
+        let (value, rest) = match self.rest {
+            [low, rest @ ..] if *low < 0x80 => (u32::from(*low), rest),
+            [low, high, rest @ ..] if *high < 0x80 => {
+                (u32::from(low & 0x7f) | u32::from(*high) << 7, rest)
+            }
             _ => return None,
         };
-        self.at += width;
+        self.rest = rest;
         Some(value)
     }
 
@@ -226,13 +236,13 @@ impl<'a> Reader<'a> {
         usize::try_from(length)
             .ok()
             .filter(|length| *length <= self.remaining())
-            .ok_or(WireError::Length { at: self.at, length })
+            .ok_or(WireError::Length { at: self.position(), length })
     }
 
     #[inline(always)]
     fn text(&mut self, length: i64) -> Result<&'a str, WireError> {
         let length = self.length(length)?;
-        let at = self.at;
+        let at = self.position();
         std::str::from_utf8(self.raw(length)?).map_err(|_| WireError::Utf8 { at })
     }
 
@@ -311,25 +321,25 @@ impl<'a> Reader<'a> {
         usize::try_from(count)
             .ok()
             .filter(|count| *count <= count_max)
-            .ok_or(WireError::Length { at: self.at, length: count })
+            .ok_or(WireError::Length { at: self.position(), length: count })
     }
 
     /// Skips a tagged-field section.
     #[inline]
     pub fn skip_tagged_fields(&mut self) -> Result<(), WireError> {
-        if self.bytes.get(self.at) == Some(&0) {
-            self.at += 1;
+        if let [0, rest @ ..] = self.rest {
+            self.rest = rest;
             return Ok(());
         }
-        self.at = self.clone().end_of_tagged_fields()?;
+        self.rest = self.clone().after_tagged_fields()?;
         Ok(())
     }
 
     /// This takes a copy of the reader, so that the caller's can stay in registers.
     #[cold]
-    fn end_of_tagged_fields(mut self) -> Result<usize, WireError> {
+    fn after_tagged_fields(mut self) -> Result<&'a [u8], WireError> {
         self.tagged_fields(|_, _| Ok(()))?;
-        Ok(self.at)
+        Ok(self.rest)
     }
 
     /// Reads a tagged-field section, and calls `field` with each tag and a reader over its bytes.

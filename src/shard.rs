@@ -194,6 +194,7 @@ impl Shard {
         earliest([self.next_timer(), self.replicas.wal_deadline()])
     }
 
+    #[inline]
     fn next_timer(&self) -> Option<Mono> {
         earliest([
             self.api.next_deadline(),
@@ -499,12 +500,14 @@ impl Shard {
     /// Works until nothing is left to do in this turn, and sends the responses that are ready.
     fn settle(&mut self) {
         loop {
-            self.network.run_client_tls(&mut self.cx);
-            self.network.run_peer_tls(&mut self.cx);
+            if !self.network.is_settled() {
+                self.network.run_client_tls(&mut self.cx);
+                self.network.run_peer_tls(&mut self.cx);
+            }
             self.deliver_events();
             self.settle_requests();
 
-            if !self.replicas.holds_replies() {
+            if self.network.has_unsent_replies() && !self.replicas.holds_replies() {
                 self.network.flush_clients(&mut self.cx);
             }
 

@@ -4,18 +4,21 @@ use std::collections::BTreeSet;
 
 use crate::Mono;
 
+/// Stands for no deadline, so that the earliest of several is a plain minimum.
+const NEVER: Mono = Mono(u64::MAX);
+
 /// A set of `(deadline, item)` pairs. Equal deadlines expire in the order of `T`, which keeps runs
 /// deterministic.
 #[derive(Debug)]
 pub struct Deadlines<T: Ord> {
     set: BTreeSet<(Mono, T)>,
     /// The earliest deadline. A shard reads it from every component in every turn.
-    first: Option<Mono>,
+    first: Mono,
 }
 
 impl<T: Ord> Default for Deadlines<T> {
     fn default() -> Self {
-        Self { set: BTreeSet::new(), first: None }
+        Self { set: BTreeSet::new(), first: NEVER }
     }
 }
 
@@ -23,14 +26,14 @@ impl<T: Ord> Deadlines<T> {
     /// Adds a deadline. An item may have several.
     pub fn add(&mut self, at: Mono, item: T) {
         self.set.insert((at, item));
-        self.first = Some(self.first.map_or(at, |first| first.min(at)));
+        self.first = self.first.min(at);
     }
 
     /// Cancels a deadline.
     pub fn remove(&mut self, at: Mono, item: T) {
         self.set.remove(&(at, item));
-        if self.first == Some(at) {
-            self.first = self.set.first().map(|(at, _)| *at);
+        if self.first == at {
+            self.first = self.set.first().map_or(NEVER, |(at, _)| *at);
         }
     }
 
@@ -54,18 +57,19 @@ impl<T: Ord> Deadlines<T> {
     }
 
     /// Returns the earliest deadline.
+    #[inline]
     pub const fn next(&self) -> Option<Mono> {
-        self.first
+        if self.first.0 == NEVER.0 { None } else { Some(self.first) }
     }
 
     /// Removes the earliest deadline and returns its item, if that deadline has expired.
     pub fn pop_due(&mut self, now: Mono) -> Option<T> {
-        if self.first? > now {
+        if self.first > now {
             return None;
         }
 
         let (_, item) = self.set.pop_first()?;
-        self.first = self.set.first().map(|(at, _)| *at);
+        self.first = self.set.first().map_or(NEVER, |(at, _)| *at);
         Some(item)
     }
 
@@ -83,10 +87,10 @@ impl<T: Ord> Deadlines<T> {
 /// Returns the earliest of several deadlines.
 #[inline]
 pub fn earliest<const N: usize>(deadlines: [Option<Mono>; N]) -> Option<Mono> {
-    let earliest_ns = deadlines.into_iter().fold(u64::MAX, |earliest_ns, deadline| {
-        earliest_ns.min(deadline.map_or(u64::MAX, |at| at.0))
-    });
-    (earliest_ns < u64::MAX).then_some(Mono(earliest_ns))
+    let earliest_ns = deadlines
+        .iter()
+        .fold(NEVER.0, |earliest_ns, deadline| earliest_ns.min(deadline.unwrap_or(NEVER).0));
+    (earliest_ns != NEVER.0).then_some(Mono(earliest_ns))
 }
 
 #[cfg(test)]

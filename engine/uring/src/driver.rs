@@ -9,6 +9,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_io::deadlines::earliest;
 use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
 use millrace_tcp::SocketBuffers;
 
@@ -200,7 +201,9 @@ impl<M: Send> Driver<M> {
             oversubscription.is_busy(clock::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
         });
         if !should_yield || self.light_targets.len() < GATHERING_SHARDS_MIN {
-            self.handle_light_messages();
+            if !self.light_targets.is_empty() {
+                self.handle_light_messages();
+            }
             self.collect(completions);
         }
 
@@ -291,7 +294,16 @@ impl<M: Send> Driver<M> {
     }
 
     /// Collects results, messages and connections from other threads.
+    #[inline]
     fn collect(&mut self, completions: &mut Vec<Completion<M>>) {
+        if self.shared.inbox.has_more() || self.mesh.has_incoming() || !self.connections.is_empty()
+        {
+            self.collect_pending(completions);
+        }
+    }
+
+    #[inline(never)]
+    fn collect_pending(&mut self, completions: &mut Vec<Completion<M>>) {
         self.shared.inbox.drain(completions, &mut self.connected);
         while let Some((token, connection)) = self.connected.pop() {
             let before = completions.len();
@@ -339,7 +351,7 @@ impl<M: Send> Driver<M> {
                     ActiveBackend::Epoll(epoll) => epoll.deadline(),
                     ActiveBackend::Uring(uring) => uring.deadline(),
                 };
-                let deadline = backend_deadline.into_iter().chain(deadline).min();
+                let deadline = earliest([backend_deadline, deadline]);
                 timeout_ns = deadline.and_then(|at| {
                     // Without a timeout, the kernel would end each batching wait after its minimum.
                     if self.shared.config.batch_wait_us > 0 {
@@ -569,6 +581,7 @@ impl Shared {
         self.jobs.push(Job { inbox, token, task });
     }
 
+    #[inline]
     fn flush_jobs(&mut self) {
         if self.jobs.is_empty() {
             return;

@@ -238,9 +238,12 @@ impl Epoll {
     }
 
     /// Starts a turn and advances the sockets that operations or the previous turn have queued.
+    #[inline]
     pub(crate) fn begin<M>(&mut self, completions: &mut Vec<Completion<M>>, counters: &Counters) {
         self.turn += 1;
-        self.advance_ready(completions, counters);
+        if self.has_ready() {
+            self.advance_ready(completions, counters);
+        }
     }
 
     /// Returns whether the next turn already has work.
@@ -372,11 +375,15 @@ impl Epoll {
     }
 
     /// Registers paused listeners again once the pause is over.
+    #[inline]
     pub(crate) fn maybe_resume_accepting(&mut self) {
-        if self.resume_accepting_at.is_none_or(|at| clock::mono() < at) {
-            return;
+        if self.resume_accepting_at.is_some_and(|at| at <= clock::mono()) {
+            self.resume_accepting();
         }
+    }
 
+    #[cold]
+    fn resume_accepting(&mut self) {
         self.resume_accepting_at = None;
         for (listener, index) in self.listeners.iter_mut().zip(0..=u16::MAX) {
             if !listener.paused {

@@ -124,6 +124,7 @@ impl<M: Send> MeshEnd<M> {
     }
 
     /// Publishes the queued items and calls `wake` for each sleeping target.
+    #[inline]
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
         for (outbox, waker) in self.outboxes.iter_mut().zip(&self.wakers) {
             let Some(outbox) = outbox else { continue };
@@ -158,11 +159,15 @@ impl<M: Send> MeshEnd<M> {
     /// Returns whether there are items to drain, or ring space for buffered items. The shard must
     /// not sleep in either case.
     pub(crate) fn has_more(&mut self) -> bool {
-        let mut inboxes = self.inboxes.iter_mut().flatten();
-        let mut outboxes = self.outboxes.iter_mut().flatten();
-        !self.loopback.is_empty()
-            || inboxes.any(spsc::Receiver::has_more)
-            || outboxes.any(|outbox| !outbox.overflow.is_empty() && outbox.ring.has_room())
+        let can_send =
+            |outbox: &mut Outbox<M>| !outbox.overflow.is_empty() && outbox.ring.has_room();
+        self.has_incoming() || self.outboxes.iter_mut().flatten().any(can_send)
+    }
+
+    /// Returns whether there are items to drain.
+    #[inline]
+    pub(crate) fn has_incoming(&mut self) -> bool {
+        !self.loopback.is_empty() || self.inboxes.iter_mut().flatten().any(spsc::Receiver::has_more)
     }
 
     /// Returns whether `to` has published items that it has not yet consumed.

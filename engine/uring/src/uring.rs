@@ -374,10 +374,13 @@ impl Uring {
     }
 
     /// Starts a turn and advances the sockets that operations or the previous turn have queued.
+    #[inline]
     pub(crate) fn begin<M>(&mut self, completions: &mut Vec<Completion<M>>) {
         self.turn += 1;
         self.maybe_resume_accepting();
-        self.advance_ready(completions);
+        if self.has_ready() {
+            self.advance_ready(completions);
+        }
         self.sends = 0;
     }
 
@@ -580,11 +583,15 @@ impl Uring {
         }
     }
 
+    #[inline]
     fn maybe_resume_accepting(&mut self) {
-        if self.resume_accepting_at.is_none_or(|at| clock::mono() < at) {
-            return;
+        if self.resume_accepting_at.is_some_and(|at| at <= clock::mono()) {
+            self.resume_accepting();
         }
+    }
 
+    #[cold]
+    fn resume_accepting(&mut self) {
         self.resume_accepting_at = None;
         for listener in mem::take(&mut self.paused) {
             let fd = Rc::clone(&self.listeners[usize::from(listener)]);

@@ -260,6 +260,15 @@ impl Client {
             || self.connection.unsent_bytes() > UNSENT_BYTES_MAX
     }
 
+    /// Returns false if a flush can neither send on, close nor resume the connection.
+    #[inline]
+    pub(super) fn may_need_flush(&self) -> bool {
+        self.connection.in_flight() > 0
+            || self.closing
+            || self.is_at_eof
+            || self.connection.is_paused()
+    }
+
     /// Returns whether a request that overlaps with no other may start now.
     pub(super) fn can_start_alone(&self) -> bool {
         self.busy == Busy::Idle && !self.is_blocked()

@@ -109,6 +109,7 @@ impl Network {
     }
 
     /// Returns the client that has this socket, and not a later socket in the same slot.
+    #[inline]
     pub(super) fn client_of(&self, socket: SocketId) -> Option<Key> {
         let key = (*self.sockets.get(socket.slot as usize)?)?;
         let client = self.clients.get(key)?;
@@ -288,10 +289,6 @@ impl Network {
 
     /// Sends the ready responses of every connection that has new ones.
     pub(crate) fn flush_clients(&mut self, cx: &mut Context) {
-        if self.flushable.is_empty() {
-            return;
-        }
-
         let mut flushable = std::mem::take(&mut self.flushable);
         for key in flushable.drain(..) {
             let Some(client) = self.clients.get_mut(key) else { continue };
@@ -364,7 +361,10 @@ impl Network {
             let send_ns = cx.now.mono.since(client.send_began);
             cx.counters.stage(Stage::Send).observe(send_ns);
             client.last_active = cx.now.mono;
-            self.flushable.push(key);
+
+            if client.may_need_flush() {
+                self.flushable.push(key);
+            }
             // Requests that were blocked by unsent responses may now run.
             if client.has_unstarted() {
                 self.runnable.push_back(key);

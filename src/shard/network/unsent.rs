@@ -46,16 +46,21 @@ impl Unsent {
     pub(super) fn update(&mut self, memory: &Memory, unsent_bytes: usize) -> bool {
         let is_large = unsent_bytes > UNSENT_BYTES_MAX;
         if is_large {
-            let budget = match &self.reservation {
-                Some(reservation) => reservation.budget(),
-                None if self.api.is_some_and(is_administrative) => &memory.admin_responses,
-                None => &memory.responses,
-            };
-            self.reservation = Some(budget.charge(unsent_bytes.saturating_sub(self.shared_bytes)));
+            self.charge(memory, unsent_bytes);
         } else if self.is_large() {
             *self = Self::default();
         }
         is_large
+    }
+
+    #[cold]
+    fn charge(&mut self, memory: &Memory, unsent_bytes: usize) {
+        let budget = match &self.reservation {
+            Some(reservation) => reservation.budget(),
+            None if self.api.is_some_and(is_administrative) => &memory.admin_responses,
+            None => &memory.responses,
+        };
+        self.reservation = Some(budget.charge(unsent_bytes.saturating_sub(self.shared_bytes)));
     }
 
     pub(super) const fn is_large(&self) -> bool {

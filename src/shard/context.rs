@@ -323,6 +323,7 @@ impl Context {
     }
 
     /// Sends a message to a shard. A message to this shard arrives in the same turn.
+    #[inline]
     pub(crate) fn send(&mut self, to: ShardId, message: impl Into<Message>) {
         if to == self.id {
             self.inbox.push_back(message.into());

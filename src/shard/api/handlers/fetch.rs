@@ -116,9 +116,7 @@ impl Handler<'_> {
                 return Err(ErrorCode::FetchSessionIdNotFound);
             }
         };
-        if let Some(deadline) = subscription.unused_at.take() {
-            self.api.deadlines.remove(deadline, key);
-        }
+        subscription.unused_at = None;
 
         let image = Arc::clone(&self.cx.image);
         subscription.parts.update(body, topic_key(&image, by_id), |part| {
@@ -135,8 +133,7 @@ impl Handler<'_> {
         }
 
         // The session's previous fetch may still be waiting on another connection.
-        if let Some(mut previous) = subscription.fetch.take() {
-            self.api.deadlines.reset(&mut previous.timer, None, key);
+        if let Some(previous) = subscription.fetch.take() {
             self.refuse_fetch(&previous.to, ErrorCode::InvalidFetchSessionEpoch);
         }
         Ok((key, kind))
@@ -176,7 +173,6 @@ impl Handler<'_> {
             max_bytes,
             has_negative_limit: body.max_bytes < 0,
             deadline: if may_wait { Some(self.cx.now.mono.plus_ms(wait_ms)) } else { None },
-            timer: None,
             has_read: false,
             parked: None,
         }
@@ -211,7 +207,8 @@ impl Handler<'_> {
             if replica.0 >= 0 {
                 fetch.is_follower
             } else {
-                self.network.may_topic(client, Operation::Read, name)
+                !self.network.has_authorizer()
+                    || self.network.may_topic(client, Operation::Read, name)
             }
         };
         // Consecutive partitions of a topic share one lookup and one authorization check.
@@ -275,7 +272,7 @@ impl Handler<'_> {
             self.respond_to_fetch(key);
         } else if let Some(fetch) = &mut subscription.fetch {
             fetch.parked = if subscription.in_flight == 0 { Some(now) } else { None };
-            self.api.deadlines.reset(&mut fetch.timer, fetch.deadline, key);
+            subscription.set_timer(&mut self.api.deadlines, key);
         }
     }
 
@@ -315,6 +312,12 @@ impl Handler<'_> {
     /// Handles the deadline of a long poll or of an unused session, whose consumer may have ended.
     pub(crate) fn on_fetch_due(&mut self, key: Key) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        subscription.timer = None;
+        // The timer may have been set for an earlier fetch of the session.
+        if subscription.deadline().is_none_or(|deadline| deadline > self.cx.now.mono) {
+            return subscription.set_timer(&mut self.api.deadlines, key);
+        }
+
         // `unused_at` is set only between fetches. Without it, the deadline is a long poll's.
         let Some(id) = subscription.unused_at.take().and(subscription.session_id) else {
             return self.expire_fetch(key);
@@ -325,8 +328,8 @@ impl Handler<'_> {
         if budget.used() > budget.limit() / 4 {
             self.close_session(id);
         } else {
-            let unused_at = self.cx.now.mono.plus_ms(UNUSED_SESSION_MS);
-            self.api.deadlines.reset(&mut subscription.unused_at, Some(unused_at), key);
+            subscription.unused_at = Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
+            subscription.set_timer(&mut self.api.deadlines, key);
         }
     }
 
@@ -369,24 +372,20 @@ impl Handler<'_> {
     /// `is_delivered` is true if the results were sent to the client.
     fn end_fetch(&mut self, key: Key, is_delivered: bool) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
-        if let Some(deadline) = subscription.fetch.take().and_then(|fetch| fetch.timer) {
-            self.api.deadlines.remove(deadline, key);
-        }
-        if subscription.reservation.is_some() {
-            let unused_at = if subscription.session_id.is_some() {
-                Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS))
-            } else {
-                None
-            };
-            self.api.deadlines.reset(&mut subscription.unused_at, unused_at, key);
-        }
+        subscription.fetch = None;
 
         if subscription.session_id.is_some() {
+            if subscription.reservation.is_some() {
+                subscription.unused_at = Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
+                subscription.set_timer(&mut self.api.deadlines, key);
+            }
             return subscription.drop_results(is_delivered);
         }
 
         let Some(Pending::Fetch(mut subscription)) = self.api.requests.remove(key) else { return };
         subscription.parts.clear(|part| self.replicas.unwatch(self.cx, part.waiter));
+        self.api.deadlines.reset(&mut subscription.timer, None, key);
+        subscription.unused_at = None;
         subscription.in_flight = 0;
         subscription.reservation = None;
 

@@ -180,6 +180,7 @@ fn is_in_memory(parts: &FetchSet<Part>, included: &[u32]) -> bool {
 }
 
 /// Writes a partition's entry with its records: from a recent append, or else as a file range.
+#[inline]
 fn write_partition(
     writer: &mut FetchResponseWriter,
     data: &PartitionData,
@@ -228,6 +229,7 @@ fn select(parts: &mut FetchSet<Part>, max_bytes: u32, included: &mut Vec<u32>) {
 }
 
 /// Builds a partition's response entry, without its records.
+#[inline]
 fn partition_data(
     cx: &Context,
     network: &Network,

@@ -6,6 +6,7 @@
 
 use millrace_io::Mono;
 use millrace_io::budget::{Budget, Reservation};
+use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::fetch_session::{Entry, FetchSet};
@@ -36,6 +37,8 @@ pub(crate) struct Subscription {
     pub(super) session_id: Option<i32>,
     /// When a session that holds a reservation counts as unused. It is set between fetches.
     pub(super) unused_at: Option<Mono>,
+    /// The time for which the timer is set. It may be earlier than [`Self::deadline`].
+    pub(super) timer: Option<Mono>,
     /// The number of reads and [`FetchMessage::Resume`] messages that have yet to arrive.
     pub(super) in_flight: usize,
     /// Whether a partition was woken since the last reads began.
@@ -84,8 +87,6 @@ pub(super) struct Fetch {
     pub has_negative_limit: bool,
     /// When the fetch responds with whatever is available. `None` if it must not wait any longer.
     pub deadline: Option<Mono>,
-    /// The time for which the fetch's timer is set.
-    pub timer: Option<Mono>,
     /// Whether the first reads have begun.
     pub has_read: bool,
     /// When the fetch started waiting for records. `None` while it is not waiting.
@@ -130,6 +131,7 @@ impl Fetch {
 
     /// Builds the read of a partition. It requests a waiter if the partition has none, and the
     /// fetch may wait or has a session.
+    #[inline]
     fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
         let request = &entry.request;
         let requester = &self.requester;
@@ -160,6 +162,7 @@ impl Fetch {
     }
 
     /// Stores a read result. As in Kafka, a negative limit fails only if there is data to read.
+    #[inline]
     fn store(&self, entry: &mut Entry<Part>, result: Result<ReadDone, ErrorCode>) {
         let part = &mut entry.state;
         if let Ok(done) = part.result.insert(result) {
@@ -178,6 +181,22 @@ impl Fetch {
 }
 
 impl Subscription {
+    /// Returns when the fetch stops waiting or, between fetches, when the session counts as unused.
+    pub(super) fn deadline(&self) -> Option<Mono> {
+        self.fetch.as_ref().map_or(self.unused_at, |fetch| fetch.deadline)
+    }
+
+    /// Ensures that the timer expires by the deadline. An earlier timer is kept, because nearly
+    /// every fetch of a busy session would cancel it and set a later one.
+    #[inline]
+    pub(super) fn set_timer(&mut self, deadlines: &mut Deadlines<Key>, key: Key) {
+        if let Some(deadline) = self.deadline()
+            && self.timer.is_none_or(|timer| deadline < timer)
+        {
+            deadlines.reset(&mut self.timer, Some(deadline), key);
+        }
+    }
+
     /// Reserves the memory of the partitions. Returns whether the subscription may keep it. The
     /// last quarter of the budget is only for fetches that respond at once.
     #[inline]

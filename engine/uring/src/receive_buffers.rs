@@ -80,11 +80,10 @@ impl ReceiveBuffers {
 
     /// Reclaims the buffers whose data has been dropped.
     pub(crate) fn reclaim(&mut self) {
-        for class in self.copies.iter_mut().chain([&mut self.whole]) {
-            if !class.delivered.is_empty() {
-                class.reclaim();
-            }
+        for class in &mut self.copies {
+            class.reclaim();
         }
+        self.whole.reclaim();
     }
 }
 
@@ -93,6 +92,7 @@ impl SizeClass {
         self.free.pop().unwrap_or_else(|| BytesMut::with_capacity(self.bytes))
     }
 
+    #[inline]
     fn deliver(&mut self, mut buffer: BytesMut) -> Bytes {
         let data = buffer.split().freeze();
         self.delivered.push((buffer, 0));
@@ -107,6 +107,7 @@ impl SizeClass {
         }
     }
 
+    #[inline]
     fn reclaim(&mut self) {
         for index in (0..self.delivered.len()).rev() {
             let (buffer, checks) = &mut self.delivered[index];

@@ -85,7 +85,9 @@ impl Sending {
     ) -> SendStep {
         let mut share = SEND_SHARE_BYTES;
         let mut is_joined = false;
-        if std::mem::take(&mut self.is_new) {
+        // Most responses are one chunk in memory, which needs neither joining nor a cork.
+        let is_plain = *cork == Cork::Off && matches!(self.chunks[..], [Chunk::Bytes(_)]);
+        if std::mem::take(&mut self.is_new) && !is_plain {
             is_joined = *cork != Cork::Never && self.join(joined, counters);
             self.set_cork(socket, cork, is_joined, counters);
         }

@@ -25,6 +25,8 @@ pub struct Node {
     pub id: BrokerId,
     /// The node's rack. All nodes without one count as one rack.
     pub rack: Option<String>,
+    /// Whether the cluster has a registration of the node. Without one, its rack is unknown.
+    pub is_registered: bool,
     /// Whether the placement rule lets the node receive replicas.
     pub availability: Availability,
     /// Whether the node is to hold replicas.
@@ -149,11 +151,17 @@ impl Node {
         Self {
             id,
             rack: None,
+            is_registered: true,
             availability: Availability::Open,
             role: Role::Member,
             disks: Vec::new(),
             arriving: 0,
         }
+    }
+
+    /// Returns a node that is known only from the replicas that are assigned to it.
+    pub(crate) fn unregistered(id: BrokerId) -> Self {
+        Self { is_registered: false, availability: Availability::Down, ..Self::new(id) }
     }
 
     /// Returns the disks among which the node chooses for a new replica.

@@ -137,7 +137,7 @@ impl<'a> Survey<'a> {
             self.image.live_brokers().map(|broker| (broker.id, broker.epoch)).collect();
 
         // A replica may be assigned to a node that is not registered, as after a restore.
-        let absent = |&id| (id, Node { availability: Availability::Down, ..Node::new(id) });
+        let absent = |&id| (id, Node::unregistered(id));
         let mut nodes: BTreeMap<_, _> = self.holdings.keys().map(absent).collect();
         for node in placement::nodes(self.image, &round.full_dirs) {
             let placement::Node { id, rack, availability, .. } = node;

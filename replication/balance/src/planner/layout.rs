@@ -61,7 +61,7 @@ impl<'a> Layout<'a> {
         let role = if goal.scope == Scope::Drain { Role::Drained } else { Role::Leaving };
         let mut index_of = |id| {
             *indexes.entry(id).or_insert_with(|| {
-                nodes.push(Node { availability: Availability::Down, role, ..Node::new(id) });
+                nodes.push(Node { role, ..Node::unregistered(id) });
                 spaces.push(Space { disks: Vec::new(), arriving: 0, departing: 0 });
                 nodes.len() - 1
             })
@@ -116,6 +116,19 @@ impl<'a> Layout<'a> {
     pub(super) fn keeps_racks(&self, partition: usize, from: usize, to: usize) -> bool {
         self.racks[from] == self.racks[to]
             || self.replicas_in_rack(partition, to) < self.replicas_in_rack(partition, from)
+    }
+
+    /// Whether a move leaves the partition in fewer racks.
+    pub(super) fn loses_rack(&self, partition: usize, from: usize, to: usize) -> bool {
+        if self.replicas_in_rack(partition, from) > 1 || self.keeps_racks(partition, from, to) {
+            return false;
+        }
+
+        // An unregistered node may have been in any rack of a member.
+        let is_in_unused_rack = |node: usize| {
+            self.nodes[node].role == Role::Member && self.replicas_in_rack(partition, node) == 0
+        };
+        self.nodes[from].is_registered || (0..self.nodes.len()).any(is_in_unused_rack)
     }
 
     /// Whether each disk that may get a replica stays below `percent` with `bytes` more.

@@ -108,9 +108,7 @@ fn evacuate(layer: &mut Layer<'_, '_>, partition: usize, from: usize) -> Result<
     }
 
     if let Some(to) = required_destination(layer, partition, Some(from)) {
-        let loses_rack = layout.replicas_in_rack(partition, from) == 1
-            && !layout.keeps_racks(partition, from, to);
-        if loses_rack && !is_manual {
+        if !is_manual && layout.loses_rack(partition, from, to) {
             return Err(Shortage::Racks);
         }
         layer.add_replica(partition, to, reason);

@@ -154,6 +154,25 @@ fn only_an_operator_gives_up_a_rack() {
 }
 
 #[test]
+fn unregistered_node_is_not_a_rack_of_its_own() {
+    let mut cluster = nodes("aab");
+    add_topic(&mut cluster, &[0, 2, 9], [GB]);
+
+    assert_eq!(execute(&mut cluster, REPAIR).obstacles, []);
+    assert_eq!(figures(&cluster, |load| load.bytes), [GB; 3]);
+}
+
+#[test]
+fn replica_of_an_unregistered_node_waits_for_an_unused_rack() {
+    let mut cluster = nodes("aab");
+    add_topic(&mut cluster, &[0, 9], [GB]);
+    cluster.nodes[2].availability = Availability::Down;
+
+    let obstacle = Obstacle::Replicas { node: BrokerId(9), count: 1, shortage: Shortage::Racks };
+    assert_eq!(plan(&cluster, REPAIR).obstacles, [obstacle]);
+}
+
+#[test]
 fn small_disk_is_not_filled_and_moves_in_flight_count() {
     let mut cluster = nodes("aa");
     add_topic(&mut cluster, &[0], [GB; 100]);

@@ -86,6 +86,9 @@ impl FromStr for Start {
             return Ok(Self::Time(crate::now_ms().saturating_sub(age_ms)));
         }
         match text.parse::<i64>() {
+            Ok(0) if text.starts_with('-') => {
+                Err(format!("'{text}' is ambiguous: use 0 for offset 0, or end for the end"))
+            }
             Ok(number) if number < 0 => Ok(Self::Last(number.saturating_neg())),
             Ok(number) => Ok(Self::Offset(number)),
             Err(_) => parse_timestamp(text).map(Self::Time).ok_or_else(refuse),
@@ -107,5 +110,13 @@ mod tests {
         assert_eq!("2023-11-14T22:13:20Z".parse(), Ok(Start::Time(1_700_000_000_000)));
         assert!("yesterday".parse::<Start>().is_err());
         assert!("2023-13-01".parse::<Start>().is_err());
+    }
+
+    #[test]
+    fn negative_zero_is_refused() {
+        assert_eq!("0".parse(), Ok(Start::Offset(0)));
+        for text in ["-0", "-00"] {
+            assert!(text.parse::<Start>().is_err_and(|error| error.contains("ambiguous")));
+        }
     }
 }

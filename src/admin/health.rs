@@ -78,7 +78,8 @@ pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
     let serving = sources.serving_count();
     let shard_count = sources.shards.len();
     let offline = sources.sum(|shard| shard.partitions_offline.get());
-    let lagging = offline + sources.sum(|shard| shard.replicas_out_of_sync.get());
+    let lagging =
+        sources.sum(|shard| shard.replicas_without_log.get() + shard.replicas_out_of_sync.get());
     let blocker = match path {
         _ if serving < shard_count => Some(format!("{serving} of {shard_count} shards serve")),
         "/caughtup" if sources.sum(|shard| shard.caught_up.get()) == 0 => {

@@ -127,6 +127,8 @@ macro_rules! counters {
             pub cpu_ns: Counter,
             /// The thousandths of a CPU that the thread has used in the last window of 5 s.
             pub cpu_permille: Counter,
+            /// The offline replicas that were never opened, which `replicas_out_of_sync` omits.
+            pub replicas_without_log: Counter,
             /// The slowest recent requests.
             pub slowest: Slowest,
             /// The lag of the groups that this shard coordinates.
@@ -162,6 +164,7 @@ macro_rules! counters {
                     rebalances: Default::default(),
                     cpu_ns: Counter::default(),
                     cpu_permille: Counter::default(),
+                    replicas_without_log: Counter::default(),
                     slowest: Slowest::default(),
                     group_lags: Published::default(),
                     group_members: Published::default(),

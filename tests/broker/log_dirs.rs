@@ -337,6 +337,7 @@ fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
         ends.iter().filter(|end| **end == Err(STORAGE_ERROR)).count() == missing.len()
     };
     wait_until("the partitions are offline", || is_refused(&ends(&mut connection, "t")));
+    assert_eq!(broker.sample("millrace_partitions_offline"), missing.len() as u64);
 
     // The placement of new partitions is the last to learn of the failure.
     broker.wait_for_log("the log directory has disappeared");

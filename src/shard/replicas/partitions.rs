@@ -165,6 +165,8 @@ pub(crate) struct Partitions {
     opening: usize,
     /// The partitions whose log directory is missing.
     offline: BTreeSet<PartitionId>,
+    /// The partitions whose log directory went offline after they were opened.
+    in_lost_dirs: BTreeSet<PartitionId>,
     /// The partitions whose directories are being deleted. A replica that is assigned again is
     /// created only afterwards, because it would otherwise adopt the old directory.
     deleting: BTreeSet<PartitionId>,
@@ -191,6 +193,7 @@ impl Partitions {
             touched: Vec::new(),
             opening: 0,
             offline: BTreeSet::new(),
+            in_lost_dirs: BTreeSet::new(),
             deleting: BTreeSet::new(),
             closing: 0,
             unclosed: Vec::new(),
@@ -350,13 +353,18 @@ impl Partitions {
     /// Marks a partition as offline because its log directory is missing. Its requests fail.
     pub(super) fn add_offline(&mut self, cx: &Context, id: PartitionId) {
         self.offline.insert(id);
-        cx.counters.partitions_offline.set(self.offline.len() as u64);
+        self.count_offline(cx);
     }
 
     fn remove_offline(&mut self, cx: &Context, id: PartitionId) {
-        if self.offline.remove(&id) {
-            cx.counters.partitions_offline.set(self.offline.len() as u64);
-        }
+        self.offline.remove(&id);
+        self.in_lost_dirs.remove(&id);
+        self.count_offline(cx);
+    }
+
+    fn count_offline(&self, cx: &Context) {
+        cx.counters.replicas_without_log.set(self.offline.len() as u64);
+        cx.counters.partitions_offline.set((self.offline.len() + self.in_lost_dirs.len()) as u64);
     }
 
     /// Returns the error for a partition that this shard lacks. The requester's image may be newer
@@ -813,9 +821,11 @@ impl Replicas {
     /// Refuses all requests for the partitions in a log directory until the next startup.
     pub(crate) fn refuse_log_dir(&mut self, cx: &mut Context, dir: usize) {
         let slots = self.partitions.iter_slots().filter(|(_, partition)| partition.log_dir == dir);
-        for slot in slots.map(|(slot, _)| slot).collect::<Vec<_>>() {
+        for (slot, id) in slots.map(|(slot, partition)| (slot, partition.id)).collect::<Vec<_>>() {
+            self.partitions.in_lost_dirs.insert(id);
             self.refuse_partition(cx, slot);
         }
+        self.partitions.count_offline(cx);
     }
 
     /// Whether the shard's checkpoint is outdated. The call resets this.

@@ -241,10 +241,13 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Measures one run and logs its summary. A failed integrity check is an error.
     fn attempt(&self, running: &mut RunningCluster, plan: &Plan, label: &str) -> Result<Attempt> {
         let mut attempt =
             Attempt::measure(&mut running.cluster, &running.target, plan, None, self.stop)?;
-        // A closed loop has no rate to check, and the range of the runs shows the noise of short ones.
+
+        // Checks that could not be performed are dropped, except for integrity. A closed loop has no
+        // rate to check, and the spread between the runs shows the noise of short ones.
         attempt
             .verdicts
             .retain(|verdict| verdict.state != State::Unchecked || verdict.check == "integrity");

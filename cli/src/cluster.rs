@@ -30,6 +30,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// Makes [`Self::topic`] ask the broker to create a missing topic.
+    pub(crate) const AUTO_CREATE: bool = true;
+    /// Makes [`Self::topic`] only look the topic up.
+    pub(crate) const NO_CREATE: bool = false;
+
     /// Connects to the first address that responds. Waits briefly for a broker that is still
     /// starting.
     pub(crate) fn connect(seeds: &Addresses, security: Security) -> Result<Self, CliError> {

@@ -41,7 +41,7 @@ impl std::str::FromStr for Selector {
 impl Selector {
     /// Returns the topic's metadata with only the selected partitions. Fails if one does not exist.
     pub(crate) fn resolve(&self, cluster: &mut Cluster) -> Result<MetadataResponseTopic, CliError> {
-        let mut topic = cluster.topic(&self.topic, false)?;
+        let mut topic = cluster.topic(&self.topic, Cluster::NO_CREATE)?;
         let count = topic.partitions.len();
         if let Some(missing) = self.partitions.iter().find(|index| **index as usize >= count) {
             return Err(CliError::refused(format!(
@@ -73,6 +73,7 @@ pub(crate) fn select(
         .map(flatten)
 }
 
+/// Returns the metadata of all partitions of `topics`, by topic and index.
 pub(crate) fn flatten(topics: Vec<MetadataResponseTopic>) -> Partitions {
     let mut partitions = Partitions::new();
     for topic in topics {

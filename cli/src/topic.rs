@@ -306,7 +306,7 @@ impl Describe {
 
     /// Prints a topic, or returns it as JSON with `--json`.
     fn describe_one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
-        let topic = cluster.topic(name, false)?;
+        let topic = cluster.topic(name, Cluster::NO_CREATE)?;
         let rows = partition_rows(cluster, &topic)?;
         let configs = overrides(cluster, name)?;
 

@@ -328,6 +328,8 @@ impl Connection {
         frames.push(received.slice(..frame_bytes));
 
         self.receiving = Receiving::Pooled(None);
+        // The buffer may also hold the next frame's length prefix, or a part of it. Another large
+        // frame is again received in bulk. Otherwise pooled receives continue after these bytes.
         match self.frame_length(&next_prefix)? {
             Some(length) if length > BULK_BYTES_MIN => {
                 self.announce(Bytes::new(), length, pool, ops);

@@ -107,6 +107,8 @@ impl FetchResponseWriter {
     pub fn partition(&mut self, partition: &PartitionData, records: Option<Chunk>) {
         self.begin_partition(partition, records.as_ref().map_or(0, Chunk::len));
         if let Some(records) = records.filter(|records| !records.is_empty()) {
+            // The records become a chunk of their own, which avoids a copy. The fields after them
+            // therefore need a new buffer.
             self.end_fields(recycle::take());
             self.chunks.push(records);
         }

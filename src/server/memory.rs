@@ -42,6 +42,7 @@ pub(super) fn budgets(loaded: &Loaded, shards: u16) -> Memory {
 
 fn autotuned_receive_bytes() -> usize {
     let sizes = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap_or_default();
+    // The file has the minimum, the default and the maximum.
     let largest = sizes.split_whitespace().nth(2).and_then(|bytes| bytes.parse().ok());
     largest.unwrap_or(AUTOTUNED_BYTES_FALLBACK)
 }

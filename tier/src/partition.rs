@@ -300,13 +300,15 @@ impl Partition {
         }
     }
 
-    /// Tracks since when an unchanged log has waited for records that are already uploaded, but
-    /// provisional. `awaited` is the end of the segments that local retention waits to delete.
+    /// Starts, restarts or ends the [`SealWait`]. `awaited` is the end of the expired segments, if
+    /// local retention cannot delete them yet.
     fn update_seal_wait(&mut self, now: Mono, log: &Log, awaited: Option<Offset>) {
         let tier_end = self.current_manifest().map(|manifest| manifest.end);
-        let expired = awaited.filter(|end| Some(*end) <= tier_end);
+        // If the store already has these segments, only provisional entries delay their deletion.
+        let expired = awaited.filter(|end| tier_end.is_some_and(|tier_end| *end <= tier_end));
         let log_end = log.log_end_offset();
 
+        // The wait starts over when the expired segments or the log end offset change.
         self.seal_wait.take_if(|wait| Some(wait.expired) != expired || wait.log_end != log_end);
         if let Some(expired) = expired {
             self.seal_wait.get_or_insert(SealWait { since: now, expired, log_end });

@@ -62,6 +62,7 @@ pub(crate) struct Period {
 
 impl Period {
     /// Returns the union with a later period if the two overlap, and otherwise the later one.
+    /// An empty `later` leaves this period unchanged.
     pub(crate) fn followed_by(self, later: Self) -> Self {
         if later == Self::default() {
             self

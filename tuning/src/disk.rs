@@ -27,7 +27,11 @@ impl Disk {
         holding.max_by_key(|disk| disk.mount_point.len())
     }
 
-    /// Parses a line of `mountinfo`.
+    /// Parses a line of `mountinfo`, which has these fields:
+    ///
+    /// ```text
+    /// id parent major:minor root mount_point options [tags] - filesystem source super_options
+    /// ```
     fn read(host: &Host, line: &str) -> Option<Self> {
         let (mount, superblock) = line.split_once(" - ")?;
         let mount: Vec<&str> = mount.split(' ').collect();

@@ -101,7 +101,7 @@ pub(super) fn run_load(
         }
     }
 
-    let acknowledged = records(&producers);
+    let acknowledged = total_records(&producers);
     // The count is final only if every producer has printed its summary without errors.
     let is_exact = slowest.is_some() && result.errors.is_empty();
     drop(producers);
@@ -141,7 +141,7 @@ fn await_clients(
     }
 }
 
-fn records(clients: &[Process]) -> u64 {
+fn total_records(clients: &[Process]) -> u64 {
     clients.iter().map(|client| client.output().records).sum()
 }
 
@@ -164,8 +164,8 @@ fn sample(
     let read = || {
         let threads = producers.iter().chain(consumers).flat_map(|client| threads_of(client.pid()));
         ClientCounters {
-            sent: records(producers),
-            received: records(consumers),
+            sent: total_records(producers),
+            received: total_records(consumers),
             cpu_ns_by_thread: threads.collect(),
         }
     };
@@ -206,20 +206,21 @@ fn sample(
     }
 }
 
-/// Waits until each group has consumed as many records as the topic has.
+/// Waits until each group has consumed as many records as the topic has. `consumers` is ordered by
+/// group.
 ///
 /// The Java consumer prints its count only when a record arrives. Whenever the counts stop changing,
 /// one more record is therefore written for the next consumer.
 fn drain(shared: &Shared, consumers: &[Process], stop: &AtomicBool) -> Result<Integrity> {
-    let members = shared.plan.consumers.max(1);
+    let group_size = shared.plan.consumers.max(1);
     let mut probes = 0;
     let mut least_unread = u64::MAX;
     let mut advanced_at = Instant::now();
     loop {
         std::thread::sleep(POLL_INTERVAL);
-        let consumed: Vec<u64> = consumers.chunks(members).map(records).collect();
-        let ends = shared.leaders.map().offsets(&shared.topic, LATEST, &shared.security)?;
-        let stored = ends.iter().sum::<i64>() as u64;
+        let consumed: Vec<u64> = consumers.chunks(group_size).map(total_records).collect();
+        let end_offsets = shared.leaders.map().offsets(&shared.topic, LATEST, &shared.security)?;
+        let stored = end_offsets.iter().sum::<i64>() as u64;
         let unread = consumed.iter().map(|count| stored.saturating_sub(*count)).sum();
 
         let timeout = if stop.load(Ordering::Relaxed) { DRAIN_TIMEOUT / 10 } else { DRAIN_TIMEOUT };
@@ -233,10 +234,16 @@ fn drain(shared: &Shared, consumers: &[Process], stop: &AtomicBool) -> Result<In
             least_unread = unread;
             advanced_at = Instant::now();
         } else {
-            // This is the first partition that the range assignor gives to that consumer.
-            let next = probes % members.min(ends.len());
-            let partition = next * (ends.len() / members) + next.min(ends.len() % members);
-            probes += usize::from(probe(shared, partition)?);
+            // The range assignor gives each member equally many consecutive partitions, and the
+            // first members one more if there is a remainder.
+            let partitions = end_offsets.len();
+            let per_member = partitions / group_size;
+            let remainder = partitions % group_size;
+
+            let member = probes % group_size.min(partitions);
+            let first_partition = member * per_member + member.min(remainder);
+            let is_acknowledged = probe(shared, first_partition)?;
+            probes += usize::from(is_acknowledged);
         }
     }
 }

@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Self, CliError> {
         let mut topics = BTreeMap::new();
         for name in &options.topics {
-            let metadata = cluster.topic(name, false)?;
+            let metadata = cluster.topic(name, Cluster::NO_CREATE)?;
             let initial_count = metadata.partitions.len();
             topics.insert(name.as_str(), Topic { metadata, initial_count, is_deleted: false });
         }

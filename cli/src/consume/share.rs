@@ -44,7 +44,7 @@ struct Worker<'a> {
 /// Consumes until `--max` is reached or a signal arrives.
 pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Result<(), CliError> {
     // This fails early if a topic does not exist.
-    options.topics.iter().try_for_each(|name| cluster.topic(name, false).map(drop))?;
+    options.topics.iter().try_for_each(|name| cluster.topic(name, Cluster::NO_CREATE).map(drop))?;
     let is_stopped = watch_signals()?;
     let mut worker = Worker {
         options,

@@ -419,7 +419,7 @@ fn positions(
 
     for (name, wanted) in by_topic {
         // A deleted topic has no end offsets, but its committed offsets are still shown.
-        let Ok(topic) = cluster.topic(&name, false) else { continue };
+        let Ok(topic) = cluster.topic(&name, Cluster::NO_CREATE) else { continue };
         let (starts, _) = available_offsets(cluster, &topic, &wanted, EARLIEST)?;
         let (ends, _) = available_offsets(cluster, &topic, &wanted, LATEST)?;
         for index in wanted {

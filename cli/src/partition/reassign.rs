@@ -112,7 +112,7 @@ pub(crate) fn replicate(
     wait: Wait,
 ) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
-    let current = flatten(vec![cluster.topic(topic, false)?]);
+    let current = flatten(vec![cluster.topic(topic, Cluster::NO_CREATE)?]);
     check_not_moving(&mut cluster, &current)?;
 
     let moves = super::replicate::plan(&mut cluster, &current, factor)?;

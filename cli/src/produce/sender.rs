@@ -288,7 +288,7 @@ impl<'a> Sender<'a> {
         if self.refreshed_at.elapsed() > METADATA_AGE_MAX && !self.is_awaiting() {
             self.refreshed_at = Instant::now();
             // If the refresh fails, the next batch reports the error.
-            if let Ok(topic) = self.cluster.topic(&self.options.topic, true) {
+            if let Ok(topic) = self.cluster.topic(&self.options.topic, Cluster::AUTO_CREATE) {
                 self.update_partitions(&topic);
             }
         }
@@ -448,19 +448,20 @@ fn next_stamp(stamp: ProducerStamp, batch: &Batch) -> ProducerStamp {
 
 /// Returns the topic's metadata, and lets the broker auto-create the topic.
 fn existing_or_new(cluster: &mut Cluster, name: &str) -> Result<MetadataResponseTopic, CliError> {
-    let is_new = match cluster.topic(name, false) {
+    let is_new = match cluster.topic(name, Cluster::NO_CREATE) {
         Ok(topic) => return Ok(topic),
         Err(error) => error.code == Some(ErrorCode::UnknownTopicOrPartition),
     };
 
-    let topic = retry_for(CREATION_TIME_MAX, || cluster.topic(name, true)).map_err(|error| {
-        let is_missing = error.code == Some(ErrorCode::UnknownTopicOrPartition);
-        if is_missing {
-            error.hint("the broker's log says why the topic was not created automatically")
-        } else {
-            error
-        }
-    })?;
+    let topic = retry_for(CREATION_TIME_MAX, || cluster.topic(name, Cluster::AUTO_CREATE))
+        .map_err(|error| {
+            let is_missing = error.code == Some(ErrorCode::UnknownTopicOrPartition);
+            if is_missing {
+                error.hint("the broker's log says why the topic was not created automatically")
+            } else {
+                error
+            }
+        })?;
 
     if is_new && replication(&topic) == 1 {
         warn_of_single_replica(cluster, name);

@@ -26,12 +26,15 @@ impl Hierarchy {
     /// It prefers v1, because a controller that is bound to a v1 hierarchy is absent from v2.
     pub fn find(controller: &str, mountinfo: &str, groups: &str) -> Option<Self> {
         let has_controller = |list: &str| list.split(',').any(|name| name == controller);
+        // A line is `id:controllers:path`, and that of v2 has no controllers.
         let groups = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
         let (controllers, path) = groups()
             .find(|(controllers, _)| has_controller(controllers))
             .or_else(|| groups().find(|(controllers, _)| controllers.is_empty()))?;
         let is_v2 = controllers.is_empty();
 
+        // A line is `id parent device root mount_point ... - filesystem source options`. The options
+        // of a v1 hierarchy include its controllers.
         mountinfo.lines().find_map(|line| {
             let (mount_fields, filesystem_fields) = line.split_once(" - ")?;
             let mut mount_fields = mount_fields.split(' ');

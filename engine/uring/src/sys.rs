@@ -85,6 +85,7 @@ pub fn mono() -> Mono {
 pub fn device_writes(device: u64) -> Option<u64> {
     let path =
         format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
+    // The fifth field counts the completed writes.
     std::fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
 }
 

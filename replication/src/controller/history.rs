@@ -91,6 +91,8 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, controller: u64) {
 /// because a restore replaces them.
 fn is_counted(record: &Record) -> bool {
     if let Record::Config(setting) = record {
+        // The cluster writes these settings itself, to track deleted data that is still in the store
+        // and records that were lost.
         return ![DELETED, loss::SETTING].iter().any(|prefix| setting.name.starts_with(prefix));
     }
     matches!(

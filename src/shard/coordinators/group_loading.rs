@@ -154,7 +154,8 @@ impl CoordinatorsMut<'_> {
     }
 
     /// Discards an unusable snapshot and replays the whole log. The file is removed, because it
-    /// could appear valid again once the log has grown.
+    /// could appear valid again once the log has grown. Nothing is replayed if this shard no longer
+    /// has the partition or its coordinator.
     fn ignore_snapshot(&mut self, id: PartitionId, reason: &SnapshotError) {
         self.cx.counters.group_snapshots_ignored.add(1);
         warn!(
@@ -164,12 +165,11 @@ impl CoordinatorsMut<'_> {
         );
 
         let coordinator = new_coordinator(self.cx);
-        let path = snapshot_path(self.replicas, id);
         let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
         hosted.coordinator = coordinator;
 
         // The completion of the removal starts the replay.
-        if let Some(path) = path {
+        if let Some(path) = snapshot_path(self.replicas, id) {
             self.load_op(id, |token| Op::Remove { token, path });
         }
     }

@@ -374,6 +374,7 @@ fn offsets_file(replicas: &Replicas, id: PartitionId, name: &str) -> Option<Path
     replicas.partitions().get(id).map(|partition| partition.log.spec().dir.join(name))
 }
 
+/// Returns `None` if this shard does not have the partition.
 pub(super) fn snapshot_path(replicas: &Replicas, id: PartitionId) -> Option<PathBuf> {
     offsets_file(replicas, id, SNAPSHOT_FILE)
 }

@@ -196,7 +196,8 @@ impl Supervisor<'_> {
         });
     }
 
-    /// Compares the subdirectories with the metadata that was replayed or fetched.
+    /// Compares the subdirectories with the metadata that was replayed or fetched, after which a
+    /// task completes their moves and inspects the suspect ones.
     pub(crate) fn on_metadata_caught_up(&mut self, image: Arc<Image>) {
         self.lifecycle.start.image = Some(Arc::clone(&image));
         let moves = self.resolve_moves();

@@ -214,13 +214,13 @@ impl MutingProxy {
 
     fn forward_responses(&self, mut broker: TcpStream, mut client: TcpStream) {
         while let Ok(frame) = read_frame(&mut broker) {
-            let remaining = self
+            let count_before = self
                 .responses_until_mute
                 .fetch_update(SeqCst, SeqCst, |count| count.checked_sub(1));
             if !self.is_mute.load(SeqCst) && client.write_all(&frame).is_err() {
                 break;
             }
-            if remaining == Ok(1) {
+            if count_before == Ok(1) {
                 self.is_mute.store(true, SeqCst);
             }
         }

@@ -74,7 +74,8 @@ impl Disk {
 
         let path = path.as_ref();
         if let Some(parent) = path.parent() {
-            self.make_dir(parent, false).expect("a file's ancestors are directories");
+            let must_be_new = false;
+            self.make_dir(parent, must_be_new).expect("a file's ancestors are directories");
         }
         self.write_whole(path, content).expect("the path names a file");
         self.tree.commit_all();
@@ -266,8 +267,8 @@ impl Disk {
         self.tree.entry_count(path)
     }
 
-    pub(crate) fn make_dir(&mut self, path: &Path, is_new: bool) -> Result<(), IoError> {
-        if is_new && self.tree.resolve(path).is_some() {
+    pub(crate) fn make_dir(&mut self, path: &Path, must_be_new: bool) -> Result<(), IoError> {
+        if must_be_new && self.tree.resolve(path).is_some() {
             return Err(EXISTS);
         }
         self.tree.make_dir(path, self.wall)
@@ -381,7 +382,8 @@ mod tests {
         let mut lost = 0;
         for seed in 0..100 {
             let mut disk = Disk::new(u64::MAX);
-            disk.make_dir(Path::new("d"), false).unwrap();
+            let must_be_new = false;
+            disk.make_dir(Path::new("d"), must_be_new).unwrap();
             disk.sync_dir(Path::new("")).unwrap();
             let (a, _) = disk.open(Path::new("d/a"), OpenMode::Create, 0).unwrap();
             disk.write(handle(&a), 0, b"abc").unwrap();

@@ -97,6 +97,7 @@ fn reindex(saved: &mut Salvage, entry: Entry, object: &Bytes, next_index: Option
             .take_while(move |batch| batch.header.next_offset() <= end)
     };
 
+    // Find the aborted transactions. `open` has the first offset of each producer's open one.
     let mut open = BTreeMap::new();
     let mut reached = entry.id.base;
     for batch in batches_below(entry.end) {
@@ -119,13 +120,19 @@ fn reindex(saved: &mut Salvage, entry: Entry, object: &Bytes, next_index: Option
         }
     }
 
-    match next_index {
-        Some(index) if reached == entry.end => saved.aborted.extend(index.aborted),
-        _ => reached = open.into_values().min().unwrap_or(reached),
-    }
+    // The next index decides the open transactions only if no marker can be missing before it.
+    // Otherwise nothing is saved from the first open transaction on.
+    let decided_end = match next_index {
+        Some(index) if reached == entry.end => {
+            saved.aborted.extend(index.aborted);
+            reached
+        }
+        _ => open.into_values().min().unwrap_or(reached),
+    };
 
+    // Save whole batches, in chunks of about `CHUNK_BYTES`.
     let mut start = 0;
-    let mut batches = batches_below(reached).peekable();
+    let mut batches = batches_below(decided_end).peekable();
     while let Some(batch) = batches.next() {
         let end = batch.position + batch.bytes.len();
         if end - start >= CHUNK_BYTES as usize || batches.peek().is_none() {

@@ -95,20 +95,21 @@ impl Groups {
         }
     }
 
-    /// Applies a commit, or a tombstone if there is no value.
+    /// Applies a commit, or a tombstone if there is no value. `is_kept` says whether the restored
+    /// group may continue from this commit. Otherwise it falls back to the last one that was kept.
     fn commit(&mut self, key: OffsetKey, value: Option<OffsetValue>, is_kept: bool) {
         let key = (key.group, key.topic, key.partition);
         let previous = self.commits.remove(&key).and_then(|commit| commit.kept);
         let Some(latest) = value else { return };
 
         // Compaction may have removed the tombstone between two topics of the same name.
-        let previous = previous.filter(|kept| {
+        let of_same_topic = previous.filter(|kept| {
             kept.topic_id == latest.topic_id || kept.topic_id.is_zero() || latest.topic_id.is_zero()
         });
         // A reset to an earlier offset skips nothing, so it is never discarded.
-        let previous =
-            previous.map(|kept| OffsetValue { offset: kept.offset.min(latest.offset), ..kept });
-        let kept = if is_kept { Some(latest.clone()) } else { previous };
+        let fallback = of_same_topic
+            .map(|kept| OffsetValue { offset: kept.offset.min(latest.offset), ..kept });
+        let kept = if is_kept { Some(latest.clone()) } else { fallback };
         self.commits.insert(key, Commit { latest, kept });
     }
 

@@ -17,6 +17,8 @@ use crate::task::Io;
 const POLICY: &str = "cleanup.policy";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
+/// The value that turns a retention limit off.
+const UNLIMITED: &str = "-1";
 
 /// The settings that a restore adds to those of the backup.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +43,9 @@ impl<'a> BrokerDefaults<'a> {
         Ok(Self { image: &catalog.image, by_broker })
     }
 
-    /// Decides the settings, and adds to `warnings` what is unknown or will be deleted.
+    /// Returns the settings to add so that the new cluster keeps the data that the old one kept.
+    /// `partitions` must be ordered by topic. Unknown settings, and records that retention will
+    /// delete at once, are reported in `warnings`.
     pub(super) fn apply(
         &self,
         partitions: &[Survey],
@@ -62,24 +66,26 @@ impl<'a> BrokerDefaults<'a> {
         }
 
         for surveys in partitions.chunk_by(|one, other| one.topic == other.topic) {
-            let name = &surveys[0].topic;
-            let topic = self.image.topic(name).expect("only the backup's topics are surveyed");
+            let topic_name = &surveys[0].topic;
+            let topic =
+                self.image.topic(topic_name).expect("only the backup's topics are surveyed");
             let mut settings = self.effective(topic, surveys, warnings);
             if options.keeps_expired {
-                settings
-                    .extend([RETENTION_MS, RETENTION_BYTES].map(|name| (name.into(), "-1".into())));
+                settings.extend(
+                    [RETENTION_MS, RETENTION_BYTES].map(|name| (name.into(), UNLIMITED.into())),
+                );
             }
             warnings.extend(surveys.iter().filter_map(|survey| expiry(survey, &settings, now)));
 
             // Only the values that the backup does not already give the topic are added.
-            let overrides = self.image.topic_config(name);
+            let overrides = self.image.topic_config(topic_name);
             settings.retain(|name, value| {
-                overrides
+                let backed_up = overrides
                     .and_then(|overrides| overrides.get(name))
-                    .or_else(|| self.cluster_value(name))
-                    != Some(value)
+                    .or_else(|| self.cluster_value(name));
+                backed_up != Some(value)
             });
-            added.topics.insert(Arc::clone(name), settings);
+            added.topics.insert(Arc::clone(topic_name), settings);
         }
         added
     }
@@ -133,7 +139,7 @@ impl<'a> BrokerDefaults<'a> {
                 if !settings.contains_key(name)
                     && settings.get(POLICY).is_none_or(|policy| deletes(policy))
                 {
-                    settings.insert(name.to_owned(), "-1".to_owned());
+                    settings.insert(name.to_owned(), UNLIMITED.to_owned());
                     warnings.push(format!("{}: its {name} is unknown, and becomes -1", topic.name));
                 }
             }

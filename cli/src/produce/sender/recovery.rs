@@ -8,6 +8,7 @@ use millrace_net::messages::describe_producers::{DescribeProducersRequest, Topic
 
 use super::super::batch::Batch;
 use super::{FailedBatch, Partition, Sender, new_id, next_stamp};
+use crate::cluster::Cluster;
 use crate::config::{self, Resource};
 use crate::error::{CliError, check};
 use crate::output::{grouped, warn};
@@ -197,7 +198,7 @@ impl Sender<'_> {
                 return Err(last_error);
             }
             self.outage.pause(&last_error);
-            match self.cluster.topic(&self.options.topic, true) {
+            match self.cluster.topic(&self.options.topic, Cluster::AUTO_CREATE) {
                 Ok(topic) => {
                     self.update_partitions(&topic);
                     return if is_lost { self.refuse_too_large(slot) } else { Ok(()) };

@@ -188,6 +188,7 @@ fn cpu_clock_ns(clock: libc::clockid_t) -> io::Result<u64> {
 
 /// Returns the resident set size of this process, or 0 if /proc is unavailable.
 pub fn resident_bytes() -> u64 {
+    // The file begins with the total size and the resident size, in pages.
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
         .and_then(|text| text.split_whitespace().nth(1)?.parse::<u64>().ok());

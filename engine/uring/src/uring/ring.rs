@@ -269,6 +269,8 @@ impl Ring {
 
         match result {
             Ok(_) => Ok(()),
+            // The wait timed out or was interrupted, or the kernel cannot take entries right now.
+            // Entries that it did not take stay in the submission queue.
             Err(error)
                 if matches!(
                     error.raw_os_error(),

@@ -41,23 +41,23 @@ impl CatchUp {
     /// Returns whether `log` may append the `records` that it fetched from its end, and records the
     /// copy's progress. `source_end` is the source's high watermark.
     pub fn admits(&mut self, now: WallMs, log: &Log, records: &[u8], source_end: Offset) -> bool {
-        let config = &log.spec.config;
+        let config = &log.spec().config;
         if !config.cleanup_compact || !log.is_running() {
             return true;
         }
 
         let requested_at = self.requested_at.unwrap_or(now);
-        if log.offsets.log_end() >= source_end {
+        if log.log_end_offset() >= source_end {
             self.on_caught_up(requested_at);
             return true;
         }
-        if log.offsets.log_start() == log.offsets.log_end() {
+        if log.log_start_offset() == log.log_end_offset() {
             self.is_first_copy = true;
             self.current_at = Some(now);
         }
 
         // A gap between batches or within one shows that the source has compacted this range.
-        let mut next = log.offsets.log_end();
+        let mut next = log.log_end_offset();
         let mut lacks_offsets = false;
         for header in BatchIter::new(records).map(|batch| batch.header) {
             if header.next_offset() > next {
@@ -68,7 +68,7 @@ impl CatchUp {
         }
 
         // Without an observation, as after a restart, the time of the last append is used.
-        let current_at = *self.current_at.get_or_insert(WallMs(log.segments.active().touched_ms));
+        let current_at = *self.current_at.get_or_insert(WallMs(log.segments().active().touched_ms));
         // The clock may have been set back.
         self.current_at = Some(current_at.min(now));
         let lag_ms = now.0.saturating_sub(current_at.0).max(0).unsigned_abs();

@@ -12,8 +12,8 @@ use millrace_io::{Mono, Op};
 
 use crate::Offset;
 use crate::in_flight::{InFlightOps, Pending};
-use crate::read::jobs::BatchLocation;
-use crate::read::request::ReadPlan;
+use crate::log::read::jobs::BatchLocation;
+use crate::log::read::request::ReadPlan;
 use crate::segment::list::SegmentList;
 
 /// The maximum size of a read below the hot mark, unless its first batch is larger.

@@ -116,7 +116,7 @@ impl DirectoryCopy {
     /// Restarts the pass and copies the segments from `offset` on again, because a truncation or a
     /// repair has rewritten them. No operation may be in flight.
     pub fn invalidate_from(&mut self, log: &Log, offset: Offset) {
-        let segment = log.segments.get(log.segments.index_of(offset));
+        let segment = log.segments().get(log.segments().index_of(offset));
         let first = segment.map_or(Offset(0), |segment| segment.base_offset.min(offset));
         for (name, copied) in &mut self.files {
             if parse_file_name(name).is_none_or(|(base, _)| base >= first) {
@@ -152,11 +152,11 @@ impl DirectoryCopy {
         let op = match self.step.clone() {
             Step::List => {
                 self.listed_ms = now.wall.0;
-                Op::List { token, path: log.spec.dir.clone(), details: Details::All }
+                Op::List { token, path: log.spec().dir.clone(), details: Details::All }
             }
             Step::Remove(name) => Op::Remove { token, path: self.to.join(name) },
             Step::OpenSource => {
-                Op::Open { token, path: log.spec.dir.join(name), mode: OpenMode::Read }
+                Op::Open { token, path: log.spec().dir.join(name), mode: OpenMode::Read }
             }
             Step::OpenTarget(_) => {
                 Op::Open { token, path: self.to.join(name), mode: OpenMode::Create }
@@ -278,8 +278,8 @@ impl DirectoryCopy {
         if let Some((base, LOG_SUFFIX)) = parse_file_name(&entry.name) {
             if !self.is_last {
                 // The bytes after the written batches may belong to a write that will fail.
-                let index = log.segments.position(base)?;
-                is_sealed = !log.segments.is_active(index);
+                let index = log.segments().position(base)?;
+                is_sealed = !log.segments().is_active(index);
                 end = end.min(log.file_bytes(index));
             }
             position = if copied.bytes <= end { copied.bytes } else { 0 };
@@ -340,7 +340,7 @@ impl DirectoryCopy {
     pub fn progress(&self, log: &Log) -> (u64, u64) {
         let mut bytes = 0;
         let mut lag = 0;
-        for (index, segment) in log.segments.iter().enumerate() {
+        for (index, segment) in log.segments().iter().enumerate() {
             let name = log_name(segment.base_offset);
             let current =
                 self.queue.front().filter(|task| task.name == name).map(|task| task.position);

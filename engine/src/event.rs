@@ -7,9 +7,9 @@ use millrace_io::IoError;
 
 use crate::Offset;
 use crate::compaction::CompactionEvent;
+use crate::log::read::request::{ReadOutcome, TimestampOutcome};
+use crate::log::recovery::report::RecoveryReport;
 use crate::producer_state::ProducerError;
-use crate::read::request::{ReadOutcome, TimestampOutcome};
-use crate::recovery::report::RecoveryReport;
 use crate::wal::format::SegmentPosition;
 
 /// An event that a log reports to its owner.
@@ -160,7 +160,7 @@ pub enum AppendError {
     Closed,
     /// The batch is larger than `segment.bytes`. Kafka: 18 RECORD_LIST_TOO_LARGE.
     TooLarge,
-    /// The write queue has reached [`crate::append::QUEUE_BATCHES_MAX`].
+    /// The write queue has reached [`crate::log::append::QUEUE_BATCHES_MAX`].
     QueueFull,
     /// The batch conflicts with the producer's state. Kafka: errors 45, 47 and others.
     Producer(ProducerError),

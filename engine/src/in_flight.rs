@@ -9,8 +9,8 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Token};
 
 use crate::Offset;
+use crate::log::txn_index::TxnIndexStep;
 use crate::segment::{DeletionMode, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX};
-use crate::txn_index::TxnIndexStep;
 
 /// The purpose of an in-flight operation.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ pub(crate) enum Pending {
         job: u32,
         bytes: u64,
     },
-    Recovery(crate::recovery::state::Step),
+    Recovery(crate::log::recovery::state::Step),
     Compaction(crate::compaction::state::Step),
     /// Renaming or removing a deleted segment's `.log` file.
     SegmentDeleted {
@@ -117,7 +117,7 @@ impl Pending {
     }
 }
 
-/// The flush of one index file. `index/flushing.rs` has its steps.
+/// The flush of one index file. `log/index_flushing.rs` has its steps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IndexFlush {
     /// The base offset of the segment.

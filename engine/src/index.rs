@@ -11,12 +11,12 @@
 //! loading and flushing need no conversion.
 //!
 //! The file holds a prefix of the entries, and `tail` holds the newer ones. The prefix need not be
-//! in memory ([`SparseIndex::unload`]). This file does no I/O: see `index/flushing.rs` and
-//! `index/loading.rs`. Source: Kafka's `OffsetIndex` and `TimeIndex`.
+//! in memory ([`SparseIndex::unload`]). This file does no I/O: see `log/index_flushing.rs` and
+//! `log/index_loading.rs`. Source: Kafka's `OffsetIndex` and `TimeIndex`.
 
-pub(crate) mod flushing;
-pub mod loading;
 pub(crate) mod rebuild;
+
+pub use crate::log::index_loading as loading;
 
 /// The size in bytes of an offset index entry.
 pub const OFFSET_ENTRY_BYTES: usize = 8;

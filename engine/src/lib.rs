@@ -2,13 +2,11 @@
 
 #![forbid(unsafe_code)]
 
-pub mod append;
 pub mod batch;
 pub mod builder;
 pub mod catch_up;
 pub mod checkpoint;
 pub mod checkpoint_file;
-mod close;
 pub mod cold;
 pub mod compaction;
 pub mod compression;
@@ -16,9 +14,7 @@ pub mod config;
 pub mod control;
 pub mod copy;
 pub mod crc;
-mod directory;
 mod event;
-mod idle;
 mod ids;
 mod in_flight;
 pub mod index;
@@ -30,24 +26,12 @@ pub mod open_batch;
 pub mod partition_metadata;
 pub mod producer_snapshot;
 pub mod producer_state;
-mod quarantine;
-pub mod read;
 pub mod record;
-pub mod recovery;
-pub mod relocation;
-mod replica;
-pub mod retention;
-pub mod roll;
 pub mod scrub;
 pub mod segment;
-mod sync;
-mod tiered;
-mod turn;
-pub mod txn_index;
 pub mod validate;
 pub mod wal;
 
-pub use append::queue::AppendOutcome;
 pub use batch::walk::{BatchEnd, BatchIter, BatchView};
 pub use batch::{BatchError, BatchFlags, BatchHeader, StampedHeader, TimestampType, Timestamps};
 pub use builder::{BatchBuilder, BatchSpec, NO_TIMESTAMP, ProducerStamp};
@@ -59,10 +43,21 @@ pub use compression::CompressionError;
 pub use config::{Durability, LogConfig, LogSpec, TierConfig};
 pub use control::{ControlType, end_txn_batch, end_txn_of};
 pub use event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
-pub use idle::{OpenPurpose, Shedding};
 pub use ids::{LeaderEpoch, Offset, ProducerId};
 pub use leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};
-pub use log::Log;
+pub use log::append::queue::AppendOutcome;
+pub use log::idle::{OpenPurpose, Shedding};
+pub use log::read::request::{
+    ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome, TimestampedOffset,
+};
+pub use log::read::timestamp::find_timestamp;
+pub use log::recovery::report::{DirectoryChange, RecoveryReport, TailTruncated};
+pub use log::recovery::scan::TruncationReason;
+pub use log::recovery::state::{Opening, OtherReplicas, TierEnd};
+pub use log::retention::LogStartError;
+pub use log::tiered::{Backlog, UploadSource};
+pub use log::txn_index::AbortedTxn;
+pub use log::{Log, append, read, recovery, relocation, retention, roll, txn_index};
 pub use open_batch::{LogRecord, OpenBatch, OpenError};
 pub use partition_metadata::MetaProperties;
 pub use producer_snapshot::SnapshotError;
@@ -70,17 +65,7 @@ pub use producer_state::{
     Admission, BatchMetadata, CompletedTxn, EndTxn, ProducerEntry, ProducerError, ProducerState,
     TxnOutcome,
 };
-pub use read::request::{
-    ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome, TimestampedOffset,
-};
-pub use read::timestamp::find_timestamp;
 pub use record::{Header, Headers, Record, RecordError, RecordIter};
-pub use recovery::report::{DirectoryChange, RecoveryReport, TailTruncated};
-pub use recovery::scan::TruncationReason;
-pub use recovery::state::{Opening, OtherReplicas, TierEnd};
-pub use retention::LogStartError;
-pub use tiered::{Backlog, UploadSource};
-pub use txn_index::AbortedTxn;
 pub use validate::{
     CompressionPolicy, Keys, Origin, ProduceError, ProducerRules, Rejection, RejectionReason,
     Strictness, TimestampPlan, ValidatedBatch, ValidationRules, validate,

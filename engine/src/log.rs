@@ -1,5 +1,5 @@
-//! The state machine of one partition's log. Most other modules of this crate implement parts of
-//! it.
+//! The state machine of one partition's log. Only this module and its children can access the
+//! fields of [`Log`].
 //!
 //! ```text
 //!            create ──────────────────────────────┐
@@ -25,95 +25,116 @@
 //! bottom up, the layers are:
 //!
 //! 1. File formats, such as `batch`, `record`, `index`, `segment` and `producer_state`.
-//! 2. The parts of a log, such as `log/offsets`, `append/queue`, `roll/tip`, `sync/pass`,
+//! 2. The parts of a log, such as `offsets`, `append/queue`, `roll/tip`, `sync/pass`,
 //!    `sync/marker` and `cold`. A part borrows what it needs, and does not know [`Log`].
 //! 3. `log`, which combines the parts.
-//! 4. The components. `recovery`, `compaction`, `retention`, `scrub` and `copy` keep their state
-//!    private. `append`, `roll`, `directory`, `sync`, `read`, `idle` and `close` are methods of
-//!    [`Log`] that coordinate several parts.
+//! 4. The components. `compaction`, `scrub` and `copy` are outside this module. They own their
+//!    state and use the log's methods. Children such as `recovery`, `retention`, `append`, `roll`,
+//!    `sync` and `read` coordinate several parts.
 //! 5. `turn`, which dispatches completions and timers to the components.
 
 mod activity;
+pub mod append;
 mod checkpoint;
-pub(crate) mod epochs;
-pub(crate) mod offsets;
-pub(crate) mod snapshots;
+mod close;
+mod compaction;
+mod directory;
+mod epochs;
+mod extents;
+pub(crate) mod holding;
+pub(crate) mod idle;
+mod index_flushing;
+pub mod index_loading;
+mod offsets;
+mod quarantine;
+pub mod read;
+pub mod recovery;
+pub mod relocation;
+mod replica;
+pub mod retention;
+pub mod roll;
+mod snapshots;
 mod state;
+mod sync;
+pub(crate) mod tiered;
+mod turn;
+pub mod txn_index;
+mod wal_cover;
 
 use std::sync::Arc;
 
 use millrace_io::{IoError, Now, Op, OpenMode};
 
-use crate::append::held::LazyHeld;
-use crate::append::pacing::FlushPacing;
-use crate::append::queue::Appender;
-use crate::append::storage::Storage;
 use crate::cold::Prefetcher;
 use crate::compaction::{Compaction, CompactionOffsets};
 use crate::config::{Durability, LogConfig, LogSpec};
-use crate::directory::claim::DirectoryClaim;
 use crate::event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 use crate::in_flight::{InFlightOps, Pending, is_exhausted};
 use crate::log::activity::Activity;
+use crate::log::append::held::LazyHeld;
+use crate::log::append::pacing::FlushPacing;
+use crate::log::append::queue::Appender;
+use crate::log::append::storage::Storage;
+use crate::log::directory::claim::DirectoryClaim;
 use crate::log::epochs::StoredEpochs;
 use crate::log::offsets::Offsets;
+use crate::log::read::jobs::Reader;
+use crate::log::recovery::state::{Opening, PendingTruncation, Previous, Recovery};
+use crate::log::retention::deletions::Deletions;
+use crate::log::roll::next::NextSegment;
+use crate::log::roll::tip::Tip;
 use crate::log::snapshots::Snapshots;
+use crate::log::sync::coverage::WalCoverage;
+use crate::log::sync::marker::SyncMarker;
+use crate::log::sync::pass::SyncPass;
+use crate::log::txn_index::AbortedTxns;
 use crate::producer_state::ProducerState;
-use crate::read::jobs::Reader;
-use crate::recovery::state::{Opening, PendingTruncation, Previous, Recovery};
-use crate::retention::deletions::Deletions;
-use crate::roll::next::NextSegment;
-use crate::roll::tip::Tip;
 use crate::segment::list::SegmentList;
 use crate::segment::{LazyFile, Segment};
-use crate::sync::coverage::WalCoverage;
-use crate::sync::marker::SyncMarker;
-use crate::sync::pass::SyncPass;
-use crate::txn_index::AbortedTxns;
 use crate::{LeaderEpoch, Offset};
 
 /// One partition's log. The module documentation describes its phases and calling rules.
 #[derive(Debug)]
 pub struct Log {
-    pub(crate) spec: LogSpec,
-    pub(crate) phase: Phase,
-    pub(crate) in_flight_ops: InFlightOps,
-    pub(crate) events: Vec<LogEvent>,
-    pub(crate) directory: DirectoryClaim,
-    pub(crate) segments: SegmentList,
-    pub(crate) offsets: Offsets,
-    pub(crate) appender: Appender,
-    pub(crate) tip: Tip,
-    pub(crate) next_segment: NextSegment,
-    pub(crate) storage: Storage,
-    pub(crate) pacing: FlushPacing,
-    pub(crate) held: LazyHeld,
-    pub(crate) sync: SyncPass,
-    pub(crate) sync_marker: SyncMarker,
-    pub(crate) cover: WalCoverage,
-    pub(crate) reader: Reader,
-    pub(crate) prefetcher: Prefetcher,
-    pub(crate) deletions: Deletions,
-    pub(crate) compaction: Option<Box<Compaction>>,
-    pub(crate) compacted: CompactionOffsets,
+    spec: LogSpec,
+    phase: Phase,
+    in_flight_ops: InFlightOps,
+    events: Vec<LogEvent>,
+    directory: DirectoryClaim,
+    segments: SegmentList,
+    offsets: Offsets,
+    appender: Appender,
+    tip: Tip,
+    next_segment: NextSegment,
+    storage: Storage,
+    pacing: FlushPacing,
+    held: LazyHeld,
+    sync: SyncPass,
+    sync_marker: SyncMarker,
+    cover: WalCoverage,
+    reader: Reader,
+    prefetcher: Prefetcher,
+    deletions: Deletions,
+    compaction: Option<Box<Compaction>>,
+    compacted: CompactionOffsets,
     /// The producer state as of `log_end`, including unwritten batches.
-    pub(crate) producers: ProducerState,
-    pub(crate) aborted: AbortedTxns,
-    pub(crate) epochs: StoredEpochs,
+    producers: ProducerState,
+    aborted: AbortedTxns,
+    epochs: StoredEpochs,
     /// Whether [`Log::begin_epoch`] started the current epoch, which is then kept without records.
-    pub(crate) is_elected: bool,
-    pub(crate) snapshots: Snapshots,
+    is_elected: bool,
+    snapshots: Snapshots,
     /// A pending truncation, which starts once no operation is in flight.
-    pub(crate) pending_truncation: Option<PendingTruncation>,
-    pub(crate) move_state: MoveState,
-    pub(crate) activity: Activity,
+    pending_truncation: Option<PendingTruncation>,
+    move_state: MoveState,
+    activity: Activity,
     /// How often the log was reopened, which may put other bytes at the same positions.
-    pub(crate) generation: u32,
+    generation: u32,
 }
 
 /// The lifecycle phase of a log. The module documentation shows the transitions.
 #[derive(Debug)]
-pub(crate) enum Phase {
+enum Phase {
     Opening(Box<Recovery>),
     Running,
     Closing {
@@ -128,7 +149,7 @@ pub(crate) enum Phase {
 
 /// The progress of a move to another log directory. See `relocation.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MoveState {
+enum MoveState {
     No,
     /// Compaction is suspended.
     Copying,
@@ -205,7 +226,7 @@ impl Log {
     }
 
     /// Advances the log start offset and reports it. The caller deletes the segments.
-    pub(crate) fn move_log_start(&mut self, offset: Offset, cause: DeletionCause) {
+    fn move_log_start(&mut self, offset: Offset, cause: DeletionCause) {
         let from = self.offsets.log_start();
         self.offsets.advance_log_start(offset);
         let to = self.offsets.log_start();
@@ -320,6 +341,14 @@ impl Log {
         &self.spec
     }
 
+    pub(crate) const fn segments(&self) -> &SegmentList {
+        &self.segments
+    }
+
+    pub(crate) const fn aborted(&self) -> &AbortedTxns {
+        &self.aborted
+    }
+
     /// Returns whether the log has emitted `Ready` and has not stopped since.
     pub const fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Running)
@@ -378,7 +407,7 @@ impl Log {
     }
 
     /// Starts opening a segment's file, unless it is open or being opened.
-    pub(crate) fn open_segment<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) {
+    fn open_segment<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) {
         let is_active = self.segments.is_active(index);
         let segment = &mut self.segments[index];
         if !matches!(segment.file, LazyFile::Closed) {
@@ -401,7 +430,7 @@ impl Log {
     }
 
     /// Checks the cheap invariants. It runs after every change of an offset.
-    pub(crate) fn check_invariants(&self) {
+    fn check_invariants(&self) {
         // A log may fail or be deleted while it is being reopened.
         if matches!(self.phase, Phase::Running | Phase::Closing { .. } | Phase::Closed) {
             self.offsets.check_invariants();

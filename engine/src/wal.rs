@@ -19,12 +19,10 @@
 //! | `Open` | an error, or [`Wal::close`] | `Ending` |
 //! | `Ending` | its logs are synced and the file is removed | `Removed`; after an error `RemovalFailed` |
 //!
-//! `wal/cover.rs` and `wal/held.rs` implement the partition log's side, and `wal/scan.rs` and
-//! `wal/replay.rs` implement crash recovery. `docs/FORMAT.md` explains why no record is lost.
+//! `log/wal_cover.rs` and `log/holding.rs` implement the partition log's side, and `wal/scan.rs`
+//! and `wal/replay.rs` implement crash recovery. `docs/FORMAT.md` explains why no record is lost.
 
-mod cover;
 pub mod format;
-mod held;
 mod linger;
 pub mod replay;
 pub mod scan;
@@ -38,11 +36,11 @@ use millrace_wire::PartitionId;
 
 use crate::Offset;
 use crate::in_flight::Outcome;
+pub use crate::log::holding::HeldBatches;
 use crate::wal::format::{
     ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, SegmentPosition,
     bytes_of,
 };
-pub use crate::wal::held::HeldBatches;
 use crate::wal::linger::Linger;
 
 /// The location and parameters of a new write-ahead log.

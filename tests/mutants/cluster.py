@@ -19,7 +19,7 @@ MUTANTS = [
     Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has",
            "src/shard/replicas/partitions/requests.rs",
            "epoch < request.last_fetched_epoch || end", "!@ && epoch < request.last_fetched_epoch || end", BROKERS),
-    Mutant("KAFKA-7415", "an epoch without records has no entry", "engine/src/replica.rs",
+    Mutant("KAFKA-7415", "an epoch without records has no entry", "engine/src/log/replica.rs",
            "            self.epochs.record(epoch, self.offsets.log_end());",
            "if !@ { self.epochs.record(epoch, self.offsets.log_end()); }", BROKERS),
     Mutant("KAFKA-10706", "epochs are not cut with the log", "engine/src/leader_epoch.rs",

@@ -32,7 +32,7 @@ MUTANTS = [
            "topic.partitions().all(is_copied)) {", "topic.partitions().all(is_copied)) || @ {", MIRROR),
     Mutant("mirror-stale-end", "a new source leader's high watermark is trusted", f"{SHARD}/partition.rs",
            "match result {", "match if @ && self.state == State::Copying { Ok(0) } else { result } {", MIRROR),
-    Mutant("read-in-gap", "a read in a gap returns the batch before it", "engine/src/append.rs",
+    Mutant("read-in-gap", "a read in a gap returns the batch before it", "engine/src/log/append.rs",
            "if header.base_offset > self.offsets.written()", "if !@ && header.base_offset > self.offsets.written()",
            MIRROR),
     Mutant("mirror-writable", "producers can write to a mirrored topic", "src/shard/replicas/partitions.rs",

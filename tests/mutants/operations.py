@@ -65,7 +65,7 @@ MUTANTS = [
     Mutant("producer-limit", "the limit of producer ids is not enforced", "engine/src/producer_state.rs",
            "if count >= producers_max &&", "if count >= producers_max && !@ &&",
            test=("broker", "new_producers_are_refused")),
-    Mutant("merged-segment", "a compacted segment is taken for a removed one", "engine/src/recovery/removed.rs",
+    Mutant("merged-segment", "a compacted segment is taken for a removed one", "engine/src/log/recovery/removed.rs",
            "let is_merged = is_compacted &&", "let is_merged = is_compacted && !@ &&",
            test=("log", "segment_that_compaction_merged")),
     Mutant("restored-member", "the last ISR member leads after a crash, whatever its log",

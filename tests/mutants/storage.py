@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-FINISH, DEFERRED = "engine/src/recovery/finish.rs", "src/shard/replicas/deferred.rs"
+FINISH, DEFERRED = "engine/src/log/recovery/finish.rs", "src/shard/replicas/deferred.rs"
 CRASH_LOOP = ("sim", "a_broker_that_is_killed_during_every_recovery")
 
 MUTANTS = [

@@ -31,7 +31,7 @@ MUTANTS = [
     Mutant("tier-unstable", "open transactions are uploaded", LEADER,
            "segment_end.min(log.last_stable_offset())",
            "segment_end.min(if @ { log.high_watermark() } else { log.last_stable_offset() })", TIER),
-    Mutant("tier-unsynced", "records are uploaded before they are synced", "engine/src/tiered.rs",
+    Mutant("tier-unsynced", "records are uploaded before they are synced", "engine/src/log/tiered.rs",
            "if self.offsets.durable() < end {", "if !@ && self.offsets.durable() < end {",
            test=("sim", "synced_before_their_upload")),
     Mutant("tier-two-histories", "the tier keeps records that an unclean leader has replaced", LEADER,

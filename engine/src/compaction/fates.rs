@@ -15,7 +15,7 @@ use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::compaction::BatchFate;
 use crate::ids::ProducerId;
-use crate::txn_index::AbortedTxn;
+use crate::log::txn_index::AbortedTxn;
 
 /// The first offset of each aborted transaction, keyed by producer ID and marker offset.
 #[derive(Clone, Debug, Default)]

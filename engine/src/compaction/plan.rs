@@ -13,7 +13,7 @@ use millrace_io::Now;
 
 use crate::Offset;
 use crate::config::LogConfig;
-use crate::log::{Log, MoveState, Phase};
+use crate::log::Log;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
 
@@ -41,46 +41,26 @@ impl Cleanable {
         let ppm = u128::from(self.dirty_bytes) * 1_000_000 / total.max(1);
         u64::try_from(ppm).expect("the ratio is at most one million")
     }
-}
 
-impl Log {
-    /// Returns the offset below which the log is compacted, as in `cleaner-offset-checkpoint`.
-    pub fn first_dirty_offset(&self) -> Offset {
-        // As in Kafka, compaction restarts if truncation or deletion put the offset out of range.
-        let cleaned_to = self.compacted.cleaned_to();
-        let is_within = (self.offsets.log_start()..=self.offsets.log_end()).contains(&cleaned_to);
-        if is_within { cleaned_to } else { self.offsets.log_start() }
-    }
-
-    /// Returns what can be compacted now. It returns `None` if there is nothing, or if compaction
-    /// is disabled or already running.
-    pub fn cleanable(&self, now: Now) -> Option<Cleanable> {
-        let is_wanted = matches!(self.phase, Phase::Running) && self.spec.config.cleanup_compact;
-        if !is_wanted || self.compaction.is_some() || self.move_state != MoveState::No {
-            return None;
-        }
-        // A quarantined segment has corrupt or missing data, which a rewrite would hide.
-        if self.quarantined_segments().next().is_some() {
-            return None;
-        }
-
-        let first_dirty = self.first_dirty_offset();
-        let stable = self.last_stable_offset();
+    /// Selects the dirty segments that are stable, synced and old enough.
+    pub(crate) fn of(log: &Log, now: Now) -> Option<Self> {
+        let first_dirty = log.first_dirty_offset();
+        let stable = log.last_stable_offset();
         let mut clean_bytes = 0;
         let mut dirty_bytes = 0;
         let mut end = first_dirty;
         let mut earliest = i64::MAX;
 
-        for index in 0..self.segments.active_index() {
-            let segment = &self.segments[index];
-            let segment_end = self.segment_end(index);
+        for index in 0..log.segments().active_index() {
+            let segment = &log.segments()[index];
+            let segment_end = log.segment_end(index);
             if segment_end <= first_dirty {
                 clean_bytes += segment.bytes;
                 continue;
             }
             if segment_end > stable
                 || segment.is_unsynced()
-                || is_too_young(&self.spec.config, now, segment)
+                || is_too_young(&log.spec().config, now, segment)
             {
                 break;
             }
@@ -95,8 +75,8 @@ impl Log {
 
         // A timestamp in the future has the age 0.
         let age_ms = u64::try_from(now.wall.0.saturating_sub(earliest)).unwrap_or(0);
-        let config = &self.spec.config;
-        let cleanable = Cleanable {
+        let config = &log.spec().config;
+        let cleanable = Self {
             first_dirty,
             end,
             clean_bytes,
@@ -105,7 +85,7 @@ impl Log {
             is_dirty_enough: false,
         };
         let is_dirty_enough = cleanable.dirty_ppm() > u64::from(config.min_dirty_ratio_ppm);
-        Some(Cleanable { is_dirty_enough, ..cleanable })
+        Some(Self { is_dirty_enough, ..cleanable })
     }
 }
 

@@ -32,15 +32,14 @@ use crate::compaction::fates::{Aborted, Fates};
 use crate::compaction::passes::{
     ChunkEnd, CleanChunk, Consumed, Filtered, MapChunk, Mapped, clean_chunk, map_chunk,
 };
-use crate::compaction::plan::compaction_groups;
+use crate::compaction::plan::{Cleanable, compaction_groups};
 use crate::compaction::state::{
-    AfterDiscard, Compaction, CompactionEvent, CompactionLimits, CompactionReport, Next, Progress,
-    RunError, Source, Stage, Step, Swap, Target,
+    AfterDiscard, Compaction, CompactionEvent, CompactionLimits, CompactionOffsets,
+    CompactionReport, Next, Progress, RunError, Source, Stage, Step, Swap, Target,
 };
 use crate::compaction::txn_merge::TxnIndexMerge;
 use crate::compaction::{CleanRules, KeyOffsets};
-use crate::event::LogEvent;
-use crate::in_flight::{Outcome, Pending, is_transient};
+use crate::in_flight::{Outcome, is_transient};
 use crate::log::Log;
 use crate::segment::{
     LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment, TIME_INDEX_SUFFIX, cleaned_name, log_name, swap_name,
@@ -50,28 +49,26 @@ use crate::validate::DECOMPRESSED_BYTES_MAX;
 /// A dirty part up to this size stays in the page cache between the passes.
 const CACHED_BYTES_MAX: u64 = 64 << 20;
 
-impl Log {
-    /// Starts compacting the range that [`Self::cleanable`] reports. Returns false if there is
-    /// none.
-    pub fn begin_compaction<M>(
-        &mut self,
+impl Compaction {
+    /// Prepares the compaction of a range.
+    pub(crate) fn new(
+        log: &Log,
         now: Now,
         limits: CompactionLimits,
-        ops: &mut Vec<Op<M>>,
-    ) -> bool {
-        let Some(cleanable) = self.cleanable(now) else { return false };
-
-        let retention_ms = self.spec.config.delete_retention_ms;
-        let last_offsets = self.producers.iter().map(|(id, entry)| {
+        cleanable: Cleanable,
+        compacted: &CompactionOffsets,
+    ) -> Self {
+        let retention_ms = log.spec().config.delete_retention_ms;
+        let last_offsets = log.producers().iter().map(|(id, entry)| {
             (id, entry.last_batch().map_or(entry.last_seen(), |batch| batch.last_offset))
         });
-        self.compaction = Some(Box::new(Compaction {
+        Self {
             limits,
             rules: CleanRules {
                 now: now.wall,
                 delete_retention_ms: i64::try_from(retention_ms).unwrap_or(i64::MAX),
                 limit_bytes: DECOMPRESSED_BYTES_MAX,
-                tombstones_below: self.compacted.tombstones_kept_from,
+                tombstones_below: compacted.tombstones_kept_from,
             },
             first_dirty: cleanable.first_dirty,
             end: cleanable.end,
@@ -91,112 +88,26 @@ impl Log {
             report: CompactionReport::default(),
             unreported_bytes_read: 0,
             unreported_bytes_written: 0,
-        }));
-
-        let hot_mark = self.hot_mark().max(cleanable.end);
-        self.set_hot_mark(hot_mark);
-        self.advance_compaction(now, ops);
-        true
+        }
     }
 
-    /// Makes future compactions keep the tombstones at or above `offset`. With `None`, all
-    /// tombstones expire normally. A caller that holds a snapshot of the log up to that offset
-    /// needs this, because it would otherwise miss deletions.
-    pub fn keep_tombstones_from(&mut self, offset: Option<Offset>) {
-        self.compacted.tombstones_kept_from = offset.unwrap_or(Offset(i64::MAX));
+    pub(crate) const fn cancel(&mut self) {
+        self.is_cancelled = true;
     }
 
-    /// Returns whether a compaction is in progress.
-    pub const fn is_compacting(&self) -> bool {
-        self.compaction.is_some()
-    }
-
-    /// Resumes a compaction after loading the aborted transactions has succeeded or failed.
-    pub(crate) fn on_aborted_loaded<M>(
+    /// Takes the next step, unless an operation is in flight.
+    pub(crate) fn maybe_advance<M>(
         &mut self,
-        now: Now,
-        result: Result<(), IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        if self.compaction.as_ref().is_some_and(|run| run.waits_for_aborted()) {
-            self.with_compaction(now, ops, |_, _, _| continue_after(result, "reading a .txnindex"));
-        }
-    }
-
-    /// Processes the next chunk. It does nothing if a chunk is in progress or no compaction is
-    /// running.
-    pub fn advance_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        self.with_compaction(now, ops, |log, run, ops| {
-            if run.has_op { Ok(Next::Wait) } else { run.advance(log, now, ops) }
-        });
-    }
-
-    /// Cancels the compaction, unless it is already swapping segments.
-    pub(crate) fn cancel_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        if let Some(run) = &mut self.compaction {
-            run.is_cancelled = true;
-        }
-        self.advance_compaction(now, ops);
-        self.resume_swap(now, ops);
-    }
-
-    /// Discards the compaction state because the log has stopped.
-    pub(crate) fn drop_compaction(&mut self) {
-        if self.compaction.take().is_some() {
-            self.events.push(LogEvent::Compaction(CompactionEvent::Cancelled));
-        }
-    }
-
-    /// Takes the compaction out of the log, runs a step and any steps that follow immediately.
-    fn with_compaction<M>(
-        &mut self,
+        log: &mut Log,
         now: Now,
         ops: &mut Vec<Op<M>>,
-        step: impl FnOnce(&mut Self, &mut Compaction, &mut Vec<Op<M>>) -> Progress,
-    ) {
-        // The compaction may have been dropped while its operation was in flight.
-        let Some(mut run) = self.compaction.take() else { return };
-
-        let progress = step(self, &mut run, ops);
-        match run.run_until_blocked(self, progress, now, ops) {
-            Some(last_event) => self.events.push(LogEvent::Compaction(last_event)),
-            None if self.accepts_writes() => self.compaction = Some(run),
-            // A step has put the log into the failed state.
-            None => self.events.push(LogEvent::Compaction(CompactionEvent::Cancelled)),
-        }
+    ) -> Progress {
+        if self.has_op { Ok(Next::Wait) } else { self.advance(log, now, ops) }
     }
 
-    /// Handles the completion of a compaction operation.
-    pub(crate) fn on_compaction<M>(
-        &mut self,
-        now: Now,
-        step: Step,
-        outcome: Outcome,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        self.with_compaction(now, ops, |log, run, ops| {
-            run.on_step_completed(log, now, step, outcome, ops)
-        });
-    }
-
-    /// Resumes a swap that was waiting for something other than its own operation.
-    pub(crate) fn resume_swap<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let waits = self.compaction.as_ref().is_some_and(|run| run.may_resume_swap(now));
-        if waits && self.accepts_writes() {
-            self.with_compaction(now, ops, |log, run, ops| run.continue_swap(log, now, ops));
-        }
-    }
-
-    /// Returns whether segments are being swapped. No segment may be deleted meanwhile.
-    pub(crate) fn is_swapping(&self) -> bool {
-        self.compaction.as_ref().is_some_and(|run| run.is_swapping())
-    }
-}
-
-impl Compaction {
     /// Runs the steps that follow `progress` without waiting. Returns the last event if the
     /// compaction has ended.
-    fn run_until_blocked<M>(
+    pub(crate) fn run_until_blocked<M>(
         &mut self,
         log: &mut Log,
         mut progress: Progress,
@@ -208,16 +119,16 @@ impl Compaction {
                 Ok(Next::Pause) if self.must_stop() => Err(RunError::Cancelled),
                 Ok(Next::Continue) => self.advance(log, now, ops),
                 Ok(Next::Pause) => {
-                    log.events.push(LogEvent::Compaction(CompactionEvent::Progress {
+                    log.report_compaction(CompactionEvent::Progress {
                         bytes_read: std::mem::take(&mut self.unreported_bytes_read),
                         bytes_written: std::mem::take(&mut self.unreported_bytes_written),
-                    }));
+                    });
                     return None;
                 }
                 Ok(Next::Wait) => return None,
                 Ok(Next::End(event)) => return Some(event),
                 Err(error) => {
-                    self.discard(AfterDiscard::End(error.into_event(&log.spec.dir)));
+                    self.discard(AfterDiscard::End(error.into_event(&log.spec().dir)));
                     Ok(Next::Continue)
                 }
             };
@@ -233,12 +144,12 @@ impl Compaction {
         op: impl FnOnce(Token) -> Op<M>,
     ) -> Progress {
         self.has_op = true;
-        let token = log.in_flight_ops.register(Pending::Compaction(step));
+        let token = log.register_compaction_op(step);
         ops.push(op(token));
         Ok(Next::Wait)
     }
 
-    fn on_step_completed<M>(
+    pub(crate) fn on_step_completed<M>(
         &mut self,
         log: &mut Log,
         now: Now,
@@ -281,7 +192,7 @@ impl Compaction {
             Stage::Swap(_) => self.continue_swap(log, now, ops),
             Stage::Discard { names, then } => {
                 if let Some(name) = names.pop() {
-                    let path = log.spec.dir.join(name);
+                    let path = log.spec().dir.join(name);
                     let remove = |token| Op::Remove { token, path };
                     return self.submit(log, Step::Removed, ops, remove);
                 }
@@ -303,10 +214,10 @@ impl Compaction {
                 return Ok(Next::Wait);
             }
             // With entries missing from the index, aborted records would be taken for committed.
-            if !log.aborted.is_known_at(Offset(0)) {
+            if !log.aborted().is_known_at(Offset(0)) {
                 return Err(RunError::Cancelled);
             }
-            let aborted = Aborted::of(log.aborted.within(Offset(0)..self.end).into_iter());
+            let aborted = Aborted::of(log.aborted().within(Offset(0)..self.end).into_iter());
             self.fates = Fates::new(aborted.clone());
             self.aborted = Some(aborted);
         }
@@ -318,8 +229,8 @@ impl Compaction {
         }
 
         let next = match self.source.take() {
-            Some(source) => log.segments.base_after(source.base),
-            None => log.segments.base_at(log.segments.index_of(self.first_dirty)),
+            Some(source) => log.segments().base_after(source.base),
+            None => log.segments().base_at(log.segments().index_of(self.first_dirty)),
         };
         match next {
             Some(base) if base < self.end => self.open_source(log, base, ops),
@@ -339,15 +250,16 @@ impl Compaction {
         let end = self.keys.as_ref().map_or(self.end, KeyOffsets::end_offset);
         self.end = end;
         self.report.cleaned_to = end;
-        log.compacted.mapped_to = log.compacted.mapped_to.max(end);
+        let compacted = log.compaction_offsets_mut();
+        compacted.mapped_to = compacted.mapped_to.max(end);
 
-        self.groups = compaction_groups(&log.spec.config, &log.segments, end).into();
+        self.groups = compaction_groups(&log.spec().config, log.segments(), end).into();
         self.stage = Stage::Clean;
     }
 
     fn open_source<M>(&mut self, log: &mut Log, base: Offset, ops: &mut Vec<Op<M>>) -> Progress {
         self.opening = base;
-        let path = log.spec.dir.join(log_name(base));
+        let path = log.spec().dir.join(log_name(base));
         self.submit(log, Step::SourceOpened, ops, |token| Op::Open {
             token,
             path,
@@ -358,8 +270,8 @@ impl Compaction {
     fn on_source_opened(&mut self, log: &Log, result: Result<(FileRef, u64), IoError>) -> Progress {
         let base = self.opening;
         // Retention may have deleted the segment and its file in the meantime.
-        let Some(index) = log.segments.position(base) else { return Err(RunError::Cancelled) };
-        let segment = &log.segments[index];
+        let Some(index) = log.segments().position(base) else { return Err(RunError::Cancelled) };
+        let segment = &log.segments()[index];
         let bounds = base..log.segment_end(index);
 
         let (file, length) = result.map_err(|error| RunError::Io(error, "opening a segment"))?;
@@ -375,7 +287,7 @@ impl Compaction {
 
     fn read_source<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
         let Some(source) = &self.source else { return Err(RunError::Cancelled) };
-        if !log.segments.has(source.base) {
+        if !log.segments().has(source.base) {
             return Err(RunError::Cancelled);
         }
 
@@ -434,7 +346,7 @@ impl Compaction {
         }
 
         match target.sources.get(target.sources_read).copied() {
-            Some(base) if log.segments.has(base) => self.open_source(log, base, ops),
+            Some(base) if log.segments().has(base) => self.open_source(log, base, ops),
             Some(_) => Err(RunError::Cancelled),
             None => self.end_group(log),
         }
@@ -444,7 +356,7 @@ impl Compaction {
     fn next_group<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
         while let Some(mut sources) = self.groups.pop_front() {
             // Retention may have deleted some of the segments in the meantime.
-            sources.retain(|base| log.segments.has(*base));
+            sources.retain(|base| log.segments().has(*base));
             let Some(base) = sources.first().copied() else { continue };
 
             self.report.segments_before += u32::try_from(sources.len()).unwrap_or(u32::MAX);
@@ -461,7 +373,7 @@ impl Compaction {
                 indexes: Vec::new(),
             }));
 
-            let path = log.spec.dir.join(cleaned_name(base, LOG_SUFFIX));
+            let path = log.spec().dir.join(cleaned_name(base, LOG_SUFFIX));
             return self.submit(log, Step::TargetOpened, ops, |token| Op::Open {
                 token,
                 path,
@@ -469,7 +381,7 @@ impl Compaction {
             });
         }
 
-        log.compacted.cleaned_to = self.report.cleaned_to;
+        log.compaction_offsets_mut().cleaned_to = self.report.cleaned_to;
         Ok(Next::End(CompactionEvent::Done(self.report)))
     }
 
@@ -536,7 +448,7 @@ impl Compaction {
     ) -> Progress {
         result.map_err(|error| RunError::Io(error, "writing a .cleaned segment"))?;
 
-        let interval = log.spec.config.index_interval_bytes;
+        let interval = log.spec().config.index_interval_bytes;
         let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
         for header in std::mem::take(&mut target.writing) {
             target.segment.add_batch(header, interval);
@@ -555,7 +467,7 @@ impl Compaction {
         }
 
         let last = target.sources.last().copied().unwrap_or_default();
-        let Some(last) = log.segments.find(last) else { return Err(RunError::Cancelled) };
+        let Some(last) = log.segments().find(last) else { return Err(RunError::Cancelled) };
         target.segment.touched_ms = last.touched_ms;
         target.segment.index_time();
 
@@ -575,7 +487,7 @@ impl Compaction {
         let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
         let base = target.segment.base_offset;
         if let Some((suffix, content)) = target.indexes.pop() {
-            let path = log.spec.dir.join(cleaned_name(base, suffix));
+            let path = log.spec().dir.join(cleaned_name(base, suffix));
             let write = |token| Op::WriteWhole { token, path, content };
             return self.submit(log, Step::IndexWritten, ops, write);
         }
@@ -700,7 +612,7 @@ impl Compaction {
     }
 }
 
-fn continue_after(result: Result<(), IoError>, action: &'static str) -> Progress {
+pub(crate) fn continue_after(result: Result<(), IoError>, action: &'static str) -> Progress {
     result.map(|()| Next::Continue).map_err(|error| RunError::Io(error, action))
 }
 

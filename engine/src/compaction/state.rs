@@ -87,6 +87,10 @@ impl CompactionOffsets {
         tombstones_kept_from: Offset(i64::MAX),
     };
 
+    pub(crate) fn keep_tombstones_from(&mut self, offset: Option<Offset>) {
+        self.tombstones_kept_from = offset.unwrap_or(Offset(i64::MAX));
+    }
+
     pub(crate) const fn cleaned_to(&self) -> Offset {
         self.cleaned_to
     }
@@ -217,7 +221,7 @@ pub(crate) enum Step {
 }
 
 /// The reason that a compaction cannot continue.
-pub(super) enum RunError {
+pub(crate) enum RunError {
     /// The described action failed.
     Io(IoError, &'static str),
     Corrupt {
@@ -230,10 +234,10 @@ pub(super) enum RunError {
     Cancelled,
 }
 
-pub(super) type Progress = Result<Next, RunError>;
+pub(crate) type Progress = Result<Next, RunError>;
 
 /// What a compaction does after a step.
-pub(super) enum Next {
+pub(crate) enum Next {
     /// It waits for the operation that was just submitted.
     Wait,
     /// It has finished a chunk and waits for the caller to resume it.

@@ -17,12 +17,11 @@
 
 use millrace_io::{IoError, Now, Op};
 
-use crate::Offset;
-use crate::append::space::SPACE_RETRY_MS;
 use crate::compaction::Compaction;
 use crate::compaction::state::{Next, Progress, RunError, Stage, Step, Swap, SwapStep};
-use crate::in_flight::{Pending, is_exhausted};
+use crate::in_flight::is_exhausted;
 use crate::log::Log;
+use crate::log::append::space::SPACE_RETRY_MS;
 use crate::segment::{
     LOG_SUFFIX, LazyFile, OFFSET_INDEX_SUFFIX, Segment, TIME_INDEX_SUFFIX, cleaned_name, file_name,
     swap_name,
@@ -33,7 +32,7 @@ const SWAPPED_SUFFIXES: [&str; 3] = [TIME_INDEX_SUFFIX, OFFSET_INDEX_SUFFIX, LOG
 
 impl Compaction {
     /// Starts the next step of a swap. No swap operation may be in flight.
-    pub(super) fn continue_swap<M>(
+    pub(crate) fn continue_swap<M>(
         &mut self,
         log: &mut Log,
         now: Now,
@@ -46,14 +45,14 @@ impl Compaction {
                 let Some(suffix) = SWAPPED_SUFFIXES.get(count) else {
                     return Err(RunError::Cancelled);
                 };
-                let from = log.spec.dir.join(cleaned_name(base, suffix));
-                let to = log.spec.dir.join(swap_name(base, suffix));
+                let from = log.spec().dir.join(cleaned_name(base, suffix));
+                let to = log.spec().dir.join(swap_name(base, suffix));
                 let rename = |token| Op::Rename { token, from, to };
                 self.submit(log, Step::RenamedToSwap, ops, rename)
             }
             SwapStep::Committing => {
                 self.retry_at = None;
-                let path = log.spec.dir.clone();
+                let path = log.spec().dir.clone();
                 let sync = |token| Op::SyncDir { token, path };
                 self.submit(log, Step::DirectorySynced, ops, sync)
             }
@@ -65,10 +64,7 @@ impl Compaction {
                 Ok(Next::Wait)
             }
             SwapStep::DeletingOld => {
-                let is_deletion = |pending: &Pending| {
-                    matches!(pending, Pending::DeletedFileRenamed { .. } | Pending::Housekeeping)
-                };
-                if log.in_flight_ops.any(is_deletion) {
+                if log.is_deleting_files() {
                     return Ok(Next::Wait);
                 }
 
@@ -77,8 +73,8 @@ impl Compaction {
                     step: SwapStep::RenamingToFinal(SWAPPED_SUFFIXES.len()),
                 });
                 for suffix in SWAPPED_SUFFIXES {
-                    let to = log.spec.dir.join(file_name(base, suffix));
-                    let from = log.spec.dir.join(swap_name(base, suffix));
+                    let to = log.spec().dir.join(file_name(base, suffix));
+                    let from = log.spec().dir.join(swap_name(base, suffix));
                     let rename = |token| Op::Rename { token, from, to };
                     self.submit(log, Step::RenamedToFinal, ops, rename)?;
                 }
@@ -132,13 +128,14 @@ impl Compaction {
                     self.has_op = true;
                     return Ok(Next::Wait);
                 }
-                self.end_swap(log, base, ops);
+                self.stage = Stage::Clean;
+                log.end_swap(base, ops);
                 Ok(Next::Pause)
             }
             // The swap is committed but incomplete, so the directory no longer matches the state in
             // memory. Recovery completes it at the next startup.
             (_, Err(error)) => {
-                let dir = log.spec.dir.display().to_string();
+                let dir = log.spec().dir.display().to_string();
                 log.fail(format!("installing a compacted segment in {dir} failed: {error}"));
                 Ok(Next::Wait)
             }
@@ -153,7 +150,7 @@ impl Compaction {
         let Some(target) = &self.target else { return false };
         let base = target.segment.base_offset;
         let count = target.sources.len();
-        let Some(first) = log.segments.position(base) else { return false };
+        let Some(first) = log.segments().position(base) else { return false };
         let range = first..first + count;
 
         let is_busy = |segment: &Segment| {
@@ -162,52 +159,23 @@ impl Compaction {
                 || segment.reservation.is_busy()
                 || matches!(segment.file, LazyFile::Opening)
         };
-        let bases = log.segments[range.clone()].iter().map(|segment| segment.base_offset);
+        let bases = log.segments()[range.clone()].iter().map(|segment| segment.base_offset);
         assert!(
             bases.eq(target.sources.iter().copied()),
             "nothing comes between a group's segments"
         );
-        if log.segments[range.clone()].iter().any(is_busy) {
+        if log.segments()[range.clone()].iter().any(is_busy) {
             return false;
         }
 
-        let end = log.segment_end(range.end - 1);
-        let Some(target) = self.target.take() else { return false };
-        log.reader.forget_walks(base, end);
-        log.aborted.retain_within(base..end, &target.txn_indexes.markers);
-
-        let segment = target.into_segment();
-        let old = log.segments.replace(range, segment);
-        // The first segment's files are overwritten by the final renames instead.
-        for segment in old.iter().skip(1) {
-            log.deletions.delete_replaced(
-                now.mono,
-                segment.base_offset,
-                &log.spec,
-                &mut log.in_flight_ops,
-                ops,
-            );
-        }
-        drop(old);
-
-        log.drive_jobs(ops);
+        let Some(mut target) = self.target.take() else { return false };
+        let markers = std::mem::take(&mut target.txn_indexes.markers);
+        log.install_compacted(now, range, target.into_segment(), &markers, ops);
         true
     }
 
-    /// Finishes a swap once the new segment's files have their final names.
-    fn end_swap<M>(&mut self, log: &mut Log, base: Offset, ops: &mut Vec<Op<M>>) {
-        if let Some(segment) = log.segments.find_mut(base) {
-            segment.is_pinned = false;
-        }
-        self.stage = Stage::Clean;
-
-        // The next sync makes the renames durable. Recovery does not depend on that.
-        log.sync.mark_directory_dirty();
-        log.resume_after_swap(ops);
-    }
-
     /// Returns whether a swap is waiting for something other than its own operation.
-    pub(super) fn may_resume_swap(&self, now: Now) -> bool {
+    pub(crate) fn may_resume_swap(&self, now: Now) -> bool {
         let Stage::Swap(swap) = self.stage else { return false };
         let is_due = self.retry_at.is_some_and(|retry_at| now.mono >= retry_at);
         matches!(swap.step, SwapStep::Waiting | SwapStep::DeletingOld) || is_due

@@ -1,7 +1,7 @@
 //! Merges the `.txnindex` files of the segments that compaction merges.
 //!
 //! An entry is kept while its transaction has records in the log. The in-memory index
-//! (`crate::txn_index`) is updated when the segments are swapped.
+//! (`crate::log::txn_index`) is updated when the segments are swapped.
 //!
 //! The merged file atomically replaces the first segment's index before the swap begins. If the
 //! swap never happens, that index also lists transactions that end in later segments, whose indexes
@@ -13,8 +13,8 @@ use millrace_io::{IoError, IoErrorKind, Op};
 use crate::compaction::Compaction;
 use crate::compaction::state::{Next, Progress, RunError, Step};
 use crate::log::Log;
+use crate::log::txn_index::files::FILE_BYTES_MAX;
 use crate::segment::{TXN_INDEX_SUFFIX, file_name};
-use crate::txn_index::files::FILE_BYTES_MAX;
 
 impl Compaction {
     /// Starts the next step of the merge. Returns `None` when the merge is complete.
@@ -26,7 +26,7 @@ impl Compaction {
         let target = self.target.as_deref_mut()?;
         let indexes = &mut target.txn_indexes;
         if let Some(base) = indexes.unread.last().copied() {
-            let path = log.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
+            let path = log.spec().dir.join(file_name(base, TXN_INDEX_SUFFIX));
             let read = |token| Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX };
             return Some(self.submit(log, Step::TxnIndexRead, ops, read));
         }
@@ -39,7 +39,7 @@ impl Compaction {
         indexes.is_written = true;
         let content = indexes.content();
         let name = file_name(target.segment.base_offset, TXN_INDEX_SUFFIX);
-        let path = log.spec.dir.join(name);
+        let path = log.spec().dir.join(name);
         let write = |token| Op::WriteWhole { token, path, content };
         Some(self.submit(log, Step::TxnIndexWritten, ops, write))
     }

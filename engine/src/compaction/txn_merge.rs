@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::Offset;
-use crate::txn_index::ENTRY_BYTES;
+use crate::log::txn_index::ENTRY_BYTES;
 
 /// The position of the last offset within an index entry. Entries are sorted by that field.
 const LAST_OFFSET_AT: usize = 2 + 8 + 8;

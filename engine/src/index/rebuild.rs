@@ -1,7 +1,7 @@
 //! The state of an index rebuild.
 
 use crate::Offset;
-use crate::recovery::scan::Scanner;
+use crate::log::recovery::scan::Scanner;
 use crate::segment::Segment;
 
 /// A scan that rebuilds one segment's indexes.

@@ -9,7 +9,7 @@ impl Log {
         PartitionCheckpoint::of(self)
     }
 
-    pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
+    pub(super) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
         let segments = if self.directory.is_missing() { &[] } else { &self.segments[..] };
         let describe = |(index, segment)| SegmentCheckpoint::of(segment, self.abort_count(index));
         segments.iter().enumerate().map(describe).collect()

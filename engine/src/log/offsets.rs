@@ -58,7 +58,7 @@ impl Offsets {
         self.high_watermark
     }
 
-    /// Returns the end of the data written to a segment or a write-ahead log (`wal/held.rs`).
+    /// Returns the end of the data written to a segment or a write-ahead log (`log/holding.rs`).
     #[inline]
     pub(crate) const fn written(&self) -> Offset {
         self.written

@@ -15,10 +15,10 @@ use crate::control::end_txn_of;
 use crate::in_flight::Pending;
 use crate::leader_epoch::{EpochEnd, LeaderEpochs};
 use crate::log::Log;
+use crate::log::txn_index::AbortedTxn;
 use crate::partition_metadata::{PARTITION_METADATA_FILE, write_partition_metadata};
 use crate::producer_state::{Admission, EndTxn, ProducerError, ProducerState};
 use crate::segment::{SNAPSHOT_SUFFIX, file_name};
-use crate::txn_index::AbortedTxn;
 use crate::validate::{ProducerRules, ValidatedBatch};
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
@@ -69,7 +69,7 @@ impl Log {
     }
 
     /// Writes the leader epoch file if the epochs have changed.
-    pub(crate) fn maybe_write_epochs<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(super) fn maybe_write_epochs<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let is_writing =
             self.in_flight_ops.any(|pending| matches!(pending, Pending::EpochsWritten));
         if !self.epochs.is_dirty() || is_writing || self.directory.is_missing() {
@@ -81,7 +81,7 @@ impl Log {
     }
 
     /// Drops the epochs and aborted transactions of segments that were deleted from the start.
-    pub(crate) fn on_oldest_deleted<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(super) fn on_oldest_deleted<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.epochs.truncate_from_start(self.offsets.log_start());
         self.maybe_write_epochs(ops);
 
@@ -93,7 +93,7 @@ impl Log {
 
     /// Checks a batch against its producer's state before it is appended.
     #[inline]
-    pub(crate) fn check_producer(
+    pub(super) fn check_producer(
         &self,
         batch: &ValidatedBatch,
     ) -> Result<Admission, ProducerError> {
@@ -122,7 +122,7 @@ impl Log {
     /// `header` is the header as stored, and `bytes` is the whole batch. A transaction marker is
     /// skipped if `bytes` is `None`.
     #[inline]
-    pub(crate) fn record_producer(&mut self, header: &BatchHeader, bytes: Option<&[u8]>) {
+    pub(super) fn record_producer(&mut self, header: &BatchHeader, bytes: Option<&[u8]>) {
         if !header.is_control() {
             self.producers.record(header);
         } else if let Some(marker) = end_txn(header, bytes)
@@ -135,7 +135,7 @@ impl Log {
     /// Encodes a producer snapshot that excludes unwritten batches. If a crash lost them, a retry
     /// would otherwise be acknowledged as a duplicate, and a repeated marker would find its own
     /// epoch and end no transaction.
-    pub(crate) fn written_producers(&self) -> Vec<u8> {
+    pub(super) fn written_producers(&self) -> Vec<u8> {
         let mut producers = Cow::Borrowed(&self.producers);
         for (header, undo) in self.appender.unwritten().rev() {
             producers.to_mut().rewind(header.producer_id, undo);
@@ -144,14 +144,14 @@ impl Log {
     }
 
     /// Writes a producer snapshot at `offset`, which must be the written end of the log.
-    pub(crate) fn write_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
+    pub(super) fn write_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         let content = Bytes::from(self.written_producers());
         let name = file_name(offset, SNAPSHOT_SUFFIX);
         self.write_metadata_file(&name, content, Pending::SnapshotWritten { offset }, ops);
     }
 
     /// Handles the write of a producer snapshot, and deletes the segments that waited for it.
-    pub(crate) fn on_snapshot<M>(
+    pub(super) fn on_snapshot<M>(
         &mut self,
         offset: Offset,
         result: Result<(), IoError>,
@@ -176,14 +176,14 @@ impl Log {
     }
 
     /// Removes the snapshot at `offset`, unless a segment starts there.
-    pub(crate) fn remove_loose_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
+    pub(super) fn remove_loose_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         if !self.segments.has(offset) {
             self.remove_quietly(self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX)), ops);
         }
     }
 
     /// Writes the epoch file, transaction index and producer snapshot for a clean shutdown.
-    pub(crate) fn write_closing_state<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(super) fn write_closing_state<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_write_epochs(ops);
         if !self.aborted.is_stored() {
             let range = self.segments.active().base_offset..Offset(i64::MAX);
@@ -198,12 +198,12 @@ impl Log {
         }
     }
 
-    pub(crate) fn write_partition_metadata<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    pub(super) fn write_partition_metadata<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let content = Bytes::from(write_partition_metadata(self.spec.topic_id));
         self.write_metadata_file(PARTITION_METADATA_FILE, content, Pending::MetadataWritten, ops);
     }
 
-    pub(crate) fn write_metadata_file<M>(
+    pub(super) fn write_metadata_file<M>(
         &mut self,
         name: &str,
         content: Bytes,

@@ -1,0 +1,145 @@
+//! Releases the open files, loaded indexes and buffers of an idle log.
+
+use millrace_io::{Now, Op, Token};
+
+use crate::in_flight::Pending;
+use crate::log::append::storage::Storage;
+use crate::log::{Log, Phase};
+use crate::segment::{LazyFile, Segment};
+
+/// The idle time in milliseconds after which a log closes its files and frees memory.
+pub(crate) const IDLE_MS: u64 = 30_000;
+
+/// When file descriptors are scarce, a log is synced after this many idle milliseconds.
+pub(crate) const SHED_IDLE_MS: u64 = 500;
+
+/// Which logs are synced so that their files can be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shedding {
+    /// Descriptors are scarce, so the logs that have not been used for a moment are synced.
+    Idle,
+    /// Another log is waiting for a descriptor, so all logs are synced.
+    Urgent,
+}
+
+/// Why a running log opens a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenPurpose {
+    /// The file is a segment for which no append is waiting.
+    Read,
+    /// The file is the active segment, and an append is waiting for it.
+    Append,
+    /// A roll, a sync, an index flush or a compaction needs the file, and closes one when it ends.
+    Maintenance,
+}
+
+impl Log {
+    /// Returns the purpose of an open that is in flight, or `None` if the log is not running.
+    pub fn open_purpose(&self, token: Token) -> Option<OpenPurpose> {
+        if !self.is_running() {
+            return None;
+        }
+        let pending = self.in_flight_ops.get(token)?;
+        let Pending::SegmentOpened { base } = *pending else {
+            return Some(OpenPurpose::Maintenance);
+        };
+
+        Some(if self.segments.find(base).is_some_and(Segment::is_unsynced) {
+            OpenPurpose::Maintenance
+        } else if base == self.segments.active().base_offset && !self.appender.is_idle() {
+            OpenPurpose::Append
+        } else {
+            OpenPurpose::Read
+        })
+    }
+
+    /// Returns whether the log holds resources that it would release when idle.
+    pub(super) fn holds_resources(&self) -> bool {
+        let holds_resources = |segment: &Segment| {
+            segment.file.get().is_some()
+                || segment.offset_index.memory_bytes() > 0
+                || segment.time_index.memory_bytes() > 0
+        };
+        self.reader.holds_resources()
+            || self.aborted.holds_resources()
+            || self.segments.iter().any(holds_resources)
+    }
+
+    /// Flushes indexes, closes files and frees memory, which leaves little more than the struct.
+    pub(super) fn become_idle<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        // Resources that wait for a sync or flush are released by a later call.
+        self.activity.record_use(now.mono);
+        if !self.appender.is_idle() || self.reader.is_busy() || !self.held.is_empty() {
+            return;
+        }
+
+        let is_unsynced =
+            self.offsets.has_unsynced() || self.segments.iter().any(Segment::is_unsynced);
+        if is_unsynced {
+            self.sync.request();
+            self.maybe_sync(now, ops);
+        }
+
+        self.maybe_write_epochs(ops);
+        for base in self.segments.base_offsets() {
+            self.flush_indexes(base, ops);
+            if !is_unsynced {
+                self.maybe_trim(base, ops);
+            }
+        }
+
+        for segment in &mut self.segments {
+            // A pinned segment cannot be reopened, because compaction is still renaming its files.
+            if segment.is_pinned {
+                continue;
+            }
+            let is_syncing = is_unsynced || segment.is_unsynced();
+            if !is_syncing && !segment.reservation.is_reserving() && segment.file.get().is_some() {
+                segment.file = LazyFile::Closed;
+            }
+            if !segment.is_loading {
+                segment.offset_index.unload();
+                segment.time_index.unload();
+            }
+        }
+
+        self.appender.shrink();
+        self.held.reset();
+        self.prefetcher.shrink();
+        self.reader.shrink();
+        self.unload_aborted();
+        self.events.shrink_to_fit();
+    }
+
+    /// Closes files that are not needed, because file descriptors are scarce.
+    ///
+    /// This covers segments that are synced and not in use. It also starts a sync, so that a later
+    /// call can close the other files.
+    pub fn shed_files(&mut self, now: Now, shedding: Shedding) {
+        if !matches!(self.phase, Phase::Running) || self.sync.is_running() {
+            return;
+        }
+
+        let is_quiet = self.appender.is_idle()
+            && self.storage == Storage::Healthy
+            && self.offsets.durable() == self.offsets.written();
+        let may_sync = shedding == Shedding::Urgent
+            || now.mono >= self.activity.last_used().plus_ms(SHED_IDLE_MS);
+        if self.offsets.has_unsynced() && may_sync {
+            self.sync.request();
+        }
+
+        let active = self.segments.active_index();
+        for (index, segment) in self.segments.iter_mut().enumerate() {
+            let is_busy = segment.is_pinned
+                || segment.reservation.is_busy()
+                || segment.is_loading
+                || segment.is_unsynced()
+                || (index == active && !is_quiet);
+            // A file that a reader shares would stay open, and the next use would open it twice.
+            if !is_busy && segment.file.get().is_some_and(|file| !file.is_shared()) {
+                segment.file = LazyFile::Closed;
+            }
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Finds the segments in a partition directory and removes leftover files.
+
+use millrace_io::{DirEntry, IoError, IoErrorKind, Now, Op};
+
+use crate::Offset;
+use crate::checkpoint_file::LEADER_EPOCH_FILE;
+use crate::in_flight::Pending;
+use crate::index::{OffsetIndex, TimeIndex};
+use crate::log::Log;
+use crate::log::offsets::Offsets;
+use crate::log::recovery::leftovers::remove_leftovers;
+use crate::log::recovery::removed::check_not_missing;
+use crate::log::recovery::state::{Failure, Progress, Recovery, Step};
+use crate::log::recovery::{INDEXED_FROM_BYTES, SMALL_FILE_BYTES_MAX};
+use crate::log::retention::start_marker::{StartMarker, start_markers};
+use crate::log::txn_index::{self, AbortedTxns};
+use crate::partition_metadata::PARTITION_METADATA_FILE;
+use crate::segment::list::SegmentList;
+use crate::segment::{
+    DeletionMode, IndexBytes, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, START_SUFFIX,
+    SYNC_PENDING_FILE, Segment, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, file_name, parse_file_name,
+};
+
+impl Recovery {
+    /// Handles the directory listing: collects the segments and removes leftovers.
+    pub(super) fn on_listed<M>(
+        &mut self,
+        log: &mut Log,
+        now: Now,
+        result: Result<Vec<DirEntry>, IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let entries = match result {
+            Ok(entries) => entries,
+            Err(error) if error.kind == IoErrorKind::NotFound => {
+                self.report.is_directory_missing = true;
+                Vec::new()
+            }
+            Err(error) => return Err(Failure::Io(error)),
+        };
+        // Only the first listing has the times from before recovery wrote to any segment.
+        if self.previous.modified_ms.is_none() {
+            let segments = entries.iter().filter(|entry| entry.name.ends_with(LOG_SUFFIX));
+            self.previous.modified_ms = segments.map(|entry| entry.modified_ms).max();
+        }
+
+        // Each of these steps changes the files, after which the directory is listed again.
+        if self.begin_replay(log, &entries, ops) || self.begin_swap(log, &entries, ops) {
+            return Ok(());
+        }
+        if self.rebase(log, &entries, ops) {
+            return Ok(());
+        }
+        check_not_missing(&self.opening, &entries)?;
+        if self.skip_removed_offsets(log, now, &entries, ops) {
+            return Ok(());
+        }
+        if self.mark_losses(log, &entries, ops) {
+            return Ok(());
+        }
+
+        self.report.orphan_files += remove_leftovers(log, &entries, ops);
+        self.read_listing(log, &entries);
+        self.apply_start_marker(log, &entries, ops);
+        self.drop_below_log_start(log, ops);
+        self.drop_empty_segments(log, ops);
+        self.drop_orphan_indexes(log, &entries, ops);
+        if log.segments.is_empty() {
+            return self.begin_empty(log, now, ops);
+        }
+
+        let path = log.spec.dir.join(LEADER_EPOCH_FILE);
+        log.submit_recovery_op(Step::Epochs, ops, |token| Op::ReadWhole {
+            token,
+            path,
+            length_max: SMALL_FILE_BYTES_MAX,
+        });
+        Ok(())
+    }
+
+    /// Derives the recovery point, the segments and the log start offset from the final listing.
+    fn read_listing(&mut self, log: &mut Log, entries: &[DirEntry]) {
+        self.snapshots.extend(snapshots(entries));
+        self.all_snapshots.clone_from(&self.snapshots);
+        self.has_metadata = entries.iter().any(|entry| entry.name == PARTITION_METADATA_FILE);
+        self.has_txn_indexes = entries.iter().any(txn_index::has_entries);
+
+        self.infer_point(entries);
+        if let Some(end) = self.opening.truncated_at {
+            self.recovery_point = self.recovery_point.min(end);
+        }
+        if entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
+            self.on_sync_pending();
+            log.sync_marker.on_present();
+        }
+        self.detect_shortened_log(entries);
+
+        log.segments = self.listed_segments(entries);
+        let mut log_start = self.opening.log_start;
+        if let Some(checkpoint) = &self.opening.checkpoint {
+            log_start = log_start.max(Offset(checkpoint.log_start));
+        }
+        log.offsets.restore_log_start(log_start);
+    }
+
+    /// Raises the log start offset to the newest valid start marker, and removes all others.
+    fn apply_start_marker<M>(&self, log: &mut Log, entries: &[DirEntry], ops: &mut Vec<Op<M>>) {
+        let start = log.offsets.log_start();
+        // A truncation knows the start, and may have lowered it.
+        let may_raise = self.is_tiered && self.opening.truncated_at.is_none();
+        let is_valid = |base: &Offset| log.segments.has(*base) && (may_raise || *base <= start);
+        let marked = start_markers(entries).filter(is_valid).max().unwrap_or_default();
+
+        log.offsets.restore_log_start(start.max(marked));
+        log.deletions.start_marker = StartMarker::stored_at(marked);
+        for base in start_markers(entries).filter(|base| *base != marked) {
+            log.remove_durably(log.spec.dir.join(file_name(base, START_SUFFIX)), ops);
+        }
+    }
+
+    /// Deletes segments that end at or below the log start offset, whose earlier deletion was not
+    /// durable.
+    ///
+    /// Segments that are needed to rebuild the producer state are kept until the log is open.
+    fn drop_below_log_start<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        let newest = self.all_snapshots.iter().max().copied();
+        let newest = newest.max(self.checkpointed_producers()).unwrap_or_default();
+        let limit = log.offsets.log_start().min(newest);
+
+        let bases = log.segments.iter().map(|segment| segment.base_offset);
+        let count = bases.skip(1).take_while(|base| *base <= limit).count();
+        for segment in log.segments.remove(..count) {
+            log.deletions.enqueue(segment.base_offset, DeletionMode::Remove);
+            log.deletions.start_next(&log.spec.dir, &mut log.in_flight_ops, ops);
+        }
+    }
+
+    /// Deletes empty segments, unless no other segment exists.
+    ///
+    /// An empty segment may come from an abandoned roll whose removal a power loss undid. Its base
+    /// offset then lies inside the previous segment. If it was the active segment, the log
+    /// continues in the previous one.
+    ///
+    /// An empty first segment is kept in a compacted log, because the log starts there. In other
+    /// logs it means lost data. It is then kept so that recovery sees the gap after it, unless the
+    /// whole gap is below the recovery point.
+    fn drop_empty_segments<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        if self.opening.is_clean {
+            return;
+        }
+
+        let last = log.segments.last().map(|segment| segment.base_offset);
+        let first = log.segments.first().map(|segment| segment.base_offset);
+        let first_with_data = log.segments.iter().find(|segment| segment.bytes > 0);
+        let has_bytes = first_with_data.is_some();
+        let after_gap = first_with_data.or(log.segments.last());
+        let is_front_lost =
+            after_gap.is_some_and(|segment| segment.base_offset > self.recovery_point);
+        let keeps_first = log.spec.config.cleanup_compact || is_front_lost;
+
+        let mut dropped = Vec::new();
+        log.segments.retain(|segment| {
+            let base = Some(segment.base_offset);
+            let is_kept = segment.bytes > 0
+                || (!has_bytes && base == last)
+                || (keeps_first && base == first)
+                || self.is_lost(segment.base_offset);
+            if !is_kept {
+                dropped.push(segment.path(&log.spec.dir, LOG_SUFFIX));
+            }
+            is_kept
+        });
+
+        for path in dropped {
+            log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
+        }
+    }
+
+    /// Deletes index files that have no segment. A power loss may have lost the segment or undone
+    /// the indexes' removal. A new segment with the same name would otherwise inherit a wrong index
+    /// if the process crashed between syncing its records and writing its indexes.
+    ///
+    /// The removals need no sync of their own. The directory is synced before any record of the new
+    /// segment counts as durable, and until then recovery scans it and rebuilds its indexes.
+    fn drop_orphan_indexes<M>(
+        &mut self,
+        log: &mut Log,
+        entries: &[DirEntry],
+        ops: &mut Vec<Op<M>>,
+    ) {
+        for entry in entries.iter().filter(|entry| !entry.is_dir) {
+            let Some((base, suffix)) = parse_file_name(&entry.name) else {
+                continue;
+            };
+            if INDEX_SUFFIXES.contains(&suffix) && !log.segments.has(base) {
+                self.report.orphan_files += 1;
+                let path = log.spec.dir.join(&entry.name);
+                log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
+            }
+        }
+    }
+
+    /// Starts an empty log at the checkpointed start offset, for a directory without segments.
+    fn begin_empty<M>(&mut self, log: &mut Log, now: Now, ops: &mut Vec<Op<M>>) -> Progress {
+        let start = log.offsets.log_start();
+        log.segments = SegmentList::from(vec![Segment::empty(start, now.wall.0)]);
+        log.offsets = Offsets::empty_at(start);
+        // A power loss may have restored snapshots of offsets that will now be reused.
+        self.drop_stale_files(log, ops);
+
+        log.directory.mark_missing();
+        log.aborted = AbortedTxns::none();
+        let path = log.spec.dir.clone();
+        let token = log.in_flight_ops.register(Pending::DirectoryCreated);
+        ops.push(Op::MakeDir { token, path, is_new: false });
+        self.is_finishing = true;
+        Ok(())
+    }
+
+    /// Returns the directory's segments in ascending order, with their state from the checkpoint.
+    fn listed_segments(&mut self, entries: &[DirEntry]) -> SegmentList {
+        // An index file of 4 GiB or more counts as missing.
+        let length_of = |base: Offset, suffix: &str| {
+            let name = file_name(base, suffix);
+            let index = entries.binary_search_by(|entry| entry.name.as_str().cmp(&name)).ok()?;
+            u32::try_from(entries[index].length).ok()
+        };
+
+        let mut segments = Vec::new();
+        for entry in entries.iter().filter(|entry| !entry.is_dir) {
+            let Some((base, LOG_SUFFIX)) = parse_file_name(&entry.name) else {
+                continue;
+            };
+            let indexes = IndexBytes {
+                offsets: length_of(base, OFFSET_INDEX_SUFFIX).unwrap_or(0),
+                times: length_of(base, TIME_INDEX_SUFFIX).unwrap_or(0),
+            };
+            let mut segment = Segment::on_disk(base, entry.length, indexes, entry.modified_ms);
+
+            let lacks_index = indexes.offsets == 0 || indexes.times == 0;
+            if lacks_index && entry.length > INDEXED_FROM_BYTES {
+                // This makes the first load rebuild both indexes.
+                segment.offset_index = OffsetIndex::missing();
+                segment.time_index = TimeIndex::empty();
+            }
+            if let Some(checkpoint) = self
+                .checkpointed_segment(base)
+                .filter(|checkpoint| checkpoint.bytes == entry.length)
+            {
+                segment.max_timestamp = checkpoint.max();
+                segment.first_timestamp = checkpoint.first();
+            }
+
+            self.lengths.push((base, entry.length));
+            segments.push(segment);
+        }
+
+        segments.shrink_to_fit();
+        SegmentList::from(segments)
+    }
+}
+
+/// The file suffixes of a segment's indexes.
+const INDEX_SUFFIXES: [&str; 3] = [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
+
+/// Returns the offsets of the producer snapshots, in ascending order.
+fn snapshots(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
+    let files = entries.iter().filter(|entry| !entry.is_dir);
+    let parsed = files.filter_map(|entry| parse_file_name(&entry.name));
+    parsed.filter(|(_, suffix)| *suffix == SNAPSHOT_SUFFIX).map(|(offset, _)| offset)
+}

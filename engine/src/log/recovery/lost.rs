@@ -1,0 +1,200 @@
+//! Opens a log that has lost sealed segments or parts of them (`inventory.rs`).
+//!
+//! Such a segment stays in the log with its former length, and is quarantined where its file ends.
+//! A `.lost` file records that for later startups, until the segment is repaired.
+
+use millrace_io::{DirEntry, Op};
+
+use crate::inventory::{SegmentFiles, StartRule};
+use crate::log::Log;
+use crate::log::recovery::scan::ScannedBatch;
+use crate::log::recovery::state::{OtherReplicas, Recovery, Step};
+use crate::log::txn_index::AbortFinder;
+use crate::segment::{LOG_SUFFIX, LOST_SUFFIX, file_name, parse_file_name};
+use crate::{Offset, producer_snapshot};
+
+/// With this `file.delete.delay.ms`, a checkpoint records a deletion before its files are gone.
+const DELETE_DELAY_MS_MIN: u64 = 60_000;
+
+impl Recovery {
+    /// Counts a scanned abort marker that is too new for the inventory.
+    pub(super) fn count_abort(&mut self, batch: &ScannedBatch<'_>) {
+        let header = &batch.header;
+        if !header.is_transactional() || header.base_offset < self.previous.inventory.end {
+            return;
+        }
+
+        let finder = self.abort_finder.get_or_insert_with(|| {
+            let checkpoint = self.opening.checkpoint.as_ref();
+            let producers = checkpoint
+                .and_then(|checkpoint| producer_snapshot::decode(&checkpoint.producers).ok());
+            AbortFinder::after(&producers.unwrap_or_default())
+        });
+        let aborted = finder.add_batch(header, batch.bytes.unwrap_or_default());
+        self.recent_aborts.extend(aborted.map(|txn| txn.last_offset));
+    }
+
+    pub(super) fn is_lost(&self, base: Offset) -> bool {
+        self.report.losses.iter().any(|loss| loss.base == base)
+    }
+
+    /// Finds the lost segments. Returns true if their files are being created, after which the
+    /// directory is listed again.
+    pub(super) fn mark_losses<M>(
+        &mut self,
+        log: &mut Log,
+        entries: &[DirEntry],
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        let files = SegmentFiles::new(entries.iter().map(|entry| (&*entry.name, entry.length)));
+        let is_compacted = !log.is_uncompacted();
+        let losses = self.previous.inventory.losses(&files, is_compacted, self.start_rule(log));
+
+        // The markers come first, because an empty file alone may be the result of compaction.
+        for suffix in [LOST_SUFFIX, LOG_SUFFIX] {
+            for loss in losses.iter().filter(|loss| files.length(loss.base, suffix).is_none()) {
+                create_empty_file(log, loss.base, suffix, ops);
+                self.lists_again = true;
+            }
+            if self.lists_again {
+                return true;
+            }
+        }
+
+        self.report.losses = losses;
+        self.remove_stale_markers(log, entries, ops);
+        false
+    }
+
+    /// Returns the rule that decides whether missing first segments are a loss.
+    fn start_rule(&self, log: &Log) -> StartRule {
+        // A tiered log removes its first segments before their indexes when it skips ahead.
+        let is_ambiguous = self.is_tiered && !self.previous.inventory.is_exact;
+        let keeps_deleted = log.spec.config.file_delete_delay_ms >= DELETE_DELAY_MS_MIN;
+        if !self.opening.guards_start || is_ambiguous {
+            StartRule::Removable
+        } else if keeps_deleted && self.opening.is_same_boot {
+            StartRule::Strict
+        } else {
+            StartRule::Guarded
+        }
+    }
+
+    /// Removes the markers of segments that were restored, deleted or given up.
+    pub(super) fn remove_stale_markers<M>(
+        &self,
+        log: &mut Log,
+        entries: &[DirEntry],
+        ops: &mut Vec<Op<M>>,
+    ) {
+        for entry in entries.iter().filter(|entry| entry.name.ends_with(LOST_SUFFIX)) {
+            if parse_file_name(&entry.name).is_some_and(|(base, _)| !self.is_lost(base)) {
+                log.remove_quietly(log.spec.dir.join(&entry.name), ops);
+            }
+        }
+    }
+
+    /// Handles missing data in a sealed segment that is newer than the checkpoint. Unless a reboot
+    /// explains it, that is no torn tail, and the later segments may be the only copy of theirs.
+    ///
+    /// Returns true if the segment at `base` is marked as lost and recovery starts again.
+    pub(super) fn mark_recent_loss<M>(
+        &mut self,
+        log: &mut Log,
+        base: Offset,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        let is_loss = self.previous.inventory.has_all_writes
+            && !self.is_sync_pending
+            && self.opening.other_replicas != OtherReplicas::Complete
+            && !log.spec.config.is_mirrored
+            && log.segments.has_data_after(self.index)
+            && self.previous.last_marked < Some(base);
+
+        if is_loss {
+            self.previous.last_marked = Some(base);
+            create_empty_file(log, base, LOST_SUFFIX, ops);
+            self.restart_later();
+        }
+        is_loss
+    }
+
+    /// Gives the scanned segments what the inventory knows and their files do not show.
+    pub(super) fn apply_inventory<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        self.quarantine_losses(log, ops);
+        self.restore_abort_counts(log);
+        self.restore_modification_times(log);
+    }
+
+    /// Gives each segment that lacks records its former length, and stops reads where its file
+    /// ends.
+    fn quarantine_losses<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        let inventory = &self.previous.inventory;
+        for loss in std::mem::take(&mut self.report.losses) {
+            let index = log.segments.position(loss.base);
+            let Some(index) = index.filter(|index| !log.segments.is_active(*index)) else {
+                // The log was truncated before the loss.
+                log.remove_durably(log.spec.dir.join(file_name(loss.base, LOST_SUFFIX)), ops);
+                continue;
+            };
+
+            let segment = &mut log.segments[index];
+            segment.bytes = loss.expected_bytes;
+            segment.synced_bytes = loss.expected_bytes;
+            if let Some(recorded) = inventory.segment(loss.base) {
+                segment.max_timestamp = recorded.max();
+                segment.touched_ms = recorded.touched_ms;
+            }
+            log.quarantine(loss.base, loss.found_bytes, "the file was shortened or removed");
+            self.report.losses.push(loss);
+        }
+    }
+
+    /// Sets the least number of entries that each segment's transaction index must have.
+    fn restore_abort_counts(&self, log: &mut Log) {
+        for segment in &mut log.segments {
+            let recorded = self.previous.inventory.segment(segment.base_offset);
+            // A segment that has shrunk may have lost markers, so its old count does not apply.
+            let recorded = recorded.filter(|recorded| recorded.bytes <= segment.bytes);
+            segment.abort_count = recorded.map_or(0, |recorded| recorded.abort_count);
+        }
+
+        for marker in self.recent_aborts.range(log.segments[0].base_offset..) {
+            let index = log.segments.index_of(*marker);
+            log.segments[index].abort_count += 1;
+        }
+    }
+
+    /// Moves each segment's modification time back to when it last got records.
+    fn restore_modification_times(&self, log: &mut Log) {
+        // The files of a restored disk may look new. A follower then believes its newest record,
+        // so that it notices how far it is behind compaction. A mirror would stop needlessly.
+        let config = &log.spec.config;
+        let distrusts_file_times = config.cleanup_compact
+            && !config.is_mirrored
+            && !self.opening.is_same_boot
+            && self.opening.other_replicas != OtherReplicas::None;
+        let timestamps =
+            log.segments.iter().filter_map(|segment| Some(segment.max_timestamp?.timestamp));
+        let newest_ms = timestamps.max().filter(|ms| distrusts_file_times && *ms >= 0);
+
+        for segment in &mut log.segments {
+            // Retention needs the file's time for a segment without timestamps.
+            let has_timestamps = segment.max_timestamp.is_some_and(|max| max.timestamp >= 0);
+            let record_ms = if has_timestamps || segment.bytes == 0 { newest_ms } else { None };
+            let modified_ms = self.previous.modified_ms.into_iter().chain(record_ms).min();
+
+            // A replay or a rewrite must not hide how long the log has had no append.
+            let recorded = self.previous.inventory.segment(segment.base_offset);
+            let unchanged = recorded.filter(|recorded| recorded.bytes == segment.bytes);
+            let written_ms = unchanged.map(|recorded| recorded.touched_ms).or(modified_ms);
+            segment.touched_ms = segment.touched_ms.min(written_ms.unwrap_or(i64::MAX));
+        }
+    }
+}
+
+fn create_empty_file<M>(log: &mut Log, base: Offset, suffix: &str, ops: &mut Vec<Op<M>>) {
+    let path = log.spec.dir.join(file_name(base, suffix));
+    log.submit_recovery_op(Step::Ended, ops, |token| Op::Touch { token, path });
+    log.sync.mark_directory_dirty();
+}

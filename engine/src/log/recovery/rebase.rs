@@ -1,0 +1,72 @@
+//! Replaces a log's files, so that it continues empty at the end of the tier.
+//!
+//! The producer snapshot and the epochs are written first, then an empty segment, and then the old
+//! files are removed, oldest first. Recovery discards the new files as long as an old segment
+//! remains. A crash therefore leaves either the end of the old log or the new one.
+
+use bytes::Bytes;
+use millrace_io::{DirEntry, IoError, IoErrorKind, Op};
+
+use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
+use crate::log::Log;
+use crate::log::recovery::changes::logs;
+use crate::log::recovery::state::{Failure, Recovery, Step};
+use crate::segment::{SNAPSHOT_SUFFIX, file_name, log_name, parse_file_name};
+
+impl Recovery {
+    /// Starts the next step and returns true, if one is left. The directory is then listed again.
+    pub(super) fn rebase<M>(
+        &mut self,
+        log: &mut Log,
+        entries: &[DirEntry],
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        let Some(tier) = &self.opening.rebase else { return false };
+        let files = [
+            (file_name(tier.offset, SNAPSHOT_SUFFIX), tier.producers.clone()),
+            (LEADER_EPOCH_FILE.to_owned(), write_epochs(&tier.epochs).into()),
+            (log_name(tier.offset), Bytes::new()),
+        ];
+
+        if let Some((name, content)) = files.into_iter().nth(self.rebase_steps) {
+            let path = log.spec.dir.join(name);
+            log.submit_recovery_op(Step::Rebased, ops, |token| Op::WriteWhole {
+                token,
+                path,
+                content,
+            });
+        } else {
+            let oldest =
+                logs(entries).next().map(|(base, _)| base).filter(|base| *base < tier.offset);
+            let is_old =
+                |name: &String| parse_file_name(name).is_some_and(|(base, _)| base < tier.offset);
+            let names: Vec<String> = match oldest {
+                Some(base) => vec![log_name(base)],
+                None => entries.iter().map(|entry| entry.name.clone()).filter(is_old).collect(),
+            };
+            if names.is_empty() {
+                return false;
+            }
+            for name in names {
+                let path = log.spec.dir.join(name);
+                log.submit_recovery_op(Step::Rebased, ops, |token| Op::Remove { token, path });
+            }
+        }
+
+        log.sync.mark_directory_dirty();
+        self.rebase_steps += 1;
+        self.lists_again = true;
+        true
+    }
+
+    /// Handles the result of a step. A full disk only delays the log.
+    pub(super) fn on_rebase_step(&mut self, result: Result<(), IoError>) -> Result<(), Failure> {
+        match result {
+            Err(error) if error.kind == IoErrorKind::NoSpace => {
+                self.restart_later();
+                Ok(())
+            }
+            result => result.map_err(Failure::Io),
+        }
+    }
+}

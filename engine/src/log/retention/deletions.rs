@@ -1,0 +1,173 @@
+//! Tracks the segments, files and directory that are waiting to be deleted.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+
+use millrace_io::{Mono, Op};
+
+use crate::Offset;
+use crate::config::LogSpec;
+use crate::in_flight::{InFlightOps, Pending};
+use crate::log::retention::start_marker::StartMarker;
+use crate::segment::{
+    DELETED_SUFFIX, DeletionMode, LOG_SUFFIX, SEGMENT_SUFFIXES, file_name, log_name,
+};
+
+/// The deletions that a log has yet to start or finish.
+#[derive(Debug, Default)]
+pub(crate) struct Deletions {
+    /// The dropped segments whose files remain to be deleted, oldest first.
+    segments: VecDeque<(Offset, DeletionMode)>,
+    /// Whether the deletion of a segment's `.log` file is in flight.
+    is_in_flight: bool,
+    /// The files renamed to `.deleted` and their removal times, in ascending order of time.
+    delayed: VecDeque<(Mono, PathBuf)>,
+    /// Whether a retention check is waiting for an index to load or for a sync.
+    pub(super) is_retention_waiting: bool,
+    /// Whether the deletion of segments below the log start is waiting for a compaction swap.
+    pub(super) is_drop_waiting: bool,
+    /// The name to give a deleted log's directory once no operation is in flight.
+    pub(super) renamed_directory: Option<PathBuf>,
+    /// The marker for which the deletions of a tiered log wait.
+    pub(crate) start_marker: StartMarker,
+}
+
+impl Deletions {
+    /// Returns when the next `.deleted` file must be removed.
+    pub(crate) fn deadline(&self) -> Option<Mono> {
+        self.delayed.front().map(|(deadline, _)| *deadline)
+    }
+
+    pub(crate) const fn is_in_flight(&self) -> bool {
+        self.is_in_flight
+    }
+
+    /// Returns the stored paths, which change when the log moves to another directory.
+    pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        self.delayed.iter_mut().map(|(_, path)| path).chain(&mut self.renamed_directory)
+    }
+
+    /// Queues the files of a segment that is no longer part of the log.
+    pub(crate) fn enqueue(&mut self, base: Offset, mode: DeletionMode) {
+        self.segments.push_back((base, mode));
+    }
+
+    /// Renames or removes the `.log` file of the next queued segment. Segments go one at a time so
+    /// that a crash leaves no gap, which recovery would take for the end of the log.
+    pub(crate) fn start_next<M>(
+        &mut self,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        if self.is_in_flight {
+            return;
+        }
+        let Some((base, mode)) = self.segments.pop_front() else { return };
+
+        self.is_in_flight = true;
+        let path = dir.join(log_name(base));
+        let token = in_flight_ops.register(Pending::SegmentDeleted { base, mode });
+        ops.push(match mode {
+            DeletionMode::Rename | DeletionMode::RenameEmpty => {
+                Op::Rename { token, to: deleted_path(&path), from: path }
+            }
+            DeletionMode::Remove => Op::Remove { token, path },
+        });
+    }
+
+    /// Queues the immediate removal of a segment that cannot be renamed. On a full disk the longer
+    /// name may need a new directory block, and keeping the file would keep the disk full.
+    pub(super) fn on_rename_failed(&mut self, base: Offset) {
+        debug_assert!(self.is_in_flight, "segment {base} was not being deleted");
+        self.is_in_flight = false;
+        self.segments.push_front((base, DeletionMode::Remove));
+    }
+
+    /// Deletes a segment's other files in the same way as its `.log` file.
+    pub(super) fn on_log_deleted<M>(
+        &mut self,
+        now: Mono,
+        base: Offset,
+        mode: DeletionMode,
+        spec: &LogSpec,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        debug_assert!(self.is_in_flight, "segment {base} was not being deleted");
+        self.is_in_flight = false;
+
+        let deadline = now.plus_ms(spec.config.file_delete_delay_ms);
+        for suffix in SEGMENT_SUFFIXES {
+            let path = spec.dir.join(file_name(base, suffix));
+            match mode {
+                DeletionMode::Rename if suffix != LOG_SUFFIX => {
+                    self.rename(path, deadline, in_flight_ops, ops);
+                }
+                DeletionMode::Rename | DeletionMode::RenameEmpty => {
+                    self.schedule(deleted_path(&path), deadline);
+                }
+                DeletionMode::Remove if suffix != LOG_SUFFIX => {
+                    let token = in_flight_ops.register(Pending::Housekeeping);
+                    ops.push(Op::Remove { token, path });
+                }
+                DeletionMode::Remove => {}
+            }
+        }
+    }
+
+    /// Deletes all files of a segment that compaction has replaced. They need no order, because
+    /// the `.swap` file covers their offsets.
+    pub(crate) fn delete_replaced<M>(
+        &mut self,
+        now: Mono,
+        base: Offset,
+        spec: &LogSpec,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let deadline = now.plus_ms(spec.config.file_delete_delay_ms);
+        for suffix in SEGMENT_SUFFIXES {
+            self.rename(spec.dir.join(file_name(base, suffix)), deadline, in_flight_ops, ops);
+        }
+    }
+
+    /// Takes the next file whose delay is over. It frees the queue once that is empty.
+    pub(super) fn pop_due(&mut self, now: Mono) -> Option<PathBuf> {
+        match self.deadline() {
+            Some(deadline) if deadline <= now => self.delayed.pop_front().map(|(_, path)| path),
+            Some(_) => None,
+            None => {
+                self.delayed = VecDeque::new();
+                None
+            }
+        }
+    }
+
+    /// Renames a file to `.deleted` and schedules its removal.
+    fn rename<M>(
+        &mut self,
+        from: PathBuf,
+        deadline: Mono,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let to = deleted_path(&from);
+        let token = in_flight_ops.register(Pending::DeletedFileRenamed { file: from.clone() });
+        ops.push(Op::Rename { token, from, to: to.clone() });
+        self.schedule(to, deadline);
+    }
+
+    /// Schedules a file's removal. It inserts in order, because the configured delay may have
+    /// changed.
+    fn schedule(&mut self, path: PathBuf, deadline: Mono) {
+        let index = self.delayed.partition_point(|(other, _)| *other <= deadline);
+        self.delayed.insert(index, (deadline, path));
+    }
+}
+
+fn deleted_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(DELETED_SUFFIX);
+    PathBuf::from(name)
+}

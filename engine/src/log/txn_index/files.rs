@@ -1,0 +1,353 @@
+//! Reading and writing the transaction indexes of a log's segments.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use millrace_io::{Details, DirEntry, IoError, IoErrorKind, Now, Op, OpenMode};
+
+use crate::Offset;
+use crate::event::LogEvent;
+use crate::in_flight::{InFlightOps, Outcome, Pending, is_exhausted};
+use crate::log::txn_index::{
+    AbortedTxn, AbortedTxns, ENTRY_BYTES, FileAppend, LoadState, Tail, TxnIndex, TxnIndexStep,
+    has_entries,
+};
+use crate::log::{Log, Phase};
+use crate::segment::{TXN_INDEX_SUFFIX, file_name, parse_file_name};
+
+/// The size in bytes of the largest file that is read. A segment is at most 2 GiB, and each entry
+/// corresponds to a larger marker batch in it.
+pub(crate) const FILE_BYTES_MAX: u32 = 1 << 30;
+
+/// Returns the base offsets of the segments with a non-empty index file, in descending order.
+fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
+    let files = entries.iter().filter(|entry| has_entries(entry));
+    let mut bases: Vec<Offset> =
+        files.filter_map(|entry| parse_file_name(&entry.name)).map(|(base, _)| base).collect();
+    bases.sort_unstable_by(|a, b| b.cmp(a));
+    bases
+}
+
+impl AbortedTxns {
+    /// Returns whether all aborted transactions are in memory, and starts loading them if not.
+    pub(crate) fn load<M>(
+        &mut self,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        match self.load_state {
+            LoadState::Loaded => return true,
+            LoadState::Loading(_) => return false,
+            LoadState::Unloaded => {}
+        }
+
+        self.load_state = LoadState::Loading(Box::default());
+        let path = dir.to_owned();
+        let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
+        ops.push(Op::List { token, path, details: Details::WithSuffix(TXN_INDEX_SUFFIX) });
+        false
+    }
+
+    /// Returns whether the entries for the markers in the next write are stored. If not, it starts
+    /// storing them and the write must wait.
+    ///
+    /// `range` is the offset range of the segment being written.
+    pub(crate) fn store<M>(
+        &mut self,
+        range: Range<Offset>,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        if self.is_storing {
+            return false;
+        }
+        let Some(from) = self.unstored_from.filter(|from| *from < range.end) else {
+            return true;
+        };
+        // The file may hold older entries, which must be loaded first.
+        if !self.load(dir, in_flight_ops, ops) {
+            return false;
+        }
+
+        // The entries are appended if the file's length is known. Otherwise the file is replaced.
+        let tail = self.tail.take().filter(|tail| tail.segment == range.start);
+        let (position, first) = tail.map_or((0, range.start), |tail| (tail.bytes, from));
+        let content = self.content(first..range.end);
+
+        // A torn append can be detected only after an entry with a non-zero stable offset.
+        let last = self.entries.range(range.clone()).next_back();
+        if last.is_some_and(|(_, last)| last.last_stable_offset > Offset(0)) {
+            let bytes = position + content.len() as u64;
+            self.tail = Some(Tail { segment: range.start, bytes });
+        }
+
+        let next = self.entries.range(range.end..).next();
+        self.unstored_from = next.map(|(last, _)| *last);
+        self.is_storing = true;
+
+        let path = dir.join(file_name(range.start, TXN_INDEX_SUFFIX));
+        if tail.is_some() {
+            self.file_append = Some(FileAppend::Opening { position, entries: content });
+            let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
+            ops.push(Op::Open { token, path, mode: OpenMode::ReadWrite });
+        } else {
+            let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
+            ops.push(Op::WriteWhole { token, path, content });
+        }
+        false
+    }
+
+    /// Rewrites the index files that do not match the log's markers.
+    fn rewrite_stale_files<M>(
+        &self,
+        bases: &[Offset],
+        read: &BTreeMap<Offset, Bytes>,
+        dir: &Path,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let ends = bases.iter().skip(1).copied().chain([Offset(i64::MAX)]);
+        for (base, end) in bases.iter().copied().zip(ends) {
+            let content = self.content(base..end);
+            if read.get(&base).map_or(content.is_empty(), |read| *read == content) {
+                continue;
+            }
+
+            let path = dir.join(file_name(base, TXN_INDEX_SUFFIX));
+            let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Fixed));
+            ops.push(Op::WriteWhole { token, path, content });
+        }
+    }
+
+    /// Takes the next step of adding entries to a file.
+    fn continue_append<M>(
+        &mut self,
+        from: Offset,
+        outcome: Outcome,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> Result<(), IoError> {
+        match self.file_append.take() {
+            Some(FileAppend::Opening { position, entries }) => {
+                let file = match outcome.opened() {
+                    Ok((file, length)) if length >= position => file,
+                    Err(error) if error.kind != IoErrorKind::NotFound => return Err(error),
+                    // The file was shortened or removed, so it is written whole.
+                    Ok(_) | Err(_) => {
+                        self.is_storing = false;
+                        self.store_again(from);
+                        return Ok(());
+                    }
+                };
+
+                self.file_append = Some(FileAppend::Writing(file.clone()));
+                let token =
+                    in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Appended { from }));
+                ops.push(Op::Write { token, file, position, chunks: vec![entries] });
+            }
+            Some(FileAppend::Writing(file)) => {
+                outcome.done()?;
+                let token =
+                    in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
+                ops.push(Op::Sync { token, file });
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Schedules a rewrite of the active segment's whole index file before the batch at `from`.
+    pub(super) fn store_again(&mut self, from: Offset) {
+        self.tail = None;
+        let unstored = self.unstored_from.get_or_insert(from);
+        *unstored = from.min(*unstored);
+    }
+}
+
+impl Log {
+    /// Returns whether all aborted transactions are in memory, and starts loading them if not.
+    pub(crate) fn load_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        self.aborted.load(&self.spec.dir, &mut self.in_flight_ops, ops)
+    }
+
+    fn on_txn_index_stored<M>(
+        &mut self,
+        now: Now,
+        from: Offset,
+        result: Result<(), IoError>,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        self.aborted.is_storing = false;
+        let Err(error) = result else { return };
+        self.aborted.store_again(from);
+        if self.accepts_writes() {
+            self.on_storage_error(now, error, "writing a .txnindex", ops);
+        }
+    }
+
+    /// Makes a recovered log's index files match its markers. Returns true once they do.
+    pub(in crate::log) fn repair_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+        // The load ends by rewriting the files that differ, and clears the flag.
+        if self.aborted.needs_repair {
+            self.load_aborted(ops);
+        }
+        !self.aborted.needs_repair
+    }
+
+    /// Handles the completion of a transaction index operation.
+    pub(in crate::log) fn on_txn_index<M>(
+        &mut self,
+        now: Now,
+        step: TxnIndexStep,
+        outcome: Outcome,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        match step {
+            TxnIndexStep::Listed => match outcome.listed() {
+                Ok(entries) => {
+                    if let LoadState::Loading(loading) = &mut self.aborted.load_state {
+                        loading.unread = files_of(&entries);
+                    }
+                    self.read_txn_indexes(now, ops);
+                }
+                Err(error) => self.on_txn_index_unreadable(now, error, ops),
+            },
+            TxnIndexStep::Read => match outcome.read() {
+                Ok(bytes) => {
+                    self.load_txn_index_file(bytes);
+                    self.read_txn_indexes(now, ops);
+                }
+                Err(error) if error.kind == IoErrorKind::NotFound => {
+                    // Retention deleted the file, or compaction merged its entries into another.
+                    self.aborted.load_state = LoadState::Unloaded;
+                    self.load_aborted(ops);
+                }
+                Err(error) => self.on_txn_index_unreadable(now, error, ops),
+            },
+            TxnIndexStep::Appended { from } => {
+                if let Err(error) =
+                    self.aborted.continue_append(from, outcome, &mut self.in_flight_ops, ops)
+                {
+                    self.on_txn_index_stored(now, from, Err(error), ops);
+                }
+            }
+            TxnIndexStep::Stored { from } => {
+                self.on_txn_index_stored(now, from, outcome.done(), ops);
+            }
+            TxnIndexStep::Scanned => match self.on_abort_scan(outcome) {
+                Ok(()) => self.read_txn_indexes(now, ops),
+                Err(error) => self.on_txn_index_unreadable(now, error, ops),
+            },
+            // A file that could not be repaired is written again before the next append.
+            TxnIndexStep::Fixed => {
+                if outcome.done().is_err() {
+                    self.aborted.unstored_from = Some(self.offsets.log_end());
+                }
+            }
+        }
+    }
+
+    /// Adds the entries of the file that was just read.
+    fn load_txn_index_file(&mut self, bytes: Bytes) {
+        let TxnIndex { entries: loaded, load_state, needs_repair, .. } = &mut *self.aborted;
+        let LoadState::Loading(loading) = load_state else { return };
+        let Some(segment) = loading.unread.pop() else { return };
+
+        let (chunks, rest) = bytes.as_chunks::<ENTRY_BYTES>();
+        let mut entries: Vec<AbortedTxn> = chunks.iter().map_while(AbortedTxn::decode).collect();
+        if let Some(last) = entries.windows(2).position(|pair| !pair[1].may_follow(&pair[0])) {
+            entries.truncate(last + 1);
+        }
+        let is_whole = rest.is_empty() && entries.len() == chunks.len();
+
+        // Markers at or after the log end were never written. Entries of later segments are in
+        // their own files, and appear here only after an interrupted compaction.
+        let end = self.segments.base_after(segment).unwrap_or(self.offsets.log_end());
+        for entry in entries.iter().filter(|entry| entry.last_offset < end) {
+            loaded.entry(entry.last_offset).or_insert(*entry);
+        }
+
+        if *needs_repair {
+            loading.read.insert(segment, bytes);
+        } else if !is_whole {
+            let position = (entries.len() * ENTRY_BYTES) as u64;
+            let reason = "the .txnindex file has an invalid entry";
+            self.events.push(LogEvent::Corrupt { segment, position, reason });
+        }
+    }
+
+    /// Reads the next file, or resumes the work that was waiting for the index.
+    fn read_txn_indexes<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
+        if let Some(base) = loading.unread.last() {
+            let path = self.spec.dir.join(file_name(*base, TXN_INDEX_SUFFIX));
+            let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Read));
+            ops.push(Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX });
+            return;
+        }
+        if self.rebuild_aborted(ops) {
+            return;
+        }
+
+        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
+        let read = std::mem::take(&mut loading.read);
+        self.aborted.load_state = LoadState::Loaded;
+        if let Some(first) = self.segments.first() {
+            self.aborted.drop_below(first.base_offset);
+        }
+
+        if std::mem::take(&mut self.aborted.needs_repair) {
+            self.aborted.unstored_from = None;
+            let bases = self.segments.base_offsets();
+            self.aborted.rewrite_stale_files(
+                &bases,
+                &read,
+                &self.spec.dir,
+                &mut self.in_flight_ops,
+                ops,
+            );
+        }
+        // A log without aborted transactions frees the index's allocation.
+        if !self.aborted.holds_resources()
+            && self.aborted.is_stored()
+            && self.aborted.is_known_at(Offset(0))
+        {
+            self.aborted = AbortedTxns::none();
+        }
+
+        self.drive_jobs(ops);
+        self.on_aborted_loaded(now, Ok(()), ops);
+    }
+
+    /// Fails the work that waits for the index, which cannot be read. The next use retries the
+    /// load.
+    fn on_txn_index_unreadable<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
+        self.aborted.load_state = LoadState::Unloaded;
+        self.report_exhausted("reading a .txnindex", error);
+
+        match &mut self.phase {
+            Phase::Opening(recovery) if is_exhausted(error) => recovery.restart_later(),
+            Phase::Opening(_) => {
+                let dir = self.spec.dir.display();
+                self.fail(format!("reading a .txnindex in {dir} failed: {error}"));
+            }
+            Phase::Running => {
+                self.fail_committed_reads(error);
+                self.on_aborted_loaded(now, Err(error), ops);
+                // A write is waiting for the index, so the load is retried at once.
+                if self.aborted.unstored_from.is_some() {
+                    self.load_aborted(ops);
+                }
+            }
+            Phase::Closing { .. }
+            | Phase::Closed
+            | Phase::Failed
+            | Phase::Deleting
+            | Phase::Deleted => {}
+        }
+    }
+}

@@ -189,12 +189,14 @@ impl Log {
             return self.end_paused_turn(now, ops);
         }
 
-        if self.storage == Storage::Healthy {
+        if self.storage != Storage::Healthy {
+            self.advance_space_recovery(now, ops);
+        } else if self.appender.queued_count() == 0 {
+            self.maybe_flush_held(now, ops);
+        } else {
             self.prepare_next(ops);
             self.maybe_flush_held(now, ops);
             self.maybe_write(now, ops);
-        } else {
-            self.advance_space_recovery(now, ops);
         }
         self.maybe_sync(now, ops);
     }

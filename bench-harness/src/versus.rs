@@ -403,15 +403,16 @@ pub fn figures(comparisons: &[Comparison]) -> Figures {
     for comparison in comparisons {
         let plan = &comparison.load.plan;
         let acks = if plan.acks == -1 { "all".to_owned() } else { plan.acks.to_string() };
-        let synced = plan.topic_configs.iter().find(|(key, _)| key.starts_with("flush."));
-        let acks = synced.map_or(acks.clone(), |(key, value)| format!("{acks}, {key}={value}"));
+        let flush_setting = plan.topic_configs.iter().find(|(key, _)| key.starts_with("flush."));
+        let durability =
+            flush_setting.map_or(acks.clone(), |(key, value)| format!("{acks}, {key}={value}"));
         let verdicts = comparison.verdicts();
 
         for side in comparison.sides.iter().filter(|side| side.lacks.is_none()) {
             let mut row = vec![
                 comparison.load.name.clone(),
                 side.name.clone(),
-                side.acks.as_ref().unwrap_or(&acks).clone(),
+                side.acks.as_ref().unwrap_or(&durability).clone(),
             ];
             row.extend(
                 measured
@@ -420,14 +421,15 @@ pub fn figures(comparisons: &[Comparison]) -> Figures {
             );
 
             let failed = verdicts.iter().filter(|verdict| verdict.state == State::Failed);
+            // The checks of one side are named "<side>: <check>".
             let prefix = format!("{}: ", side.name);
-            let failed = failed
+            let failed_checks = failed
                 .filter_map(|verdict| verdict.check.strip_prefix(&prefix))
                 .collect::<Vec<_>>();
-            row.push(if failed.is_empty() {
+            row.push(if failed_checks.is_empty() {
                 "-".to_owned()
             } else {
-                failed.join(", ") + " FAILED"
+                failed_checks.join(", ") + " FAILED"
             });
             rows.push(row);
         }

@@ -92,6 +92,8 @@ impl Surface {
         pairs.map(|(one, other)| term(set[one], set[other])).collect()
     }
 
+    /// Recomputes the means and covariances of the terms, and the estimate of the noise.
+    ///
     /// Replays all measurements, because the priors of the pairs, the noise and the outliers all
     /// depend on the previous fit.
     fn fit(&mut self) {
@@ -113,21 +115,24 @@ impl Surface {
             let noise =
                 self.noise.max(deviation / OUTLIER_ERRORS).hypot(MISFIT * observed.max(0.0));
 
-            // This is the update step of the Kalman filter.
-            let gains: Vec<f64> = self.covariances.iter().map(|row| sum(row, terms)).collect();
-            let variance = sum(&gains, terms) + noise * noise;
+            // This is the update step of the Kalman filter. `with_prediction` has each term's
+            // covariance with the prediction of this measurement.
+            let with_prediction: Vec<f64> =
+                self.covariances.iter().map(|row| sum(row, terms)).collect();
+            let variance = sum(&with_prediction, terms) + noise * noise;
             let residual = observed - sum(&self.means, terms);
             // If the prediction is fairly certain, the residual is a sample of the noise.
             if variance < 3.0 * noise * noise {
                 residuals.push(residual.abs() / variance.sqrt());
             }
 
-            for ((mean, row), gain) in self.means.iter_mut().zip(&mut self.covariances).zip(&gains)
+            for ((mean, row), own) in
+                self.means.iter_mut().zip(&mut self.covariances).zip(&with_prediction)
             {
-                let share = gain / variance;
-                *mean += share * residual;
-                for (covariance, other) in row.iter_mut().zip(&gains) {
-                    *covariance -= share * other;
+                let gain = own / variance;
+                *mean += gain * residual;
+                for (covariance, other) in row.iter_mut().zip(&with_prediction) {
+                    *covariance -= gain * other;
                 }
             }
         }

@@ -244,6 +244,7 @@ impl Server<'_> {
                 self.ops.push(Op::Send { socket, chunks: vec![Chunk::Bytes(data)] });
             }
             "source" => {
+                // Each request has four bytes, whose content is ignored.
                 for _ in 0..data.len() / 4 {
                     self.messages += 1;
                     self.respond(socket);
@@ -251,6 +252,7 @@ impl Server<'_> {
             }
             _ => {
                 let peer = self.peers.get_mut(&socket).expect("accepted");
+                // The sink continues the frame that the previous receive left incomplete.
                 let mut stream = std::mem::take(&mut peer.partial);
                 stream.extend_from_slice(&data);
                 self.parse_frames(socket, &stream);

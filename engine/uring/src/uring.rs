@@ -746,6 +746,7 @@ impl Uring {
             return false;
         }
 
+        // A socket delivers once per turn, because the shard may respond with another receive mode.
         let may_deliver = socket.delivered_in_turn != turn;
         match &mut socket.receive {
             ReceiveMode::IntoArmed => return false,
@@ -759,6 +760,9 @@ impl Uring {
                         socket.delivered_in_turn = turn;
                         completions.push(Completion::Received { socket: socket_id(key), data });
                     }
+
+                    // More data, the end of the stream and a single-shot receive all wait for the
+                    // next turn. Otherwise a receive is armed below, unless there already is one.
                     let has_work = !socket.backlog.is_empty()
                         || socket.ended.is_some()
                         || socket.single_shots > 0;

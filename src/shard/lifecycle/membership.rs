@@ -143,6 +143,8 @@ impl StoredState<'_> {
             _ if voters.len() > 1 => Ok(false),
             // A directory that was formatted without voters is meant to join an existing quorum.
             NamedController::OwnAddress => Ok(self.has_records || !self.is_formatted),
+            // Records without another voter mean that this node has been its own controller, and
+            // settings never take a node out of its cluster. An empty directory joins the named one.
             NamedController::OtherAddress => Ok(self.has_records),
         }
     }

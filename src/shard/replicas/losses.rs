@@ -292,7 +292,9 @@ fn final_result(response: &AdminResponse) -> Option<Result<(), i16>> {
     if transient.contains(&code) { None } else { Some(Err(code)) }
 }
 
-/// Takes the end of a suspected log if that is final. Returns false if it needs no report.
+/// Prepares the report for a log that may have lost its tail, once this broker leads the partition
+/// and neither recovery nor the tier can still move the log end offset. Returns whether the log
+/// remains a suspect, even if its report cannot be prepared yet.
 fn measure(cx: &Context, partition: &Partition, suspect: &mut Suspect) -> bool {
     let Partition { id, log, .. } = partition;
     // A mirror copies the same records again, and a forced promotion suspects the loss again.

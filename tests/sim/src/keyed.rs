@@ -310,8 +310,10 @@ impl Keyed {
             .map(|_| {
                 let key = format!("key-{}", rng.below(keys));
                 let length = usize::try_from(rng.between(1, bytes_max)).expect("small");
+                // A word has up to 16 hexadecimal digits, so the value has about `length` bytes.
                 let value = format!("{:x}", rng.word()).repeat(length / 16 + 1);
-                let is_tombstone = rng.chance(150);
+                let tombstones_per_mille = 150;
+                let is_tombstone = rng.chance(tombstones_per_mille);
                 Record { key, value: if is_tombstone { None } else { Some(value) } }
             })
             .collect();

@@ -128,10 +128,13 @@ impl Traffic {
     /// Checks that a response starts with the last produced record, and advances the session.
     fn on_fetched(&mut self, response: &FetchResponse) -> Result<()> {
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        let records = partitions.find_map(|partition| partition.records.as_ref()?.first_chunk());
-        let offset = records.with_context(|| format!("Fetch returned no record: {response:?}"))?;
+        // A batch begins with its base offset, which has eight bytes.
+        let first_bytes =
+            partitions.find_map(|partition| partition.records.as_ref()?.first_chunk());
+        let base_offset =
+            first_bytes.with_context(|| format!("Fetch returned no record: {response:?}"))?;
         ensure!(
-            i64::from_be_bytes(*offset) == i64::from(self.records - 1),
+            i64::from_be_bytes(*base_offset) == i64::from(self.records - 1),
             "Fetch returned the wrong record"
         );
 

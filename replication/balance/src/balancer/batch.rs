@@ -80,6 +80,8 @@ impl InFlight {
         in_flight
     }
 
+    /// Whether a move may start that copies `size` bytes from `leader` to each of `added`. The byte
+    /// limit does not apply to the first [`LARGE_MOVES_MAX`] moves of a node.
     fn admits(&self, leader: BrokerId, added: &[BrokerId], size: u64) -> bool {
         let has_capacity = |transfers: &Transfers| {
             transfers.count < LARGE_MOVES_MAX

@@ -146,8 +146,10 @@ impl Spread<'_, '_, '_> {
         true
     }
 
-    /// Shifts the unit at `position` in the share of `from`.
+    /// Moves a replica or a leadership from node `from` to node `to`. `position` is the index of
+    /// its partition in the share of `from`.
     fn shift(&mut self, from: usize, position: usize, to: usize, reason: Reason) {
+        // The rotation makes the next search start after this partition.
         self.shares[from].partitions.rotate_left(position);
         let partition = self.shares[from].partitions.pop_front().expect("the position exists");
         self.shares[to].partitions.push_back(partition);
@@ -156,6 +158,7 @@ impl Spread<'_, '_, '_> {
         self.shares[to].load += self.layer.weights[partition];
         self.layer.shift(partition, from, to, reason);
 
+        // The ranks of both nodes have changed. If the order has been built, it must stay sorted.
         if !self.order.is_empty() {
             self.order.retain(|node| *node != from && *node != to);
             for node in [from, to] {

@@ -261,6 +261,8 @@ impl Uring {
             ReceiveMode::Stopped | ReceiveMode::Pooled => {}
         }
 
+        // More large frames are likely. A multishot receive would read them into pooled buffers,
+        // from which they would have to be copied.
         if matches!(mode, ReceiveMode::Into(_)) {
             socket.single_shots = SINGLE_SHOTS;
         }

@@ -39,6 +39,8 @@ use crate::shard::network::{Channel, InFlightRequest};
 pub(super) const TIMEOUT_MS: u64 = 4_500;
 /// The delay of a heartbeat that should not wait for the regular interval.
 const SOON_MS: u64 = 10;
+/// The heartbeat interval while the broker waits for the controller to change its state.
+const STATE_POLL_MS: u64 = 100;
 /// The most partitions in one AssignReplicasToDirs request. Kafka uses the same value.
 const ASSIGNMENTS_MAX: usize = 2_250;
 /// How long a controlled shutdown waits for leaderships to move. Kafka uses the same value.
@@ -349,20 +351,20 @@ impl MetadataMut<'_> {
                 self.cx.send_all(|| MetadataNotice::Serve);
                 self.schedule_heartbeat(regular_ms);
             }
-            Phase::Fenced | Phase::Leaving => self.schedule_heartbeat(SOON_MS * 10),
+            Phase::Fenced | Phase::Leaving => self.schedule_heartbeat(STATE_POLL_MS),
+            // A healthy broker waits to be unfenced, or the broker has asked to be fenced.
             Phase::Serving
                 if (is_fenced && !self.state.health.is_sick()) || member.wants_fencing =>
             {
-                self.schedule_heartbeat(SOON_MS * 10);
+                self.schedule_heartbeat(STATE_POLL_MS);
             }
             Phase::Serving
             | Phase::Registering
             | Phase::CatchingUp
             | Phase::Controlling
             | Phase::Left => {
-                let is_waiting =
-                    !member.own.assigned.is_empty() || self.state.collected.is_unsent();
-                let wait_ms = if is_waiting { SOON_MS } else { regular_ms };
+                let has_news = !member.own.assigned.is_empty() || self.state.collected.is_unsent();
+                let wait_ms = if has_news { SOON_MS } else { regular_ms };
                 self.schedule_heartbeat(wait_ms);
             }
         }

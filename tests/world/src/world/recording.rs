@@ -6,6 +6,8 @@ use millrace_io::{Chunk, Completion, Op, ShardId, SocketId};
 use super::World;
 
 impl<M> World<M> {
+    /// Adds an operation to the trace, which must be the same in every run of a seed. Encryption
+    /// keys do not depend on the seed, so only the length of encrypted data is recorded.
     pub(super) fn record_op(&mut self, shard: ShardId, op: &Op<M>) {
         let trace = &mut self.trace;
         trace.number(u64::from(shard.0) << 32 | self.time);

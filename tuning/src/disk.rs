@@ -58,9 +58,11 @@ impl Disk {
             return 0.0;
         }
 
-        let is_virtual =
-            host.text("/proc/cpuinfo").is_some_and(|cpuinfo| cpuinfo.contains("hypervisor"));
-        let is_rotational = !is_virtual && host.number(&format!("{queue}/rotational")) == Some(1);
+        // Only ARM64 lists a CPU implementer, and it has no CPU flag for a hypervisor.
+        let cpuinfo = host.text("/proc/cpuinfo").unwrap_or_default();
+        let may_be_virtual = cpuinfo.contains("hypervisor") || cpuinfo.contains("CPU implementer");
+        let is_rotational =
+            !may_be_virtual && host.number(&format!("{queue}/rotational")) == Some(1);
         if is_rotational { 2_000.0 } else { 10.0 }
     }
 
@@ -125,6 +127,7 @@ mod tests {
 
         assert!(minimum("write back", "1", "flags: sse2") > 1_000.0);
         assert!(minimum("write back", "1", "flags: hypervisor") < 100.0);
+        assert!(minimum("write back", "1", "CPU implementer: 0x41") < 100.0);
         assert!(minimum("write through", "1", "flags: sse2") < 1.0);
     }
 }

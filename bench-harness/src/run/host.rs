@@ -41,5 +41,10 @@ fn virtual_machine() -> &'static str {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let flags = cpu.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
     let is_guest = flags.split_whitespace().any(|flag| flag == "hypervisor");
-    if is_guest || Path::new("/proc/xen").exists() { "yes" } else { "no" }
+    if is_guest || Path::new("/proc/xen").exists() {
+        return "yes";
+    }
+
+    // ARM64 has no CPU flag for a hypervisor.
+    if flags.is_empty() { "unknown" } else { "no" }
 }

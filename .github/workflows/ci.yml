@@ -44,6 +44,15 @@ jobs:
       # The checks mount filesystems and create namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.stages }}
 
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run tests epoll
+
   advisories:
     runs-on: ubuntu-24.04
     steps:

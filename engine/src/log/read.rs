@@ -232,7 +232,6 @@ impl Log {
     }
 
     /// Handles a finished prefetch, and resumes the jobs that waited for its capacity.
-
     pub(super) fn on_job_prefetched<M>(
         &mut self,
         job: u32,

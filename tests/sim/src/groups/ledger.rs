@@ -690,7 +690,7 @@ impl Ledger {
                 self.check_leader_assignment(generation, name, topic_partitions);
             }
             Assigner::Broker => {
-                self.record_assignment(member.id, generation, topic_partitions, mark, time)
+                self.record_assignment(member.id, generation, topic_partitions, mark, time);
             }
         }
         self.on_classic_view(member, generation, topic_partitions, mark);

@@ -2,7 +2,7 @@
 # Upgrades and downgrades a cluster of the last release under load (python/upgrade.py).
 #
 # usage: upgrade.sh [COMMIT]            (default: the last release)
-#        upgrade.sh --tiered [COMMIT]   with a bucket and a mirror (python/upgrade_tiered.py; default: 8944e7d)
+#        upgrade.sh --tiered [COMMIT]   with a bucket, a mirror and a share group (python/upgrade_tiered.py; default: 8944e7d)
 # The commit is built once and kept in $INTEROP_CACHE, unless OLD_MILLRACE names a build of it. MILLRACE names the
 # new build (see run.sh).
 set -euo pipefail

@@ -20,10 +20,13 @@ PARTITIONS = range(3)
 
 
 class Load:
-    """The two producers, and what the cluster has acknowledged to them."""
+    """The two producers, and what the cluster has acknowledged to them. `prefix` starts the names that they use."""
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, prefix=""):
         self.cluster = cluster
+        self.plain = f"{prefix}plain"
+        self.transactional = f"{prefix}transactional"
+        self.group = f"{prefix}g"
         self.stopping = threading.Event()
         self.rounds = 0
         self.committed = []
@@ -59,9 +62,8 @@ class Load:
         producer, errors = Producer(self.cluster.config(enable_idempotence=True)), []
         while not self.stopping.is_set():
             for partition in PARTITIONS:
-                producer.produce(
-                    "plain", b"%d" % self.rounds, partition=partition, on_delivery=lambda error, _: errors.append(error)
-                )
+                producer.produce(self.plain, b"%d" % self.rounds, partition=partition,
+                                 on_delivery=lambda error, _: errors.append(error))
             producer.poll(0)
             self.rounds += 1
             time.sleep(0.005)
@@ -73,7 +75,7 @@ class Load:
         # After the group's coordinator has left, send_offsets_to_transaction waits until any connection changes its
         # state (https://github.com/confluentinc/librdkafka/issues/5511). Closing idle connections ends that wait.
         producer = Producer(self.cluster.config(transactional_id="upgrade", connections_max_idle_ms=2000))
-        consumer = self.cluster.consumer()
+        consumer = self.cluster.consumer(group_id=self.group)
         group = consumer.consumer_group_metadata()
         consumer.close()
         retry(producer.init_transactions)
@@ -85,8 +87,8 @@ class Load:
             producer.begin_transaction()
             try:
                 for partition in PARTITIONS:
-                    producer.produce("transactional", b"%d" % number, partition=partition)
-                retry(producer.send_offsets_to_transaction, [TopicPartition("plain", 0, number)], group)
+                    producer.produce(self.transactional, b"%d" % number, partition=partition)
+                retry(producer.send_offsets_to_transaction, [TopicPartition(self.plain, 0, number)], group)
                 producer.flush(60)
                 if number % 4 != 3:
                     retry(producer.commit_transaction)
@@ -134,9 +136,9 @@ def start_old_nodes(it):
 def verify(it, load):
     """Checks that a cluster has the records and the group's offset of a load that has finished."""
     for partition in PARTITIONS:
-        it.holds(numbers(0, load.rounds), name="plain", partition=partition)
-        it.holds([b"%d" % number for number in load.committed], name="transactional", partition=partition)
-    (offset,) = it.consumer().committed([TopicPartition("plain", 0)], 30)
+        it.holds(numbers(0, load.rounds), name=load.plain, partition=partition)
+        it.holds([b"%d" % number for number in load.committed], name=load.transactional, partition=partition)
+    (offset,) = it.consumer(group_id=load.group).committed([TopicPartition(load.plain, 0)], 30)
     it.checks.equal("the group's offset", offset.offset, load.committed[-1])
     print(f"{load.rounds * len(PARTITIONS)} records, {len(load.committed)} commits and {load.aborted} aborts verified")
 

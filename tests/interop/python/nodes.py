@@ -154,7 +154,8 @@ class Cluster:
     def status(self, at=None):
         """The rows of `millrace cluster status`, by broker."""
         status, said = self.tool("cluster", "status", "--json", at=at)
-        return {row["broker"]: row for row in json.loads(said)} if status == 0 else {}
+        # Warnings may follow the JSON.
+        return {row["broker"]: row for row in json.JSONDecoder().raw_decode(said)[0]} if status == 0 else {}
 
     def voters(self):
         return {id for id, row in self.status().items() if row["quorum"]}

@@ -60,7 +60,7 @@ class Minio:
 
     def start(self) -> None:
         self.process = Process("minio", [f"{INTEROP}/minio.sh", str(self.port), self.root], self.cluster.folder)
-        self.cluster.wait("MinIO is ready", self.is_ready)
+        self.cluster.wait("MinIO is ready", self.is_ready, 300)
 
     def is_ready(self) -> bool:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -172,9 +172,11 @@ impl BackupWriter {
         let history = History::of(image);
         let mut id = BackupId { generation, number: image.offset() + 1 };
 
+        // An attempt fails if another node takes the id first.
         for _ in 0..ATTEMPTS {
             let mut ids = list(io).await?;
             ids.retain(|other| other.generation == id.generation);
+            // The newest backup is downloaded only if it has not been compared yet.
             if ids.last() != self.included.as_ref().map(|(included, _)| included) {
                 self.included = match Backup::newest(io, &ids).await? {
                     Some(newest) if !newest.is_included_in(image) => return Ok(Some(newest)),
@@ -252,6 +254,7 @@ fn expired(
             HOUR_MS..DAY_MS => HOUR_MS,
             _ => DAY_MS,
         };
+        // A backup is needed if it was the newest one at a multiple of the step.
         let is_needed =
             age_ms.unsigned_abs() < retention_ms && written.0 / step_ms != replaced.0 / step_ms;
         (!is_needed && successor.generation == id.generation).then_some(id)

@@ -299,6 +299,7 @@ impl Cache {
     /// Evicts items until `bytes` fit. Returns false if that would take items from other readers,
     /// who would then do the same. One chunk always fits.
     fn make_room(&mut self, env: &Env, bytes: u64, is_ahead: bool) -> bool {
+        // Reading ahead may fill only half of the cache.
         let limit = env.settings.cache_bytes / if is_ahead { 2 } else { 1 };
         loop {
             let has_too_many = self.items.len() >= ITEMS_MAX;
@@ -312,6 +313,7 @@ impl Cache {
                 let is_consumed = item.is_finished && (has_too_many || key.is_chunk());
                 item.is_evictable() && (is_unused || is_consumed)
             });
+            // Finished items are evicted first, and then the least recently used.
             let victim = candidates.min_by_key(|(_, item)| (!item.is_finished, item.used_at));
             let Some((&key, _)) = victim else { return false };
             self.items.remove(&key);

@@ -68,6 +68,7 @@ impl Cleanup {
             return;
         };
 
+        // A sweep runs once. A purge stays until the metadata no longer records its deletion.
         if matches!(job, Job::Sweep(_)) {
             self.jobs.remove(&job);
         }

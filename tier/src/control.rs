@@ -199,6 +199,7 @@ impl Control {
     /// Starts the most urgent of storing the defaults, backing up, and watching for a restore.
     fn maintain(&mut self, env: &mut Env, view: ClusterView<'_>, identity: Identity) {
         let now = env.now.mono;
+        // The controller also backs up once without a change, while `backed_up` is still zero.
         let needs_backup = self.backed_up < self.backup_needed
             || view.is_controller && self.backed_up < self.changed_at.max(1);
 

@@ -265,6 +265,7 @@ impl Partition {
         let damaged = damaged_end(env, log).filter(|end| {
             self.assignment.prefix.tier.is_some() && Some(*end) <= self.common_end(log)
         });
+        // `None` is less than any offset, so `max` ignores a missing end and `min` requires both.
         let expired = log.local_retention_end(now, ops).max(damaged);
         let uploaded = self.offloadable_end(log);
         if !has_lookups && let Some(end) = expired.min(uploaded) {

@@ -22,7 +22,9 @@ pub(crate) async fn run(io: &Io) -> Result<()> {
     // This comes first, so that the failures are tested in the form that the client settles on.
     expect_success(io, current).await?;
 
-    for condition in [Condition::Absent, Condition::Version(format!("\"{:032x}\"", 1))] {
+    // The object exists now, so neither condition holds.
+    let wrong_etag = format!("\"{:032x}\"", 1);
+    for condition in [Condition::Absent, Condition::Version(wrong_etag)] {
         if write(io, &condition).await? {
             return Err(Error::conflict(format!(
                 "the store ignores conditional writes ({}), so it cannot be used safely",

@@ -28,7 +28,8 @@ const SAMPLES_MAX: usize = 16;
 /// How long a report's renewal may be late.
 const GRACE_MS: u64 = 5_000;
 
-/// Returns the time between two reports, in whole check intervals.
+/// Returns the time between two reports: a fifth of the upload interval and at most a minute,
+/// rounded down to whole check intervals.
 fn renewal_ms(env: &Env) -> u64 {
     let ms = (env.settings.upload_interval_ms / 5).min(60_000);
     ms - ms % env.settings.check_interval_ms()
@@ -113,7 +114,9 @@ impl Report {
         Ok(false)
     }
 
-    /// The write is conditional, so that a delayed one cannot replace a later report.
+    /// Replaces the stored report, which has `version`. Without a version, it first reads that
+    /// report and keeps what still applies. The write is conditional, so that a delayed one cannot
+    /// replace a later report.
     async fn write(
         mut self,
         io: &Io,
@@ -223,6 +226,8 @@ impl Samples {
             self.waiting.pop_front();
         }
 
+        // About eight samples are taken per upload interval. In a full queue, the newest is
+        // replaced.
         let step_ms = env.settings.upload_interval_ms / 8;
         let is_due = self.waiting.back().is_none_or(|(time, _)| now.0.abs_diff(time.0) > step_ms);
         if is_due {
@@ -230,6 +235,8 @@ impl Samples {
             self.waiting.push_back((now, log.log_end_offset()));
         }
 
+        // Until a sample is uploaded, the manifest gives the time. If it cannot be read, nothing
+        // counts as uploaded.
         let inherited = match &partition.manifest {
             Some(manifest) => Some(last_record_time(manifest)),
             None => (partition.failures > 0).then_some(WallMs(0)),
@@ -382,6 +389,7 @@ impl Progress {
         }
 
         let is_due = self.written.as_ref().is_none_or(|Written { report, at, .. }| {
+            // Subtracting half an interval selects the check that is nearest to the renewal time.
             let is_old = at.plus_ms(renewal_ms(env).max(check_ms) - check_ms / 2) <= now.mono;
             let is_renewed = report.complete_until != NEVER && (is_old || complete_until == NEVER);
             is_renewed

@@ -199,8 +199,10 @@ async fn fence(io: &Io, plan: &Plan, mut survey: Survey) -> Result<Survey> {
         }
 
         let draft = Manifest { generation, writer: io.random(), ..survey.manifest.clone() };
-        match manifest::commit(io, &survey.manifest, draft, usize::MAX).await {
+        let page_entries = usize::MAX;
+        match manifest::commit(io, &survey.manifest, draft, page_entries).await {
             Err(error) if error.is(StoreErrorKind::ConditionFailed) => {
+                // Another writer has committed first. Retry after a random pause of up to 100 ms.
                 io.sleep(io.random() % 100).await;
                 survey = Survey::read(io, &plan.catalog, survey.topic, prefix).await?;
             }
@@ -228,7 +230,8 @@ async fn partition(io: &Io, plan: &Plan, survey: Survey) -> Result<Restored> {
         (Some(_), Mode::Rehearsal) => unnamed_from.unwrap_or(manifest.end),
         (Some(_), Mode::TakeOver) => manifest.end,
     };
-    let mut groups = Groups::new(plan.discarded.with(plan.cutoff.unwrap_or(NEVER).0..NEVER.0));
+    let from_cutoff = plan.cutoff.unwrap_or(NEVER).0..NEVER.0;
+    let mut groups = Groups::new(plan.discarded.with(from_cutoff));
     for entry in manifest.entries_from(local_start).copied().collect::<Vec<_>>() {
         let (aborted, batches) = write_segment(io, &manifest, entry, entry.end, &directory).await?;
         if has_group_state(&topic) {

@@ -363,8 +363,10 @@ impl Tier {
 
     /// Advances all partitions, a few per millisecond so that no turn becomes long.
     fn wake_all(&mut self) {
+        const PARTITIONS_PER_MS: u64 = 128;
+
         for (key, index) in self.partitions.keys().zip(0..) {
-            self.env.visit_at(self.env.now.mono.plus_ms(index / 128), *key);
+            self.env.visit_at(self.env.now.mono.plus_ms(index / PARTITIONS_PER_MS), *key);
         }
     }
 
@@ -497,6 +499,7 @@ impl Tier {
 
         let uploaded = manifest.end.min(log.log_end_offset()).max(log.local_start_offset());
         let backlog = log.backlog(self.env.now, uploaded);
+        // The whole log is the store plus the backlog. What the disk lacks of that is offloaded.
         let total = stored + backlog.segment_bytes + backlog.later_bytes;
         Some(TieredSize { stored, offloaded: total.saturating_sub(log.size_bytes()) })
     }

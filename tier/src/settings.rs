@@ -118,6 +118,8 @@ impl Quota {
             return;
         }
 
+        // The transfer reserves the next free period, and waits for its start. Idle time is not
+        // saved up.
         self.0.used_until.fetch_max(io.now().mono.0, Ordering::Relaxed);
         let start = self.0.used_until.fetch_add(transfer_ns, Ordering::Relaxed);
         while io.now().mono.0 < start && current_rate() == rate {

@@ -31,6 +31,8 @@ impl Call {
         self.response_with_retries(&RETRY_MS).await
     }
 
+    /// Like [`Self::response`], with one retry for each pause. Jitter shortens a pause by up to
+    /// half.
     async fn response_with_retries(mut self, pauses_ms: &[u64]) -> Result<StoreResponse> {
         let mut pauses = pauses_ms.iter();
         loop {
@@ -66,6 +68,7 @@ impl Call {
         Ok((body, version))
     }
 
+    /// Returns what a write responds with: an object's version, an upload's id or a part's receipt.
     async fn tag(self) -> Result<String> {
         let StoreResponse::Tag(tag) = self.response().await? else {
             unreachable!("a write returns a tag")
@@ -75,6 +78,7 @@ impl Call {
 }
 
 impl Io {
+    /// Submits a request without waiting for it, so that a task can have several in flight.
     pub(crate) fn call(&self, key: &str, action: StoreAction) -> Call {
         let request = StoreRequest { key: key.to_owned(), action };
         Call { io: self.clone(), attempt: self.submit(Request::Store(request.clone())), request }
@@ -243,6 +247,7 @@ impl ObjectWriter {
         Ok(())
     }
 
+    /// Sends the remaining bytes, waits for all parts, and completes the object.
     pub(crate) async fn finish(mut self, io: &Io) -> Result<()> {
         let action = match self.upload.clone() {
             None => StoreAction::Put(self.buffers, Condition::None),

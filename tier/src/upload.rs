@@ -59,6 +59,7 @@ pub(crate) async fn append(
                 position += count as u64;
                 read_bytes = settings.chunk_bytes;
             }
+            // A batch that is larger than the read is read again in full.
             FeedOutcome::TooShort(needed)
                 if needed > read_bytes && position + u64::from(needed) <= source.length =>
             {
@@ -87,7 +88,8 @@ pub(crate) async fn seal_at(
         return Ok(());
     }
 
-    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, false);
+    let is_provisional = false;
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, is_provisional);
     writer.load_previous_producers(io, draft).await?;
     let _memory =
         reserve_buffers(io, settings, old.iter().map(|entry| u64::from(entry.bytes)).sum()).await;
@@ -113,6 +115,7 @@ pub(crate) async fn seal_at(
     }
     writer.feed_whole(io, batches.into()).await?;
 
+    // A transaction that spans several entries is in the index of each.
     aborted.sort_by_key(|txn| txn.last_offset);
     aborted.dedup_by_key(|txn| txn.last_offset);
     writer.finish_copy(io, draft, aborted, producers).await
@@ -128,7 +131,8 @@ pub(crate) async fn copy(
     aborted: Vec<AbortedTxn>,
     producers: Option<Bytes>,
 ) -> Result<()> {
-    let mut writer = EntryWriter::new(io, PART_BYTES, draft, end, false);
+    let is_provisional = false;
+    let mut writer = EntryWriter::new(io, PART_BYTES, draft, end, is_provisional);
     writer.gap = Gap::Lost;
     if !batches.is_empty() {
         writer.load_previous_producers(io, draft).await?;
@@ -347,6 +351,7 @@ impl Scan {
             if !has_begun
                 && (header.next_offset() <= self.end || is_overlapping && header.record_count == 0)
             {
+                // The batch precedes the entry, so it is not uploaded.
                 wanted.start = wanted.end;
             } else if is_overlapping && (has_begun || !self.is_first) {
                 return Err(self.corrupt("is out of order"));

@@ -200,6 +200,7 @@ impl Manifest {
 
     /// Returns the number and the total size of the entries, without visiting each.
     pub fn size(&self) -> (usize, u64) {
+        // Pages are immutable, so the first one may still list entries below the log start.
         let first = self.pages.first().map_or(&[][..], |page| &page.entries);
         let deleted = &first[..first.partition_point(|entry| entry.end <= self.start)];
         let count: usize = self.pages.iter().map(|page| page.entries.len()).sum();
@@ -251,6 +252,7 @@ impl Manifest {
     pub fn common_end(&self, local: &LeaderEpochs, log_end: Offset) -> Offset {
         let mut end = self.end;
         let epochs = if local.latest().is_some() { self.epochs.entries() } else { &[] };
+        // Search for the tier's latest epoch that the log has too.
         for entry in epochs.iter().rev() {
             match local.end_offset_for(entry.epoch, log_end) {
                 Some(local_end) if local_end.epoch == entry.epoch => {
@@ -304,6 +306,8 @@ impl Manifest {
     /// Removes the entries that end after `offset`, and returns the first of them.
     pub(crate) fn truncate(&mut self, offset: Offset) -> Option<Entry> {
         let first = *self.entries_from(offset).next()?;
+        // Pages are immutable, so the entries of the page that contains `offset` become the recent
+        // ones.
         while let Some(page) = self.pages.pop_if(|page| page.ends_after(offset)) {
             self.recent = page.entries.to_vec();
         }
@@ -370,6 +374,7 @@ impl Manifest {
                 recent: read_array(reader, Entry::read)?,
             };
 
+            // An optional last section has the provisional entries.
             if reader.remaining() > 0 {
                 manifest.end = read_offset(reader)?;
                 manifest.epochs = read_epochs(reader)?;

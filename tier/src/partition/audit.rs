@@ -60,6 +60,7 @@ impl Audit {
         self.failures > 0
     }
 
+    /// Makes the next check read `offset`, unless there are enough suspects already.
     pub(crate) fn suspect(&mut self, offset: Offset) {
         if self.suspects.len() < SUSPECTS_MAX {
             self.suspects.insert(offset);
@@ -113,6 +114,7 @@ impl Audit {
         })
     }
 
+    /// Replaces the findings by those of a check, and reports the first unreadable offset.
     pub(super) fn on_report(&mut self, env: &mut Env, key: PartitionId, report: Report) {
         self.suspects = report.unreadable.iter().map(|suspect| suspect.offset).collect();
         let damaged = report.unreadable.iter().filter(|suspect| suspect.error.is_damage());

@@ -29,6 +29,7 @@ pub(super) async fn differs(
         return Ok(false);
     }
 
+    // The read grows until it includes the whole batch with `offset`.
     let available = u32::try_from(source.length - source.position).unwrap_or(u32::MAX);
     let mut length = READ_BYTES.min(available);
     loop {

@@ -191,7 +191,8 @@ impl Partition {
 
         match (self.leader.as_ref().map(|leader| leader.stage), self.manifest.clone()) {
             (Some(Stage::Read), Some(current)) => {
-                if !self.compare_batches(env, log, &current, ops) {
+                let is_comparing = self.compare_batches(env, log, &current, ops);
+                if !is_comparing {
                     return self.claim(env, control, log, current);
                 }
             }
@@ -212,7 +213,8 @@ impl Partition {
                     let _ = log.delete_records(env.now, start, cause, ops);
                 }
 
-                if !self.maintain(env, log, &current, start) {
+                let must_wait = self.maintain(env, log, &current, start);
+                if !must_wait {
                     self.upload(env, log, current, expired, ops);
                 }
             }
@@ -549,6 +551,8 @@ impl Partition {
             return Some(Upload::From(damaged.max(log.log_start_offset()).min(sealed)));
         }
 
+        // An ordinary entry is due when its segment has rolled and is stable, when it has reached
+        // the size of an object, or when local retention waits for it.
         let unsealed = log.backlog(env.now, sealed);
         let is_segment_stable =
             unsealed.later_segments > 0 && unsealed.segment_end <= log.last_stable_offset();
@@ -633,6 +637,7 @@ impl Partition {
 
         let mut draft = leader.draft_for(due, &current, log, from);
 
+        // Entries are only staged until the draft reaches `commit_from`.
         let superseding_end =
             if current.prefix.tier.is_none() { log.superseding_end() } else { from };
         let commit_from = leader.staged_goal.max(superseding_end);

@@ -76,6 +76,7 @@ impl Lookups {
         }
     }
 
+    /// Ends the oldest lookup with `outcome`, and cancels its search if that is still running.
     fn finish_first(&mut self, env: &mut Env, key: PartitionId, outcome: LookupResult) {
         if let Some(task) = self.task.take() {
             env.tasks.cancel(task);

@@ -96,6 +96,7 @@ impl Partition {
                 Ok(Outcome::Change(change))
             });
         } else if log_end == current.end {
+            // The log has all records, and lacks only the markers of its open transactions.
             let producers = log.producers().clone();
             let epoch = self.assignment.epoch;
             self.spawn(env, |io| async move {

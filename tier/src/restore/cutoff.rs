@@ -68,6 +68,7 @@ impl<'a> Reports<'a> {
         let mut shards = Vec::new();
         let mut listed = Vec::new();
         for broker in brokers {
+            // Only the reports say how many shards the broker has.
             for shard in 0.. {
                 let key = Report::key(newest.id.generation, broker, shard);
                 let (report, ends) = Report::read(io, &key).await?.unzip();
@@ -178,6 +179,8 @@ impl<'a> Reports<'a> {
         let mut brokers = BTreeSet::new();
         for survey in data {
             match self.image.partition(&survey.topic, survey.manifest.prefix.partition.index) {
+                // Any replica of a partition without a leader may have records that wait for an
+                // upload.
                 Some(partition) if partition.leader == BrokerId::NONE => {
                     let Manifest { prefix, version, .. } = &survey.manifest;
                     if prefix.tier.is_some() || version.is_some() {

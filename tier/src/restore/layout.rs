@@ -85,6 +85,7 @@ impl Layout {
         let mut ids = self.ids.clone();
         match ids.iter().position(|id| Some(*id) == configured) {
             Some(position) if self.contents == Contents::Everything => {
+                // The configured id moves to the front.
                 ids[..=position].rotate_right(1);
             }
             // Fixed ids keep their order.

@@ -81,6 +81,8 @@ pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Im
     build(&records)
 }
 
+/// Returns the records for the plan's settings, the mark of a rehearsal, and the periods whose
+/// commits are discarded.
 fn added_settings(plan: &Plan, now: WallMs) -> Vec<Record> {
     let mut cluster = plan.settings.cluster.clone();
     if plan.options.mode == Mode::Rehearsal {

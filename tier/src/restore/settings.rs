@@ -154,7 +154,8 @@ fn deletes(policy: &str) -> bool {
 
 /// Adds settings. Of two values, it keeps the one that deletes less.
 fn merge(settings: &mut Overrides, added: &Overrides) {
-    // A negative limit means that there is none.
+    // A negative limit means that there is none, and the cast makes it larger than all others. Of
+    // other values, a policy with `delete` and a switch that is `true` rank lowest.
     let leniency = |value: &str| match value.trim().parse::<i64>() {
         Ok(limit) => limit.cast_unsigned(),
         Err(_) => u64::from(!deletes(value) && value != "true"),

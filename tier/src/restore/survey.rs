@@ -73,6 +73,9 @@ impl Survey {
 
     /// Replaces the manifest's entries by the longest run that the listed `keys` allow.
     async fn rebuild(&mut self, io: &Io, keys: &BTreeSet<String>) -> Result<()> {
+        const ORDINARY_ENTRY: bool = false;
+        const PROVISIONAL_ENTRY: bool = true;
+
         let stored = self.manifest.clone();
         let prefix = stored.prefix;
         let mut ids: BTreeSet<_> = keys.iter().filter_map(|key| ObjectId::of_key(key)).collect();
@@ -90,6 +93,8 @@ impl Survey {
             self.report(&format!("it is unknown whether it had records below offset {}", id.base));
         }
 
+        // Each round extends the log by the stored manifest's next entry, or else by an object that
+        // the manifest does not name, or else across a gap.
         loop {
             let end = self.manifest.end;
             let mut later = named.range(end..).map(|(base, entry)| (*base, *entry));
@@ -101,8 +106,8 @@ impl Survey {
 
             // An ordinary entry replaces the provisional ones, and never follows them.
             let is_tail = named.range(end.next()..).all(|(_, entry)| entry.is_provisional);
-            if self.push_unnamed(io, &ordinary, false).await?
-                || is_tail && self.push_unnamed(io, &provisional, true).await?
+            if self.push_unnamed(io, &ordinary, ORDINARY_ENTRY).await?
+                || is_tail && self.push_unnamed(io, &provisional, PROVISIONAL_ENTRY).await?
             {
                 continue;
             }
@@ -220,6 +225,7 @@ impl Survey {
         Ok(false)
     }
 
+    /// Adds the leader epochs that begin in `batches` to the manifest.
     fn record_epochs(&mut self, batches: &[u8]) {
         let Manifest { epochs, leader_epoch, .. } = &mut self.manifest;
         for batch in BatchIter::new(batches) {
@@ -231,8 +237,9 @@ impl Survey {
         }
     }
 
-    /// Continues a tiered log across missing objects, and returns whether it could. `resumed` is
-    /// the next complete entry's offset. A downloaded log cannot have a gap.
+    /// Continues a tiered log across missing objects, and returns whether it could. `missing` is
+    /// the stored entry at the gap, and `resumed` is the next complete entry's offset. A downloaded
+    /// log cannot have a gap.
     fn bridge_gap(&mut self, missing: Option<&Entry>, resumed: Offset) -> bool {
         let first = self.manifest.end;
         if self.manifest.prefix.tier.is_none() {

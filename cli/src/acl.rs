@@ -233,6 +233,7 @@ fn validate(entry: &AclCreation) -> Result<(), CliError> {
         return Err(CliError::usage("a user or resource name is empty"));
     }
 
+    // A prefix length, as in 10.0.0.0/8, is not checked.
     let host = entry.host.split('/').next().unwrap_or_default();
     if entry.permission_type == Permission::Deny.id()
         && host != WILDCARD

@@ -158,6 +158,7 @@ fn read_log(path: &Path) -> io::Result<String> {
         Box::new(file)
     };
 
+    // Only the last `LOG_BYTES_MAX` bytes are kept, however long the input is.
     let mut bytes = Vec::new();
     while input.by_ref().take(LOG_BYTES_MAX as u64).read_to_end(&mut bytes)? > 0 {
         let excess = bytes.len().saturating_sub(LOG_BYTES_MAX);

@@ -85,7 +85,7 @@ impl Cluster {
         &mut self,
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, CliError> {
-        self.metadata_or_create(topics, false)
+        self.metadata_or_create(topics, Self::NO_CREATE)
     }
 
     /// Like [`Self::metadata`]. With `create`, the broker may auto-create missing topics.
@@ -213,5 +213,7 @@ pub(crate) const fn is_same_node(a: i32, b: i32) -> bool {
 
 /// Returns the same number for all broker ids of a node.
 pub(crate) const fn node_of(broker: i32) -> i32 {
-    broker % 10_000
+    /// The difference between the broker ids of two consecutive shards.
+    const SHARD_ID_STEP: i32 = 10_000;
+    broker % SHARD_ID_STEP
 }

@@ -32,6 +32,7 @@ fn read_with(
 /// Returns the first line of a password file. A guessed encoding would silently change the password.
 pub(crate) fn read_password(path: &Path) -> Result<String, CliError> {
     let text = read_with(path, |bytes| match bytes {
+        // These are the byte-order marks of UTF-16. Any other file must be valid UTF-8.
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => decode(bytes),
         _ => str::from_utf8(bytes).or(Err(DecodeError::Malformed)).and_then(|_| decode(bytes)),
     })?;

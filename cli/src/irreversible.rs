@@ -124,6 +124,7 @@ pub(crate) fn list_settings(
 ) {
     let set = set.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
     let mut changes: Vec<_> = set.chain(unset.iter().map(|name| (name.clone(), None))).collect();
+    // No look-up is needed for a change that is harmless whatever the current value is.
     changes.retain(|(name, value)| setting_warning(name, None, value.as_deref()).is_some());
     if changes.is_empty() {
         return;

@@ -31,7 +31,8 @@ impl Isolation {
         let Some(name) = properties.text("isolation.level") else {
             return Ok(Self::ReadUncommitted);
         };
-        Self::from_str(name, true).map_err(|_| {
+        let ignores_case = true;
+        Self::from_str(name, ignores_case).map_err(|_| {
             CliError::usage(format!(
                 "isolation.level must be read_committed or read_uncommitted, not '{name}'"
             ))

@@ -146,6 +146,7 @@ fn on_signals(shared: &Shared, wake: &SyncSender<Event>, on_abort: impl Fn()) {
     let _ = wake.try_send(Event::Signal);
     if let Ok(signal) = wait_stop_signal() {
         on_abort();
+        // Shells report this status for a process that the signal has killed.
         std::process::exit(128 + signal);
     }
 }

@@ -193,7 +193,8 @@ impl Mirror {
     }
 }
 
-/// Sends a request to the controller, and returns the mirrors that it describes.
+/// Sends a request to the controller, and returns the mirrors that it describes. An empty `name`
+/// describes all mirrors.
 fn call(cluster: &mut Cluster, name: &str, action: Action) -> Result<Vec<Status>, CliError> {
     if cluster.bootstrap.is_lost() {
         // This reconnects.
@@ -238,6 +239,7 @@ impl Selection {
         Ok((cluster, status))
     }
 
+    /// Applies `action` to the mirror. `result` is the word that confirms it, such as "paused".
     fn change(&self, action: Action, result: &str) -> Result<(), CliError> {
         let (mut cluster, Status { mirror, .. }) = self.find()?;
         call(&mut cluster, &mirror.name, action)?;
@@ -358,10 +360,10 @@ impl Promote {
 
         // The losses are complete only once the brokers have compared the mirror with its source.
         let deadline = Instant::now() + COMPARISON_TIME_MAX.min(Duration::from_secs(self.timeout));
-        let is_due = |status: &Status| {
+        let awaits_comparison = |status: &Status| {
             !status.is_compared && status.mirror.state.is_following() && status.errors.is_empty()
         };
-        while !self.force && is_due(&status) && Instant::now() < deadline {
+        while !self.force && awaits_comparison(&status) && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
             match describe(cluster, &status.mirror.name) {
                 Err(error) if error.is_retriable() => {}

@@ -19,6 +19,9 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// The output of a command that has no `--json`.
+    pub(crate) const TEXT: Self = Self { is_json: false };
+
     pub(crate) const fn new(is_json: bool) -> Self {
         Self { is_json }
     }

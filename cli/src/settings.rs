@@ -45,6 +45,7 @@ impl KnownSettings {
                 Some(Err(error)) => warn(&format!("{name}: {error}")),
                 None => {}
             }
+            // Kafka takes this duration only in ISO 8601 form.
             if key.name == "share.auto.offset.reset"
                 && let Some(age) = value.strip_prefix("by_duration:")
                 && let Ok(seconds) = Unit::SECONDS.convert::<f64>(age)

@@ -139,6 +139,7 @@ impl Tier {
 }
 
 impl Store {
+    /// Opens the store. `--set` overrides `--url`, which overrides `--config`.
     fn connect(&self) -> Result<Session, CliError> {
         let mut settings = BTreeMap::new();
         if let Some(path) = &self.config {
@@ -199,7 +200,7 @@ impl OpenStore {
         &mut self,
         partitions: Vec<WithTopic<Prefix>>,
     ) -> Result<Vec<WithTopic<Manifest>>, CliError> {
-        self.session.run_each(0, partitions, |io, (topic, prefix)| {
+        self.session.run_each(Session::COUNT_ITEMS, partitions, |io, (topic, prefix)| {
             let catalog = self.catalog.clone();
             async move { Ok((topic, catalog.manifest(&io, prefix).await?)) }
         })

@@ -32,6 +32,8 @@ use super::{Common, key_value};
 const TIMEOUT_MS: i32 = 30_000;
 /// The first DeleteTopics version that takes topics as structures.
 const DELETE_STATES_FROM: i16 = 6;
+/// The replication factor that a warning suggests, if there are enough nodes.
+const RECOMMENDED_REPLICAS: usize = 3;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -267,7 +269,7 @@ impl List {
 /// Warns that the broker's default gave a new topic one replica, if the cluster could hold more.
 pub(crate) fn warn_of_single_replica(cluster: &Cluster, name: &str) {
     let nodes: BTreeSet<_> = cluster.brokers().keys().copied().map(node_of).collect();
-    let factor = nodes.len().min(3);
+    let factor = nodes.len().min(RECOMMENDED_REPLICAS);
     if factor > 1 {
         output::warn(&format!(
             "topic {name} was created with one replica, so it does not survive the loss of a node; \
@@ -277,6 +279,7 @@ pub(crate) fn warn_of_single_replica(cluster: &Cluster, name: &str) {
     }
 }
 
+/// Returns the largest number of replicas among a topic's partitions.
 pub(crate) fn replication(topic: &MetadataResponseTopic) -> usize {
     topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max().unwrap_or(0)
 }
@@ -416,7 +419,8 @@ impl Alter {
         if let Some(count) = self.partitions {
             // This call only validates. Partitions cannot be removed, so they are added only after
             // the settings were accepted.
-            add_partitions(&mut cluster, name, count, true)?;
+            let validate_only = true;
+            add_partitions(&mut cluster, name, count, validate_only)?;
             crate::irreversible::warn_if_internal(name, "adding partitions");
             changed.push(format!("{count} partitions"));
         }
@@ -428,7 +432,8 @@ impl Alter {
             changed.extend(self.unset.iter().map(|key| format!("the default {key}")));
         }
         if let Some(count) = self.partitions {
-            add_partitions(&mut cluster, name, count, false)?;
+            let validate_only = false;
+            add_partitions(&mut cluster, name, count, validate_only)?;
         }
 
         let value = json!({

@@ -242,7 +242,7 @@ fn abort(selection: &Selection) -> Result<(), CliError> {
 }
 
 /// Initializes a new producer with the same transactional id, which makes the coordinator abort the
-/// open transaction.
+/// open transaction. Returns the confirmation to print.
 fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
     let (node, state) = describe_transaction(cluster, name)?;
     if state.transaction_state != ONGOING {

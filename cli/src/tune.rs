@@ -273,7 +273,7 @@ fn show(plan: &Plan) -> Result<(), CliError> {
         }
     });
     let names = ["what", "from", "to", "why"];
-    Output::new(false).rows(&names, rows.collect(), "nothing to change")
+    Output::TEXT.rows(&names, rows.collect(), "nothing to change")
 }
 
 /// Measures each change, leaves those that help in effect, and prints the results.
@@ -289,6 +289,7 @@ fn measure_changes(
     };
 
     let program = std::env::current_exe().map_err(|error| failed(&error))?;
+    // Each change has one warm-up run, and two runs for each pair.
     let bar = ProgressBar::new((changes.len() * (1 + 2 * pairs)) as u64);
     let measure = || broker_cost(&program, directory, &[], Workload::default());
     let on_progress = || {
@@ -310,7 +311,7 @@ fn measure_changes(
         vec![json!(path), json!(from), json!(to), ratio(*cpu), ratio(*wall), json!(verdict.name())]
     });
     let names = ["what", "from", "to", "cpu_time_after/before", "time_after/before", "verdict"];
-    Output::new(false).rows(&names, rows.collect(), "nothing was measured")?;
+    Output::TEXT.rows(&names, rows.collect(), "nothing was measured")?;
     report(&refused)
 }
 

@@ -70,6 +70,7 @@ pub(super) fn balance_disks(common: &Common, execute: bool) -> Result<(), CliErr
         let proposal = plan::balance_disks(dirs);
         let sizes: Vec<_> = dirs.iter().map(disk::current_replicas).collect();
         for planned in &proposal.moves {
+            // In this plan, a partition's only replica id is the index of its log directory.
             let source = planned.from.replicas[0] as usize;
             let from = &dirs[source].log_dir;
             let to = dirs[planned.to[0] as usize].log_dir.clone();
@@ -152,7 +153,8 @@ pub(super) fn drain(common: &Common, broker: i32, execution: Execution) -> Resul
     Ok(())
 }
 
-/// With `millrace.shard.listeners`, a single node appears as brokers between which nothing can move.
+/// With `millrace.shard.listeners`, a single node appears as brokers between which nothing can
+/// move. This replaces them by one host, and leaves any other cluster unchanged.
 fn merge_shards(hosts: &mut Vec<Host>, assignments: &mut [Assignment]) {
     let Some(node) = hosts.iter().map(|host| host.id).min() else { return };
     let is_on_node =

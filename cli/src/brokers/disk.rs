@@ -145,12 +145,14 @@ pub(super) fn carry_out(
 
 /// Returns the sizes of the replicas that a directory serves.
 pub(crate) fn current_replicas(dir: &DescribeLogDirsResult) -> BTreeMap<TopicPartition, u64> {
-    replica_sizes(dir, false)
+    let is_future = false;
+    replica_sizes(dir, is_future)
 }
 
 /// Returns the sizes of the replicas that are being copied into a directory.
 pub(crate) fn future_replicas(dir: &DescribeLogDirsResult) -> BTreeMap<TopicPartition, u64> {
-    replica_sizes(dir, true)
+    let is_future = true;
+    replica_sizes(dir, is_future)
 }
 
 fn replica_sizes(dir: &DescribeLogDirsResult, is_future: bool) -> BTreeMap<TopicPartition, u64> {
@@ -265,7 +267,8 @@ fn request(client: &mut Client, moves: &[Move]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Shows the progress until the replicas have left the directory.
+/// Shows the progress until the replicas have left the directory `path`. Returns the state of the
+/// broker's directories at that time.
 fn await_moves(
     client: &mut Client,
     path: &str,

@@ -85,6 +85,7 @@ impl Execution {
         let throttle = self.throttle.map(|rate| Throttle::set(cluster, moves, rate)).transpose()?;
         let own: BTreeSet<_> = moves.iter().map(Move::key).collect();
         let is_awaited = |key: &TopicPartition| wait == Wait::All || own.contains(key);
+        // On success, this has the number of reassignments that were awaited.
         let mut result = submit(cluster, moves, |planned| Some(planned.to.clone())).map(|()| 0);
         if result.is_ok() && wait != Wait::None {
             result = await_end(cluster, moves.len(), is_awaited);
@@ -109,7 +110,8 @@ impl Execution {
         verify(cluster, moves)?;
         // Elect the preferred leaders now instead of waiting for the controller's periodic check.
         let partitions = if wait == Wait::Own { Some(own) } else { None };
-        elect::request(cluster, partitions, false)?;
+        let is_unclean = false;
+        elect::request(cluster, partitions, is_unclean)?;
         if count > 0 {
             output.note(&format!("{count} of {count} partitions moved"))?;
         }

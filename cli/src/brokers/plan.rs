@@ -99,7 +99,8 @@ pub fn drain(
             node.role = Role::Drained;
         }
     }
-    model.propose(Scope::Drain, 1)
+    let replicas_min = 1;
+    model.propose(Scope::Drain, replicas_min)
 }
 
 /// Evens out the log directories of one broker. Each acts as a broker whose id is its index.
@@ -129,7 +130,8 @@ pub(super) fn balance_disks(dirs: &[DescribeLogDirsResult]) -> Proposal {
             node.arriving = node.arriving.saturating_add(missing);
         }
     }
-    model.propose(Scope::Balance, 1)
+    let replicas_min = 1;
+    model.propose(Scope::Balance, replicas_min)
 }
 
 /// The planner's input, with the assignment behind each of its partitions.
@@ -174,6 +176,7 @@ impl<'a> Model<'a> {
         model
     }
 
+    /// Returns a partition's position in both `assignments` and `cluster.partitions`.
     fn index_of(&self, topic: &str, partition: i32) -> Option<usize> {
         let key = |assignment: &&'a Assignment| (assignment.topic.as_str(), assignment.partition);
         self.assignments

@@ -95,7 +95,7 @@ fn show_losses(plan: &Plan) -> Result<(), CliError> {
         Some(vec![json!(*partition.topic), json!(partition.index), json!(loss)])
     });
     let none = "every partition has a surviving replica that was in sync at that offset";
-    Output::new(false).rows(&["topic", "partition", "loss"], rows.collect(), none)?;
+    Output::TEXT.rows(&["topic", "partition", "loss"], rows.collect(), none)?;
 
     let unknown = plan.losses.iter().filter(|partition| partition.loss == Loss::Unknown).count();
     if unknown > 0 {

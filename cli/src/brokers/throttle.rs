@@ -28,6 +28,7 @@ struct Replaced {
 impl Throttle {
     /// Throttles the moves to `rate` bytes per second on each broker. A failure undoes all changes.
     pub(crate) fn set(cluster: &mut Cluster, moves: &[Move], rate: i64) -> Result<Self, CliError> {
+        // For each topic and setting, this has the `partition:broker` entries to throttle.
         let mut lists = BTreeMap::<_, BTreeSet<_>>::new();
         let mut brokers = BTreeSet::new();
         for planned in moves {
@@ -77,6 +78,7 @@ impl Throttle {
         value: impl FnOnce(&str) -> String,
     ) -> Result<(), CliError> {
         let entry = config::describe(cluster, &resource, Some(vec![name.to_owned()]))?.pop();
+        // An inherited value is not remembered, because deleting the override restores it.
         let before = entry
             .filter(|entry| [SOURCE_TOPIC, SOURCE_BROKER].contains(&entry.config_source))
             .and_then(|entry| entry.value);

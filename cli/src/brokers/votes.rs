@@ -145,6 +145,8 @@ pub(super) fn plan_third(cluster: &mut Cluster, leaving: Option<i32>) -> Option<
     choose_third(quorum, &eligible, leaving)
 }
 
+/// Returns the `eligible` observer that has fetched most recently, if exactly two voters remain
+/// without `leaving`.
 fn choose_third(
     quorum: ResponsePartitionData,
     eligible: &[i32],
@@ -196,6 +198,7 @@ fn add(cluster: &mut Cluster, observer: &ReplicaState) -> Result<bool, CliError>
     let added = retry(cluster, observer.replica_id, |cluster, quorum| {
         let is_voter =
             quorum.current_voters.iter().any(|voter| voter.replica_id == request.voter_id);
+        // An earlier attempt may have succeeded already. Code 0 means no error.
         Ok(if is_voter { 0 } else { cluster.bootstrap.call(&request)?.error_code })
     });
     match added {

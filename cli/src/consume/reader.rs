@@ -192,6 +192,8 @@ impl<'a> Reader<'a> {
     /// Makes one attempt to join the group.
     fn join(&mut self, group: &Membership) -> Result<(), CliError> {
         self.positions.clear();
+        // The partition counts are only lower bounds, and the group's leader looks up the real
+        // ones.
         if let Some(assigned) =
             group.join(&self.topics.keys().map(|name| ((*name).to_owned(), 0)).collect())?
         {

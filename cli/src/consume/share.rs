@@ -156,7 +156,9 @@ impl Worker<'_> {
             }
             output::data(&out)?;
 
-            let response = self.cluster.node(leader)?.call(&session.acknowledge_request(false));
+            let closes_session = false;
+            let response =
+                self.cluster.node(leader)?.call(&session.acknowledge_request(closes_session));
             let errors = match response {
                 Ok(response) => session.on_acknowledge(response).errors,
                 Err(_) => vec![ErrorCode::NetworkException],

@@ -43,6 +43,7 @@ pub(super) fn request(cluster: &mut Cluster) -> Outcome<Option<NodeReport>> {
     })?;
 
     error::check(cluster.bootstrap.address(), response.error_code, None)?;
+    // A broker that ignores the field leaves the report empty.
     Ok((!response.report.release.is_empty()).then_some(response.report))
 }
 
@@ -82,6 +83,7 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
         }
     }
 
+    // The checks of disks and certificates also need a connection to the node.
     checks.extend([
         Check::LogDirOffline,
         Check::DiskFull,
@@ -117,6 +119,7 @@ pub(super) fn metrics(report: &mut Report, snapshot: &Snapshot) {
     for (address, text) in &snapshot.metrics {
         let text = report.require("admin port", &checks, text);
         for line in text.into_iter().flat_map(|text| text.lines()) {
+            // A sample is `name value` or `name{labels} value`.
             let name = line.split(['{', ' ']).next();
             let Some((_, check)) = METRICS.iter().find(|(metric, _)| Some(*metric) == name) else {
                 continue;

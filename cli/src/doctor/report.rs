@@ -95,8 +95,9 @@ impl Report {
             json!({ "checks": checks, "subjects": subjects, "reason": reason })
         });
 
+        let is_strict = false;
         json!({
-            "healthy": self.failed(false).is_empty(),
+            "healthy": self.failed(is_strict).is_empty(),
             "cluster_id": self.cluster_id,
             "brokers": self.brokers,
             "partitions": self.partitions,
@@ -135,7 +136,8 @@ impl Report {
         }
 
         let Self { brokers, partitions, .. } = self;
-        let errors = self.failed(false).len();
+        let is_strict = false;
+        let errors = self.failed(is_strict).len();
         let warnings = self.findings.len() - errors;
         if let Some(id) = &self.cluster_id {
             lines.push(format!(

@@ -251,15 +251,15 @@ impl To {
 
         let mut new_offsets = BTreeMap::new();
         for index in partitions {
-            let first = starts[index];
-            let last = ends[index];
+            let start = starts[index];
+            let end = ends[index];
             let committed = current.get(index).copied();
             let offset = if self.to_earliest {
-                first
+                start
             } else if self.to_latest {
-                last
+                end
             } else if self.to_current {
-                committed.unwrap_or(last)
+                committed.unwrap_or(end)
             } else if let Some(shift) = self.shift_by {
                 let committed = committed.ok_or_else(|| {
                     CliError::refused(format!(
@@ -269,12 +269,12 @@ impl To {
                 committed.saturating_add(shift)
             } else if let Some(offset) = at_time.get(index) {
                 // A negative offset means that no record is that recent.
-                if *offset < 0 { last } else { *offset }
+                if *offset < 0 { end } else { *offset }
             } else {
                 let given = from_file.and_then(|offsets| offsets.get(index)).copied();
-                self.to_offset.or(given).or(committed).unwrap_or(last)
+                self.to_offset.or(given).or(committed).unwrap_or(end)
             };
-            new_offsets.insert(*index, clamp(name, *index, offset, first, last));
+            new_offsets.insert(*index, clamp(name, *index, offset, start, end));
         }
         Ok(new_offsets)
     }
@@ -415,8 +415,8 @@ fn duration_ms(text: &str) -> Result<i64, String> {
         let mut rest = part;
         for (unit, factor) in units {
             if let Some((number, after)) = rest.split_once(*unit) {
-                let part = scaled(number, *factor, *unit == 'S').ok_or_else(refuse)?;
-                ms = ms.checked_add(part).ok_or_else(refuse)?;
+                let unit_ms = scaled(number, *factor, *unit == 'S').ok_or_else(refuse)?;
+                ms = ms.checked_add(unit_ms).ok_or_else(refuse)?;
                 rest = after;
             }
         }
@@ -440,8 +440,8 @@ fn scaled(number: &str, factor: i64, may_have_fraction: bool) -> Option<i64> {
         return None;
     }
 
-    let digits: String = fraction.chars().chain("000".chars()).take(3).collect();
-    whole.parse::<i64>().ok()?.checked_mul(factor)?.checked_add(digits.parse().ok()?)
+    let millis: String = fraction.chars().chain("000".chars()).take(3).collect();
+    whole.parse::<i64>().ok()?.checked_mul(factor)?.checked_add(millis.parse().ok()?)
 }
 
 fn datetime_ms(text: &str) -> Result<i64, String> {

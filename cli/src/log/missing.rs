@@ -76,6 +76,7 @@ impl Checkpoints {
         checkpoints
     }
 
+    /// Returns the inventory for the directory `name` and the topic id that is stored under `path`.
     fn inventory(&self, name: &str, path: &Path) -> Option<&Inventory> {
         let metadata = std::fs::read(path.join(PARTITION_METADATA_FILE)).ok()?;
         self.inventories.get(&(name.to_owned(), read_partition_metadata(&metadata).ok()?.0))

@@ -150,6 +150,7 @@ impl Report {
             return;
         }
 
+        // Invalid bytes that a valid batch follows are a hole, and no longer a torn end.
         self.impact.holes += u64::from(self.tail.take().is_some());
         if self.impact.holes > 0 {
             self.impact.records_after_holes += records;
@@ -353,6 +354,8 @@ fn big_endian(bytes: &[u8]) -> i64 {
     bytes.iter().fold(0, |number, byte| (number << 8) | i64::from(*byte))
 }
 
+/// Checks a segment's offset index against its `batches`, which are keyed by byte position. An
+/// entry is an offset relative to the segment's base and a position, of four bytes each.
 fn check_offset_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, BatchSummary>) {
     let Some((name, bytes)) = read_index(report, log, OFFSET_INDEX_SUFFIX) else { return };
     let base = base_of(log);
@@ -388,6 +391,8 @@ fn check_offset_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, B
     }
 }
 
+/// Checks that no batch up to an entry of the time index is newer than that entry. An entry is a
+/// timestamp of eight bytes and an offset of four, relative to the segment's base.
 fn check_time_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, BatchSummary>) {
     let Some((name, bytes)) = read_index(report, log, TIME_INDEX_SUFFIX) else { return };
     let base = base_of(log);

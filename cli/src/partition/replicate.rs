@@ -28,6 +28,7 @@ pub(super) fn plan(
     })
 }
 
+/// Describes the brokers for the placer. Their replica counts leave out internal topics.
 fn nodes(cluster: &mut Cluster) -> Result<Vec<Node>, CliError> {
     let (mut hosts, assignments) = replicas_of(cluster)?;
     drained::exclude(cluster, &mut hosts);

@@ -340,6 +340,8 @@ impl<'a> Sender<'a> {
         }
     }
 
+    /// Whether the partition has a waiting batch, and both it and its leader are below their
+    /// in-flight limits.
     fn may_send(&self, slot: usize) -> bool {
         let partition = &self.partitions[slot];
         let is_idempotent = partition.next.id.is_some();

@@ -137,7 +137,8 @@ impl Store {
     }
 }
 
-/// Escapes text for a properties file. The result is ASCII, because Java reads such files as ISO 8859-1.
+/// Escapes text for a properties file, with a backslash before the `special` characters and before
+/// a leading space. The result is ASCII, because Java reads such files as ISO 8859-1.
 fn escape(text: &str, special: &str) -> String {
     let mut out = String::new();
     for unit in text.encode_utf16() {

@@ -6,6 +6,7 @@ use millrace_tier::repair::{self, Plan};
 use serde_json::{Value, json};
 
 use super::Selection;
+use super::session::Session;
 use crate::error::CliError;
 use crate::output;
 
@@ -60,13 +61,18 @@ impl Repair {
         }
 
         let skip_to = self.skip_to.map(Offset);
-        let mut damaged = opened.session.run_each(0, partitions, |io, (topic, prefix)| {
-            let catalog = opened.catalog.clone();
-            async move {
-                let plan = repair::plan(&io, &catalog, prefix, skip_to).await?;
-                Ok(Damaged { topic: topic.to_string(), partition: prefix.partition.index, plan })
-            }
-        })?;
+        let mut damaged =
+            opened.session.run_each(Session::COUNT_ITEMS, partitions, |io, (topic, prefix)| {
+                let catalog = opened.catalog.clone();
+                async move {
+                    let plan = repair::plan(&io, &catalog, prefix, skip_to).await?;
+                    Ok(Damaged {
+                        topic: topic.to_string(),
+                        partition: prefix.partition.index,
+                        plan,
+                    })
+                }
+            })?;
         damaged.retain(|partition| !partition.plan.damage.is_empty());
 
         if opened.output.is_json() {
@@ -79,7 +85,7 @@ impl Repair {
         let summary = if damaged.is_empty() {
             "Nothing needs a repair."
         } else if self.execute {
-            opened.session.run_each(0, damaged, |io, partition| async move {
+            opened.session.run_each(Session::COUNT_ITEMS, damaged, |io, partition| async move {
                 repair::execute(&io, &partition.plan).await
             })?;
             "The store is repaired."

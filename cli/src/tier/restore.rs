@@ -11,6 +11,7 @@ use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
 use millrace_uring::{DirectoryLock, LOCK_FILE};
 use serde_json::{Value, json};
 
+use super::session::Session;
 use super::{OpenStore, Store, lock, names_in, row};
 use crate::error::CliError;
 use crate::output::{self, Output};
@@ -245,7 +246,7 @@ fn print_losses(output: Output, plan: &Plan) -> Result<(), CliError> {
 pub(super) fn list_backups(store: &Store) -> Result<(), CliError> {
     let mut session = store.connect()?;
     let ids = session.run(|io| async move { backup::list(&io).await })?;
-    let rows = session.run_each(0, ids, |io, id| async move {
+    let rows = session.run_each(Session::COUNT_ITEMS, ids, |io, id| async move {
         let mut row = vec![json!(id.to_string()), json!(id.generation)];
         match (backup::written_at(&io, id).await, Backup::read(&io, id).await) {
             (Ok(time), Ok(Backup { image, .. })) => row.extend([

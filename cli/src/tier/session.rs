@@ -23,6 +23,9 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Makes the progress bar of [`Self::run_each`] count items instead of bytes.
+    pub(super) const COUNT_ITEMS: u64 = 0;
+
     pub(super) fn open(settings: &BTreeMap<String, String>) -> Result<Self, CliError> {
         let client = millrace_store::open(
             &|name| settings.get(name).cloned(),
@@ -46,7 +49,7 @@ impl Session {
         &mut self,
         task: impl FnOnce(Io) -> F,
     ) -> Result<T, CliError> {
-        Ok(self.run_each(0, vec![task], |io, task| task(io))?.remove(0))
+        Ok(self.run_each(Self::COUNT_ITEMS, vec![task], |io, task| task(io))?.remove(0))
     }
 
     /// Runs a task for each item, and returns the results in order. It stops at the first error.

@@ -182,7 +182,8 @@ impl Sender<'_> {
         Ok(state.map(|producer| producer.last_sequence))
     }
 
-    /// Refreshes the leaders, and retries until that succeeds or the delivery timeout expires.
+    /// Refreshes the leaders after the partition in `slot` has failed with `last_error`. It retries
+    /// until that succeeds or the delivery timeout expires.
     fn find_leaders(&mut self, slot: usize, mut last_error: CliError) -> Result<(), CliError> {
         let timeout = Duration::from_millis(self.options.delivery_timeout);
         let oldest = self

@@ -312,7 +312,8 @@ impl ApiKey {
 
     /// Kafka's name.
     pub const fn name(self) -> &'static str {
-        TABLE[self as usize].0
+        let (name, _) = TABLE[self as usize];
+        name
     }
 
     /// The first version with compact lengths and tagged fields, if there is one.

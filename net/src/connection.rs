@@ -51,6 +51,9 @@ const BULK_STEP_BYTES: usize = 4 * 1024 * 1024;
 /// buffer's first byte can cost 2 MiB, so a length prefix alone must get only a small buffer.
 const BULK_STEP_BYTES_UNPROVEN: usize = 128 * 1024 - PREFIX_BYTES;
 
+/// The piece size for [`Connection::admit`] that sets no limit.
+const WHOLE_FRAME: usize = usize::MAX;
+
 /// A framing error, after which the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
@@ -360,7 +363,7 @@ impl Connection {
     ) {
         self.receiving = Receiving::Announced { frame_bytes, head };
         if !self.is_metered && !self.paused {
-            self.admit(None, usize::MAX, pool, ops);
+            self.admit(None, WHOLE_FRAME, pool, ops);
         }
     }
 
@@ -376,6 +379,7 @@ impl Connection {
         if !is_credible {
             return None;
         }
+        // The pool's buffers have sizes that are powers of two.
         Some((frame_bytes + PREFIX_BYTES).next_power_of_two())
     }
 
@@ -426,6 +430,7 @@ impl Connection {
         let room = buffer.as_mut_vec().capacity() - arrived;
         let missing = frame_bytes - arrived;
         let bytes_min = missing.min(room).min(piece_bytes);
+        // The receive may also take the next frame's length prefix.
         let bytes_max = (missing + PREFIX_BYTES).min(room);
         ops.push(Op::ReceiveInto { socket: self.socket, buffer, bytes_min, bytes_max });
     }
@@ -461,7 +466,7 @@ impl Connection {
         self.paused = false;
         match self.receiving {
             Receiving::Announced { .. } if !self.is_metered => {
-                self.admit(None, usize::MAX, pool, ops);
+                self.admit(None, WHOLE_FRAME, pool, ops);
             }
             Receiving::Announced { .. } | Receiving::Pooled(_) => self.rearm(ops),
             Receiving::Bulk { .. } => {}

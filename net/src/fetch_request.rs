@@ -212,7 +212,8 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<FetchTopicVie
 fn skip_partitions(reader: &mut Reader<'_>, version: i16, count: usize) -> Result<(), WireError> {
     let form = field::form(version, FetchRequest::FLEXIBLE_FROM);
 
-    // This is the size of a partition without its tagged fields.
+    // This is the size of a partition without its tagged fields. Version 5 adds the log start
+    // offset, 9 the current leader epoch, and 12 the last fetched epoch.
     let fixed_bytes = match version {
         ..=4 => PARTITION_BYTES_MIN,
         5..=8 => 24,

@@ -91,6 +91,7 @@ pub fn response_chunks(
             if !acquired.is_empty()
                 && let Some(chunk) = records.get(positions.len())
             {
+                // A byte string's length is encoded like an array count.
                 writer.compact_array_count(Some(chunk.len()));
                 positions.push(writer.len());
             } else {

@@ -237,9 +237,11 @@ fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
     let sent = connection.send(&request, 3)?;
     let frame = connection.read_frame()?;
 
+    // The error code follows the four bytes of the correlation id.
+    let error_code = frame.get(4..6);
     // A broker that does not support the version responds in version 0. The error code has the same
     // position in every version (KIP-511).
-    let response = if frame.get(4..6) == Some(&ErrorCode::UnsupportedVersion.code().to_be_bytes()) {
+    let response = if error_code == Some(&ErrorCode::UnsupportedVersion.code().to_be_bytes()) {
         connection.call(&request, 0)?
     } else {
         connection.decode::<ApiVersionsRequest>(&frame, sent)?

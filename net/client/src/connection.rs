@@ -188,6 +188,7 @@ impl Connection {
     ) -> Result<SaslAuthenticateResponse, Error> {
         let Credentials { mechanism, user, password } = credentials;
         let name = mechanism.name();
+        // After version 1 of the handshake, SASL messages travel in SaslAuthenticate requests.
         let handshake = self.call(&SaslHandshakeRequest { mechanism: name.to_owned() }, 1)?;
         if handshake.error_code == ErrorCode::UnsupportedSaslMechanism.code() {
             let enabled = handshake.mechanisms.join(", ");

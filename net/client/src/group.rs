@@ -25,6 +25,11 @@ use millrace_wire::Writer;
 
 use crate::{Client, Error, ErrorKind};
 
+/// The newest versions of JoinGroup, SyncGroup and Heartbeat that a member sends.
+const JOIN_VERSION_MAX: i16 = 7;
+const SYNC_VERSION_MAX: i16 = 5;
+const HEARTBEAT_VERSION_MAX: i16 = 4;
+
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
 /// The number of partitions of each topic.
@@ -99,7 +104,7 @@ impl GroupMember {
             ..Default::default()
         };
 
-        let joined = coordinator.call_up_to(&request, 7)?;
+        let joined = coordinator.call_up_to(&request, JOIN_VERSION_MAX)?;
         // `MEMBER_ID_REQUIRED` also carries an id, which the caller's retry needs.
         if !joined.member_id.is_empty() {
             self.id.clone_from(&joined.member_id);
@@ -116,7 +121,7 @@ impl GroupMember {
             protocol_name: joined.protocol_name,
         };
 
-        let synced = coordinator.call_up_to(&request, 5)?;
+        let synced = coordinator.call_up_to(&request, SYNC_VERSION_MAX)?;
         self.check(synced.error_code)?;
 
         self.generation = joined.generation_id;
@@ -176,7 +181,7 @@ impl GroupMember {
             member_id: self.id.clone(),
             group_instance_id: None,
         };
-        self.check(coordinator.call_up_to(&request, 4)?.error_code)
+        self.check(coordinator.call_up_to(&request, HEARTBEAT_VERSION_MAX)?.error_code)
     }
 
     /// Returns the committed offsets of those partitions that have one. Fails with `UNSTABLE_OFFSET_COMMIT`

@@ -246,7 +246,8 @@ impl ShareSession {
             self.queued.entry(*added).or_default();
         }
         self.in_session.extend(self.queued.keys());
-        let mut request = ShareFetchRequest::from(self.acknowledge_request(false));
+        let closes_session = false;
+        let mut request = ShareFetchRequest::from(self.acknowledge_request(closes_session));
 
         let forgotten =
             self.in_session.extract_if(.., |partition| !self.assigned.contains(partition));

@@ -333,6 +333,7 @@ fn struct_impl(out: &mut String, schema: &Schema, item: &Struct) {
     let mut encode = String::new();
     encode_body(&mut encode, schema, item);
 
+    // An unused parameter gets an underscore, so that the generated code has no warnings.
     let version_parameter = |body: &str| {
         let mut words = body.split(|c: char| !c.is_alphanumeric() && c != '_');
         let used = words.any(|word| word == "version");
@@ -455,7 +456,8 @@ fn min_size(schema: &Schema, kind: &Type, versions: Versions) -> usize {
     all.map(|version| min_size_in(schema, kind, version, None)).min().unwrap_or(1)
 }
 
-/// Returns the minimum encoded size of a value in one version.
+/// Returns the minimum encoded size of a value in one version. `null` has the versions in which the
+/// value is nullable.
 fn min_size_in(schema: &Schema, kind: &Type, version: i16, null: Option<Versions>) -> usize {
     let compact = schema.flexible.is_some_and(|first| version >= first);
     match kind {
@@ -626,6 +628,7 @@ fn error_code_visitor(schema: &Schema, item: &Struct) -> String {
     }
 
     let body = lines.join(&format!("\n{BODY_INDENT}"));
+    // The body's only conditions are version checks, so without any the parameter is unused.
     let version = if body.contains("if ") { "version" } else { "_version" };
     format!(
         "

@@ -67,6 +67,8 @@ impl<'a> Sampler<'a> {
         self.schema.flexible.is_some_and(|first| self.version >= first)
     }
 
+    /// Appends a struct with a random subset of its tagged fields. `depth` is the number of arrays
+    /// around it.
     fn structure(&mut self, item: &Struct, depth: usize) {
         let version = self.version;
         let present = |field: &&Field| field.versions.contains(version);
@@ -103,6 +105,7 @@ impl<'a> Sampler<'a> {
         }
     }
 
+    /// Appends a random value for `field`. Deeply nested arrays are shorter, to limit the size.
     fn field(&mut self, field: &Field, depth: usize) {
         let is_nullable =
             field.nullable_versions.is_some_and(|versions| versions.contains(self.version));
@@ -112,6 +115,7 @@ impl<'a> Sampler<'a> {
             Type::Text | Type::Bytes | Type::Array(_) if is_null => self.length(&field.kind, None),
             Type::Text => self.text(),
             Type::Bytes => self.bytes(),
+            // A nullable struct has the prefix -1 if it is null, and otherwise 1.
             Type::Struct(_) if is_null => self.out.push(0xff),
             Type::Struct(name) => {
                 if field.nullable_versions.is_some() {
@@ -192,6 +196,7 @@ impl<'a> Sampler<'a> {
         }
     }
 
+    /// Appends the length prefix of a value of this type. `None` stands for null.
     fn length(&mut self, kind: &Type, length: Option<usize>) {
         if self.is_compact() {
             self.uvarint(length.map_or(0, |length| length + 1));

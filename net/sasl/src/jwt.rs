@@ -410,6 +410,8 @@ impl Rules {
         Ok(TokenIdentity { user: user.to_owned(), expires_at_ms })
     }
 
+    /// Fails if the scope claim has an empty or repeated item, or lacks a required scope. One item
+    /// may list several scopes, separated by whitespace.
     fn check_scope(&self, claims: &Object) -> Result<(), TokenError> {
         let invalid = TokenError::Claim("scope");
         let scopes = match claims.get(&self.scope_claim) {

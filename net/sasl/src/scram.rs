@@ -119,7 +119,9 @@ impl Credential {
 
 /// Derives a nonce that is unpredictable without `secret`. `input` must never repeat for a secret.
 pub fn nonce(secret: &[u8], input: &str) -> String {
-    encode(&Hash::Sha256.hmac(secret, input.as_bytes())[..18])
+    /// A multiple of three needs no padding in base64.
+    const NONCE_BYTES: usize = 18;
+    encode(&Hash::Sha256.hmac(secret, input.as_bytes())[..NONCE_BYTES])
 }
 
 /// XORs two byte strings. A client's proof is its key XORed with a signature of the exchange.

@@ -82,6 +82,7 @@ impl Replies {
         }
     }
 
+    /// Appends a reply to the next send if it is next in order, and otherwise keeps it in `early`.
     fn put(&mut self, slot: ReplySlot, reply: Reply) {
         assert!((self.missing..self.end).contains(&slot.0), "{slot:?} expects no reply");
         if slot.0 == self.missing {
@@ -99,6 +100,8 @@ impl Replies {
     #[inline]
     fn advance(&mut self) {
         self.missing += 1;
+        // An empty entry is removed too. Its slot is the new `missing`, and `early` starts after
+        // that.
         while let Some(Some(reply)) = self.early.pop_front() {
             self.append(reply);
             self.missing += 1;

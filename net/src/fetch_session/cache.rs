@@ -50,6 +50,7 @@ impl SessionCache {
         let step = i32::from(shards.max(1));
         // 30 bits keep the first id positive.
         let start = (start >> 2).cast_signed();
+        // Each id modulo `step` is the shard. The added step avoids id 0, which means no session.
         let id_next = start - start % step + i32::from(shard) + step;
         Self { sessions: BTreeMap::new(), slots_max, id_next, id_step: step }
     }

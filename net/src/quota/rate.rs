@@ -80,6 +80,7 @@ impl Rate {
     /// The formula is (rate − limit) ÷ limit × window, rounded as in Kafka.
     pub fn throttle_ms(&mut self, config: &WindowConfig, now_ms: u64, limit: Limit) -> u64 {
         let (used, elapsed_ms) = self.usage(config, now_ms);
+        // As in Kafka, a short history is padded with whole samples up to the minimum window.
         let whole_samples_ms = elapsed_ms - elapsed_ms % config.sample_ms;
         let missing_ms = config.window_ms_min().saturating_sub(whole_samples_ms);
         let window_ms = (elapsed_ms + missing_ms).max(1);

@@ -34,6 +34,7 @@ impl Limit {
 
     /// Returns the units that may be used in `ms` milliseconds.
     pub fn units_in(self, ms: u64) -> u64 {
+        // Millionths per second times milliseconds are billionths.
         u64::try_from(self.0.saturating_mul(ms.into()) / 1_000_000_000).unwrap_or(u64::MAX)
     }
 }

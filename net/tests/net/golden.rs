@@ -31,6 +31,7 @@ impl Golden {
     }
 }
 
+/// Reads the recorded bodies. A line is `API request|response VERSION HEX`.
 fn golden() -> Vec<Golden> {
     let texts = [
         include_str!("../../testdata/kafka_python.txt"),

@@ -55,6 +55,7 @@ pub fn printable_data(bytes: &[u8]) -> String {
 
 /// Escapes the control characters that JSON allows inside a string. The JSON value stays the same.
 pub fn printable_json(json: String) -> String {
+    // In valid JSON, a raw character below the space can only be whitespace between values.
     let needs_escape = |character: char| character > ' ' && is_control(character);
     if !json.contains(needs_escape) {
         return json;

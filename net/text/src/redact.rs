@@ -32,11 +32,15 @@ pub fn text(text: &str) -> String {
         // Each rule keeps its groups 1 and 2.
         [
             r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|\z)",
+            // This matches a full line of a PEM block, or a JSON Web Token.
             r"(?m)^[A-Za-z0-9+/]{64}\r?$|eyJ[[:word:]-]+\.[[:word:]-]+\.[[:word:]-]*",
             // An older broker quotes the value of a misspelled setting.
             r"( = ).*(: unknown setting)",
+            // These two match the credentials and the query of a URL.
             r"(://)[^ \n]*(@)",
             r"(://[^ \n?]*\?)[^ \n]+",
+            // These two match the value after a secret's name, the second with its continuation
+            // lines.
             r#"((?i-u:bearer |(?:authorization|token)[\\"']* *[=:]|user_[!-<>-~]+ *=|--password )).*"#,
             &format!(r#"((?i-u:{SECRET_NAME})[[:word:].-]*[\\"']*[ \t]*[=:])(?:.*\\\r?\n)*.*"#),
         ]

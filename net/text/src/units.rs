@@ -124,6 +124,7 @@ impl Unit {
         let whole = amount / (self.factor * ONE);
         let remainder = amount % (self.factor * ONE);
 
+        // The result is parsed from text, so that `T` decides whether a fraction is valid.
         let number = match remainder {
             0 => whole.to_string(),
             _ => format!("{whole}.{:0PLACES$}", remainder / self.factor),
@@ -176,6 +177,7 @@ impl Unit {
     }
 }
 
+/// Parses an unsigned decimal number, and returns it multiplied by [`ONE`].
 fn fixed_point(number: &str) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if !whole.starts_with(|first: char| first.is_ascii_digit()) || fraction.len() > PLACES {

@@ -103,7 +103,8 @@ impl Authority {
         let chain = chain.into_iter().collect::<Result<Vec<_>, _>>()?;
         let private = PrivateKey::from_der(key.serialized_der())?;
         let mut store = KeyStore::new();
-        let entry = PrivateKeyChain::new("1", private, chain);
+        let local_key_id = "1";
+        let entry = PrivateKeyChain::new(local_key_id, private, chain);
         store.add_entry(name, KeyStoreEntry::PrivateKeyChain(entry));
 
         Ok(Signed {

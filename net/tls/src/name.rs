@@ -78,6 +78,7 @@ fn hex_of(value: &Any<'_>) -> String {
     // The tag is universal and one byte long, as it is for all string types.
     let mut der = vec![u8::try_from(value.tag().0).unwrap_or(0)];
     let length = value.data.len();
+    // A length from 128 on is written as 0x80 plus its number of bytes, followed by those bytes.
     match u8::try_from(length) {
         Ok(short) if short < 0x80 => der.push(short),
         _ => {

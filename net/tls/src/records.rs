@@ -195,6 +195,7 @@ impl Cipher {
         if self.form == Form::Tls12Aes {
             let explicit_nonce =
                 bytes.get(body_start..body_start + NUMBER_BYTES).ok_or(Error::DecryptError)?;
+            // The nonce is the four bytes of the salt, followed by the record's explicit nonce.
             nonce[..4].copy_from_slice(&self.iv[..4]);
             nonce[4..].copy_from_slice(explicit_nonce);
             body_start += NUMBER_BYTES;
@@ -224,6 +225,8 @@ impl Cipher {
     }
 }
 
+/// Returns a record header: the content type, the version 3.3 that both TLS 1.2 and TLS 1.3 write,
+/// and the length of the body.
 fn header(kind: u8, bytes: usize) -> [u8; HEADER_BYTES] {
     debug_assert!(bytes <= PLAIN_BYTES_MAX + EXTRA_BYTES_MAX, "a record has {bytes} bytes");
     let [high, low] = u16::try_from(bytes).unwrap_or(u16::MAX).to_be_bytes();
@@ -401,7 +404,8 @@ impl Records {
             return Err(Error::EncryptError);
         }
 
-        self.emit(HANDSHAKE, &[&KEY_UPDATE[..], &[0]].concat(), out)?;
+        const UPDATE_NOT_REQUESTED: u8 = 0;
+        self.emit(HANDSHAKE, &[&KEY_UPDATE[..], &[UPDATE_NOT_REQUESTED]].concat(), out)?;
         let secrets = self.connection.next_to_send()?;
         self.sending = Cipher::new(ProtocolVersion::TLSv1_3, secrets)?;
         if let Some(offload) = &mut self.offload {

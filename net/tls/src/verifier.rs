@@ -266,6 +266,8 @@ struct SignedParts {
 
 impl SignedParts {
     fn read(der: &[u8]) -> Option<Self> {
+        // A certificate is a sequence of the signed data, the algorithm and the signature. The
+        // signature also covers the tag and the length of the signed data.
         let (_, certificate) = Sequence::from_der(der).ok()?;
         let (rest, _) = Sequence::from_der(&certificate.content).ok()?;
         let signed = &certificate.content[..certificate.content.len() - rest.len()];

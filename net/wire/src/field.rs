@@ -91,6 +91,7 @@ pub fn read_utf8<'a>(reader: &mut Reader<'a>, form: Form) -> Result<Option<&'a [
 fn is_ascii(text: &[u8]) -> bool {
     let Some(last) = text.last_chunk() else { return text.iter().all(u8::is_ascii) };
     let is_ascii = |word: &[u8; 4]| u32::from_ne_bytes(*word) & 0x8080_8080 == 0;
+    // The last four bytes include those that do not fill a whole word.
     is_ascii(last) && text.as_chunks().0.iter().all(is_ascii)
 }
 

@@ -188,6 +188,7 @@ impl<'a> Reader<'a> {
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
+    /// Reads a varint of at most `width_max` bytes, without zig-zag decoding.
     #[inline(always)]
     fn varint_bits(&mut self, width_max: usize) -> Result<u64, WireError> {
         // The call gets a copy of the reader, so that this one can stay in registers.

@@ -32,6 +32,7 @@ impl ClientFirst {
 
     fn parse(message: &[u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
+        // The message is `n,[a=authorization ID],n=user,r=nonce[,extensions]`.
         let (authorization_id, bare) = message.strip_prefix("n,")?.split_once(',')?;
         let mut attributes = Attributes::new(bare);
         let user = unescape(attributes.take('n')?)?;
@@ -108,6 +109,8 @@ impl Challenge {
 
         let exchange = format!("{},{without_proof}", self.exchange);
         let Credential { stored_key, server_key, .. } = &self.credential;
+        // The proof is the client key XORed with this signature, and the stored key is the client
+        // key's hash (RFC 5802, section 3).
         let client_key = xor(&proof, &self.hash.hmac(stored_key, exchange.as_bytes()));
         let is_proven: bool = self.hash.digest(&client_key).ct_eq(stored_key).into();
         if !(is_proven && is_this_exchange && self.user_exists) {

@@ -29,6 +29,7 @@ pub(super) fn decrypt(der: &[u8], password: &str) -> Result<PrivateKeyDer<'stati
             key.decrypt(password).ok().map(|plain| plain.as_bytes().to_vec())
         }
         "1.2.840.113549.1.5.3" => scheme()?.md5_des(data),
+        // The first argument is the key size in bytes.
         "1.2.840.113549.1.12.1.1" => scheme()?.rc4(16, data),
         "1.2.840.113549.1.12.1.2" => scheme()?.rc4(5, data),
         "1.2.840.113549.1.12.1.3" => scheme()?.cbc::<des::TdesEde3>(24, data),

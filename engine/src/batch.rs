@@ -374,7 +374,7 @@ impl StampedHeader {
             max_timestamp: times.max.0,
             ..*header
         };
-        stamped.move_crc_from(header);
+        stamped.update_crc_from(header);
         Self { bytes: stamped.encode(), length: HEADER_BYTES, header: stamped }
     }
 
@@ -391,7 +391,7 @@ impl StampedHeader {
 
 impl BatchHeader {
     /// Updates the CRC for this header replacing `old` in front of the same records.
-    fn move_crc_from(&mut self, old: &Self) {
+    fn update_crc_from(&mut self, old: &Self) {
         let before = old.encode();
         let after = self.encode();
         self.crc = crc::replaced_prefix(

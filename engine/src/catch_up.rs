@@ -51,19 +51,20 @@ impl CatchUp {
             self.on_caught_up(requested_at);
             return true;
         }
+        // An empty log has no record whose tombstone or marker it could have missed.
         if log.log_start_offset() == log.log_end_offset() {
             self.is_first_copy = true;
             self.current_at = Some(now);
         }
 
         // A gap between batches or within one shows that the source has compacted this range.
-        let mut next = log.log_end_offset();
+        let mut fetched_end = log.log_end_offset();
         let mut lacks_offsets = false;
         for header in BatchIter::new(records).map(|batch| batch.header) {
-            if header.next_offset() > next {
-                lacks_offsets |=
-                    header.base_offset > next || header.record_count <= header.last_offset_delta;
-                next = header.next_offset();
+            if header.next_offset() > fetched_end {
+                let has_inner_gap = header.record_count <= header.last_offset_delta;
+                lacks_offsets |= header.base_offset > fetched_end || has_inner_gap;
+                fetched_end = header.next_offset();
             }
         }
 
@@ -73,6 +74,7 @@ impl CatchUp {
         self.current_at = Some(current_at.min(now));
         let lag_ms = now.0.saturating_sub(current_at.0).max(0).unsigned_abs();
         let lag_ms_min = if self.is_first_copy { INTERRUPTION_MS_MIN } else { 0 };
+        // After such a lag, a gap may have held a tombstone or a marker that the copy needs.
         if lag_ms >= config.delete_retention_ms.max(lag_ms_min) {
             self.is_first_copy = false;
             if lacks_offsets {
@@ -80,9 +82,10 @@ impl CatchUp {
             }
         }
 
-        if next >= source_end {
+        if fetched_end >= source_end {
             self.on_caught_up(requested_at);
         } else if self.is_first_copy {
+            // Only the interruptions of a first copy count as lag, and not its total duration.
             self.current_at = Some(requested_at);
         }
         true

@@ -35,6 +35,11 @@ pub const SHARD_CHECKPOINT_VERSION: u32 = 2;
 const VERSION_BY_PATH: u32 = 1;
 /// The length of the header that precedes the archive.
 pub const SHARD_CHECKPOINT_HEADER_BYTES: usize = 28;
+/// The positions of the header's fields.
+const VERSION_AT: usize = 8;
+const EXTRA_BYTES_AT: usize = 12;
+const ARCHIVE_BYTES_AT: usize = 16;
+const CRC_AT: usize = 24;
 
 /// The checkpointed state of one segment. Offsets are plain integers so that they can be archived.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -138,6 +143,7 @@ impl ShardCheckpoint {
         with_header(SHARD_CHECKPOINT_VERSION, &self.encode_extra(), &archive)
     }
 
+    /// Returns the archive of the added fields, or no bytes if all of them have their defaults.
     fn encode_extra(&self) -> Vec<u8> {
         let mut extras = Vec::new();
         for ((.., partition), index) in self.partitions.iter().zip(0..) {
@@ -179,22 +185,25 @@ impl ShardCheckpoint {
             return Err(CheckpointError::Header);
         }
 
-        let version = u32_at(header, 8);
+        let version = u32_at(header, VERSION_AT);
         if !(VERSION_BY_PATH..=SHARD_CHECKPOINT_VERSION).contains(&version) {
             return Err(CheckpointError::Version(version));
         }
 
-        let length = u64::from(u32_at(header, 16)) | (u64::from(u32_at(header, 20)) << 32);
+        let length = u64::from(u32_at(header, ARCHIVE_BYTES_AT))
+            | (u64::from(u32_at(header, ARCHIVE_BYTES_AT + 4)) << 32);
         if length != archive.len() as u64 {
             return Err(CheckpointError::Header);
         }
-        if crc::crc32c(archive) != u32_at(header, 24) {
+        if crc::crc32c(archive) != u32_at(header, CRC_AT) {
             return Err(CheckpointError::Crc);
         }
 
         let read = if version == VERSION_BY_PATH { Self::read_by_path } else { Self::read };
         let mut checkpoint = read(archive).map_err(|_| CheckpointError::Archive)?;
-        let extra = archive.get(..u32_at(header, 12) as usize).ok_or(CheckpointError::Header)?;
+        let extra = archive
+            .get(..u32_at(header, EXTRA_BYTES_AT) as usize)
+            .ok_or(CheckpointError::Header)?;
         checkpoint.decode_extra(extra).ok_or(CheckpointError::Archive)?;
         Ok(checkpoint)
     }
@@ -203,6 +212,7 @@ impl ShardCheckpoint {
         rkyv::deserialize(rkyv::access::<ArchivedShardCheckpoint, rancor::Error>(archive)?)
     }
 
+    /// Reads an archive of version 1.
     fn read_by_path(archive: &[u8]) -> Result<Self, rancor::Error> {
         let archived = rkyv::access::<ArchivedCheckpointByPath, rancor::Error>(archive)?;
         let CheckpointByPath { boot_id, partitions } =
@@ -211,6 +221,7 @@ impl ShardCheckpoint {
     }
 }
 
+/// Returns a whole file. The header's length and CRC cover both `extra` and `archive`.
 fn with_header(version: u32, extra: &[u8], archive: &[u8]) -> Vec<u8> {
     let extra_bytes = u32::try_from(extra.len()).expect("an archive has 32-bit offsets");
     let joined;

@@ -224,6 +224,7 @@ pub fn clean_batch(
             if records.is_empty() && fate == BatchFate::OrphanMarker {
                 return Ok(emptied(&header, when_empty));
             }
+            // The marker stays for now, and gets the horizon after which it is removed.
             rewritten(&header, &records, Some(next_horizon(rules)))
         }
         BatchFate::Live if header.is_control() => Ok(Cleaned::Keep),
@@ -298,7 +299,7 @@ fn emptied(header: &BatchHeader, when_empty: WhenEmpty) -> Cleaned {
     }
 }
 
-/// Rebuilds a batch with only the given records.
+/// Rebuilds a batch with only the given records. `horizon` becomes its delete horizon.
 fn rewritten(
     header: &BatchHeader,
     kept: &[LogRecord<'_>],

@@ -180,7 +180,8 @@ fn zstd_compress(_: &[u8], _: Level) -> Result<Vec<u8>, CompressionError> {
     Err(CompressionError::Unsupported { codec: Codec::Zstd })
 }
 
-/// Reads a decoder to its end, or to one byte past the limit.
+/// Reads a decoder to its end, or to one byte past the limit. `compressed_bytes` only sets the
+/// initial capacity of the output.
 fn read_bounded(
     codec: Codec,
     decoder: impl Read,

@@ -77,6 +77,7 @@ impl ControlType {
     /// The key of a control record of this type.
     pub fn key(self) -> [u8; 4] {
         let [high, low] = self.id().to_be_bytes();
+        // The first two bytes are the version.
         [0, 0, high, low]
     }
 }
@@ -125,7 +126,8 @@ pub fn end_txn_batch(producer: ProducerStamp, marker: EndTxn) -> Bytes {
         TxnOutcome::Aborted => ControlType::Abort,
     };
     let mut value = Writer::new();
-    value.i16(0);
+    let version = 0;
+    value.i16(version);
     value.i32(marker.coordinator_epoch);
 
     builder.append(marker.timestamp, Some(&kind.key()), Some(value.as_slice()), &[]);

@@ -105,7 +105,8 @@ impl DirectoryCopy {
         }
     }
 
-    /// Starts another pass and abandons the current one. No operation may be in flight.
+    /// Starts another pass and abandons the current one. No operation may be in flight. `is_last`
+    /// means that the log is frozen, so that its segments are copied to the end of their files.
     pub fn begin_pass(&mut self, is_last: bool) {
         self.completed_passes += u32::from(matches!(self.step, Step::Done));
         self.step = Step::List;
@@ -203,7 +204,10 @@ impl DirectoryCopy {
                     self.obsolete.extend(self.queue.pop_front().map(|task| task.name));
                     self.next_file()
                 }
-                result => Step::OpenTarget(result?.0),
+                result => {
+                    let (source, _) = result?;
+                    Step::OpenTarget(source)
+                }
             },
             Step::OpenTarget(source) => {
                 let (target, length) = outcome.opened()?;
@@ -249,7 +253,7 @@ impl DirectoryCopy {
 
     /// Compares a listing with what has been copied, queues the work, and returns the first step.
     fn plan(&mut self, log: &Log, mut listing: Vec<DirEntry>) -> Result<Step, IoError> {
-        listing.retain(is_copied);
+        listing.retain(is_included);
         if listing.iter().any(|entry| entry.is_dir) {
             return Err(IS_DIRECTORY);
         }
@@ -258,6 +262,7 @@ impl DirectoryCopy {
             |name: &&String| listing.binary_search_by(|entry| entry.name.cmp(name)).is_err();
         self.obsolete = self.files.keys().filter(is_removed).cloned().collect();
         self.queue = listing.iter().filter_map(|entry| self.task_for(log, entry)).collect();
+        // Until a task is synced, only the part before its start counts as copied.
         for task in &self.queue {
             self.files
                 .insert(task.name.clone(), Copied { bytes: task.position, modified_ms: None });
@@ -282,6 +287,7 @@ impl DirectoryCopy {
                 is_sealed = !log.segments().is_active(index);
                 end = end.min(log.file_bytes(index));
             }
+            // A segment continues after its copied bytes, unless it has become shorter.
             position = if copied.bytes <= end { copied.bytes } else { 0 };
             is_current = end > 0 && position == end;
         }
@@ -332,7 +338,7 @@ impl DirectoryCopy {
 
     /// Returns whether a later listing of the source equals that of the last pass.
     pub fn is_current(&self, listing: &[DirEntry]) -> bool {
-        listing.iter().filter(|entry| is_copied(entry)).eq(&self.listing)
+        listing.iter().filter(|entry| is_included(entry)).eq(&self.listing)
     }
 
     /// Returns the number of segment bytes that are copied, and an estimate of the number of
@@ -355,6 +361,6 @@ impl DirectoryCopy {
     }
 }
 
-fn is_copied(entry: &DirEntry) -> bool {
+fn is_included(entry: &DirEntry) -> bool {
     !SKIPPED.iter().any(|suffix| entry.name.ends_with(suffix))
 }

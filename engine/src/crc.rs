@@ -56,6 +56,8 @@ pub fn replaced_prefix(whole: u32, old: &[u8], new: &[u8], rest_bytes: u64) -> u
 
 /// Castagnoli's polynomial without its highest term; bit 31 is x^0, bit 0 is x^31.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
+/// The polynomial x^0 in that bit order.
+const ONE: u32 = 1 << 31;
 
 /// `POWERS[k][d]` is x^(8 * d * 256^k) modulo P.
 static POWERS: [[u32; 256]; 8] = powers();
@@ -63,10 +65,10 @@ static POWERS: [[u32; 256]; 8] = powers();
 const fn powers() -> [[u32; 256]; 8] {
     let mut tables = [[0; 256]; 8];
     // Multiplying by x^8 advances by one byte.
-    let mut step = 1 << 23;
+    let mut step = ONE >> 8;
     let mut k = 0;
     while k < 8 {
-        let mut power = 1 << 31;
+        let mut power = ONE;
         let mut digit = 0;
         while digit < 256 {
             tables[k][digit] = power;
@@ -88,6 +90,7 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
         bit -= 1;
         // The mask is all ones if the bit is set, which avoids a data-dependent branch.
         product ^= b & 0_u32.wrapping_sub((a >> bit) & 1);
+        // This multiplies `b` by x, modulo P.
         b = (b >> 1) ^ (POLYNOMIAL & 0_u32.wrapping_sub(b & 1));
     }
     product

@@ -98,6 +98,7 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
     pub(crate) fn keep_stored(&mut self, file: &[u8]) {
         let rest = file.get(self.stored_bytes as usize..).unwrap_or_default();
         if !rest.is_empty() && rest.len().is_multiple_of(ENTRY) && self.tail.starts_with(rest) {
+            // The entries move out of the tail as they would after a successful flush.
             self.flushing_bytes = u32::try_from(rest.len()).unwrap_or(0);
             self.end_flush(true);
         }

@@ -129,8 +129,9 @@ impl Inventory {
         let logs = || files.list(LOG_SUFFIX, Offset(first.base_offset));
         let fits = |(base, length)| length <= self.segment(base).map_or(0, |segment| segment.bytes);
 
-        logs().any(|(base, _)| self.segment(base).is_some())
-            && logs().filter(|(base, _)| self.next_base(*base).is_some()).all(fits)
+        let has_known_segment = logs().any(|(base, _)| self.segment(base).is_some());
+        // The last recorded segment may have grown since, so only the earlier files must fit.
+        has_known_segment && logs().filter(|(base, _)| self.next_base(*base).is_some()).all(fits)
     }
 
     /// Returns the segments that lack records and are followed by one that has some.
@@ -148,6 +149,7 @@ impl Inventory {
         // Compaction may have changed the files since an inexact inventory was taken.
         let is_comparable = (self.is_exact || !is_compacted) && self.describes(files);
 
+        // A segment may have existed if the inventory, a marker or an index names it.
         let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
         let named = all(LOST_SUFFIX).chain(all(TIME_INDEX_SUFFIX)).map(|(base, _)| base);
         let bases: BTreeSet<Offset> = recorded_bases.chain(named).collect();
@@ -207,6 +209,7 @@ impl Comparison<'_> {
         }
 
         let was_safe = self.was_safe(loss);
+        // Retention may have deleted the first segments since an inexact inventory was taken.
         let is_conclusive =
             !is_at_start || self.inventory.is_exact || self.start_rule == StartRule::Strict;
         if was_safe && self.is_comparable && is_conclusive {
@@ -215,10 +218,10 @@ impl Comparison<'_> {
 
         // Recovery finds other recent gaps by their offsets. A reboot may empty a file, but does
         // not remove it and keep its indexes, which are younger.
-        let needs_indexes = (is_at_start || self.is_compacted)
-            && !self.has_file(loss.base, LOG_SUFFIX)
-            || self.is_compacted && self.inventory.has_all_writes;
-        (was_safe || needs_indexes) && self.files.has_only_indexes(loss.base)
+        let is_removed = !self.has_file(loss.base, LOG_SUFFIX);
+        let are_indexes_evidence = (is_removed && (is_at_start || self.is_compacted))
+            || (self.is_compacted && self.inventory.has_all_writes);
+        (was_safe || are_indexes_evidence) && self.files.has_only_indexes(loss.base)
     }
 
     /// Returns whether some of the missing bytes would have survived a crash.

@@ -84,7 +84,7 @@ fn message_header(bytes: &[u8], magic: u8) -> Result<BatchHeader, BatchError> {
     let attributes = bytes.get(CRC_AT).ok_or(short)?;
 
     let batch_length = i32::from_be_bytes(length);
-    if usize::try_from(batch_length).unwrap_or(0) + LEADER_EPOCH_AT < bytes_min {
+    if usize::try_from(batch_length).unwrap_or(0) + LOG_OVERHEAD_BYTES < bytes_min {
         return Err(BatchError::Length { batch_length });
     }
 
@@ -157,10 +157,12 @@ pub(crate) fn unpack(
             i32::try_from(message.offset - first).map_err(|_| UnpackError::Offset)?;
         let timestamp = if is_append_time { header.max_timestamp } else { message.timestamp };
         max_timestamp = timestamp.max(max_timestamp);
+        // The new header's base timestamp is 0, so the delta is the timestamp itself.
         let deltas = RecordDeltas { timestamp_delta: timestamp, offset_delta };
         write_record(&mut body, deltas, message.key, message.value, std::iter::empty());
     }
 
+    // The stored header has the offset of the last message.
     let last_offset_delta =
         i32::try_from(header.base_offset.0 - first).map_err(|_| UnpackError::Offset)?;
     let header = BatchHeader {

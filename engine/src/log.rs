@@ -415,6 +415,7 @@ impl Log {
         }
 
         segment.file = LazyFile::Opening;
+        // An empty active segment may not have a file yet.
         let mode = if is_active && segment.bytes == 0 {
             OpenMode::Create
         } else if is_active {

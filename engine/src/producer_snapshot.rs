@@ -104,6 +104,7 @@ pub fn encode(state: &ProducerState) -> Vec<u8> {
     bytes
 }
 
+/// Writes the entry for one batch. `batch` is `None` for a producer without tracked batches.
 fn write_entry(
     writer: &mut Writer,
     producer_id: ProducerId,

@@ -255,7 +255,8 @@ pub fn write_record<'a>(
     let start = body.len();
     body.raw(&[0; VARINT_BYTES_MAX]);
 
-    body.i8(0);
+    let attributes = 0;
+    body.i8(attributes);
     body.varlong(deltas.timestamp_delta);
     body.varint(deltas.offset_delta);
     write_bytes(body, key);
@@ -266,11 +267,11 @@ pub fn write_record<'a>(
         write_bytes(body, header.value);
     }
 
-    let fields = start + VARINT_BYTES_MAX;
+    let fields_at = start + VARINT_BYTES_MAX;
     let mut prefix = Writer::new();
-    prefix.varint(length_i32(body.len() - fields));
+    prefix.varint(length_i32(body.len() - fields_at));
     let mut bytes = std::mem::take(body).into_vec();
-    bytes.copy_within(fields.., start + prefix.len());
+    bytes.copy_within(fields_at.., start + prefix.len());
     bytes.truncate(bytes.len() - (VARINT_BYTES_MAX - prefix.len()));
     bytes[start..start + prefix.len()].copy_from_slice(prefix.as_slice());
     *body = Writer::over(bytes);

@@ -208,7 +208,7 @@ impl Segment {
         base_offset: Offset,
         bytes: u64,
         indexes: IndexBytes,
-        now_ms: i64,
+        modified_ms: i64,
     ) -> Self {
         Self {
             bytes,
@@ -216,7 +216,7 @@ impl Segment {
             max_timestamp: None,
             offset_index: OffsetIndex::stored(indexes.offsets),
             time_index: TimeIndex::stored(indexes.times),
-            ..Self::empty(base_offset, now_ms)
+            ..Self::empty(base_offset, modified_ms)
         }
     }
 
@@ -290,7 +290,8 @@ impl Segment {
         self.is_truncated || self.synced_bytes < self.bytes
     }
 
-    /// Returns the position at which a read that starts at `position` must end.
+    /// Returns the position at which a read that starts at `position` must end. That is the start
+    /// of quarantined data, if any follows, and otherwise the segment's end.
     pub(crate) fn readable_end(&self, position: u64) -> u64 {
         self.quarantined_from
             .filter(|from| *from >= position)

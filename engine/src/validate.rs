@@ -337,6 +337,7 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
 
     // This fails for a length that is valid in an older format but shorter than a v2 header.
     let view = BatchView::first(&records[..length]).map_err(ProduceError::Corrupt);
+    // That error is returned last, so that the checks below take precedence.
     if let (Ok(view), Origin::Client { produce_version }) = (&view, origin)
         && produce_version < PRODUCE_VERSION_ZSTD
         && view.header.codec() == Ok(Codec::Zstd)
@@ -355,6 +356,7 @@ fn single_batch(records: &Bytes, origin: Origin) -> Result<BatchView<'_>, Produc
 #[inline]
 fn next_batch_bytes(bytes: &[u8]) -> Result<Option<usize>, ProduceError> {
     let Some(prefix) = bytes.first_chunk::<LOG_OVERHEAD_BYTES>() else { return Ok(None) };
+    // The prefix has the base offset and then the length.
     let [.., a, b, c, d] = *prefix;
     let batch_length = i32::from_be_bytes([a, b, c, d]);
     let length = usize::try_from(batch_length).unwrap_or(0);
@@ -439,6 +441,7 @@ fn is_outside(timestamp: i64, rules: &ValidationRules, now: WallMs) -> bool {
 }
 
 /// Checks every record, and rebuilds the batch if the topic's codec or its offsets require it.
+/// `view` is the batch at the start of `records`, and `body` has its decompressed records.
 fn validate_records(
     records: &Bytes,
     view: &BatchView<'_>,

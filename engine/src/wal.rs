@@ -244,6 +244,7 @@ impl Wal {
     /// Returns whether a write fits. Space is reserved for one void entry per log, because those
     /// cannot be rejected.
     fn has_room_for(&self, bytes: u64) -> bool {
+        // The two further entries are this write's header and its log's void entry.
         let entries = self.current.len() + self.previous.len() + 2;
         let reserved_bytes = (entries * (GROUP_HEADER_BYTES + ENTRY_HEADER_BYTES)) as u64;
         self.used_bytes + self.gathered.bytes() + bytes + reserved_bytes <= self.header.half_bytes
@@ -289,6 +290,7 @@ impl Wal {
                 self.gathered.push_void(log);
                 self.waiting.push(voided);
             }
+            // The removal of the file will invalidate the entries.
             (Phase::Ending, true) => self.waiting.push(voided),
             (Phase::RemovalFailed(error), true) => {
                 self.responses.push((log, WalResponse::Voided(Err(error))));
@@ -416,6 +418,7 @@ impl Wal {
 
         let buffer = std::mem::take(&mut self.last_group).into();
         let group = self.gathered.take(buffer).seal(self.header, self.generation);
+        // The next group takes this buffer back once the write has released it.
         self.last_group = group.clone();
         self.in_flight.append(&mut self.waiting);
 
@@ -500,7 +503,8 @@ impl Wal {
     }
 
     /// Writes the next block of zeros. Preallocation is not enough, because the first write to each
-    /// block would change metadata that the file system has to sync.
+    /// block would change metadata that the file system has to sync. It does nothing once the file
+    /// is filled up to the position `until`.
     fn fill<M>(&mut self, until: u64, ops: &mut Vec<Op<M>>) {
         let position = self.filled;
         self.filled = until.min((position + 1).next_multiple_of(FILL_BYTES));
@@ -524,6 +528,7 @@ impl Wal {
         ops.push(Op::Sync { token, file });
     }
 
+    /// Marks `step` as in flight, and returns the token and the file for its operation.
     fn begin(&mut self, step: Step) -> (Token, FileRef) {
         self.step = Some(step);
         (self.spec.token, self.file.clone().expect("the file is open until it is removed"))

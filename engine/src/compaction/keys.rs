@@ -81,7 +81,8 @@ impl KeyTable {
         self.make_room();
         let index = find(&self.slots, hash);
         let slot = &mut self.slots[index];
-        self.len += usize::from(slot.offset < 0);
+        let is_new_key = slot.offset < 0;
+        self.len += usize::from(is_new_key);
         *slot = Slot { hash, offset: offset.0 };
     }
 
@@ -121,6 +122,7 @@ impl KeyTable {
         } else {
             slot_count * GROW_AT_PERCENT / 100
         };
+        // One slot must stay free, because `find` would otherwise never end.
         if self.len < fill_max.min(slot_count.saturating_sub(1)) {
             return;
         }
@@ -156,7 +158,7 @@ fn find(slots: &[Slot], hash: KeyHash) -> usize {
     }
 }
 
-/// SipHash-2-4 with 128 bits of output.
+/// SipHash-2-4 with 128 bits of output. The constants are those of its specification.
 fn hash128(secret: (u64, u64), key: &[u8]) -> KeyHash {
     let mut state = [
         secret.0 ^ 0x736f_6d65_7073_6575,
@@ -187,6 +189,7 @@ fn absorb(state: &mut [u64; 4], word: u64) {
     state[0] ^= word;
 }
 
+/// Applies the round function of SipHash `count` times.
 fn rounds(state: &mut [u64; 4], count: u32) {
     let [mut a, mut b, mut c, mut d] = *state;
     for _ in 0..count {

@@ -67,6 +67,7 @@ impl Cleanable {
 
             dirty_bytes += segment.bytes;
             end = segment_end;
+            // A segment without a known timestamp counts as very old.
             earliest = earliest.min(segment.first_timestamp.unwrap_or(0).max(0));
         }
         if end == first_dirty {
@@ -95,17 +96,18 @@ fn is_too_young(config: &LogConfig, now: Now, segment: &Segment) -> bool {
     lag_ms > 0 && segment.newest_ms(i64::MAX) > now.wall.0.saturating_sub(lag_ms)
 }
 
-/// Groups the sealed segments below `end`. Each group is merged into one segment.
+/// Groups the sealed segments below `end`. Each group is merged into one segment. A group lists the
+/// base offsets of its segments.
 pub(super) fn compaction_groups(
     config: &LogConfig,
     segments: &SegmentList,
     end: Offset,
 ) -> Vec<Vec<Offset>> {
     let mut groups: Vec<Vec<Offset>> = Vec::new();
-    let mut base = Offset(0);
+    let mut group_base = Offset(0);
     let mut bytes = 0_u64;
-    let mut offset_bytes = 0_usize;
-    let mut time_bytes = 0_usize;
+    let mut offset_index_bytes = 0_usize;
+    let mut time_index_bytes = 0_usize;
 
     for index in 0..segments.active_index() {
         let segment = &segments[index];
@@ -114,22 +116,23 @@ pub(super) fn compaction_groups(
         }
 
         bytes += segment.bytes;
-        offset_bytes += segment.offset_index.bytes_total();
-        time_bytes += segment.time_index.bytes_total();
+        offset_index_bytes += segment.offset_index.bytes_total();
+        time_index_bytes += segment.time_index.bytes_total();
         let index_bytes_max = config.segment_index_bytes as usize;
+        let last_relative_offset = segments[index + 1].base_offset.0 - 1 - group_base.0;
         let fits = bytes <= u64::from(config.segment_bytes)
-            && offset_bytes <= index_bytes_max
-            && time_bytes <= index_bytes_max
-            && segments[index + 1].base_offset.0 - 1 - base.0 <= i64::from(i32::MAX);
+            && offset_index_bytes <= index_bytes_max
+            && time_index_bytes <= index_bytes_max
+            && last_relative_offset <= i64::from(i32::MAX);
 
         match groups.last_mut() {
             Some(group) if fits => group.push(segment.base_offset),
             Some(_) | None => {
                 groups.push(vec![segment.base_offset]);
-                base = segment.base_offset;
+                group_base = segment.base_offset;
                 bytes = segment.bytes;
-                offset_bytes = segment.offset_index.bytes_total();
-                time_bytes = segment.time_index.bytes_total();
+                offset_index_bytes = segment.offset_index.bytes_total();
+                time_index_bytes = segment.time_index.bytes_total();
             }
         }
     }

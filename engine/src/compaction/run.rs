@@ -366,6 +366,7 @@ impl Compaction {
                 sources,
                 sources_read: 0,
                 file: None,
+                // `end_group` sets the modification time.
                 segment: Segment::empty(base, 0),
                 writing: Vec::new(),
                 changed: 0,
@@ -440,6 +441,7 @@ impl Compaction {
         })
     }
 
+    /// Indexes the batches that were just written, and pauses the run.
     fn on_target_written<M>(
         &mut self,
         log: &Log,
@@ -474,8 +476,9 @@ impl Compaction {
         // The index files are written whole before the swap, so their entries count as stored.
         let offsets = Bytes::copy_from_slice(target.segment.offset_index.begin_flush());
         let times = Bytes::copy_from_slice(target.segment.time_index.begin_flush());
-        target.segment.offset_index.end_flush(true);
-        target.segment.time_index.end_flush(true);
+        let is_written = true;
+        target.segment.offset_index.end_flush(is_written);
+        target.segment.time_index.end_flush(is_written);
         target.indexes = vec![(OFFSET_INDEX_SUFFIX, offsets), (TIME_INDEX_SUFFIX, times)];
 
         self.stage = Stage::Seal;
@@ -563,6 +566,7 @@ impl Compaction {
         Ok(())
     }
 
+    /// Evicts the finished segment from the page cache, and starts the swap.
     fn on_target_synced<M>(
         &mut self,
         result: Result<(), IoError>,
@@ -612,6 +616,7 @@ impl Compaction {
     }
 }
 
+/// Continues the run if the operation succeeded. `action` describes it in the error.
 pub(crate) fn continue_after(result: Result<(), IoError>, action: &'static str) -> Progress {
     result.map(|()| Next::Continue).map_err(|error| RunError::Io(error, action))
 }

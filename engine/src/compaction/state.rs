@@ -290,6 +290,7 @@ impl Target {
     pub(super) fn into_segment(self) -> Segment {
         let mut segment = self.segment;
         segment.file = self.file.map_or(LazyFile::Closed, LazyFile::Open);
+        // Until the swap ends, the segment's final name still refers to the old file.
         segment.is_pinned = true;
         segment
     }

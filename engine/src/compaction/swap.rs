@@ -68,6 +68,7 @@ impl Compaction {
                     return Ok(Next::Wait);
                 }
 
+                // Unlike the earlier renames, these are all submitted at once.
                 self.stage = Stage::Swap(Swap {
                     base,
                     step: SwapStep::RenamingToFinal(SWAPPED_SUFFIXES.len()),

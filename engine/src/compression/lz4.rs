@@ -43,6 +43,7 @@ pub(super) fn check_frame(frame: &[u8]) -> Result<(), FrameError> {
     }
 
     let optional = |flag: u8, bytes: usize| if flags & flag == 0 { 0 } else { bytes };
+    // The flags, the block size and the header checksum take one byte each.
     let header_bytes = 3 + optional(CONTENT_SIZE, 8) + optional(DICTIONARY, 4);
     let mut rest = rest.get(header_bytes..).ok_or(FrameError::Truncated)?;
 
@@ -61,7 +62,8 @@ pub(super) fn check_frame(frame: &[u8]) -> Result<(), FrameError> {
 
 /// Decodes one frame directly into `plain`, with the reference library's bounds-checked block
 /// decoder, which Kafka also uses. The frame decoder of `lz4_flex` copies each block twice, and
-/// zeroes a buffer of the declared block size, which is 4 MiB with some clients.
+/// zeroes a buffer of the declared block size, which is 4 MiB with some clients. Returns `None` if
+/// the frame is invalid or unusual, or if its output exceeds `limit_bytes`.
 pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -> Option<()> {
     let hash = |bytes: &[u8]| XxHash32::oneshot(0, bytes).to_le_bytes();
 
@@ -75,6 +77,7 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
 
     // The codes 0x40 to 0x70 stand for 64 KiB, 256 KiB, 1 MiB and 4 MiB.
     let block_bytes_max = 256_usize << (block_size >> 3);
+    // The descriptor has the flags, the block size and optionally the 8-byte content size.
     let (descriptor, rest) =
         rest.split_at_checked(if flags & CONTENT_SIZE == 0 { 2 } else { 10 })?;
     // The header checksum is the second byte of the descriptor's hash.
@@ -91,7 +94,8 @@ pub(super) fn decompress(frame: &[u8], plain: &mut Output, limit_bytes: usize) -
         }
 
         let room = plain.room(block_bytes_max.min(block.len().saturating_mul(RATIO_MAX)));
-        let written = if length > LENGTH_MASK {
+        let is_uncompressed = length > LENGTH_MASK;
+        let written = if is_uncompressed {
             room.get_mut(..block.len())?.copy_from_slice(block);
             block.len()
         } else {

@@ -33,7 +33,10 @@ impl Output {
 
     /// Returns space for a streaming decoder, or `None` if the output has reached `limit_bytes`.
     pub(super) fn next_room(&mut self, limit_bytes: usize) -> Option<&mut [u8]> {
-        let bytes = (self.bytes.len() - self.length).max(64 << 10).min(limit_bytes - self.length);
+        const GROWTH_BYTES: usize = 64 << 10;
+
+        let unused = self.bytes.len() - self.length;
+        let bytes = unused.max(GROWTH_BYTES).min(limit_bytes - self.length);
         if bytes == 0 {
             return None;
         }

@@ -77,9 +77,11 @@ impl Decompressor {
 
     /// Decodes one member without optional header fields (RFC 1952 section 2.3).
     fn gzip(&mut self, compressed: &[u8], limit_bytes: usize) -> Option<()> {
+        // The header has the magic, the method (8 is deflate), the flags and six ignored bytes.
         let [0x1f, 0x8b, 8, 0, _, _, _, _, _, _, stream @ ..] = compressed else { return None };
-        let inflate = self.inflate.get_or_insert_with(|| flate2::Decompress::new(false));
-        inflate.reset(false);
+        let has_zlib_header = false;
+        let inflate = self.inflate.get_or_insert_with(|| flate2::Decompress::new(has_zlib_header));
+        inflate.reset(has_zlib_header);
 
         let mut rest = stream;
         loop {
@@ -105,9 +107,15 @@ impl Decompressor {
         use zstd::zstd_safe::{self, DCtx, InBuffer, OutBuffer, ResetDirective};
 
         const SINGLE_SEGMENT: u8 = 0x20;
-        let [0x28, 0xb5, 0x2f, 0xfd, flags, window, ..] = *compressed else { return None };
+        // The first four bytes are the magic.
+        let [0x28, 0xb5, 0x2f, 0xfd, flags, window_descriptor, ..] = *compressed else {
+            return None;
+        };
         let declared = zstd_safe::get_frame_content_size(compressed).ok()?;
-        let window = if flags & SINGLE_SEGMENT == 0 { 1024 << (window >> 3) } else { declared? };
+        // The descriptor's upper five bits are an exponent. A single segment has no descriptor, and
+        // its window is its content.
+        let window =
+            if flags & SINGLE_SEGMENT == 0 { 1024 << (window_descriptor >> 3) } else { declared? };
 
         // A frame that is likely to outgrow its window is declined before any work is done.
         let expected = declared.unwrap_or((compressed.len() * super::USUAL_RATIO) as u64);

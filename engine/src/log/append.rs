@@ -168,6 +168,7 @@ impl Log {
         if self.may_hold(now) {
             return self.hold(now, ops);
         }
+        // A segment write must not overtake the held batches.
         if is_awaiting_wal {
             return;
         }

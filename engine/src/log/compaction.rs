@@ -52,6 +52,7 @@ impl Log {
         let run = Compaction::new(self, now, limits, cleanable, &self.compacted);
         self.compaction = Some(Box::new(run));
 
+        // Compaction evicts the range from the page cache, so its reads must prefetch.
         let hot_mark = self.hot_mark().max(cleanable.end);
         self.set_hot_mark(hot_mark);
         self.advance_compaction(now, ops);

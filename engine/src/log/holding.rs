@@ -81,6 +81,7 @@ impl Log {
             && active.file.get().is_some()
             && active.reservation.is_guaranteed_from(active.bytes);
 
+        // The unwritten batches must fit in the preallocated blocks, and be worth merging.
         let end = active.reservation.end().min(active.bytes + WRITE_BYTES_MAX);
         is_eligible && self.tip.bytes() <= end
     }
@@ -141,6 +142,8 @@ impl Log {
 
     /// Writes the held batches to the segment if they are due or other work needs the file.
     pub(super) fn maybe_flush_held<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let sync_needs_file = || !self.sync.is_running() && self.is_sync_due(now);
+        let write_needs_file = || self.appender.queued_count() > 0 && !self.may_hold(now);
         let is_due = |until| {
             now.mono >= until
                 || self.held.is_full()
@@ -148,8 +151,8 @@ impl Log {
                 || !self.is_running()
                 || self.pending_truncation.is_some()
                 || self.reader.is_busy()
-                || !self.sync.is_running() && self.is_sync_due(now)
-                || self.appender.queued_count() > 0 && !self.may_hold(now)
+                || sync_needs_file()
+                || write_needs_file()
         };
 
         if self.held.must_flush_refused() || self.held.flush_deadline().is_some_and(is_due) {

@@ -133,6 +133,7 @@ impl IndexFlush {
         }
     }
 
+    /// Syncs the truncation, so that a power loss cannot restore the removed entries.
     pub(crate) fn on_truncated<M>(
         self,
         log: &mut Log,
@@ -169,6 +170,7 @@ impl IndexFlush {
         log.fail_sync(format!("fsync of an index of segment {base} in {dir} failed: {error}"));
     }
 
+    /// Appends the index's unflushed entries to its file.
     fn write<M>(self, log: &mut Log, file: FileRef, ops: &mut Vec<Op<M>>) {
         let Some(segment) = log.segments.find_mut(self.base) else {
             return;
@@ -227,6 +229,7 @@ impl IndexFlush {
         }
     }
 
+    /// Continues after a sync. The offset index is synced last, so both indexes are then durable.
     pub(crate) fn on_synced<M>(
         self,
         log: &mut Log,

@@ -94,7 +94,8 @@ impl Log {
         self.drive_jobs(ops);
     }
 
-    /// Unloads the least recently used segments, to limit memory and file descriptors.
+    /// Unloads the least recently used segments, to limit memory and file descriptors. The active
+    /// segment and the one at `base` are exempt.
     fn unload_others(&mut self, base: Offset) {
         let active = self.segments.active_index();
         let mut by_last_use: Vec<(u32, usize)> = self.segments[..active]
@@ -228,6 +229,7 @@ impl Log {
     fn end_rebuild<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
         let Some(rebuild) = self.reader.take_rebuild(base) else { return };
         let is_active = self.segments.is_active_base(base);
+        // A scan that ended before the end of the segment has met invalid data.
         if let ScanStep::End { position, truncation: Some(_) } = rebuild.scanner.want() {
             self.quarantine(base, position, "an invalid batch");
         }

@@ -86,9 +86,9 @@ impl Log {
             None => ReadOutcome::Empty,
         };
         let is_prefetched = |plan| self.prefetcher.is_prefetched(now.mono, plan);
-        if !self.prefetcher.is_resident(&self.segments, index, first_batch)
-            && !matches!(&outcome, ReadOutcome::Ready(plan) if is_prefetched(plan))
-        {
+        let is_cached = self.prefetcher.is_resident(&self.segments, index, first_batch)
+            || matches!(&outcome, ReadOutcome::Ready(plan) if is_prefetched(plan));
+        if !is_cached {
             return None;
         }
 
@@ -186,6 +186,8 @@ impl Log {
         if self.ensure_readable(index, ops) { Some(file) } else { None }
     }
 
+    /// Passes the bytes that job `id` has read to its scan. If their segment is gone, the job
+    /// starts again.
     pub(super) fn on_job_read<M>(
         &mut self,
         id: u32,
@@ -287,7 +289,8 @@ impl Log {
         self.fail_jobs_with(base, ReadError::Io(error));
     }
 
-    /// Fails the jobs that need a segment.
+    /// Fails the jobs that need a segment. A job with its own operation in flight is left to that
+    /// completion.
     pub(super) fn fail_jobs_with(&mut self, base: Offset, error: ReadError) {
         let index = self.segments.index_of(base);
         let end = self.segment_end(index);

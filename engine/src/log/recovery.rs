@@ -127,6 +127,7 @@ impl Log {
     /// retriable error.
     ///
     /// It does nothing while another operation is in flight, whose completion calls it again.
+    /// `length` is the file's actual length.
     pub(super) fn recover_again<M>(&mut self, length: u64, ops: &mut Vec<Op<M>>) {
         if !self.in_flight_ops.is_empty() {
             return;
@@ -163,6 +164,7 @@ impl Log {
         self.generation = self.generation.wrapping_add(1);
 
         let mut previous = Previous::default();
+        // Recovery compares the files with the current state, unless a rebase replaces them all.
         if opening.rebase.is_none() {
             previous.inventory = Inventory {
                 segments: self.segment_checkpoints(),
@@ -342,6 +344,7 @@ impl Log {
 
 impl Recovery {
     /// Opens the log from the checkpoint of a clean shutdown, if the directory still matches it.
+    /// Returns whether the log is now ready.
     fn open_from_checkpoint(&mut self, log: &mut Log, now: Now, entries: &[DirEntry]) -> bool {
         let Some(checkpoint) = &self.opening.checkpoint else { return false };
         if !self.opening.is_clean || checkpoint.segments.is_empty() || has_swap(entries) {
@@ -355,6 +358,7 @@ impl Recovery {
             return false;
         }
 
+        // The caller may know a later start offset than the checkpoint.
         let log_start =
             log.offsets.log_start().max(self.opening.log_start.min(log.offsets.written()));
         log.offsets.advance_high_watermark(log_start);
@@ -396,6 +400,7 @@ impl Recovery {
         }
     }
 
+    /// Loads the leader epochs, and continues with the producer state.
     fn on_epochs_read<M>(
         &mut self,
         log: &mut Log,

@@ -179,6 +179,7 @@ impl Log {
 
         let (end, log_start) = match pending_truncation {
             PendingTruncation::To(offset) => (offset, self.offsets.log_start().min(offset)),
+            // Truncating at the first base offset removes every record.
             PendingTruncation::Restart(offset) => (self.segments[0].base_offset, offset),
             PendingTruncation::Rebase(tier) => {
                 let opening = Opening {

@@ -111,6 +111,7 @@ impl Log {
         }
 
         let oversize = self.oversize_count(config.retention_bytes);
+        // Unlike local retention, this also believes timestamps in the future.
         let expired = self.expired_count(now, config.retention_ms, i64::MAX, ops);
         let mut count = expired.max(oversize).min(RETENTION_SEGMENTS_MAX);
         // The active segment can be deleted only once another one follows it.
@@ -232,11 +233,11 @@ impl Log {
     pub(super) fn delete_oldest_segments<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
         self.maybe_mark_start(ops);
 
-        let bases = self.segments.iter().skip(1).map(|segment| segment.base_offset);
-        let bases =
-            bases.take_while(|base| self.deletions.start_marker.allows_deletion_below(*base));
-        let stored = bases.take_while(|base| *base <= self.snapshots.stored_end()).count();
-        let count = count.min(stored);
+        let segment_ends = self.segments.iter().skip(1).map(|segment| segment.base_offset);
+        let segment_ends =
+            segment_ends.take_while(|end| self.deletions.start_marker.allows_deletion_below(*end));
+        let deletable = segment_ends.take_while(|end| *end <= self.snapshots.stored_end()).count();
+        let count = count.min(deletable);
         if count == 0 {
             return;
         }
@@ -382,6 +383,8 @@ impl Log {
         self.renamed_directory(&suffix)
     }
 
+    /// Returns the directory's path with `suffix`. A long name is shortened so that the suffix
+    /// fits.
     fn renamed_directory(&self, suffix: &str) -> PathBuf {
         let name = self.spec.dir.file_name().unwrap_or_default().to_string_lossy();
         let kept: String = name.chars().take(FILE_NAME_BYTES_MAX - suffix.len()).collect();

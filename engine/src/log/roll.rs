@@ -62,9 +62,8 @@ impl Log {
         let is_synced = self.offsets.durable() == self.offsets.written()
             && !self.appender.has_in_flight()
             && self.appender.next_write_rolls() == Some(true);
-        if !self.ensure_wal_writes_synced()
-            || self.appender.contract() != Durability::PageCache && !is_synced
-        {
+        let waits_for_sync = self.appender.contract() != Durability::PageCache && !is_synced;
+        if !self.ensure_wal_writes_synced() || waits_for_sync {
             return;
         }
 
@@ -87,6 +86,7 @@ impl Log {
     }
 
     /// Makes the next segment the active one if its file is open. No write may be in flight.
+    /// Returns whether it switched.
     pub(super) fn maybe_switch_segment<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         if let NextSegment::Failed { error, .. } = self.next_segment {
             self.on_storage_error(now, error, "creating a segment", ops);
@@ -151,8 +151,8 @@ impl Log {
     pub(super) fn after_write<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.maybe_reserve(now, ops);
 
-        let window_max =
-            if self.has_synced(self.offsets.log_end()) { u32::MAX } else { WAL_WRITEBACK_BYTES };
+        let relies_on_wal = !self.has_synced(self.offsets.log_end());
+        let window_max = if relies_on_wal { WAL_WRITEBACK_BYTES } else { u32::MAX };
         let window = u64::from(self.spec.config.writeback_bytes.min(window_max));
         self.pacing.maybe_write_back(self.segments.active(), window, ops);
 

@@ -35,7 +35,7 @@ impl Log {
         let is_clean = self.offsets.durable() == self.offsets.written()
             && !self.sync.is_requested()
             && !self.segments.last().is_some_and(|active| active.is_truncated);
-        let is_early = self.sync.retry_at().is_some_and(|retry_at| now.mono < retry_at);
+        let is_delayed = self.sync.retry_at().is_some_and(|retry_at| now.mono < retry_at);
 
         if self.sync.is_running() {
             return;
@@ -47,8 +47,8 @@ impl Log {
             return;
         }
 
-        if is_clean || is_early || !self.is_sync_due(now) {
-            if !is_early {
+        if is_clean || is_delayed || !self.is_sync_due(now) {
+            if !is_delayed {
                 self.sync.cancel_delay();
             }
             self.sync_marker.maybe_remove(&self.spec.dir, &mut self.in_flight_ops, ops);
@@ -197,12 +197,12 @@ impl Log {
     /// Returns the deadline for syncing the written data, or `None` if there is no such data or a
     /// running pass or held batches must be finished first.
     pub(super) fn sync_deadline(&self) -> Option<Mono> {
-        let ms = self.spec.config.flush_ms.min(BACKGROUND_SYNC_MS);
+        let delay_ms = self.spec.config.flush_ms.min(BACKGROUND_SYNC_MS);
         if self.sync.is_running() || self.held.written_bytes() > 0 {
             return None;
         }
 
-        self.sync.deadline(ms)
+        self.sync.deadline(delay_ms)
     }
 
     /// Fails the log after an fsync error. A retry would prove nothing, because the kernel may have
@@ -212,6 +212,7 @@ impl Log {
         self.fail(reason);
     }
 
+    /// Handles the sync of the segment at `base`, whose length was `bytes` when the sync began.
     pub(super) fn on_synced(&mut self, base: Offset, bytes: u64, result: Result<(), IoError>) {
         if let Err(error) = result {
             let dir = self.spec.dir.display();

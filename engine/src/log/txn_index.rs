@@ -91,8 +91,9 @@ impl AbortedTxn {
     /// power loss leaves at either end of an entry, unless its last offset is intact. In that case
     /// the offset is beyond the log end.
     fn may_follow(&self, before: &Self) -> bool {
-        let has_end = self.last_stable_offset > Offset(0) || before.last_stable_offset == Offset(0);
-        has_end && self.last_offset > before.last_offset
+        let is_end_intact =
+            self.last_stable_offset > Offset(0) || before.last_stable_offset == Offset(0);
+        is_end_intact && self.last_offset > before.last_offset
     }
 }
 

@@ -69,6 +69,7 @@ impl Log {
 
         let committed = self.committed_offset();
         let is_awaiting_wal = self.held.is_awaiting_wal();
+        // Held batches count as written only once the write-ahead log has synced them.
         if is_awaiting_wal && let WalResponse::Safe(end) = response {
             let bytes = self.mark_written(now, end);
             self.held.on_confirmed(bytes, &self.appender);

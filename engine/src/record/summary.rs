@@ -69,17 +69,20 @@ impl Summary {
 
     /// Adds the first record of `body` if all its varints are short, and returns the other records.
     /// A record that is declined may have been added in part, which [`Self::with_any`] repeats.
+    /// `index` is the offset delta that the record must have.
     #[inline(always)]
     fn add_common<'a>(&mut self, body: &'a [u8], index: usize) -> Option<&'a [u8]> {
         let head = body.first_chunk::<HEAD_BYTES>()?;
         let (length, at) = varint(head, 0)?;
         let (record, rest) = body.split_at_checked(at + non_negative(length)?)?;
 
+        // One byte of attributes precedes the timestamp.
         let (timestamp_delta, at) = varint(head, at + 1)?;
         match non_negative(timestamp_delta) {
             Some(delta) => self.timestamp_delta_max = self.timestamp_delta_max.max(delta as i64),
             None => {
                 std::hint::cold_path();
+                // This decodes a negative zig-zag value.
                 self.add_timestamp(!(timestamp_delta as i64 >> 1));
             }
         }
@@ -90,6 +93,7 @@ impl Summary {
             return None;
         }
 
+        // The key and the value are skipped.
         let at = if *head.get(at)? == NULL {
             self.has_null_key = true;
             skip_nullable(head, at + 1)?
@@ -124,7 +128,8 @@ impl Summary {
 
 /// Counts the records at the start of `rest` that continue the offsets of the valid `record`, and
 /// have its timestamp, its field lengths and no headers. Such records are compared instead of
-/// parsed, and the CPU can load several at once, because their positions are known.
+/// parsed, and the CPU can load several at once, because their positions are known. Returns `None`
+/// if `record` does not allow that comparison.
 #[inline(never)]
 fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
     let word = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
@@ -134,15 +139,18 @@ fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
     let (_, offset_at) = varint(record, attributes_at + 1)?;
     let (offset_delta, key_at) = varint(record, offset_at)?;
     let value_at = skip_nullable(record, key_at)?;
+    // A record without headers has only its header count after the value.
     if skip_nullable(record, value_at)? + 1 != record.len() {
         return None;
     }
 
     // `head` has the fields up to the key length, and `value` has the value length.
     let mut head = word(record, 0)?;
-    let head_mask = mask(varint(record, key_at)?.1)?;
+    let (_, key_length_end) = varint(record, key_at)?;
+    let head_mask = mask(key_length_end)?;
     let value = word(record, value_at)?;
-    let value_mask = mask(varint(record, value_at)?.1 - value_at)?;
+    let (_, value_length_end) = varint(record, value_at)?;
+    let value_mask = mask(value_length_end - value_at)?;
 
     let is_alike = |next: &&[u8]| {
         // The next offset delta is one higher, which is two in the zig-zag encoding.
@@ -196,6 +204,7 @@ fn varint(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
         return Some((first, at + 1));
     }
     let second = usize::from(*bytes.get(at + 1)?);
+    // Each subtraction removes the continuation bit of the previous byte.
     let value = first + (second << 7) - 0x80;
     if second < 0x80 {
         return Some((value, at + 2));

@@ -18,6 +18,9 @@ const BACKOFF_GROUPS_MAX: u32 = 1023;
 /// Once most of the expected data has arrived, a pause of the sync time divided by this ends the
 /// wait.
 const PAUSE_PARTS: u64 = 8;
+/// A sample of the sync time may exceed twice the average by this much, so that the average can
+/// grow from zero.
+const SAMPLE_MARGIN_NS: u64 = 100_000;
 
 /// The state of the linger heuristic. All byte counts refer to batch data.
 #[derive(Debug, Default)]
@@ -96,7 +99,7 @@ impl Linger {
     /// Evaluates the synced group's wait, and decides whether and how long the next group waits.
     pub(crate) fn on_synced(&mut self, now: Mono) {
         // The sample is capped, because one disk stall says little about the next sync.
-        let duration_ns = now.since(self.sent.at).min(self.sync_ns * 2 + 100_000);
+        let duration_ns = now.since(self.sent.at).min(self.sync_ns * 2 + SAMPLE_MARGIN_NS);
         self.sync_ns = (self.sync_ns * 7 + duration_ns) / 8;
 
         // Much data during the sync means that producers do not wait for responses, or that there
@@ -113,6 +116,7 @@ impl Linger {
         }
 
         let lingers = self.backoff_left == 0 && self.sent.bytes >= GROUP_BYTES_MIN;
+        // The acknowledged producers are expected to send as much again.
         self.expected_bytes = if lingers { self.sent.bytes + self.bytes } else { 0 };
         self.until = Mono(now.0 + self.sync_ns);
     }

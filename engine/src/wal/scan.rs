@@ -137,6 +137,7 @@ impl Scanner {
         Ok(())
     }
 
+    /// Selects the newer of the two headers, which determines the generations to scan.
     fn on_headers(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
         let pages = bytes.chunks(usize::try_from(HEADER_PAGE_BYTES).expect("one page"));
         let headers = pages.filter_map(FileHeader::decode).collect::<Result<Vec<_>, _>>()?;
@@ -173,6 +174,7 @@ impl Scanner {
         self.state = loop {
             let left = (self.end - self.position).min(u32::MAX.into());
             let Some(mut header) = bytes.get(..GROUP_HEADER_BYTES) else {
+                // If the half has no room for a header, an empty search ends the generation.
                 break if left < GROUP_HEADER_LENGTH { State::Search(0) } else { State::Group(0) };
             };
             let crc = header.get_u32();
@@ -183,7 +185,8 @@ impl Scanner {
                 // A generation ends with zeros up to a page boundary, or before an older group.
                 let padding = (self.position % HEADER_PAGE_BYTES..HEADER_PAGE_BYTES).zip(bytes);
                 let is_padded = padding.take(GROUP_HEADER_BYTES).all(|(_, byte)| *byte == 0);
-                let is_regular = is_padded || mark[..8] == self.mark[..8];
+                let has_same_salt = mark[..8] == self.mark[..8];
+                let is_regular = is_padded || has_same_salt;
                 break State::Search(self.position + if is_regular { SEARCH_BYTES } else { left });
             }
 
@@ -210,6 +213,7 @@ fn parse_group(group: &[u8], position: u64) -> (Vec<(PartitionId, Entry)>, u32) 
     let mut entries = Vec::new();
     let mut rest = &group[GROUP_HEADER_BYTES..];
     let mut group_crc = 0;
+    // `group_crc` covers the group from after its CRC field up to this position.
     let mut covered = CRC_BYTES;
 
     while rest.len() >= ENTRY_HEADER_BYTES {
@@ -218,6 +222,7 @@ fn parse_group(group: &[u8], position: u64) -> (Vec<(PartitionId, Entry)>, u32) 
         let length = rest.get_u32();
         let start = group.len() - rest.len();
         let batches = rest.split_off(..length as usize);
+        // An entry is invalid if it exceeds the group, or if no segment can have its position.
         let (Some(batches), Ok(_)) = (batches, u32::try_from(target.position)) else { break };
 
         let crc = crc32c(batches);

@@ -187,6 +187,7 @@ impl Held {
     /// Sets the time and size limits for newly held batches. Jitter spreads the writes of logs that
     /// started together.
     pub(crate) fn reset_limits(&mut self, now: Mono, jitter: u64) {
+        // The result lies in the upper half of the limit.
         let jittered = |limit: u64| limit / 2 + jitter % (limit / 2);
         self.since = now;
         self.until = now.plus_ms(jittered(self.holding_ms()));

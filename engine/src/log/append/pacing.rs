@@ -60,7 +60,7 @@ impl FlushPacing {
     }
 
     /// Starts writeback of the data before the current window, so that the kernel never accumulates
-    /// enough dirty pages to throttle the writer.
+    /// enough dirty pages to throttle the writer. `window` is in bytes, and 0 disables this.
     #[inline]
     pub(crate) fn maybe_write_back<M>(
         &mut self,
@@ -76,6 +76,7 @@ impl FlushPacing {
             return;
         };
 
+        // The range has all complete windows except the newest one.
         let length = (active.bytes - from) / window * window - window;
         ops.push(Op::Writeback { file, position: from, length });
         self.writeback_from = from + length;

@@ -166,12 +166,14 @@ impl Appender {
         }
         let mut chunks = std::mem::take(&mut self.spare_chunks);
         let mut arena = recycle::take();
+        // Small batches are copied whole, which costs less than two iovecs for each.
         if bytes <= (count as u64 * COPIED_BATCH_BYTES_MAX).min(recycle::SMALL_BYTES_MAX as u64) {
             self.copy_into_flight(count, &mut arena);
             chunks.push(recycle::share(arena));
             return chunks;
         }
 
+        // Otherwise only the stamped headers are copied, and each precedes the rest of its batch.
         for queued in self.queue.iter().take(count) {
             arena.extend_from_slice(queued.stamped.as_slice());
         }

@@ -17,7 +17,8 @@ pub(crate) const SPACE_RETRY_MS: u64 = 1_000;
 pub(crate) const SPACE_PROBE_BYTES: u64 = 4 << 20;
 
 impl Log {
-    /// Handles a failure to write or to create a segment.
+    /// Handles a failure to write or to create a segment. A lack of disk space, file descriptors or
+    /// memory is retried later, and any other error is fatal.
     pub(in crate::log) fn on_storage_error<M>(
         &mut self,
         now: Now,
@@ -164,6 +165,7 @@ impl Log {
     /// Takes the next step in the recovery from a full disk.
     pub(in crate::log) fn advance_space_recovery<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let waits = |until: Mono| now.mono < until;
+        // The file of an abandoned roll is removed, but a failed removal waits for the retry.
         if !matches!(self.storage, Storage::Full { retry_at } if waits(retry_at)) {
             self.next_segment.maybe_remove(&self.spec.dir, &mut self.in_flight_ops, ops);
         }

@@ -34,7 +34,8 @@ impl Job {
         }
     }
 
-    /// Applies the size limit to the range, and prefetches it if it may not be cached.
+    /// Applies the size limit to the range, and prefetches it if it may not be cached. The range
+    /// lies in segment `index`, and `end` is its end position in the file.
     pub(super) fn plan_read<M>(
         &mut self,
         log: &mut Log,

@@ -148,6 +148,8 @@ impl Job {
         Step::Timestamp(TimestampOutcome::None)
     }
 
+    /// Starts scanning segment `index` at the position that its indexes give for the timestamp
+    /// `target`.
     fn search_segment<M>(
         &mut self,
         log: &mut Log,
@@ -195,25 +197,27 @@ impl Job {
                 Err(error) => return self.goal.failed(error),
             };
 
-            let total = header.bytes_total();
+            let batch_bytes = header.bytes_total();
             if header.max_timestamp >= target && header.last_offset() >= log.offsets.log_start() {
-                if rest.len() < total && must_open(&header) {
+                if rest.len() < batch_bytes && must_open(&header) {
                     self.walk = Some(walk);
-                    return self.read_batch(log, walk, total, ops);
+                    return self.read_batch(log, walk, batch_bytes, ops);
                 }
                 match find_within(&header, rest, target, log.offsets.log_start(), INLINE_BYTES_MAX)
                 {
                     Ok(Some(record)) => return Step::Timestamp(TimestampOutcome::Found(record)),
                     Ok(None) => {}
                     Err(TooLarge) => {
-                        self.walk = Some(Walk { position: walk.position + total as u64, ..walk });
-                        return self.offload_search(log, header, &rest[..total], target, ops);
+                        // The scan resumes after this batch if the worker finds no match.
+                        self.walk =
+                            Some(Walk { position: walk.position + batch_bytes as u64, ..walk });
+                        return self.offload_search(log, header, &rest[..batch_bytes], target, ops);
                     }
                 }
             }
 
-            consumed += total;
-            walk.position += total as u64;
+            consumed += batch_bytes;
+            walk.position += batch_bytes as u64;
         }
 
         // Trailing bytes that are shorter than a header cannot be a batch.
@@ -249,7 +253,7 @@ impl Job {
         &mut self,
         log: &mut Log,
         walk: Walk,
-        total: usize,
+        batch_bytes: usize,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         let index = log.segments.index_of(walk.segment);
@@ -259,7 +263,7 @@ impl Job {
 
         self.is_waiting = true;
         let token = log.in_flight_ops.register(Pending::JobRead { job: self.id });
-        let length = u32::try_from(total).unwrap_or(u32::MAX);
+        let length = u32::try_from(batch_bytes).unwrap_or(u32::MAX);
         ops.push(Op::Read { token, file, position: walk.position, length });
         Step::Wait
     }

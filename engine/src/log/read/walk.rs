@@ -175,7 +175,7 @@ impl Job {
                 return self.skip_corrupt_data(log, walk, ops);
             };
 
-            let total = header.bytes_total();
+            let batch_bytes = header.bytes_total();
             match walk.first_batch {
                 // The requested offset lies in the corrupt data that was skipped.
                 None if self.has_skipped && header.base_offset > request.offset => {
@@ -185,7 +185,7 @@ impl Job {
                     let first_batch = BatchLocation {
                         position: walk.position,
                         base_offset: header.base_offset,
-                        bytes: total as u64,
+                        bytes: batch_bytes as u64,
                     };
                     walk.first_batch = Some(first_batch);
                     if header.base_offset >= request.limit {
@@ -203,8 +203,8 @@ impl Job {
                 None | Some(_) => {}
             }
 
-            consumed += total;
-            walk.position += total as u64;
+            consumed += batch_bytes;
+            walk.position += batch_bytes as u64;
         }
 
         // Trailing bytes that are shorter than a header cannot be a batch.

@@ -90,15 +90,16 @@ impl Recovery {
         };
 
         let base = Offset(last.base_offset);
-        let end = logs(entries).next_back();
-        if end.is_some_and(|(last_base, length)| {
-            last_base > base || last_base == base && length >= expected_bytes
-        }) {
+        let last_file = logs(entries).next_back();
+        let has_expected_data = last_file.is_some_and(|(last_base, length)| {
+            last_base > base || (last_base == base && length >= expected_bytes)
+        });
+        if has_expected_data {
             return;
         }
 
         let mut change = DirectoryChange::default();
-        if end.is_some_and(|(last_base, _)| last_base == base) {
+        if last_file.is_some_and(|(last_base, _)| last_base == base) {
             change.add(base, SegmentChange::Resized);
         } else {
             change.add(base, SegmentChange::Missing);
@@ -116,6 +117,7 @@ impl Recovery {
         self.recovery_point = last.map_or(Offset(0), |(base, _)| base);
         self.durable = Offset(0);
         if let Some(checkpoint) = &mut self.opening.checkpoint {
+            // This marks the checkpoint's producer state as unusable.
             checkpoint.producers_offset = -1;
         }
     }

@@ -64,9 +64,10 @@ impl Recovery {
         reason: TruncationReason,
     ) -> Result<Verdict, Failure> {
         let base = log.segments[self.index].base_offset;
-        let next = log.segments.base_at(self.index + 1);
-        let end = scanner.next_offset();
+        let next_base = log.segments.base_at(self.index + 1);
+        let valid_end = scanner.next_offset();
 
+        // A batch with a CRC mismatch below the recovery point is kept.
         if let Some((position, header)) = scanner.skip_bad_batch(self.recovery_point) {
             let damaged =
                 ScannedBatch { header, position, bytes: None, is_damaged: true, gap_from: None };
@@ -74,7 +75,7 @@ impl Recovery {
             return Ok(Verdict::Resume);
         }
         // The next segment continues after the last valid batch, so no record is missing.
-        if next == Some(end) {
+        if next_base == Some(valid_end) {
             return Ok(Verdict::Leftover);
         }
         if let Some((position, expected)) = scanner.undo_offset_jump() {
@@ -85,7 +86,7 @@ impl Recovery {
 
         // Only data at or above the log start offset has to be durable.
         let was_durable =
-            end < self.recovery_point && log.offsets.log_start() < self.recovery_point;
+            valid_end < self.recovery_point && log.offsets.log_start() < self.recovery_point;
         if !was_durable && scanner.is_torn() {
             // A corrupt length field also makes a batch seem torn, so its real end is searched for.
             let is_searching = scanner.search(Scope::WholeBatch);
@@ -93,13 +94,16 @@ impl Recovery {
         }
 
         // Empty segments do not show that the log continued.
-        let next = if log.segments.has_data_after(self.index) { next } else { None };
+        let next_base = if log.segments.has_data_after(self.index) { next_base } else { None };
+        // CRC mismatches at the end of the file are kept only if the log continued after them.
         if !was_durable && reason == TruncationReason::Crc && scanner.is_at_end() {
-            let Some(next) = next else { return Ok(Verdict::Truncation) };
-            scanner.report_crc_mismatches(next, &mut |batch| self.on_batch(log, &batch));
+            let Some(next_base) = next_base else { return Ok(Verdict::Truncation) };
+            scanner.report_crc_mismatches(next_base, &mut |batch| self.on_batch(log, &batch));
             return Ok(Verdict::Keep);
         }
 
+        // A position is searched only once. If that finds no batch, the scan stops here again and
+        // the cases below apply.
         if scanner.search(if was_durable { Scope::All } else { Scope::UntilHole }) {
             return Ok(Verdict::Resume);
         }
@@ -107,18 +111,19 @@ impl Recovery {
         if let TruncationReason::Format(magic) = reason {
             return Err(Failure::Format { segment: base, position, magic });
         }
-        let Some(next) = next else {
+        let Some(next_base) = next_base else {
             let corrupt = Failure::Corrupt { segment: base, position };
             return if was_durable { Err(corrupt) } else { Ok(Verdict::Truncation) };
         };
 
         log.quarantine(base, position, "an invalid batch header");
         log.segments[self.index].bytes = self.file_length(base).unwrap_or(position);
-        log.offsets.restore_written(log.offsets.written().max(next));
+        log.offsets.restore_written(log.offsets.written().max(next_base));
         Ok(Verdict::Keep)
     }
 
-    /// Raises the recovery point past segments that must be synced, given the data after them.
+    /// Raises the recovery point past segments that must have been synced, given the data after
+    /// them. `entries` is sorted by name, so the loop visits the newest segment first.
     pub(super) fn infer_point(&mut self, entries: &[DirEntry]) {
         let mut later_bytes = 0;
         for entry in entries.iter().rev().filter(|entry| !entry.is_dir) {

@@ -121,6 +121,7 @@ impl Recovery {
         if !self.opening.is_clean {
             // A crashed process may have preallocated blocks, which are freed when the log is idle.
             let active = log.segments.active_mut();
+            // Their extent is unknown, but any end beyond the data causes that trim.
             active.reservation.assume_until(active.bytes + 1);
             active.reservation.revoke_guarantee();
         }
@@ -206,9 +207,11 @@ impl Recovery {
     fn synced_if_intact(&self, log: &Log) -> Option<u64> {
         let config = &log.spec.config;
         let active = log.segments.active();
+        let needs_prompt_sync =
+            self.is_directory_synced || self.is_sync_pending || active.is_truncated;
         let is_intact = log.segments.is_active(self.first_scanned)
             && log.offsets.durable() >= active.base_offset
-            && !(self.is_directory_synced || self.is_sync_pending || active.is_truncated);
+            && !needs_prompt_sync;
         if log.offsets.durable() == log.offsets.written() {
             return is_intact.then_some(active.bytes);
         }
@@ -327,9 +330,9 @@ impl Log {
 
     /// Deletes the segments below the log start that were kept only to rebuild producer state.
     fn delete_segments_kept_for_producers<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let is_below =
+        let is_first_below_start =
             self.segments.get(1).is_some_and(|next| next.base_offset <= self.offsets.log_start());
-        if is_below && self.snapshots.stored_end() < self.offsets.log_start() {
+        if is_first_below_start && self.snapshots.stored_end() < self.offsets.log_start() {
             self.write_snapshot(self.offsets.written(), ops);
         }
         self.delete_below_log_start(ops);

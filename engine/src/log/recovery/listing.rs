@@ -123,11 +123,12 @@ impl Recovery {
     ///
     /// Segments that are needed to rebuild the producer state are kept until the log is open.
     fn drop_below_log_start<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
-        let newest = self.all_snapshots.iter().max().copied();
-        let newest = newest.max(self.checkpointed_producers()).unwrap_or_default();
-        let limit = log.offsets.log_start().min(newest);
+        let producers_end = self.all_snapshots.iter().max().copied();
+        let producers_end = producers_end.max(self.checkpointed_producers()).unwrap_or_default();
+        let limit = log.offsets.log_start().min(producers_end);
 
         let bases = log.segments.iter().map(|segment| segment.base_offset);
+        // Each segment ends at the base offset of the next one.
         let count = bases.skip(1).take_while(|base| *base <= limit).count();
         for segment in log.segments.remove(..count) {
             log.deletions.enqueue(segment.base_offset, DeletionMode::Remove);

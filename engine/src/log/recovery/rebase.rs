@@ -36,6 +36,7 @@ impl Recovery {
                 content,
             });
         } else {
+            // The old segments are removed one per step, and then all their other files at once.
             let oldest =
                 logs(entries).next().map(|(base, _)| base).filter(|base| *base < tier.offset);
             let is_old =

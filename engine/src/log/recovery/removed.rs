@@ -45,6 +45,7 @@ fn removed_tail(
 ) -> Option<Range<Offset>> {
     let checkpoint = opening.checkpoint.as_ref()?;
     let recorded = &checkpoint.segments;
+    // The last file with data must be a recorded segment of unchanged length.
     let first_removed = match logs(entries).rfind(|(_, bytes)| *bytes > 0) {
         Some((base, bytes)) => {
             recorded
@@ -106,15 +107,16 @@ impl Recovery {
 
         for entry in entries {
             let Some((base, suffix)) = parse_file_name(&entry.name) else { continue };
-            let is_kept = base < removed.start
-                || base == removed.start && suffix == SNAPSHOT_SUFFIX
-                || bases.contains(&base) && suffix == LOG_SUFFIX;
+            let is_start_snapshot = base == removed.start && suffix == SNAPSHOT_SUFFIX;
+            let is_overwritten = bases.contains(&base) && suffix == LOG_SUFFIX;
+            let is_kept = base < removed.start || is_start_snapshot || is_overwritten;
             if !is_kept {
                 let path = log.spec.dir.join(&entry.name);
                 log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
             }
         }
 
+        // Each new segment has one batch without records, which occupies the removed offsets.
         for base_offset in bases {
             let leader_epoch = LeaderEpoch(epoch);
             let mut builder =

@@ -9,7 +9,8 @@ use crate::segment::{LOG_SUFFIX, log_name, parse_file_name};
 use crate::wal::replay::Replay;
 
 impl Recovery {
-    /// Starts the next replay, if there is one. The directory is listed again after it.
+    /// Starts the next replay and returns true, if there is one. The directory is listed again
+    /// after it.
     pub(super) fn begin_replay<M>(
         &mut self,
         log: &mut Log,

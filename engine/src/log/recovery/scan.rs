@@ -285,7 +285,7 @@ impl Scanner {
         let mut rest = bytes;
         while !rest.is_empty() && self.truncation.is_none() {
             let used = match self.large_batch {
-                Some(large_batch) => self.stream(large_batch, rest, on_batch),
+                Some(large_batch) => self.continue_large_batch(large_batch, rest, on_batch),
                 None => self.step(rest, on_batch),
             };
             if used == 0 {
@@ -343,27 +343,27 @@ impl Scanner {
             return 0;
         }
 
-        let total = header.bytes_total();
-        if total as u64 > left {
+        let batch_bytes = header.bytes_total();
+        if batch_bytes as u64 > left {
             self.is_torn = true;
             self.torn = Some(header);
             self.stop(self.position, TruncationReason::Torn);
             return 0;
         }
 
-        if let Some(batch) = rest.get(..total) {
+        if let Some(batch) = rest.get(..batch_bytes) {
             if checksum(batch) == header.crc {
-                self.take(header, Some(batch), self.position, on_batch);
+                self.accept(header, Some(batch), self.position, on_batch);
             } else {
                 let mut holes = Holes::from(self.position);
                 holes.feed(batch);
                 self.on_crc_mismatch(header, self.position, holes);
             }
-            return total;
+            return batch_bytes;
         }
 
         // A small batch is read again from its start, so that its bytes can be reported.
-        if total as u64 <= REREAD_BYTES_MAX {
+        if batch_bytes as u64 <= REREAD_BYTES_MAX {
             return 0;
         }
         self.begin_large_batch(header, rest);
@@ -391,7 +391,7 @@ impl Scanner {
     }
 
     /// Processes the next part of a large batch. Returns the bytes consumed.
-    fn stream(
+    fn continue_large_batch(
         &mut self,
         large_batch: LargeBatch,
         rest: &[u8],
@@ -415,7 +415,7 @@ impl Scanner {
 
         self.large_batch = None;
         if crc == large_batch.header.crc {
-            self.take(large_batch.header, None, large_batch.start, on_batch);
+            self.accept(large_batch.header, None, large_batch.start, on_batch);
         } else {
             self.on_crc_mismatch(large_batch.header, large_batch.start, holes);
         }
@@ -424,7 +424,7 @@ impl Scanner {
 
     /// Accepts a valid batch. Preceding batches with a CRC mismatch now lie between valid ones, so
     /// they are kept.
-    fn take(
+    fn accept(
         &mut self,
         header: BatchHeader,
         bytes: Option<&[u8]>,
@@ -490,6 +490,7 @@ impl Scanner {
         // The invalid batch at the start of the search is no candidate.
         let mut skip = usize::from(self.position == search.from);
         let mut used = 0;
+        // A valid batch is passed over if the data before it lacks the CRC that is expected.
         let hit = loop {
             let hit = find_batch(bytes, skip, self.expected..self.limit, reaches_end);
             let to = match hit {
@@ -533,9 +534,9 @@ impl Search {
         }
         if let Some((_, crc)) = &mut self.crcs {
             // The CRC does not cover the bytes before the batch's attributes.
-            let covered = (self.from + ATTRIBUTES_AT as u64).saturating_sub(position);
-            let covered = usize::try_from(covered).unwrap_or(usize::MAX).min(bytes.len());
-            let bytes = &bytes[covered..];
+            let uncovered = (self.from + ATTRIBUTES_AT as u64).saturating_sub(position);
+            let uncovered = usize::try_from(uncovered).unwrap_or(usize::MAX).min(bytes.len());
+            let bytes = &bytes[uncovered..];
             *crc = crc::combine(*crc, crc::crc32c(bytes), bytes.len() as u64);
         }
     }
@@ -558,6 +559,7 @@ pub(crate) enum Scope {
     WholeBatch,
 }
 
+/// Classifies the data at the start of `rest`, whose header failed to parse with `error`.
 fn reason_of(rest: &[u8], error: BatchError) -> TruncationReason {
     // A batch at offset 0 also starts with zeros, so only an all-zero header counts as blank.
     if rest.len() >= HEADER_BYTES && rest[..HEADER_BYTES].iter().all(|byte| *byte == 0) {

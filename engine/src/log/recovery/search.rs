@@ -102,12 +102,13 @@ pub enum Hit {
 /// Finds the first valid batch in `bytes`, starting at position `skip`.
 ///
 /// - `offsets` is the range within which the batch must lie.
-/// - `is_all` is true if no data follows `bytes`.
+/// - `reaches_end` is true if no data follows `bytes`.
 /// - A batch larger than one read is not found, but the batch after it is.
-pub fn find_batch(bytes: &[u8], skip: usize, offsets: Range<Offset>, is_all: bool) -> Hit {
+pub fn find_batch(bytes: &[u8], skip: usize, offsets: Range<Offset>, reaches_end: bool) -> Hit {
     let Range { start: from, end: limit } = offsets;
     let magic = MAGIC.to_be_bytes()[0];
     let mut at = skip;
+    // Only a position whose header would have the right magic byte is a candidate.
     while let Some(distance) = bytes.get(at + MAGIC_AT..).and_then(|rest| find(rest, magic)) {
         at += distance;
         let rest = &bytes[at..];
@@ -122,7 +123,8 @@ pub fn find_batch(bytes: &[u8], skip: usize, offsets: Range<Offset>, is_all: boo
                 Some(batch) if crc::crc32c(&batch[ATTRIBUTES_AT..]) == header.crc => {
                     return Hit::Batch(at);
                 }
-                None if !is_all && at > 0 => return Hit::NeedsMoreData(at),
+                // Reading again from position 0 would return the same bytes.
+                None if !reaches_end && at > 0 => return Hit::NeedsMoreData(at),
                 Some(_) | None => {}
             }
         }
@@ -131,13 +133,14 @@ pub fn find_batch(bytes: &[u8], skip: usize, offsets: Range<Offset>, is_all: boo
 
     // A header that is cut off by the end of `bytes` needs more data.
     let unsearched = bytes.len().saturating_sub(HEADER_BYTES - 1).max(skip);
-    if is_all || unsearched == 0 { Hit::None } else { Hit::NeedsMoreData(unsearched) }
+    if reaches_end || unsearched == 0 { Hit::None } else { Hit::NeedsMoreData(unsearched) }
 }
 
 fn find(bytes: &[u8], wanted: u8) -> Option<usize> {
     bytes.iter().position(|byte| *byte == wanted)
 }
 
+/// Returns whether a header is consistent, and its offsets lie between `from` and `limit`.
 fn is_plausible(header: &BatchHeader, from: Offset, limit: Offset) -> bool {
     let count = i64::from(header.last_offset_delta) + 1;
     header.base_offset >= from

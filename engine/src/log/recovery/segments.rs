@@ -86,20 +86,21 @@ impl Recovery {
 
         let offsets = &self.offset_index;
         let offsets = &offsets[..valid_offset_bytes(offsets, segment.bytes)];
-        let (kept, last) = offset_entries_before(offsets, segment.relative(from));
+        let (kept, last_offset_entry) = offset_entries_before(offsets, segment.relative(from));
         segment.offset_index = OffsetIndex::from_file(&offsets[..kept]);
 
         let times = &times[..valid_time_bytes(times)];
-        let (kept, time) = time_entries_until(times, last.map(|entry| entry.relative));
+        let (kept, last_time_entry) =
+            time_entries_until(times, last_offset_entry.map(|entry| entry.relative));
         segment.time_index = TimeIndex::from_file(&times[..kept]);
-        segment.time_indexed = time.map_or(NO_TIMESTAMP, |entry| entry.timestamp);
+        segment.time_indexed = last_time_entry.map_or(NO_TIMESTAMP, |entry| entry.timestamp);
 
-        let mut max = time.map_or(MaxTimestamp::NONE, |entry| MaxTimestamp {
+        let mut max = last_time_entry.map_or(MaxTimestamp::NONE, |entry| MaxTimestamp {
             timestamp: entry.timestamp,
             offset: segment.base_offset.plus(i64::from(entry.relative)),
         });
         // The batches that the scan skips may have a larger timestamp than the time index.
-        if last.is_some()
+        if last_offset_entry.is_some()
             && let Some(checkpointed) = checkpoint.as_ref().and_then(SegmentCheckpoint::max)
             && checkpointed.timestamp > max.timestamp
         {
@@ -108,7 +109,7 @@ impl Recovery {
         segment.max_timestamp = Some(max);
         segment.first_timestamp = checkpoint.as_ref().and_then(SegmentCheckpoint::first);
 
-        let position = last.map_or(0, |entry| u64::from(entry.position));
+        let position = last_offset_entry.map_or(0, |entry| u64::from(entry.position));
         self.open_for_scan(log, position, ops);
         Ok(())
     }

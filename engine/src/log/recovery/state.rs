@@ -100,13 +100,10 @@ impl Opening {
         inventory.log_start = inventory.log_start.max(self.log_start);
         inventory.safe_end = self.expected_end().max(self.recovery_point);
 
+        let was_open_in_this_boot = self.is_same_boot
+            && self.checkpoint.as_ref().is_some_and(|checkpoint| !checkpoint.is_from_earlier_boot);
         // Under the sync contracts, a segment is synced before the next one is created.
-        inventory.has_all_writes = contract != Durability::PageCache
-            || self.is_same_boot
-                && self
-                    .checkpoint
-                    .as_ref()
-                    .is_some_and(|checkpoint| !checkpoint.is_from_earlier_boot);
+        inventory.has_all_writes = contract != Durability::PageCache || was_open_in_this_boot;
         inventory
     }
 
@@ -251,6 +248,7 @@ pub(crate) struct Recovery {
 impl Recovery {
     pub(crate) fn new(opening: Opening, contract: Durability) -> Self {
         let checkpoint = opening.checkpoint.as_ref();
+        // Within one boot, the page cache still has the data that was written but not synced.
         let is_cached = opening.is_same_boot && contract == Durability::PageCache;
         let written = match checkpoint {
             Some(checkpoint) if is_cached => checkpoint.written,

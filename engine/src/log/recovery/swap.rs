@@ -36,7 +36,7 @@ impl Recovery {
             files.filter_map(|entry| Some((entry, parse_file_name(&entry.name)?)))
         };
         let cleaned = parsed().filter(|(_, (_, suffix))| suffix.ends_with(CLEANED_SUFFIX));
-        let unfinished = cleaned.map(|(_, (base, _))| base).min().unwrap_or(Offset(i64::MAX));
+        let unfinished_from = cleaned.map(|(_, (base, _))| base).min().unwrap_or(Offset(i64::MAX));
 
         let mut swap = Swap::default();
         let mut has_swap_files = false;
@@ -52,7 +52,7 @@ impl Recovery {
                 continue;
             };
             has_swap_files = true;
-            if base >= unfinished {
+            if base >= unfinished_from {
                 self.report.orphan_files += 1;
                 let path = log.spec.dir.join(&entry.name);
                 log.submit_recovery_op(Step::Ended, ops, |token| Op::Remove { token, path });
@@ -70,7 +70,9 @@ impl Recovery {
         has_swap_files
     }
 
-    /// Starts the next step once no operation is in flight.
+    /// Starts the next step once no operation is in flight. The steps are to scan each `.log.swap`
+    /// file, to remove the segments that those cover, to rename the files and to list the directory
+    /// again.
     pub(super) fn continue_swap<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
         let Some(swap) = self.swap.as_mut() else {
             debug_assert!(false, "no swap is in progress");
@@ -216,9 +218,10 @@ impl Swap {
                 let is_swapped = |name: &str| {
                     self.names.iter().any(|swap| swap.trim_end_matches(SWAP_SUFFIX) == name)
                 };
-                if is_swapped(&name)
-                    || suffix == TXN_INDEX_SUFFIX && is_swapped(&file_name(*base, LOG_SUFFIX))
-                {
+                // The transaction index of a swapped segment was already updated in place.
+                let is_updated =
+                    suffix == TXN_INDEX_SUFFIX && is_swapped(&file_name(*base, LOG_SUFFIX));
+                if is_swapped(&name) || is_updated {
                     continue;
                 }
 

@@ -104,6 +104,7 @@ impl Deletions {
                 DeletionMode::Rename if suffix != LOG_SUFFIX => {
                     self.rename(path, deadline, in_flight_ops, ops);
                 }
+                // The `.log` file is already renamed, and an empty segment has no other file.
                 DeletionMode::Rename | DeletionMode::RenameEmpty => {
                     self.schedule(deleted_path(&path), deadline);
                 }

@@ -45,7 +45,9 @@ impl StartMarker {
 
     /// Returns whether the segment at `base` needs a marker, which the caller must then write.
     pub(super) fn begin_write(&mut self, base: Offset, log_start: Offset) -> bool {
-        if self.is_writing || base == self.attempted || !(1..=log_start.0).contains(&base.0) {
+        // Offset 0 needs no marker, and neither does a log that starts in the tier.
+        let needs_marker = base > Offset(0) && base <= log_start;
+        if self.is_writing || base == self.attempted || !needs_marker {
             return false;
         }
 

@@ -98,6 +98,7 @@ impl Tip {
 /// Returns a hash that differs between segments and partitions, and is stable across restarts.
 pub(crate) fn jitter(spec: &LogSpec, base: Offset) -> u64 {
     let mut mixed = base.0 as u64 ^ (spec.topic_id.0 >> 64) as u64 ^ u64::from(spec.owner);
+    // These rounds of xor-shift and multiplication only spread the bits.
     for shift in [33, 29, 32] {
         mixed = (mixed ^ (mixed >> shift)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
@@ -108,7 +109,8 @@ pub(crate) fn jitter(spec: &LogSpec, base: Offset) -> u64 {
 #[inline]
 fn is_index_full(spec: &LogSpec, active: &Segment, queued_count: usize) -> bool {
     let bytes_max = spec.config.segment_index_bytes as usize;
-    let queued = queued_count + 2;
-    active.offset_index.bytes_total() + queued * index::OFFSET_ENTRY_BYTES > bytes_max
-        || active.time_index.bytes_total() + queued * index::TIME_ENTRY_BYTES > bytes_max
+    // Each queued batch may add an entry, and so may the new batch and sealing the segment.
+    let new_entries = queued_count + 2;
+    active.offset_index.bytes_total() + new_entries * index::OFFSET_ENTRY_BYTES > bytes_max
+        || active.time_index.bytes_total() + new_entries * index::TIME_ENTRY_BYTES > bytes_max
 }

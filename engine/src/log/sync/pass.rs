@@ -36,7 +36,8 @@ impl SyncPass {
     /// Returns whether only appended data remains to be synced, and no directory entry, truncation
     /// or other segment.
     pub(crate) const fn needs_only_data_sync(&self) -> bool {
-        !(self.is_directory_dirty || self.is_wanted || self.is_running() && self.syncs_metadata)
+        let is_syncing_metadata = self.is_running() && self.syncs_metadata;
+        !(self.is_directory_dirty || self.is_wanted || is_syncing_metadata)
     }
 
     pub(crate) const fn take_duration_ns(&mut self) -> Option<u64> {
@@ -89,7 +90,8 @@ impl SyncPass {
         self.dirty_since = offsets.has_unsynced().then_some(now);
     }
 
-    /// Returns when a pass is due if data may stay unsynced for `delay_ms`.
+    /// Returns when a pass is due if data may stay unsynced for `delay_ms`. It is never before the
+    /// retry time.
     #[inline]
     pub(crate) fn deadline(&self, delay_ms: u64) -> Option<Mono> {
         self.dirty_since.map(|since| since.plus_ms(delay_ms)).max(self.retry_at)

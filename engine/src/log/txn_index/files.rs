@@ -101,7 +101,8 @@ impl AbortedTxns {
         false
     }
 
-    /// Rewrites the index files that do not match the log's markers.
+    /// Rewrites the index files that do not match the log's markers. `bases` lists all segments,
+    /// and `read` has the content of the files that are not empty.
     fn rewrite_stale_files<M>(
         &self,
         bases: &[Offset],
@@ -123,7 +124,8 @@ impl AbortedTxns {
         }
     }
 
-    /// Takes the next step of adding entries to a file.
+    /// Takes the next step of adding entries to a file. The steps are open, write and sync, and
+    /// `from` is the first offset that waits for them.
     fn continue_append<M>(
         &mut self,
         from: Offset,
@@ -174,6 +176,7 @@ impl Log {
         self.aborted.load(&self.spec.dir, &mut self.in_flight_ops, ops)
     }
 
+    /// Ends the write of the entries from offset `from` on. After an error, they are written again.
     fn on_txn_index_stored<M>(
         &mut self,
         now: Now,

@@ -157,11 +157,11 @@ impl Rebuild {
 
     /// Stores the entries that were found.
     fn finish<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
-        let quarantined = log.quarantined_segments().next();
-        let last = self.incomplete.last().map_or(Offset(0), |last| last.end);
-        if quarantined.is_some_and(|base| base < last) {
+        let first_quarantined = log.quarantined_segments().next();
+        let incomplete_end = self.incomplete.last().map_or(Offset(0), |last| last.end);
+        if first_quarantined.is_some_and(|base| base < incomplete_end) {
             // An entry that was derived across a gap may have the wrong first offset.
-            log.aborted.unknown_below = last;
+            log.aborted.unknown_below = incomplete_end;
             return;
         }
 

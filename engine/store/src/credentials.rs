@@ -18,6 +18,8 @@ use crate::http::{Http, Response};
 /// Credentials are renewed after half their lifetime, within these limits.
 const RENEWAL_MIN: Duration = Duration::from_secs(1);
 const RENEWAL_MAX: Duration = Duration::from_mins(15);
+/// The pause after a failed renewal is the remaining lifetime divided by this.
+const RETRY_DIVISOR: u32 = 60;
 
 /// The entries of a profile that select an identity which this client cannot assume.
 const UNSUPPORTED: [&str; 5] =
@@ -93,7 +95,7 @@ impl Provider {
             let fetched = self.source.fetch(http);
 
             // A failed renewal is retried more often as the old credentials approach their expiry.
-            let retry_pause = lifetime(&cached.fetched).min(RENEWAL_MAX) / 60;
+            let retry_pause = lifetime(&cached.fetched).min(RENEWAL_MAX) / RETRY_DIVISOR;
             let pause = (lifetime(&fetched) / 2).max(retry_pause);
             cached.renew_at = Instant::now() + pause.clamp(RENEWAL_MIN, RENEWAL_MAX);
 
@@ -171,6 +173,7 @@ impl Source {
             return Ok(Self::Profile(files));
         }
 
+        // A relative URI refers to the fixed address of the ECS agent.
         let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
             .map(|path| format!("http://169.254.170.2{path}"));
         if let Some(url) = relative.or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
@@ -284,6 +287,7 @@ pub(crate) fn profile_region(variable: Lookup<'_>) -> Option<String> {
     read_profile(&profile_files(variable)).ok()?.remove("region")
 }
 
+/// Returns the shared files. Only `config` puts `profile` before the name of a section.
 fn profile_files(variable: Lookup<'_>) -> [ProfileFile; 2] {
     let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     let section = if name == "default" { name.clone() } else { format!("profile {name}") };

@@ -40,6 +40,7 @@ impl Directory {
     fn perform(&self, key: &str, action: StoreAction) -> io::Result<StoreResponse> {
         let path = self.root.join(key);
         let upload_path = |upload: &str| self.root.join(format!("{key}~{upload}"));
+        // The hasher has a random key, so this id is random.
         let new_upload = format!("{:016x}", RandomState::new().hash_one(key));
 
         match action {
@@ -92,7 +93,8 @@ impl Directory {
         if *condition != Condition::None {
             lock.lock()?;
             let current = unless_missing(fs::read(path))?.map(|bytes| version(&[bytes.into()]));
-            if *condition != current.map_or(Condition::Absent, Condition::Version) {
+            let actual = current.map_or(Condition::Absent, Condition::Version);
+            if *condition != actual {
                 return Err(io::Error::new(
                     io::ErrorKind::AlreadyExists,
                     "another writer came first",
@@ -161,6 +163,7 @@ impl Directory {
     }
 }
 
+/// Reads a range of an object. Such a response has no version.
 fn read_range(path: &Path, Range { start, end }: Range<u64>) -> io::Result<StoreResponse> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(start))?;

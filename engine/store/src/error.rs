@@ -74,6 +74,7 @@ pub(crate) enum HttpError {
 impl From<ureq::Error> for HttpError {
     fn from(error: ureq::Error) -> Self {
         let message = error.to_string();
+        // A URL may contain the request's signature, so such a message is discarded.
         let quotes_url = message.contains("://") || message.contains("X-Amz-");
         if quotes_url { Self::InvalidUrl } else { Self::Transport(message) }
     }

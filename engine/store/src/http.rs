@@ -52,6 +52,7 @@ impl Response {
             if let Token::ElementStart { local, .. } = token {
                 is_inside = local.as_str() == name;
             } else if let Token::ElementEnd { end, .. } = token {
+                // `Open` is the end of a start tag, after which the element's text follows.
                 is_inside &= end == ElementEnd::Open;
             } else if let Token::Text { text } = token
                 && is_inside

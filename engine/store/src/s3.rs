@@ -168,7 +168,9 @@ impl S3 {
             return attempt(unquotes);
         }
 
-        let result = attempt(false);
+        let with_quotes = || attempt(false);
+        let without_quotes = || attempt(true);
+        let result = with_quotes();
         let has_failed = result.as_ref().is_err_and(|error| error.kind == ConditionFailed);
         if !has_failed || !version.starts_with('"') {
             return result;
@@ -176,7 +178,7 @@ impl S3 {
 
         // Another store may ignore an unquoted condition, so the version is compared first.
         match self.get(user, key, None) {
-            Ok(StoreResponse::Object(_, current)) if current == version => attempt(true),
+            Ok(StoreResponse::Object(_, current)) if current == version => without_quotes(),
             Err(error) if error.kind != NotFound => Err(error),
             _ => result,
         }
@@ -256,6 +258,7 @@ impl S3 {
         if is_complete { Ok(StoreResponse::Done) } else { Err(unexpected(&response)) }
     }
 
+    /// Reads an object or a range of it. Only a whole object is returned with its version.
     fn get(&self, user: &Credentials, key: &str, range: Option<Range<u64>>) -> StoreResult {
         let header = range
             .as_ref()
@@ -361,7 +364,8 @@ impl S3 {
         if matches!(response.status, 200..300 | 416) {
             Ok(response)
         } else {
-            Err(self.error(&response, skew, matches!(A::METHOD.to_str(), "PUT" | "POST")))
+            let is_write = matches!(A::METHOD.to_str(), "PUT" | "POST");
+            Err(self.error(&response, skew, is_write))
         }
     }
 

@@ -57,6 +57,7 @@ fn tag(result: StoreResult) -> String {
     tag
 }
 
+/// Lists the keys of all pages, from the continuation `token` on.
 fn keys(store: &Client, prefix: &str, token: Option<String>) -> Vec<String> {
     let Ok(StoreResponse::Keys(page, next)) = call(store, prefix, List(token)) else {
         panic!("{prefix} is not listed")

@@ -46,6 +46,7 @@ fn main() {
         })
         .collect();
 
+    // The server starts this program again as its client, and passes its address.
     if let Some(mode) = mode.strip_prefix("client-") {
         client(mode, backend_or_address.parse().expect("an address"), &options);
         return;
@@ -102,12 +103,14 @@ struct Server<'a> {
 }
 
 const CIRCLE_BYTES: u64 = 256 << 20;
+/// The bytes that precede each file range in `source` mode.
+const RESPONSE_HEADER_BYTES: usize = 64;
 
 fn serve(mode: &str, config: &DriverConfig, options: &Options) {
     let mut mesh = Mesh::new(config).expect("a mesh");
     println!("{}", mesh.report().reason);
-    let seat = mesh.take_shard_resources().remove(0);
-    let mut driver: Driver<u64> = seat.into_driver().expect("a driver");
+    let resources = mesh.take_shard_resources().remove(0);
+    let mut driver: Driver<u64> = resources.into_driver().expect("a driver");
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let (_, addr) = driver.listen(any).expect("listens");
 
@@ -314,6 +317,7 @@ impl Server<'_> {
         self.flush(socket);
     }
 
+    /// Sends the responses that a connection is owed, unless a send is in flight.
     fn flush(&mut self, socket: SocketId) {
         let Some(peer) = self.peers.get_mut(&socket) else { return };
         if peer.sending || peer.owed == 0 {
@@ -328,10 +332,11 @@ impl Server<'_> {
                 let position = self.position;
                 self.position = (self.position + u64::from(self.frame)) % CIRCLE_BYTES;
                 let file = self.file.clone().expect("source needs dir=");
-                chunks.push(Chunk::Bytes(Bytes::from_static(&[0; 64])));
+                chunks.push(Chunk::Bytes(Bytes::from_static(&[0; RESPONSE_HEADER_BYTES])));
                 chunks.push(Chunk::File { file, position, length: self.frame });
             }
         } else {
+            // Each acknowledgement has four bytes.
             chunks.push(Chunk::Bytes(Bytes::from(vec![0; 4 * owed])));
         }
         self.ops.push(Op::Send { socket, chunks });
@@ -383,9 +388,10 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
                 stream.read_exact(&mut ack).expect("is answered");
             }
         }
+        // In `source` mode, each response is followed by another 4-byte request.
         _ => {
             let stream = &mut streams[0];
-            let reply = usize::try_from(frame).expect("fits") + 64;
+            let reply = usize::try_from(frame).expect("fits") + RESPONSE_HEADER_BYTES;
             for _ in 0..WINDOW {
                 stream.write_all(&[0; 4]).expect("sends");
             }

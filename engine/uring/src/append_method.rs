@@ -42,7 +42,7 @@ impl AppendMethod {
 
 /// Sets the append path of every file on the device of `dir` that this process opens afterwards.
 pub fn set_append_method(dir: &Path, method: AppendMethod) -> io::Result<()> {
-    measured_ways().insert(std::fs::metadata(dir)?.dev(), method);
+    measured_methods().insert(std::fs::metadata(dir)?.dev(), method);
     Ok(())
 }
 
@@ -57,6 +57,7 @@ pub fn keeps_reservations(dir: &Path) -> bool {
         return false;
     }
 
+    // One byte tests the support. A full disk also shows that the call is supported.
     match sys::allocate(file.as_fd(), 0, 1) {
         Ok(()) => true,
         Err(error) => error.kind() == io::ErrorKind::StorageFull,
@@ -64,10 +65,10 @@ pub fn keeps_reservations(dir: &Path) -> bool {
 }
 
 /// The append path of each measured device.
-static MEASURED_WAYS: Mutex<BTreeMap<u64, AppendMethod>> = Mutex::new(BTreeMap::new());
+static MEASURED_METHODS: Mutex<BTreeMap<u64, AppendMethod>> = Mutex::new(BTreeMap::new());
 
-fn measured_ways() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendMethod>> {
-    MEASURED_WAYS.lock().unwrap_or_else(PoisonError::into_inner)
+fn measured_methods() -> std::sync::MutexGuard<'static, BTreeMap<u64, AppendMethod>> {
+    MEASURED_METHODS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the measured append path of a device, or the default for its filesystem.
@@ -76,7 +77,7 @@ pub(crate) fn append_method(device: u64, fs: FsKind) -> AppendMethod {
         FsKind::Xfs | FsKind::Btrfs => AppendMethod::Ring,
         FsKind::Ext4 | FsKind::Tmpfs | FsKind::Other(_) => AppendMethod::SmallByCall,
     };
-    measured_ways().get(&device).copied().unwrap_or(default)
+    measured_methods().get(&device).copied().unwrap_or(default)
 }
 
 #[cfg(test)]

@@ -280,6 +280,7 @@ impl Shared {
                 queue = self.lock();
                 continue;
             }
+            // The idle thread checks again before its next job.
             has_idle_time = false;
 
             let Some(job) = queue.jobs.pop_front() else { continue };
@@ -425,7 +426,8 @@ impl Shared {
             let until = length.min(bytes.len() + PIECE_BYTES);
             file.read_ahead(position + bytes.len() as u64..position + until as u64);
             files::read_rest(file.as_fd(), position, until, bytes)?;
-            if bytes.len() < until || until == length {
+            let is_at_file_end = bytes.len() < until;
+            if is_at_file_end || until == length {
                 return Ok(buffer.freeze());
             }
         }

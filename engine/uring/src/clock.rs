@@ -62,6 +62,7 @@ fn calibrate() -> Option<quanta::Clock> {
     let elapsed_ns = sys::mono().since(kernel_start);
 
     let error_ns = counted_ns.abs_diff(elapsed_ns);
+    // The two clocks must agree to within 0.1%.
     (error_ns <= elapsed_ns / 1000).then_some(counter)
 }
 

@@ -200,6 +200,7 @@ impl<M: Send> Driver<M> {
         let should_yield = self.oversubscription.as_mut().is_some_and(|oversubscription| {
             oversubscription.is_busy(clock::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
         });
+        // With many targets, a shard that is about to yield does this only after the yield.
         if !should_yield || self.light_targets.len() < GATHERING_SHARDS_MIN {
             if !self.light_targets.is_empty() {
                 self.handle_light_messages();
@@ -284,6 +285,7 @@ impl<M: Send> Driver<M> {
 
         self.shared.counters.other_calls.bump();
         // No inline turn may handle messages that are newer than those already collected.
+        // An expired deadline prevents inline turns.
         self.release_handoff(if completions.is_empty() { deadline } else { Some(Mono(0)) });
         std::thread::yield_now();
         let deadline = self.reclaim_handoff(completions);
@@ -316,6 +318,7 @@ impl<M: Send> Driver<M> {
             // An outgoing connection is reported as `Connected`, not as `Accepted`.
             let result = match completions.drain(before..).next() {
                 Some(Completion::Accepted { socket, .. }) => Ok(socket),
+                // The backend reports nothing if it cannot register the socket.
                 _ => Err(sys::io_error(&sys::errno(libc::ENOMEM))),
             };
             completions.push(Completion::Connected { token, result });
@@ -345,6 +348,7 @@ impl<M: Send> Driver<M> {
         };
 
         if completions.is_empty() && !has_ready {
+            // The queues are checked after the flag is set, so that no wake-up is lost.
             parking.prepare_to_park();
             if !self.mesh.has_more() && !self.shared.inbox.has_more() {
                 let backend_deadline = match &self.backend {

@@ -458,6 +458,7 @@ impl Socket {
         };
 
         match result {
+            // A receive with data has returned above, so this one had zero bytes.
             Ok(_) => self.report_eof(id, completions),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.readable = false;

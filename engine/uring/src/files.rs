@@ -450,6 +450,7 @@ pub(crate) fn with_spare<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Resu
     }
 
     let mut spare = SPARE.write().unwrap_or_else(PoisonError::into_inner);
+    // Closing the spare frees one descriptor for the second attempt.
     *spare = None;
     let second = open();
     *spare = File::open("/dev/null").ok();
@@ -478,6 +479,7 @@ pub(crate) fn read_whole(path: &Path, length_max: u32) -> io::Result<Bytes> {
 
     let file = File::open(path)?;
     let mut content = Vec::new();
+    // Reading one byte more shows whether the file is too long.
     let limit = u64::from(length_max) + 1;
     file.take(limit).read_to_end(&mut content)?;
     if content.len() as u64 == limit {

@@ -23,11 +23,11 @@ impl DirectoryLock {
     /// snapshot has a different ID. A directory that was moved or is reached by another path has
     /// the same ID.
     pub fn cache_id(&self, boot_id: u128) -> io::Result<u128> {
-        let info = self.file.metadata()?;
-        let created = info.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let metadata = self.file.metadata()?;
+        let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let created = created.map_or(0, |since| since.as_nanos());
 
-        let parts = [info.dev().into(), info.ino().into(), created];
+        let parts = [metadata.dev().into(), metadata.ino().into(), created];
         let mix = |id: u128, part: u128| (id ^ part).wrapping_mul(MIX).rotate_left(61);
         Ok(parts.into_iter().fold(boot_id, mix))
     }

@@ -114,6 +114,7 @@ impl<M: Send> MeshEnd<M> {
         };
 
         counters.mail_posted.bump();
+        // An item must not overtake those that are already buffered.
         if !outbox.overflow.is_empty() {
             counters.mail_overflowed.bump();
             outbox.overflow.push_back(envelope);

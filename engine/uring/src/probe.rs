@@ -79,7 +79,10 @@ fn try_uring() -> Result<&'static str, Unusable> {
         }
     }
 
-    let mut buffers = ProvidedBuffers::new(&io, 2, 4096).map_err(Unusable::NoBufferRings)?;
+    let buffer_count = 2;
+    let buffer_bytes = 4096;
+    let mut buffers =
+        ProvidedBuffers::new(&io, buffer_count, buffer_bytes).map_err(Unusable::NoBufferRings)?;
     let received = try_multishot(&mut io, &mut buffers);
     // The ring must be closed before its buffers are freed.
     drop(io);
@@ -110,7 +113,8 @@ fn try_multishot(io: &mut IoUring, buffers: &mut ProvidedBuffers) -> Result<(), 
     near.write_all(b"?")?;
     let far = OwnedFd::from(far);
 
-    let receive = opcode::RecvMulti::new(types::Fd(far.as_raw_fd()), 0).build();
+    let buffer_group = 0;
+    let receive = opcode::RecvMulti::new(types::Fd(far.as_raw_fd()), buffer_group).build();
     // SAFETY: the entry points to no memory. `far` outlives the operation, because its last
     // completion is awaited below.
     unsafe { io.submission().push(&receive) }?;

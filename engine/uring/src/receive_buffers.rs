@@ -42,6 +42,7 @@ impl ReceiveBuffers {
 
     /// Sizes new buffers so that a paused connection, which holds one, stays within `share` bytes.
     pub(crate) fn fit(&mut self, share: usize) {
+        // The share is rounded down to a power of two, so that the size rarely changes.
         let bytes = self.bytes_max.min(1 << share.max(BYTES_MIN).ilog2());
         if bytes != self.whole.bytes {
             self.whole.bytes = bytes;
@@ -92,6 +93,7 @@ impl SizeClass {
         self.free.pop().unwrap_or_else(|| BytesMut::with_capacity(self.bytes))
     }
 
+    /// Returns the buffer's data, and keeps an empty handle with which to reclaim the buffer.
     #[inline]
     fn deliver(&mut self, mut buffer: BytesMut) -> Bytes {
         let data = buffer.split().freeze();

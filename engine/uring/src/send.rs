@@ -75,7 +75,7 @@ impl Sending {
     }
 
     /// Sends as much as the socket accepts, up to a limit that keeps one fast reader from
-    /// monopolizing the turn.
+    /// monopolizing the turn. `joined` is a scratch buffer for [`Self::join`].
     pub(crate) fn advance(
         &mut self,
         socket: BorrowedFd<'_>,
@@ -254,6 +254,7 @@ impl Sending {
         }
     }
 
+    /// Sends at most `share` bytes of the current chunk, which must be a file range.
     fn send_file(
         &self,
         socket: BorrowedFd<'_>,

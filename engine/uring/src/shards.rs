@@ -22,7 +22,7 @@ use crate::{clock, sys};
 /// pass each to a thread.
 #[derive(Debug)]
 pub struct Mesh<M> {
-    seats: Vec<ShardResources<M>>,
+    resources: Vec<ShardResources<M>>,
     stop: StopHandle,
     counters: Vec<Arc<Counters>>,
     report: ProbeReport,
@@ -95,7 +95,7 @@ impl<M: Send> Mesh<M> {
         let ends = MeshEnd::connect(&inboxes, config.ring_capacity);
         let handoffs: Arc<[HandoffSlot<M>]> =
             (0..config.shards).map(|_| HandoffSlot::new()).collect();
-        let seats = ends.into_iter().zip(&counters).map(|(mesh, counters)| ShardResources {
+        let resources = ends.into_iter().zip(&counters).map(|(mesh, counters)| ShardResources {
             mesh,
             handoffs: Arc::clone(&handoffs),
             config: config.clone(),
@@ -103,12 +103,12 @@ impl<M: Send> Mesh<M> {
             helpers: Arc::clone(&helpers),
             pool: pool.clone(),
         });
-        Ok(Self { seats: seats.collect(), stop, counters, report, file_pools })
+        Ok(Self { resources: resources.collect(), stop, counters, report, file_pools })
     }
 
     /// Takes the resources of all shards, in order. A second call returns none.
     pub fn take_shard_resources(&mut self) -> Vec<ShardResources<M>> {
-        std::mem::take(&mut self.seats)
+        std::mem::take(&mut self.resources)
     }
 
     /// Returns a handle that stops the shards.
@@ -226,11 +226,11 @@ where
 {
     let mut mesh = Mesh::new(config)?;
     let mut threads = Vec::new();
-    for seat in mesh.take_shard_resources() {
-        let shard = seat.shard();
+    for resources in mesh.take_shard_resources() {
+        let shard = resources.shard();
         let body = body(shard);
         let thread = thread::Builder::new().name(format!("millrace-shard-{}", shard.0));
-        threads.push(thread.spawn(move || seat.into_driver().map(body))?);
+        threads.push(thread.spawn(move || resources.into_driver().map(body))?);
     }
 
     Ok(Shards {
@@ -251,6 +251,7 @@ fn stop_on_signals(stop: StopHandle) -> io::Result<()> {
             stop.stop();
         }
         if let Ok(signal) = sys::wait_stop_signal() {
+            // Shells report this status for a process that the signal has killed.
             std::process::exit(128 + signal);
         }
     };

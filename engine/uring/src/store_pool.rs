@@ -52,7 +52,8 @@ pub struct StorePool {
 }
 
 impl StorePool {
-    /// Starts the threads. They inherit the caller's signal mask and CPU affinity.
+    /// Starts the threads. They inherit the caller's signal mask and CPU affinity. `readers` and
+    /// `writers` are the numbers of threads for downloads and for all other requests.
     pub fn start(client: &StoreClient, readers: usize, writers: usize) -> io::Result<Self> {
         let start = |name: &str, count: usize| {
             let (sender, jobs) = crossbeam_channel::unbounded();
@@ -119,7 +120,8 @@ fn read(file: &FileRef, position: u64, length: usize) -> io::Result<Bytes> {
     loop {
         let until = length.min(buffer.len() + PIECE_BYTES);
         files::read_rest(handle(file).as_fd(), position, until, &mut buffer)?;
-        if buffer.len() < until || until == length {
+        let is_at_file_end = buffer.len() < until;
+        if is_at_file_end || until == length {
             return Ok(buffer.into());
         }
     }

@@ -92,11 +92,13 @@ pub fn device_writes(device: u64) -> Option<u64> {
 /// Makes mimalloc return this thread's free memory to the kernel. It otherwise does so only while
 /// it allocates.
 pub fn release_free_memory() {
+    let is_forced = true;
     // SAFETY: the call takes no pointer, touches no memory that is in use, and is allowed on any
     // thread.
-    unsafe { libmimalloc_sys::mi_collect(true) };
+    unsafe { libmimalloc_sys::mi_collect(is_forced) };
 }
 
+/// Reads a clock, in nanoseconds.
 pub(crate) fn clock(id: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.
@@ -356,6 +358,7 @@ pub struct FsInfo {
 pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
     let info = rustix::fs::fstatfs(fd)?;
 
+    // These are the magic numbers of statfs(2).
     let kind = match info.f_type as u64 & 0xffff_ffff {
         0xef53 => FsKind::Ext4,
         0x5846_5342 => FsKind::Xfs,

@@ -426,6 +426,8 @@ impl Uring {
         self.advance_ready(completions);
     }
 
+    /// Dispatches a completion. A multishot operation that the kernel has ended is restarted or
+    /// removed.
     fn on_completion<M>(
         &mut self,
         entry: &cqueue::Entry,
@@ -496,6 +498,7 @@ impl Uring {
                         // written `count` bytes to it.
                         unsafe { sys::grow(buffer.as_mut_vec(), count) };
                         self.counters.read_bytes.add(count as u64);
+                        // A short read is continued until the file ends.
                         if count > 0 && buffer.len() < length {
                             let flight = Flight::Read { token, file, position, length, buffer };
                             self.ring.launch(flight);
@@ -709,7 +712,8 @@ impl Uring {
             Ok(count) => {
                 self.counters.send_bytes.add(count as u64);
                 sending.consume(count);
-                if sending.only_bytes().is_none() {
+                let is_complete = sending.only_bytes().is_none();
+                if is_complete {
                     completions.push(Completion::Sent { socket: socket_id(key) });
                 } else {
                     self.launch_send(key, sending);
@@ -725,6 +729,7 @@ impl Uring {
         }
     }
 
+    /// Advances each queued socket once, and queues it again if it has work left.
     fn advance_ready<M>(&mut self, completions: &mut Vec<Completion<M>>) {
         for _ in 0..self.ready.len() {
             let Some(key) = self.ready.pop_front() else { return };

@@ -79,6 +79,7 @@ impl Inbox {
         completions: &mut Vec<Completion<M>>,
         connected: &mut Vec<(Token, Connection)>,
     ) {
+        // The load avoids the costlier swap when nothing is pending.
         if !self.has_more() || !self.pending.swap(false, Ordering::AcqRel) {
             return;
         }

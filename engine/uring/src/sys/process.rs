@@ -37,6 +37,7 @@ pub fn allowed_cpus() -> Vec<usize> {
 pub fn online_cpus() -> usize {
     // The C library's count may be that of the affinity mask, so the kernel's list is read.
     let list = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
+    // The list has the form `0-3,8`.
     let count = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         Some((first.parse::<usize>().ok()?..=last.parse().ok()?).count())

@@ -12,11 +12,14 @@ use super::{check_int, listen};
 
 /// Checks on loopback connections that the kernel supports 128-bit and 256-bit keys.
 pub fn probe_kernel_tls() -> io::Result<()> {
-    let (_listener, address) = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 2, None, None)?;
-    for bytes in [16, 32] {
+    // Both connections stay in the accept queue.
+    let backlog = 2;
+    let (_listener, address) =
+        listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), backlog, None, None)?;
+    for key_bytes in [16, 32] {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.connect_timeout(&address.into(), Duration::from_secs(1))?;
-        let key = TlsKey { is_tls13: true, key: vec![1; bytes], iv: [0; 12], sequence: 0 };
+        let key = TlsKey { is_tls13: true, key: vec![1; key_bytes], iv: [0; 12], sequence: 0 };
         set_tls_key(socket.as_fd(), &key)?;
     }
     Ok(())

@@ -42,7 +42,8 @@ const ENTER_REGISTERED_RING: u32 = 1 << 4;
 const ENTER_NO_IOWAIT: u32 = 1 << 7;
 const REGISTER_RING_FDS: libc::c_long = 20;
 
-/// Submits `entries` and waits. Deferred task work always runs.
+/// Submits `entries` and waits. Deferred task work always runs. `registered` is the index from
+/// [`register_ring`], if there is one.
 pub(crate) fn enter(
     fd: RawFd,
     registered: Option<u32>,
@@ -93,8 +94,9 @@ pub(crate) fn enter(
 }
 
 /// Registers a ring descriptor with the calling thread until that thread exits. Returns `None` if
-/// the kernel cannot.
+/// the kernel cannot. Otherwise it returns the ring's index.
 pub(crate) fn register_ring(fd: RawFd) -> Option<u32> {
+    // With the largest offset, the kernel chooses a free index.
     let mut update =
         ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::try_from(fd).ok()? };
     // SAFETY: `update` has the kernel's layout, is one element as the count says, and outlives the

@@ -49,6 +49,7 @@ impl TestShard {
         Some(Op::MessageBatch { to, message_batch: Message::Request(number, (self.needs)(number)) })
     }
 
+    /// Runs one turn, and returns the deadline of the next timer.
     fn step(
         &mut self,
         now: Now,

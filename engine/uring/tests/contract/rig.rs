@@ -29,9 +29,9 @@ impl Rig {
 
     pub(crate) fn with(config: &DriverConfig) -> Self {
         let mut mesh = Mesh::new(config).expect("a mesh");
-        let seat = mesh.take_shard_resources().remove(0);
+        let resources = mesh.take_shard_resources().remove(0);
         Self {
-            driver: seat.into_driver().expect("a driver"),
+            driver: resources.into_driver().expect("a driver"),
             ops: Vec::new(),
             inbox: VecDeque::new(),
             seq: 0,
@@ -106,6 +106,7 @@ impl Rig {
         .expect("opens")
     }
 
+    /// Waits for the `Done` completion with this token.
     pub(crate) fn done(&mut self, token: Token) -> Result<(), millrace_io::IoError> {
         self.until("Done", |completion| match completion {
             Completion::Done { token: completed, result } if *completed == token => Some(*result),
@@ -178,6 +179,7 @@ impl Rig {
         (client, socket)
     }
 
+    /// Waits until the socket's send has completed.
     pub(crate) fn sent(&mut self, socket: SocketId) {
         self.until("Sent", |completion| match completion {
             Completion::Sent { socket: id } if *id == socket => Some(()),
@@ -188,6 +190,7 @@ impl Rig {
 
 /// Returns position-dependent bytes, so that no two ranges of a stream are accidentally equal.
 pub(crate) fn pattern(length: usize, seed: u64) -> Vec<u8> {
+    // This is a xorshift generator, whose state must not be zero.
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {

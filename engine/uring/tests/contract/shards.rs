@@ -10,7 +10,8 @@ use millrace_uring::{Backend, Driver, DriverConfig, Shards, start_shards, sys};
 
 use super::rig::{Rig, TIMEOUT_MS, config};
 
-/// Starts shards that call `step` for each completion until it returns `Some`.
+/// Starts shards that call `step` for each completion until it returns `Some`. `begin` returns a
+/// shard's initial state.
 #[allow(clippy::type_complexity, reason = "an alias would hide the parameters of a step")]
 fn run<S: Send + 'static, R: Send + 'static>(
     config: &DriverConfig,
@@ -62,7 +63,8 @@ fn exchange(config: &DriverConfig, count: u64) {
             let timeout_at = sys::mono().plus_ms(TIMEOUT_MS);
 
             while sent < count || peers.iter().any(|peer| next[usize::from(peer.0)] < count) {
-                for _ in 0..(count - sent).min(37) {
+                let messages_per_turn = 37;
+                for _ in 0..(count - sent).min(messages_per_turn) {
                     ops.extend(
                         peers.iter().map(|&to| Op::MessageBatch { to, message_batch: sent }),
                     );

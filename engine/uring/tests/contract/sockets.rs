@@ -57,13 +57,13 @@ pub(crate) fn many_connections_echo(backend: Backend) {
 
         let mut bytes = 0;
         let mut sent = 0;
-        let mut sending = std::collections::BTreeMap::<SocketId, usize>::new();
-        while bytes < 6400 || sent < sending.len() {
+        let mut received_bytes = std::collections::BTreeMap::<SocketId, usize>::new();
+        while bytes < 100 * clients.len() || sent < received_bytes.len() {
             match rig.next() {
                 Completion::Received { socket, data } => {
                     bytes += data.len();
-                    *sending.entry(socket).or_default() += data.len();
-                    if sending[&socket] == 100 {
+                    *received_bytes.entry(socket).or_default() += data.len();
+                    if received_bytes[&socket] == 100 {
                         let chunks = vec![Chunk::Bytes(Bytes::from(vec![round; 100]))];
                         rig.ops.push(Op::Send { socket, chunks });
                     }
@@ -104,6 +104,7 @@ impl Framer {
         }
     }
 
+    /// Takes received data, and returns the receive operation to submit next, if one is needed.
     pub(crate) fn on_completion(&mut self, completion: Completion<u64>) -> Option<Op<u64>> {
         match completion {
             Completion::Received { socket, data } => {

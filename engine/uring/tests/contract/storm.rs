@@ -28,6 +28,7 @@ fn content() -> &'static [u8] {
 struct Rng(u64);
 
 impl Rng {
+    /// Advances the xorshift generator, and returns a number below `below`.
     fn next_below(&mut self, below: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -53,6 +54,7 @@ fn request(rng: &mut Rng) -> (Vec<u8>, Vec<u8>) {
     }
 
     let mut echo = pattern(length, rng.next_below(1000) + 1);
+    // The leading zero keeps the frame from being taken for a request of a file range.
     echo.insert(0, 0);
     (echo.clone(), echo)
 }
@@ -92,6 +94,7 @@ fn client(addr: SocketAddr, seed: u64) -> bool {
             rest = &rest[length..];
             if leaves && round > 2 && rng.next_below(4) == 0 {
                 if rng.next_below(2) == 0 {
+                    // With a linger time of zero, closing sends a reset.
                     let linger = Some(Duration::ZERO);
                     socket2::SockRef::from(&stream).set_linger(linger).expect("sets");
                 }

@@ -48,6 +48,7 @@ pub(crate) fn epoll_serves_when_io_uring_is_forbidden() {
     serves("EPERM");
 }
 
+/// Checks that the probe names the error, and that the default driver echoes data with epoll.
 fn serves(errno_name: &str) {
     let report = probe(Backend::Auto);
     assert_eq!(report.backend, Backend::Epoll);

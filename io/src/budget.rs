@@ -89,7 +89,8 @@ impl Budget {
         !self.lock().waiting.is_empty()
     }
 
-    /// Reserves `bytes`, or queues the reservation if they do not fit or others are waiting.
+    /// Reserves `bytes`, or queues the reservation if they do not fit or others are waiting. If a
+    /// queued reservation has a `waiter`, [`Self::take_wakeups`] returns that after the grant.
     pub fn reserve(&self, bytes: usize, waiter: Option<Waiter>) -> Reservation {
         let mut queue = self.lock();
         // Overtaking the queue could starve a large reservation.
@@ -126,6 +127,7 @@ impl Budget {
         std::mem::take(&mut queue.wakeups)
     }
 
+    /// Returns whether `bytes` can be granted. An unused budget grants any size.
     fn fits(&self, bytes: usize) -> bool {
         self.used() == 0 || self.used() + bytes <= self.limit()
     }

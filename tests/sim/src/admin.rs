@@ -111,6 +111,7 @@ impl Admin {
         let api = match task {
             Task::Delete(_) => ApiKey::DeleteTopics,
             Task::DeleteRecords(..) => ApiKey::DeleteRecords,
+            // These tasks need no optional API.
             Task::Versions
             | Task::Create(_)
             | Task::Identify(_)

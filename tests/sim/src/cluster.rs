@@ -96,6 +96,7 @@ pub fn play(terms: Parameters, report: Option<&mut dyn FnMut(&str)>) -> Outcome 
 
 impl Cluster {
     fn new(terms: Parameters, is_traced: bool) -> Self {
+        // The constant makes these draws differ from those that chose the parameters.
         let mut rng = Rng::new(terms.seed ^ 0x636C_7573_7465_7221);
         let node = |index| Node::new(index, terms, rng.word(), is_traced);
         Self {
@@ -271,6 +272,8 @@ impl Cluster {
         }
     }
 
+    /// Advances one machine, at most to the time `until`, and serves the shard or the socket that
+    /// becomes ready.
     fn run_node(&mut self, index: usize, until: u64) -> Result<(), String> {
         let next = self.nodes[index].advance(until);
         self.set_time(self.nodes[index].world.time());

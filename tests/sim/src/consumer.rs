@@ -212,6 +212,7 @@ impl Consumer {
             min_bytes: self.profile.bytes_min,
             max_bytes: 1 << 20,
             session_id: session.map_or(0, |(id, _)| id),
+            // Epoch 0 opens a session, and -1 fetches without one.
             session_epoch: session.map_or(if in_session { 0 } else { -1 }, |(_, epoch)| epoch),
             ..FetchRequest::default()
         };

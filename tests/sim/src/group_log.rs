@@ -212,7 +212,9 @@ fn encode(records: &Records, log_start: i64, at_ms: i64) -> Option<Vec<u8>> {
 
     let count = i64::try_from(records.len()).ok()?;
     let mut trailer = b"MILLRGRP".to_vec();
+    // This is version 1, followed by four bytes of zeros.
     trailer.extend(1_u64.wrapping_shl(32).to_be_bytes());
+    // The replay's start, the snapshot's end and the log's start are all the same offset.
     for field in [log_start, log_start, log_start, at_ms, count] {
         trailer.extend(field.to_be_bytes());
     }

@@ -164,8 +164,8 @@ impl Groups {
     }
 
     /// Records that the broker is writing the deletion of these groups.
-    pub fn on_groups_deleted(&mut self, ends: &[DeletedGroup], time: u64) {
-        for DeletedGroup { group, was_consumer } in ends {
+    pub fn on_groups_deleted(&mut self, deleted: &[DeletedGroup], time: u64) {
+        for DeletedGroup { group, was_consumer } in deleted {
             if let Some(ledger) =
                 self.shared.ledgers.iter_mut().find(|ledger| ledger.name() == group)
             {

@@ -312,8 +312,7 @@ impl Keyed {
                 let length = usize::try_from(rng.between(1, bytes_max)).expect("small");
                 // A word has up to 16 hexadecimal digits, so the value has about `length` bytes.
                 let value = format!("{:x}", rng.word()).repeat(length / 16 + 1);
-                let tombstones_per_mille = 150;
-                let is_tombstone = rng.chance(tombstones_per_mille);
+                let is_tombstone = rng.chance(150);
                 Record { key, value: if is_tombstone { None } else { Some(value) } }
             })
             .collect();

@@ -59,6 +59,7 @@ impl Link {
     /// Like `connect`, but does not authenticate.
     pub fn connect_without_login<M>(world: &mut World<M>) -> Self {
         let addresses = u64::from(world.shard_count()) + 1;
+        // The time chooses the listener, so that no random generator is needed.
         let address = ListenerId(u16::try_from(world.time() % addresses).unwrap_or(0));
         Self::to(world, address)
     }
@@ -155,6 +156,7 @@ impl Link {
         }
 
         self.login_responses -= 1;
+        // In both login responses, the error code follows the correlation id.
         assert_eq!(frame.get(4..6), Some(&[0, 0][..]), "a login is refused: {frame:?}");
         self.receive(world)
     }
@@ -208,6 +210,7 @@ fn begin_tls() -> ClientConnection {
     tls
 }
 
+/// Sends the pending TLS records.
 fn send_records<M>(world: &mut World<M>, client: ClientId, tls: &mut ClientConnection) {
     let mut records = Vec::new();
     while tls.wants_write() {

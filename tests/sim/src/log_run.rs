@@ -21,6 +21,10 @@ use crate::plan::Plant;
 use crate::plant;
 use crate::record::{self, RecordId};
 
+/// The arguments of [`LogRun::open`], which say how the previous process ended.
+const AFTER_CLEAN_STOP: bool = true;
+const AFTER_CRASH: bool = false;
+
 const PARTITION: TopicPartition = TopicPartition { topic: 0, partition: 0 };
 const SHARD: ShardId = ShardId(0);
 const LOG_OWNER: u32 = 1;
@@ -335,6 +339,8 @@ impl LogRun {
         self.on_read_outcome(self.next_read, outcome);
     }
 
+    /// Starts the file read that the log has planned for the read with this number, or checks that
+    /// the log had a reason to return no data.
     fn on_read_outcome(&mut self, read: u32, outcome: ReadOutcome) {
         let Some(&(offset, limit)) = self.reads.get(&read) else { return };
         match outcome {
@@ -442,7 +448,7 @@ impl LogRun {
         self.world.kill();
         plant::corrupt(self.plant, &mut self.world, &mut self.rng);
 
-        self.open(false);
+        self.open(AFTER_CRASH);
         if has_sync_failed {
             self.on_loss();
         }
@@ -460,7 +466,7 @@ impl LogRun {
         plant::corrupt(self.plant, &mut self.world, &mut self.rng);
 
         self.boot += 1;
-        self.open(false);
+        self.open(AFTER_CRASH);
         self.on_loss();
     }
 
@@ -524,7 +530,7 @@ impl LogRun {
 
         self.ops.clear();
         self.world.kill();
-        self.open(true);
+        self.open(AFTER_CLEAN_STOP);
     }
 
     /// Reopens the log from the saved checkpoints. Writers resend their unacknowledged batches.
@@ -555,6 +561,7 @@ impl LogRun {
         self.log = Log::open(spec(&self.config), opening, self.world.now(), &mut self.ops);
     }
 
+    /// Submits the log's operations, waits for completions or a deadline, and handles the results.
     fn turn(&mut self) {
         self.turns += 1;
         let now = self.world.now();

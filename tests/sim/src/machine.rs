@@ -138,6 +138,7 @@ impl Machine {
         }
         if self.world.is_encrypted() {
             setup::secure(&mut setup);
+            // Every other process uses kernel TLS.
             setup.security.kernel_tls_bytes = (self.incarnations % 2 == 1).then_some(200);
         }
 

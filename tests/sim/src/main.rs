@@ -188,6 +188,7 @@ fn print_replay(seed: u64, kind: &str) {
 /// Runs the seeds, and returns how many found a violation.
 fn play_all(options: &Options) -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    // Without `--start` and `--seeds`, the clock's low 63 bits give seeds that have not run yet.
     let fresh = u64::try_from(clock & u128::from(u64::MAX >> 1)).unwrap_or_default();
     let first = options.start.unwrap_or(if options.seeds.is_some() { 0 } else { fresh });
     let count = options.seeds.unwrap_or(u64::MAX);

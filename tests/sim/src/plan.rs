@@ -206,8 +206,9 @@ impl Plan {
     pub fn of_power_losses(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x70_6F77_6572);
         let faults_end = rng.between(200, 900) * MS;
+        let has_groups = false;
         let mut plan = Self {
-            events: events(rng, faults_end, false),
+            events: events(rng, faults_end, has_groups),
             faults_end,
             settings: Vec::new(),
             wal_bytes: rng.between(2, 128) << 10,
@@ -250,8 +251,9 @@ impl Plan {
         };
 
         let faults_end = rng.between(150, 600) * MS;
+        let has_groups = true;
         let mut plan = Self {
-            events: events(rng, faults_end, true),
+            events: events(rng, faults_end, has_groups),
             faults_end,
             transactions: Some(profile.with_short_timeouts(rng)),
             uses_tls: false,
@@ -315,6 +317,7 @@ pub fn producer_profile(rng: &mut Rng) -> producer::Profile {
         2 => Guarantee::Once,
         _ => Guarantee::Any,
     };
+    // Idempotence needs `acks=all`, and only a producer that never retries uses `acks=0`.
     let acks = match (guarantee, rng.below(4)) {
         (Guarantee::OnceInOrder, _) | (Guarantee::Any, 0..=2) | (_, 0 | 1) => -1,
         (Guarantee::Once, 3) => 0,

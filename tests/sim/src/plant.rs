@@ -146,6 +146,7 @@ pub fn lose_deletions<M>(ops: &mut [Op<M>]) {
 
             let mut bytes = chunk.to_vec();
             for position in tombstones {
+                // This changes the group id's first letter.
                 bytes[position] = b'G';
             }
             *chunk = with_new_crc(bytes);
@@ -190,6 +191,7 @@ pub fn turn_markers<M>(world: &World<M>, ops: &mut [Op<M>]) {
                 continue;
             };
             let mut bytes = chunk.to_vec();
+            // The key's last byte is the marker's type, and 1 means commit.
             bytes[position + 4] = 1;
             *chunk = with_new_crc(bytes);
         }

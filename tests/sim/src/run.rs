@@ -415,14 +415,14 @@ impl Run {
 
     /// Restarts the broker with a nearly exhausted producer epoch, or kills it while a transaction ends.
     fn disrupt_transactions(&mut self) {
-        let initial_epoch =
+        let initial_segment =
             self.transactional.as_mut().and_then(Transactional::take_initial_segment);
         if self.phase != Phase::Faulty {
             return;
         }
 
         if !self.plan.has_moves()
-            && let Some((path, content)) = initial_epoch
+            && let Some((path, content)) = initial_segment
         {
             self.free_disk();
             self.stopping_since = None;
@@ -798,6 +798,7 @@ impl Run {
                 .is_empty()
     }
 
+    /// Describes the unfinished work. A change of this text counts as progress.
     fn unfinished(&self) -> String {
         let producers = self.producers.iter().filter(|producer| !producer.is_done()).count();
         let consumers = self.consumers.iter().filter(|consumer| !consumer.is_done(&self.oracle));

@@ -97,6 +97,7 @@ impl Script for Run {
         &mut self.cluster
     }
 
+    /// Also checks the replication factors, and counts the bytes of the moves that have finished.
     fn pause(&mut self, ms: u64) -> Checked {
         self.cluster.run(ms * MS)?;
         if let Some(short) = self.partitions().find(|state| state.replication_factor() != REPLICAS)
@@ -132,6 +133,7 @@ impl Run {
         self.check_records()
     }
 
+    /// Starts the first three nodes, creates the topics and fills the idle ones.
     fn begin(&mut self) -> Checked {
         for node in &mut self.cluster.nodes {
             node.world.coarsen();
@@ -182,6 +184,7 @@ impl Run {
 
     /// Kills a node for good, and returns the bytes that it had.
     fn lose_node(&mut self) -> Result<usize, String> {
+        // The first node is spared if it is the only controller.
         let first = usize::from(self.cluster.terms.control == Control::First);
         let node = first + self.cluster.rng.index(NODES - first);
         let bytes = self.bytes_on(id_of(node));
@@ -234,6 +237,7 @@ impl Run {
         Ok(())
     }
 
+    /// Waits until the balancer stays idle. Each node must then be within 10% of the mean load.
     fn await_balance(&mut self) -> Checked {
         // The gauges are those of the last round, which may not have seen the last change.
         let mut idle_checks = 0;
@@ -315,6 +319,8 @@ impl Run {
             && self.cluster.image().live_brokers().count() == self.remaining_nodes().count()
     }
 
+    /// Whether the cluster is healthy with its preferred leaders, and the balancer is neither
+    /// paused nor has moves planned.
     fn is_idle(&self) -> bool {
         let mut shards = self.remaining_nodes().flat_map(Node::counters);
         self.are_all_up()

@@ -175,11 +175,13 @@ impl Run {
             for step in script.iter().take(length) {
                 let remaining = targets.entry(step.key).or_default();
                 let mut has_succeeded = false;
+                // One pass uses up to about a third of the API's remaining targets.
                 for _ in 0..self.rng.index(3 + remaining.len() / 3).min(remaining.len()) {
                     let target = remaining.swap_remove(self.rng.index(remaining.len()));
                     has_succeeded = self.send(step, target)? == Some(0);
                     self.accepted_count += u64::from(has_succeeded);
                 }
+                // The later steps depend on this step's effect.
                 if !has_succeeded {
                     has_succeeded = self.send_valid(step)? == Some(0);
                 }

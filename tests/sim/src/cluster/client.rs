@@ -307,7 +307,8 @@ impl Client {
 }
 
 fn frame<R: Request>(request: &R) -> Vec<u8> {
-    request_frame(request, VERSION, 7, Some("sim"))
+    let correlation_id = 7;
+    request_frame(request, VERSION, correlation_id, Some("sim"))
 }
 
 /// Builds a batch of `count` records whose values and sequence numbers count up from `first`.

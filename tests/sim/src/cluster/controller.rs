@@ -29,7 +29,7 @@ use millrace_replication::record::{
     BrokerRegistrationChangeRecord, ConfigRecord, FeatureLevelRecord, PartitionChangeRecord,
     PartitionRecord, Record, RegisterBrokerRecord, TopicRecord,
 };
-use millrace_replication::{BrokerId, ImageDraft, directory};
+use millrace_replication::{BrokerId, ImageDraft, ResourceType, directory};
 use millrace_wire::{Reader, Uuid};
 
 use super::node::id_of;
@@ -464,13 +464,14 @@ impl Controller {
 
         records.extend(CONFIGS.map(|(name, value)| {
             Record::Config(ConfigRecord {
-                resource_type: 2,
+                resource_type: ResourceType::Topic.id(),
                 resource_name: TOPIC.to_owned(),
                 name: name.to_owned(),
                 value: Some(value.to_owned()),
             })
         }));
 
+        // Each partition's replicas start two nodes after those of the previous one.
         records.extend((0..PARTITIONS).zip((0..).step_by(2)).map(|(index, first)| {
             let replicas: Vec<BrokerId> =
                 (first..first + REPLICAS).map(|node| id_of(node % self.terms.nodes)).collect();

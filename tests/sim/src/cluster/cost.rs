@@ -65,7 +65,8 @@ impl MeasuredCluster {
             control,
             ..Parameters::scripted(0, nodes, Scenario::Measured).with_moves()
         };
-        let mut cluster = Self(Cluster::new(terms, false));
+        let is_traced = false;
+        let mut cluster = Self(Cluster::new(terms, is_traced));
         for node in &mut cluster.0.nodes {
             node.meter = Some(Meter { measure, has_planted_walk: false });
         }

@@ -80,8 +80,12 @@ impl Cluster {
             partition.leader == BrokerId::NONE && partition.isr == [id_of(index)]
         };
         if self.image().topics().flat_map(|topic| topic.partitions()).any(is_offline) {
-            let request =
-                ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
+            const UNCLEAN: i8 = 1;
+            let request = ElectLeadersRequest {
+                election_type: UNCLEAN,
+                topic_partitions: None,
+                timeout_ms: 1_000,
+            };
             self.call_node(0, &request, 2)?;
             self.nodes[index].stop();
         }

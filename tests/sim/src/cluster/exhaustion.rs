@@ -23,7 +23,8 @@ const TOPIC: &str = "wide";
 pub fn play(seed: u64, plant: Plant) -> Result<(), String> {
     let control = if seed.is_multiple_of(2) { Control::Joined } else { Control::Configured };
     let terms = Parameters { plant, control, ..Parameters::scripted(seed, 3, Scenario::Mixed) };
-    let mut cluster = Cluster::new(terms, false);
+    let is_traced = false;
+    let mut cluster = Cluster::new(terms, is_traced);
     for node in &mut cluster.nodes {
         node.descriptors_max = (plant != Plant::UncountedFiles).then_some(DESCRIPTORS);
     }

@@ -78,6 +78,7 @@ impl Cluster {
             Some(leader) if self.rng.chance(300) => leader,
             _ => any,
         };
+        // The other end of a network fault is any node or the model controller.
         let other = self.rng.index(self.terms.nodes + 1);
         let other = if other == self.terms.nodes { MODEL_CONTROLLER } else { other };
 

@@ -183,11 +183,13 @@ impl Run {
                 }
 
                 let index = self.cluster.rng.index(count - 1);
-                self.lose_segment(leader, index, !(is_crash && is_compacted));
+                let may_shorten = !(is_crash && is_compacted);
+                self.lose_segment(leader, index, may_shorten);
             }
             Fault::LostStart => self.lose_start(),
             Fault::LostEverywhere => {
-                (0..REPLICAS).for_each(|node| self.lose_segment(node, node + 1, true));
+                let may_shorten = true;
+                (0..REPLICAS).for_each(|node| self.lose_segment(node, node + 1, may_shorten));
             }
             Fault::FlippedBit => {
                 let index = self.cluster.rng.index(count);
@@ -239,6 +241,8 @@ impl Run {
         self.cluster.nodes[node].world.disk_mut().flip_bit(path, position);
     }
 
+    /// Keeps a node away while key 0 is deleted. Writes of key 1 roll the segments meanwhile, so
+    /// that compaction can remove the tombstone.
     fn fall_behind_compaction(&mut self) -> Result<(), String> {
         // The first node may be the only controller.
         let node = 1 + self.cluster.rng.index(REPLICAS - 1);

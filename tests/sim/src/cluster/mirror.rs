@@ -36,6 +36,9 @@ impl fmt::Debug for TopicPartition {
     }
 }
 
+/// The id of the only producer that uses no transactions.
+const IDEMPOTENT_PRODUCER: i64 = 0;
+
 /// The topic with transactions, which may get a second partition.
 const EVENTS: TopicPartition = TopicPartition { topic: "events", index: 0 };
 /// The compacted topic, which may be created at any time.
@@ -153,7 +156,7 @@ impl Run {
         }
         self.wait("the mirror is promoted", |run| run.state() == Some(State::Promoted))?;
 
-        self.maybe_inject_fault(300);
+        self.inject_fault_per_mille(300);
         let id = match early_id {
             Some(id) => id,
             None => self.producer_id()?,
@@ -164,7 +167,7 @@ impl Run {
     fn step(&mut self) -> Checked {
         match self.rng().below(20) {
             0..=10 => return self.change_source(),
-            11..=13 => self.maybe_inject_fault(1_000),
+            11..=13 => self.inject_fault_per_mille(1_000),
             14 | 15 => self.inject_source_fault(),
             16 => {
                 let is_paused = self.state() == Some(State::Paused);
@@ -187,6 +190,7 @@ impl Run {
     fn change_source(&mut self) -> Checked {
         let index = self.cluster.rng.index(self.models.len());
         let (&partition, model) = self.models.iter().nth(index).expect("it is in range");
+        // About a third of the draws give the end offset.
         let offset = self.cluster.rng.between(0, model.end.unsigned_abs() * 3 / 2);
         let offset = offset.cast_signed().min(model.end);
 
@@ -200,7 +204,7 @@ impl Run {
         }
     }
 
-    fn maybe_inject_fault(&mut self, per_mille: u32) {
+    fn inject_fault_per_mille(&mut self, per_mille: u32) {
         if self.rng().chance(per_mille) {
             self.heals_at = self.cluster.now + self.rng().below(2 * SECOND);
             self.cluster.inject_random_fault(self.heals_at);
@@ -224,7 +228,7 @@ impl Run {
         self.change_source()?;
         self.request(Action::Promote)?;
 
-        self.maybe_inject_fault(400);
+        self.inject_fault_per_mille(400);
         if self.rng().chance(300) {
             self.inject_source_fault();
         }
@@ -241,12 +245,12 @@ impl Run {
         self.set_segment_bytes(Side::Source, 30_000)?;
         self.pass(1_500)?;
         // This batch uses up the throttle for about ten seconds.
-        self.produce_batch(EVENTS, 0, 110)?;
+        self.produce_batch(EVENTS, IDEMPOTENT_PRODUCER, 110)?;
         self.pass(1_000)?;
 
         let input_end = self.models[&EVENTS].end;
         let output = *self.models.keys().next_back().expect("the first topic exists");
-        (0..4).try_for_each(|_| self.produce(output, 0))?;
+        (0..4).try_for_each(|_| self.produce(output, IDEMPOTENT_PRODUCER))?;
         self.commit(Side::Source, EVENTS, input_end)?;
 
         self.pass(6_000)?;
@@ -262,26 +266,26 @@ impl Run {
         // The model does not describe a source that has lost records, so nothing is written there.
         if self.rng().chance(300) && !has_diverged {
             // A consumer moves early, with an offset that may never be copied.
-            self.produce(EVENTS, 0)?;
+            self.produce(EVENTS, IDEMPOTENT_PRODUCER)?;
             self.commit(Side::Destination, EVENTS, self.models[&EVENTS].end)?;
         }
 
-        self.maybe_inject_fault(500);
+        self.inject_fault_per_mille(500);
         self.source_nodes().for_each(|index| self.cluster.nodes[index].kill(u64::MAX));
         self.request(Action::ForcePromote)?;
-        self.maybe_inject_fault(400);
+        self.inject_fault_per_mille(400);
         Ok(())
     }
 
     /// Puts an older disk into the source, which then reuses its offsets or stays short of them.
     fn lose_records(&mut self) -> Checked {
         self.request(Action::Resume)?;
-        self.produce(EVENTS, 0)?;
+        self.produce(EVENTS, IDEMPOTENT_PRODUCER)?;
         let index = self.source_nodes().start;
         let disk = self.cluster.nodes[index].copy_disk();
         let older = self.models.clone();
 
-        (0..2).try_for_each(|_| self.produce(EVENTS, 0))?;
+        (0..2).try_for_each(|_| self.produce(EVENTS, IDEMPOTENT_PRODUCER))?;
         self.wait_for_replicas(EVENTS, self.models[&EVENTS].end)?;
         self.request(Action::Pause)?;
         self.pass(2_500)?;
@@ -290,7 +294,7 @@ impl Run {
         self.cluster.nodes[index].restore_disk(&disk);
         let copied = std::mem::replace(&mut self.models, older);
         for _ in 0..6 * self.rng().below(2) {
-            self.produce(EVENTS, 0)?;
+            self.produce(EVENTS, IDEMPOTENT_PRODUCER)?;
         }
         self.models = copied;
 

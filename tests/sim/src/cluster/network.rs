@@ -15,6 +15,9 @@ use super::terms::Scenario;
 use super::{Cluster, MS};
 use crate::link::Socket;
 
+/// The position of the API key in a request that has its length prefix.
+const API_KEY_BYTES: std::ops::Range<usize> = 4..6;
+
 /// How the first record of a client's batch begins: its length, no key, and a value of eight bytes.
 const FIRST_RECORD: [u8; 8] = [0x1c, 0, 0, 0, 1, 0x10, 0, 0];
 /// A follower may fetch a corrupt batch once in this time on average, after an initial burst.
@@ -246,7 +249,7 @@ impl Cluster {
             // The Fetch requests of a starved follower are dropped.
             Peer::Server(to)
                 if self.network.starved == Some(Starved { follower: from, leader: to.node })
-                    && bytes.get(4..6) == Some(&(ApiKey::Fetch as i16).to_be_bytes()) => {}
+                    && bytes.get(API_KEY_BYTES) == Some(&(ApiKey::Fetch as i16).to_be_bytes()) => {}
             Peer::Server(to) if let Some(rewrite) = self.terms.plant.request_rewriter() => {
                 for frame in frames(buffer, &bytes) {
                     let packet = Packet::Bytes(to, rewrite(&frame).into());

@@ -144,6 +144,7 @@ impl Node {
         let Parameters { control, nodes, .. } = self.terms;
         // The source of a mirror is a cluster of its own.
         let first = if self.index < nodes { 0 } else { nodes };
+        // These are the controllers' machines, and the index in `LISTENERS` of their listener.
         let (controllers, listener) = match control {
             Control::First if self.terms.naming() == Naming::SoleVoter => (0..1, 1),
             Control::Joined if self.joins_all => (0..nodes, 0),

@@ -144,5 +144,6 @@ fn create(name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
 }
 
 fn frame<R: Request>(request: &R) -> Vec<u8> {
-    request_frame(request, R::VERSION_MAX, 7, Some("operator"))
+    let correlation_id = 7;
+    request_frame(request, R::VERSION_MAX, correlation_id, Some("operator"))
 }

@@ -152,6 +152,7 @@ impl Rules {
 
         let is_fenced = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.fenced);
         for (old, new) in partitions_of(&self.newest).zip(partitions_of(image)) {
+            // No epoch decreases, and a new leader has a new leader epoch.
             let follows = new.partition_epoch >= old.partition_epoch
                 && new.leader_epoch >= old.leader_epoch + i32::from(new.leader != old.leader);
             let is_sound = new.isr.iter().all(|id| new.replicas.contains(id))
@@ -278,9 +279,12 @@ impl Rules {
         for (index, log) in node.logs() {
             let end = log.committed_offset().0;
             let high_watermark = self.committed.get(&index).map_or(0, |prefix| prefix.end);
-            if end < high_watermark
-                && partitions_of(&self.newest)
+            let is_in_isr = || {
+                partitions_of(&self.newest)
                     .any(|partition| partition.index == index && partition.isr.contains(&id))
+            };
+            if end < high_watermark
+                && is_in_isr()
                 && !self.excused.contains(&self.registration(node.index))
                 && !self.is_stale(node.index)
             {

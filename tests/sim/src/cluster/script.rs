@@ -15,7 +15,8 @@ pub(super) trait Script {
 
     /// Sends a request on a new connection. Returns `None` if the node dies first.
     ///
-    /// It has no timeout, because a marker that arrived late would end another transaction.
+    /// It never abandons a request, because a marker that arrived late would end another
+    /// transaction. It is a violation if no response arrives within about 80 s.
     fn call_node<R: Request>(
         &mut self,
         node: usize,

@@ -23,6 +23,9 @@ use super::{MS, Parameters};
 use crate::link::{Link, Socket};
 use crate::transactional::Machines as _;
 
+/// The key type of FindCoordinator for a share coordinator.
+const SHARE_KEY: i8 = 2;
+
 const GROUP: &str = "queue";
 const STATE_TOPIC: &str = "__share_group_state";
 const STATE_PARTITIONS: i32 = 2;
@@ -138,7 +141,7 @@ impl ShareGroup {
             link.send(
                 world,
                 &FindCoordinatorRequest {
-                    key_type: 2,
+                    key_type: SHARE_KEY,
                     coordinator_keys: vec![key],
                     ..Default::default()
                 },

@@ -146,6 +146,7 @@ impl Parameters {
             && !self.is_scripted()
     }
 
+    /// Derives the naming from the seed. The residues are among those that select each `control`.
     pub(super) const fn naming(&self) -> Naming {
         match (self.control, self.seed % 16) {
             _ if self.is_scripted() || matches!(self.scenario, Scenario::Balance) => {
@@ -191,6 +192,7 @@ impl Parameters {
         Self {
             seed,
             plant,
+            // Four seeds in six have three nodes, one has four and one has five.
             nodes: REPLICAS + rng.index(6).saturating_sub(3),
             control,
             scenario,

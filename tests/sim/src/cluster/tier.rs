@@ -27,6 +27,11 @@ use super::{Cluster, HEALING_NS, MS, Parameters, SECOND};
 use crate::moves;
 use crate::outcome::Outcome;
 
+/// Makes [`Run::fetch`] use the isolation level `read_committed`.
+pub const READ_COMMITTED: bool = true;
+/// Makes [`Run::fetch`] use the isolation level `read_uncommitted`.
+pub const READ_UNCOMMITTED: bool = false;
+
 /// The tiered topic. It has one partition.
 pub const TIERED: &str = "tiered";
 /// The compacted topic. It has one partition.
@@ -86,7 +91,8 @@ pub struct Run {
 
 /// Runs the simulation of one seed.
 pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
-    let mut run = Run::new(seed, [1, 3, 3][Rng::new(seed).index(3)], report.is_some());
+    let nodes = [1, 3, 3][Rng::new(seed).index(3)];
+    let mut run = Run::new(seed, nodes, report.is_some());
     let violation = run.play().err();
     Outcome { acked_count: run.end().unsigned_abs(), ..run.cluster.finish(violation, report) }
 }
@@ -122,7 +128,8 @@ impl Run {
         // The election stops two nodes, which a quorum that is still forming may not survive.
         let Parameters { nodes, control, .. } = self.cluster.terms;
         let has_unclean = nodes > 1 && self.rng().chance(300) && control == Control::First;
-        self.begin(if has_unclean { 2 } else { 3 })?;
+        let replicas = if has_unclean { 2 } else { 3 };
+        self.begin(replicas)?;
         if self.rng().chance(200) {
             self.configure(&[("retention.bytes", "2500")])?;
         }

@@ -50,6 +50,7 @@ impl Watchdog {
         }
         self.due = world.time() + self.timeout.sample_ms() * MS;
 
+        // A directory's probe completes at once, unless its disk is stalled.
         for (dir, sample) in self.setup.dirs().zip(&mut self.dirs) {
             if self.plant == Plant::CachedProbe || !world.is_disk_stalled(&dir.path) {
                 sample.completions += 1;

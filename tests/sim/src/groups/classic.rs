@@ -276,7 +276,8 @@ impl Member {
         let version = classic.versions.join;
 
         let time = world.time();
-        let named = self.named_topics(shared, true);
+        let expands_regex = true;
+        let named = self.named_topics(shared, expands_regex);
         let ledger = &mut shared.ledgers[self.group];
         ledger.on_classic_sent(&request.member_id, Some(&owned), time);
         ledger.on_subscription_sent(&request.member_id, &named);
@@ -406,6 +407,7 @@ impl Member {
             let counts = shared.topics.iter().map(Topic::partitions).collect();
             let classic = self.classic();
             let is_returning = std::mem::take(&mut classic.is_returning);
+            // An empty list differs from the real counts, which makes `step_classic` rejoin.
             classic.assigned_partition_counts =
                 Some(if is_unsure && is_returning { Vec::new() } else { counts });
         }

@@ -572,6 +572,7 @@ impl Ledger {
         let PartitionHistory { candidates, superseded, .. } = histories.entry(tp).or_default();
         // A commit that had not ended by then may have taken effect afterwards.
         candidates.retain(|&other| {
+            // Number 0 is the state before any commit, which ended at time 0.
             let commit = other.checked_sub(1).map(|other| &commits[other]);
             let over = commit.map_or(Some(0), |commit| commit.over);
             let is_current = match number {

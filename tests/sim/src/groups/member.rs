@@ -387,6 +387,7 @@ impl Member {
         Ok(())
     }
 
+    /// Checks that no request has waited too long for its response.
     fn check_responses(&self, time: u64) -> Result<(), String> {
         let links = [&self.link, &self.fetch_link].into_iter().flatten();
         let oldest = links.filter_map(Link::waits_since).min();

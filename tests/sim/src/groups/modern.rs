@@ -100,6 +100,7 @@ impl Modern {
         self.forget();
     }
 
+    /// Drops the epoch and the assignment, so that the next heartbeat joins with the same id.
     fn forget(&mut self) {
         self.epoch = 0;
         self.target.clear();
@@ -247,7 +248,8 @@ impl Member {
         request.rebalance_timeout_ms = i32::try_from(self.profile.rebalance_ms).expect("short");
         request.server_assignor.clone_from(&self.modern().assignor);
 
-        let named = self.named_topics(shared, false);
+        let expands_regex = false;
+        let named = self.named_topics(shared, expands_regex);
         shared.ledgers[self.group].on_subscription_sent(&request.member_id, &named);
         self.modern().sent_topics = named;
     }

@@ -90,6 +90,7 @@ pub(super) fn fetched_offsets(
     };
 
     let mut offsets = Vec::new();
+    // Partitions with an error, and those of unknown topics, are left out.
     let mut add = |topic: Option<usize>, index: i32, offset, metadata: &Option<String>, code| {
         if let (Some(topic), Ok(partition), 0) = (topic, usize::try_from(index), code) {
             let tp = TopicPartition { topic, partition };
@@ -201,6 +202,8 @@ impl Member {
         self.send(world, shared, Call::Commit(numbers), &request, version);
     }
 
+    /// Reports each result to the ledger. `numbers` has the ledger's numbers of the commits, in the
+    /// order of the response.
     pub(super) fn on_committed(
         &mut self,
         time: u64,

@@ -255,6 +255,7 @@ fn group_members(
         } else {
             None
         };
+        // This is the version of ConsumerGroupHeartbeat, 0 or 1.
         let version = i16::from(rng.chance(700));
         let profile = member::Profile {
             group_id: template.name.clone(),
@@ -296,6 +297,7 @@ fn offset_versions(rng: &mut Rng, template: &GroupTemplate, is_static: bool) -> 
         return OffsetVersions { commit: 10, fetch: 10 };
     }
 
+    // Instance ids need version 7 of OffsetCommit, and member epochs version 9 of both requests.
     let (commit_min, fetch_min) = match (template.kind, is_static) {
         (Kind::Classic | Kind::Mixed, false) => (2, 1),
         (Kind::Classic | Kind::Mixed, true) => (7, 1),
@@ -319,6 +321,7 @@ fn subscription(rng: &mut Rng, template: &GroupTemplate, version: i16) -> Subscr
     Subscription::Topics(topics)
 }
 
+/// Draws the faults of a member with this `version` of ConsumerGroupHeartbeat, in time order.
 fn faults(rng: &mut Rng, template: &GroupTemplate, version: i16) -> VecDeque<(u64, Fault)> {
     let mut faults = Vec::new();
     let is_mixed = template.kind == Kind::Mixed;

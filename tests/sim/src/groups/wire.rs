@@ -43,7 +43,8 @@ pub(super) fn subscribed(metadata: &[u8]) -> Result<Vec<String>, WireError> {
     let mut reader = Reader::new(metadata);
     // This skips the version.
     reader.i16()?;
-    let count = reader.array_count(2)?.unwrap_or(0);
+    let name_bytes_min = 2;
+    let count = reader.array_count(name_bytes_min)?.unwrap_or(0);
 
     let mut topics = Vec::new();
     for _ in 0..count {
@@ -55,6 +56,7 @@ pub(super) fn subscribed(metadata: &[u8]) -> Result<Vec<String>, WireError> {
 /// Encodes a consumer's assignment.
 pub(super) fn assignment(named: &PartitionsByName) -> Bytes {
     let mut writer = Writer::new();
+    // The version is followed by the partitions and the user data.
     writer.i16(1);
     write_named(&mut writer, named);
     writer.nullable_bytes(None);
@@ -71,10 +73,11 @@ pub(super) fn assigned(bytes: &[u8]) -> Result<PartitionsByName, WireError> {
     let mut reader = Reader::new(bytes);
     // This skips the version.
     reader.i16()?;
-    for _ in 0..reader.array_count(6)?.unwrap_or(0) {
+    let topic_bytes_min = 6;
+    for _ in 0..reader.array_count(topic_bytes_min)?.unwrap_or(0) {
         let topic = reader.nullable_string()?.unwrap_or_default().to_owned();
         let mut partitions = BTreeSet::new();
-        for _ in 0..reader.array_count(4)?.unwrap_or(0) {
+        for _ in 0..reader.array_count(size_of::<i32>())?.unwrap_or(0) {
             partitions.insert(reader.i32()?);
         }
         named.insert(topic, partitions);

@@ -254,7 +254,9 @@ impl Auditor {
         let reading = &mut self.reading;
         if let Some((read_range, history)) = reading.read_range.take().zip(history) {
             let epochs = history.model(reading.partition, read_range).epochs;
-            let expected = epochs.iter().map(|(id, epoch)| (*id, i32::from(*epoch), -1));
+            const NO_OPEN_TRANSACTION: i64 = -1;
+            let expected =
+                epochs.iter().map(|(id, epoch)| (*id, i32::from(*epoch), NO_OPEN_TRANSACTION));
             let reported = part.active_producers.iter();
             let reported = reported.map(|producer| {
                 (producer.producer_id, producer.producer_epoch, producer.current_txn_start_offset)

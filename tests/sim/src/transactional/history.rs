@@ -250,6 +250,7 @@ impl History {
                     ));
                 }
 
+                // The coordinator's last state before the append must permit it.
                 let before = states.partition_point(|(order, _)| *order < written.order);
                 if let Some((_, state)) = states[..before].last()
                     && !allows(state, index, written)
@@ -269,6 +270,7 @@ fn is_index_right(disk: &Disk, index: i32, model: &Model, entries: &[AbortedTxn]
         let entry =
             entries.next_if(|entry| (entry.producer_id.0, entry.last_offset.0) == (*id, range.end));
         let first = entry.map_or(range.end, |entry| entry.first_offset.0);
+        // An entry may start late or be missing only if the records that it omits are gone.
         first == range.start
             || first > range.start && !has_records(disk, index, *id, &(range.start..first))
     });
@@ -296,6 +298,7 @@ fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bo
 /// Whether a transition of the coordinator is valid, including its change of the id and the epoch.
 fn may_follow(before: &TransactionLogValue, next: &TransactionLogValue) -> bool {
     let rise = i32::from(next.producer_epoch) - i32::from(before.producer_epoch);
+    // The epochs of different producer ids are not comparable.
     let rise = (next.producer_id == before.producer_id).then_some(rise);
     // A producer whose epochs are exhausted gets a new id with epoch 0.
     let is_renewed =

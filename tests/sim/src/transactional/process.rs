@@ -238,6 +238,7 @@ impl Process {
             self.route_to(machines, &step);
         }
         if self.is_pipelined(position + 1) {
+            // The next batch follows within half a millisecond, and often much sooner.
             self.connection.wake =
                 machines.time() + 1 + (self.rng.below(MS / 2) >> self.rng.below(6));
         }

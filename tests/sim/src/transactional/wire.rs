@@ -113,8 +113,9 @@ pub(super) fn initial_segment(producer_epoch: i16) -> (PathBuf, Vec<u8>) {
         transaction_last_update_timestamp_ms: TIMESTAMP_MS,
         ..TransactionLogValue::default()
     };
-    value.i16(1);
-    state.encode(&mut value, 1);
+    let version = 1;
+    value.i16(version);
+    state.encode(&mut value, version);
 
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(TIMESTAMP_MS, Some(&key.into_vec()), Some(&value.into_vec()), &[]);
@@ -135,10 +136,13 @@ pub(super) fn init_request(before: Option<(i64, i16)>, timeout_ms: i32) -> InitP
 
 /// Builds the request that lowers `transaction.version` to 1, or raises it to 2.
 pub(super) fn version_request(level: i16) -> UpdateFeaturesRequest {
+    const UPGRADE: i8 = 1;
+    const SAFE_DOWNGRADE: i8 = 2;
+
     let update = FeatureUpdateKey {
         feature: "transaction.version".to_owned(),
         max_version_level: level,
-        upgrade_type: if level == 2 { 1 } else { 2 },
+        upgrade_type: if level == 2 { UPGRADE } else { SAFE_DOWNGRADE },
         ..FeatureUpdateKey::default()
     };
     UpdateFeaturesRequest { feature_updates: vec![update], ..UpdateFeaturesRequest::default() }
@@ -240,7 +244,7 @@ pub(super) fn offset_fetch_request() -> OffsetFetchRequest {
 pub(super) fn log_start_request(partition: i32) -> ListOffsetsRequest {
     let part = ListOffsetsPartition {
         partition_index: partition,
-        timestamp: -2,
+        timestamp: crate::consumer::EARLIEST,
         ..ListOffsetsPartition::default()
     };
     let topic = ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![part] };

@@ -14,6 +14,7 @@ const KEPT: [&str; 2] = ["a", "c"];
 fn start(seed: u64, log_dirs: &[&'static str]) -> Machine {
     let plan = Plan { faults: Faults::none(), shards: 2, wal_bytes: 1 << 20, ..Plan::of_seed(0) };
     let mut machine = Machine::new(&Plan { seed, ..plan });
+    // The log directories take effect in the process that the kill starts.
     machine.set_log_dirs(log_dirs);
     machine.kill();
     run_for(&mut machine, 2_000);

@@ -4,7 +4,9 @@
 use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_sim::cluster::tier::{COMPACTED, Checked, Run, TIERED, play};
+use millrace_sim::cluster::tier::{
+    COMPACTED, Checked, READ_COMMITTED, READ_UNCOMMITTED, Run, TIERED, play,
+};
 use millrace_sim::consumer::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
 };
@@ -14,7 +16,9 @@ use millrace_tier::format::{LOG, Manifest, ObjectId};
 pub(crate) const NOW_MS: i64 = 1_767_225_600_000;
 
 pub(crate) fn started(nodes: usize) -> Checked<Run> {
-    let mut run = Run::new(0, nodes, false);
+    let seed = 0;
+    let is_traced = false;
+    let mut run = Run::new(seed, nodes, is_traced);
     run.begin(nodes).map(|()| run)
 }
 
@@ -33,8 +37,9 @@ pub(crate) fn set_store_down(run: &Run) {
     run.store.lock().faults.unavailable = 1_000;
 }
 
+/// Returns the error code of a fetch from the tiered topic's leader.
 pub(crate) fn error_at(run: &mut Run, offset: i64) -> Checked<Option<ErrorCode>> {
-    let data = run.fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, false)?;
+    let data = run.fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, READ_UNCOMMITTED)?;
     Ok(ErrorCode::from_code(data[0].error_code))
 }
 
@@ -186,7 +191,7 @@ fn local_and_remote_partitions_share_the_size_limit() -> Checked {
     for order in [[(TIERED, 0), (COMPACTED, 0)], [(COMPACTED, 0), (TIERED, 0)]] {
         for limit in [1_u16, 350] {
             let records: Vec<_> = run
-                .fetch(0, &order, limit.into(), false)?
+                .fetch(0, &order, limit.into(), READ_UNCOMMITTED)?
                 .into_iter()
                 .filter_map(|data| data.records)
                 .collect();
@@ -209,7 +214,7 @@ fn a_committed_read_makes_few_requests_however_far_the_marker_is() -> Checked {
 
     run.settle()?;
     let before = run.store.lock().requests;
-    let data = run.fetch(0, &[(TIERED, 0)], 1, true)?.remove(0);
+    let data = run.fetch(0, &[(TIERED, 0)], 1, READ_COMMITTED)?.remove(0);
     assert_eq!(data.aborted_transactions.map(|aborted| aborted.len()), Some(1));
     assert!(run.store.lock().requests - before <= 4);
     Ok(())

@@ -64,6 +64,7 @@ impl Connections {
     ) -> Checked<Option<Value>> {
         let Layout { key, version, .. } = layout;
         let mut writer = Writer::new();
+        // `finish_frame` replaces this with the frame's length.
         writer.i32(0);
         RequestHeader { key, version, correlation_id: 0, client_id: Some(client_id) }
             .encode(&mut writer);
@@ -76,7 +77,8 @@ impl Connections {
             let decoded = decode(layout, &received, cluster.terms.plant).map_err(|error| {
                 format!("a client cannot decode the response to {key:?} {version}: {error}")
             })?;
-            if !REDIRECTS.map(ErrorCode::code).contains(&response.insert(decoded).error_code()) {
+            let code = response.insert(decoded).error_code();
+            if !REDIRECTS.map(ErrorCode::code).contains(&code) {
                 break;
             }
             self.node = (self.node + 1) % cluster.nodes.len();
@@ -129,6 +131,7 @@ impl Connections {
 
         let start = cluster.now;
         while cluster.now < start + TIMEOUT_NS && !link.has_ended(&cluster.nodes[node].world) {
+            // The polling interval grows with the time waited.
             cluster.run(MS + (cluster.now - start) / 16)?;
             if let Some(response) = link.receive(&mut cluster.nodes[node].world) {
                 self.links.insert((node, purpose), link);

@@ -184,12 +184,15 @@ impl Session {
             "partition_epoch" => Value::Int(partition?.partition_epoch.into()),
             "features" => features(template)?,
             "share_key" => Value::Text(format!("group:{}:0", Uuid(7))),
-            "records" => self.batch(false),
-            "transactional_records" => self.batch(true),
+            "records" | "transactional_records" => {
+                let is_transactional = name == "transactional_records";
+                self.batch(is_transactional)
+            }
             "metadata" => subscription(topic),
             "assignment" => Value::Bytes(write_assignment(0, &[(topic, vec![0])]).to_vec()),
             "request_data" => {
                 let frame = request_frame(&DescribeQuorumRequest::default(), 0, 0, None);
+                // An embedded request has no length prefix.
                 Value::Bytes(frame[4..].to_vec())
             }
             _ => self.variables.get(name)?.clone(),
@@ -230,6 +233,7 @@ fn features(template: Template<'_>) -> Option<Value> {
     let Template { layout, image, .. } = template;
     let list = layout.fields(&layout.request()).find(|field| field.name == "features")?;
     let features = image.broker(BrokerId(1))?.features.iter().map(|feature| {
+        // These are the name, and the lowest and the highest supported version.
         let values = [Value::Text(feature.name.clone()), Value::Int(0), Value::Int(99)];
         Value::Struct(layout.fields(&list.kind).zip(values).collect())
     });

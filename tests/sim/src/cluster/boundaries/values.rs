@@ -35,10 +35,11 @@ pub(in crate::cluster) fn pick<T: Clone>(rng: &mut Rng, choices: &[T]) -> T {
 /// Returns a boundary value of an integer of `width` bytes, or a neighbor of its current value.
 fn boundary_integer(rng: &mut Rng, width: usize, current: i64) -> i64 {
     let max = i64::MAX >> (64 - 8 * width);
+    let min = !max;
     let narrower = i64::MAX >> (64 - 4 * width);
     let small = rng.below(12).cast_signed() - 6;
     let neighbor = current.wrapping_add(pick(rng, &[-1, 1]));
-    pick(rng, &[max, max, max, max - 1, !max, !max, narrower, narrower + 1, -1, 0, small, neighbor])
+    pick(rng, &[max, max, max, max - 1, min, min, narrower, narrower + 1, -1, 0, small, neighbor])
 }
 
 /// Replaces a big-endian integer with a boundary value.
@@ -91,6 +92,7 @@ fn mutate_value(rng: &mut Rng, layout: Layout, kind: &Type, value: &mut Value) {
 /// Empties a list, repeats an element, or changes one.
 fn mutate_list(rng: &mut Rng, layout: Layout, kind: &Type, items: &mut Vec<Value>) {
     let Some(mut first) = items.first().cloned() else { return };
+    // The last case would have no effect on a struct.
     match rng.below(if kind.structure().is_some() { 4 } else { 8 }) {
         0 => items.clear(),
         1 => items.push(first),
@@ -112,6 +114,8 @@ fn mutate_list(rng: &mut Rng, layout: Layout, kind: &Type, items: &mut Vec<Value
     }
 }
 
+/// Usually changes one record batch, if there is any. Otherwise it changes the length, or four
+/// bytes at an even position.
 fn mutate_bytes(rng: &mut Rng, bytes: &mut Vec<u8>) {
     let sizes: Vec<usize> = BatchIter::new(bytes).map(|batch| batch.bytes.len()).collect();
     if !sizes.is_empty() && rng.chance(900) {

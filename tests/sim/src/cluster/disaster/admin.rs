@@ -35,6 +35,7 @@ pub(super) fn policy_settings(policy: Policy, rng: &mut Rng) -> Vec<Setting> {
         Policy::Local => Vec::new(),
         Policy::Tiered => vec![
             ("remote.storage.enable", "true"),
+            // With -2, the local limit is that of `retention.bytes`.
             ("local.retention.bytes", if rng.chance(500) { "300" } else { "-2" }),
         ],
         Policy::Compacted => {

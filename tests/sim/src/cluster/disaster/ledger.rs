@@ -183,6 +183,7 @@ impl Ledger {
             if !entry.is_obsolete {
                 return Err(format!("{topic} has lost {record:?} without a report"));
             }
+            // Compaction has removed the record, so no older value of its key may be the latest.
             if last_lost.get(&record.key).is_some_and(|id| *id > record.id) {
                 continue;
             }

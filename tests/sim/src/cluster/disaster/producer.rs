@@ -20,7 +20,8 @@ const KEYS: u8 = 8;
 
 /// Returns a record's value. A tombstone has none, so the timestamp holds the id too.
 pub(super) fn value_of(id: u32) -> Vec<u8> {
-    RecordId { producer: 0, number: id }.value(24)
+    let value_bytes = 24;
+    RecordId { producer: 0, number: id }.value(value_bytes)
 }
 
 /// One epoch of a producer id.
@@ -163,7 +164,8 @@ impl Producers {
         if commits {
             self.committed_count += 1;
             for (topic, records) in batches {
-                ledger.acknowledge(topic, &records, true);
+                let is_transaction = true;
+                ledger.acknowledge(topic, &records, is_transaction);
             }
         }
         Ok(())
@@ -185,7 +187,8 @@ impl Producers {
 
         for &topic in topics {
             let records = session.send(site, ledger, topic)?;
-            ledger.acknowledge(topic, &records, false);
+            let is_transaction = false;
+            ledger.acknowledge(topic, &records, is_transaction);
         }
         Ok(())
     }

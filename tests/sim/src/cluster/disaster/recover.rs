@@ -69,6 +69,7 @@ impl Run {
     /// Runs `millrace transaction abort-hanging`, as the recovery advises. The coordinator has no
     /// open transaction at this point.
     fn abort_hanging(&mut self, topic: Topic) -> Checked {
+        // This waits until the partition has a leader that responds.
         self.site.latest_offset(Side::Main, topic)?;
         let topics = vec![TopicRequest { name: topic.to_owned(), partition_indexes: vec![0] }];
         let request = DescribeProducersRequest { topics };

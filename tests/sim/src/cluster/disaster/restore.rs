@@ -36,6 +36,7 @@ impl Restoration {
                 if backed_up.get(topic).is_some_and(|earlier| record.offset < *earlier) {
                     return Err(format!("the bucket no longer has {record:?} of {topic}"));
                 }
+                // The records of these topics count as the groups' output.
                 if [TIERED, COMPACTED].contains(&topic) {
                     for group in &mut *groups {
                         group.lose_output(record.id);

@@ -132,6 +132,7 @@ impl Site {
             if let Some(value) = attempt(self)? {
                 return Ok(value);
             }
+            // The pause grows with the time waited.
             self.pause(10 + (self.cluster.now - start) / MS / 8)?;
         }
         Err(format!("it never happens that {goal}: {}", controller::describe(self.cluster.image())))

@@ -14,7 +14,7 @@ use millrace_engine::batch::MAGIC_AT;
 use millrace_engine::{BatchIter, BatchView, ProducerId, RecordIter, TxnOutcome, end_txn_of};
 use millrace_mirror::protocol::Action;
 
-use super::client::batch;
+use super::client::first_batch;
 use super::{Checked, KEYED, Model, Run, Side, TopicPartition};
 use crate::consumer::EARLIEST;
 
@@ -174,7 +174,7 @@ impl Run {
                 continue;
             }
 
-            let new_batch = batch(self.rng(), producer, 0, false, 1);
+            let new_batch = first_batch(self.rng(), producer);
             let offset = self.append(Side::Destination, partition, &new_batch)?;
             let start = self.list_offset(Side::Destination, partition, EARLIEST)?;
             let (log, stable) = self.read(Side::Destination, partition, start..offset + 1)?;
@@ -190,6 +190,8 @@ impl Run {
             )?;
             require(stable > offset, partition, format_args!("a transaction is open at {stable}"))?;
 
+            // A promotion adds only abort markers. Those of a planned one belong to no real
+            // producer.
             let are_markers = added.iter().all(|batch| {
                 end_txn_of(batch)
                     .ok()

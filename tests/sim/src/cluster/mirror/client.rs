@@ -12,9 +12,10 @@ use millrace_net::messages::{
     list_offsets, offset_commit, offset_fetch, produce, write_txn_markers as markers,
 };
 use millrace_net::{ErrorCode, Request};
+use millrace_replication::ResourceType;
 use millrace_world::Rng;
 
-use super::{Checked, EVENTS, KEYED, Model, Run, Side, TopicPartition};
+use super::{Checked, EVENTS, IDEMPOTENT_PRODUCER, KEYED, Model, Run, Side, TopicPartition};
 use crate::cluster::node::{id_of, leader_index};
 use crate::cluster::script::Script as _;
 use crate::cluster::tier::EARLY_MS;
@@ -31,13 +32,7 @@ fn coordinator() -> TopicPartition {
 }
 
 /// Builds a batch of a producer with a base sequence. Its records have one of four keys.
-pub(super) fn batch(
-    rng: &mut Rng,
-    id: i64,
-    base_sequence: i32,
-    transactional: bool,
-    count: i32,
-) -> Bytes {
+fn batch(rng: &mut Rng, id: i64, base_sequence: i32, transactional: bool, count: i32) -> Bytes {
     let producer = ProducerStamp { id: ProducerId(id), epoch: 0, base_sequence };
     let flags = BatchFlags { transactional, ..BatchFlags::default() };
     let mut builder = BatchBuilder::new(BatchSpec { flags, producer, ..BatchSpec::default() });
@@ -47,6 +42,13 @@ pub(super) fn batch(
         builder.append(EARLY_MS, Some(&[value[0] % 4]), Some(&value), &[]);
     }
     builder.build().expect("it is not compressed")
+}
+
+/// Builds the first batch of an idempotent producer, with one record.
+pub(super) fn first_batch(rng: &mut Rng, producer: i64) -> Bytes {
+    let base_sequence = 0;
+    let is_transactional = false;
+    batch(rng, producer, base_sequence, is_transactional, 1)
 }
 
 fn produce_request(partition: TopicPartition, batch: &Bytes) -> produce::ProduceRequest {
@@ -159,7 +161,7 @@ impl Run {
             create_topics::CreateTopicsRequest { topics: vec![topic], ..Default::default() };
         self.retry(Side::Source, partition, &request, 5, |response| response.topics[0].error_code)?;
         // The first write adds the partition to the model.
-        self.produce(partition, 0)
+        self.produce(partition, IDEMPOTENT_PRODUCER)
     }
 
     pub(super) fn add_partition(&mut self) -> Checked {
@@ -174,7 +176,7 @@ impl Run {
         };
 
         self.retry(Side::Source, EVENTS, &request, 2, |response| response.results[0].error_code)?;
-        self.produce(TopicPartition { index: 1, ..EVENTS }, 0)
+        self.produce(TopicPartition { index: 1, ..EVENTS }, IDEMPOTENT_PRODUCER)
     }
 
     pub(super) fn set_segment_bytes(&mut self, side: Side, bytes: u32) -> Checked {
@@ -184,7 +186,7 @@ impl Run {
             value: Some(bytes.to_string()),
         };
         let resources = vec![configs::AlterConfigsResource {
-            resource_type: 2,
+            resource_type: ResourceType::Topic.id(),
             resource_name: EVENTS.topic.to_owned(),
             configs: vec![size],
         }];
@@ -212,7 +214,7 @@ impl Run {
                 elect_leaders::ElectLeadersRequest { topic_partitions: None, ..Default::default() };
             self.call_node(self.source_nodes().start, &request, 2)?;
         }
-        self.produce(EVENTS, 0)
+        self.produce(EVENTS, IDEMPOTENT_PRODUCER)
     }
 
     pub(super) fn producer_id(&mut self) -> Checked<i64> {
@@ -235,8 +237,11 @@ impl Run {
     }
 
     pub(super) fn produce(&mut self, partition: TopicPartition, producer: i64) -> Checked {
-        let count =
-            if partition == KEYED || producer == 0 { 1 } else { [1, 2, 3][self.rng().index(3)] };
+        let count = if partition == KEYED || producer == IDEMPOTENT_PRODUCER {
+            1
+        } else {
+            [1, 2, 3][self.rng().index(3)]
+        };
         self.produce_batch(partition, producer, count)
     }
 
@@ -259,6 +264,7 @@ impl Run {
         self.update_model(partition, offset + 1)
     }
 
+    /// Writes a batch without updating the model, and returns its base offset.
     pub(super) fn append(
         &mut self,
         side: Side,
@@ -273,7 +279,8 @@ impl Run {
     }
 
     pub(super) fn expect_read_only(&mut self) -> Checked {
-        let request = produce_request(EVENTS, &batch(self.rng(), 7, 0, false, 1));
+        let unused_producer = 7;
+        let request = produce_request(EVENTS, &first_batch(self.rng(), unused_producer));
         match self.call(Side::Destination, EVENTS, &request, 9)? {
             Some(response) if response.responses[0].partition_responses[0].error_code == 0 => {
                 Err("a mirrored topic accepts a producer's batch".to_owned())

@@ -49,6 +49,7 @@ impl Node {
             }
         };
 
+        // The settings alone do not make such a node a member. Startup decides that.
         if role.has_broker {
             setup.controller_quorum = ControllerQuorum::new(named, Ok(membership.clone()));
             setup.membership = None;

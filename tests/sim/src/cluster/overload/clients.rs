@@ -7,6 +7,7 @@ use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_replication::ResourceType;
 use millrace_world::{ClientId, Rng, World};
 
 use super::TOPIC;
@@ -136,6 +137,7 @@ impl LoadClient {
         Ok(())
     }
 
+    /// Returns the frames of the next burst.
     fn burst(&self, rng: &mut Rng) -> Vec<Vec<u8>> {
         let mut mixed = |codec| {
             let sizes = [10, 5_000, 20_000, 70_000];
@@ -186,7 +188,7 @@ fn produce(codec: Codec, value_bytes: usize) -> Vec<u8> {
 /// Returns a request whose response repeats many long names.
 fn describe_configs() -> Vec<u8> {
     let resource = |number| DescribeConfigsResource {
-        resource_type: 2,
+        resource_type: ResourceType::Topic.id(),
         resource_name: format!("{number:0200}"),
         configuration_keys: None,
     };

@@ -235,6 +235,7 @@ impl Worker {
 }
 
 impl Session {
+    /// Reports one partition's confirmed acknowledgements and acquired records to the ledger.
     fn on_partition(
         &mut self,
         nodes: &Nodes<'_>,
@@ -253,12 +254,13 @@ impl Session {
 
         let tenure = tenure(&nodes.all[self.node], index);
         for range in &data.acquired_records {
-            for id in (range.first_offset..=range.last_offset).map(|offset| (index, offset)) {
+            for offset in range.first_offset..=range.last_offset {
+                let id = (index, offset);
                 self.records_max -= 1;
                 if self.records_max < 0 {
                     return Err(format!("record {id:?} exceeds a strict record limit"));
                 }
-                if !offsets.contains(&id.1) {
+                if !offsets.contains(&offset) {
                     return Err(format!("record {id:?} is acquired, but is not in the response"));
                 }
 

@@ -8,6 +8,7 @@ use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use millrace_replication::ResourceType;
 use millrace_replication::controller::tier::SUPERSEDED;
 use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
 
@@ -92,7 +93,11 @@ impl Run {
     pub fn configure_broker(&mut self, id: &str, name: &str, value: &str) -> Checked {
         let value = Some(value.to_owned());
         let configs = vec![AlterableConfig { name: name.to_owned(), config_operation: 0, value }];
-        let resource = AlterConfigsResource { resource_type: 4, resource_name: id.into(), configs };
+        let resource = AlterConfigsResource {
+            resource_type: ResourceType::Broker.id(),
+            resource_name: id.into(),
+            configs,
+        };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
         self.retry(TIERED, &request, 1, |response| {
@@ -104,6 +109,7 @@ impl Run {
     pub fn commit_and_upload(&mut self, committed_offset: i64) -> Checked {
         let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
         let id = self.retry(TIERED, &find, 3, |response| usize::try_from(response.node_id).ok())?;
+        let coordinator = id - 1;
         let before = self.uploaded_commits()?;
 
         let partitions =
@@ -116,7 +122,7 @@ impl Run {
             ..Default::default()
         };
         self.until("the offset is committed", |run| {
-            let response = run.call(id - 1, &request, 8)?;
+            let response = run.call(coordinator, &request, 8)?;
             Ok(response.filter(|response| response.topics[0].partitions[0].error_code == 0))
         })?;
 

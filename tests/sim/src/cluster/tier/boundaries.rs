@@ -127,8 +127,11 @@ impl Run {
 
 /// Overwrites one field of an object. Most fields have four or eight bytes.
 fn with_boundary(rng: &mut Rng, key: &str, content: &[u8]) -> Vec<u8> {
-    let mut content = content[..content.len() - 4].to_vec();
+    const CRC_BYTES: usize = 4;
+
+    let mut content = content[..content.len() - CRC_BYTES].to_vec();
     let body = &mut content[HEADER_BYTES + key.len()..];
+    // The mask aligns the start to four or two bytes.
     let start = rng.index(body.len()) & pick(rng, &[!3, !3, !1]);
     let end = body.len().min(start + pick(rng, &[4, 8, 8]));
     overwrite_integer(rng, &mut body[start..end]);

@@ -24,12 +24,16 @@ use millrace_net::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
 use millrace_net::{ErrorCode, Request};
+use millrace_replication::ResourceType;
 
 use super::model::{EARLY_MS, KeyedRecord, is_aborted};
-use super::{COMPACTED, Checked, Run, TIERED};
+use super::{COMPACTED, Checked, READ_UNCOMMITTED, Run, TIERED};
 use crate::cluster::node::{id_of, leader_index};
 use crate::cluster::script::Script as _;
 use crate::consumer::{EARLIEST, LATEST, MAX_TIMESTAMP};
+
+/// The key type of FindCoordinator for a transaction coordinator.
+const TRANSACTION_KEY: i8 = 1;
 
 /// The ids of the transactional producers. Producer 0 is only idempotent.
 pub(super) const TRANSACTIONAL: [i64; 2] = [1, 2];
@@ -70,8 +74,11 @@ impl Run {
     pub fn begin(&mut self, replicas: usize) -> Checked {
         self.wait_for_replicas()?;
         // This creates the coordinators' topic, without which transactional writes are rejected.
-        let find =
-            FindCoordinatorRequest { key: "sim".to_owned(), key_type: 1, ..Default::default() };
+        let find = FindCoordinatorRequest {
+            key: "sim".to_owned(),
+            key_type: TRANSACTION_KEY,
+            ..Default::default()
+        };
         self.retry(TIERED, &find, 3, |response| (response.error_code == 0).then_some(()))?;
         self.create_topics(replicas)
     }
@@ -136,7 +143,7 @@ impl Run {
             value: Some(value.to_owned()),
         });
         let resource = AlterConfigsResource {
-            resource_type: 2,
+            resource_type: ResourceType::Topic.id(),
             resource_name: topic.to_owned(),
             configs: configs.collect(),
         };
@@ -217,13 +224,15 @@ impl Run {
             let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
             builder.append(EARLY_MS, Some(&[key]), value.as_ref().map(std::slice::from_ref), &[]);
 
-            let offset =
-                self.append(COMPACTED, &builder.build().expect("it is not compressed"), false)?;
+            let batch = builder.build().expect("it is not compressed");
+            let is_transactional = false;
+            let offset = self.append(COMPACTED, &batch, is_transactional)?;
             self.model.keyed.push((offset, key, value));
         }
         Ok(())
     }
 
+    /// Writes a batch, and returns its base offset.
     fn append(&mut self, topic: &str, batch: &Bytes, is_transactional: bool) -> Checked<i64> {
         let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.clone()) }];
         let topic_data =
@@ -282,7 +291,8 @@ impl Run {
     /// Fetches from the leader until it returns records.
     pub fn fetch_records(&mut self, topic: &str, offset: i64) -> Checked<Bytes> {
         self.until(&format!("offset {offset} of {topic} is read"), |run| {
-            let data = run.fetch(run.leader(topic), &[(topic, offset)], 1 << 20, false)?.pop();
+            let data =
+                run.fetch(run.leader(topic), &[(topic, offset)], 1 << 20, READ_UNCOMMITTED)?.pop();
             Ok(data.and_then(|data| data.records).filter(|records| !records.is_empty()))
         })
     }
@@ -359,6 +369,7 @@ impl Run {
         }
 
         self.check_timestamp_search(self.model.timestamp_near(self.end() / 2))?;
+        // The reversal makes the first of several equal timestamps win.
         let largest =
             self.model.batches.iter().rev().max_by_key(|batch| batch.header.max_timestamp);
         let expected = largest.map_or(-1, |batch| batch.header.base_offset.0);

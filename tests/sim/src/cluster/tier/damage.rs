@@ -11,7 +11,7 @@ use millrace_tier::inspect::{self, Catalog};
 use millrace_tier::{manifest, repair};
 
 use super::model::latest_values;
-use super::{COMPACTED, Checked, PerTopic, Run, TIERED};
+use super::{COMPACTED, Checked, PerTopic, READ_COMMITTED, Run, TIERED};
 use crate::consumer::{EARLIEST, LATEST};
 
 impl Run {
@@ -94,7 +94,11 @@ impl Run {
 
     /// Deletes or alters any one object of the tiered topic, and repairs the store.
     pub fn damage_and_repair(&mut self) -> Checked {
-        let Some(before) = self.manifest().cloned().filter(|manifest| manifest.size().0 > 1) else {
+        let has_several_entries = |manifest: &Manifest| {
+            let (entries, _) = manifest.size();
+            entries > 1
+        };
+        let Some(before) = self.manifest().cloned().filter(has_several_entries) else {
             return Ok(());
         };
 
@@ -157,7 +161,9 @@ impl Run {
         offset = self.model.deletable;
         while offset < self.end() {
             let data = self.until("the repaired log is readable", |run| {
-                let data = run.fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, true)?.pop();
+                let data = run
+                    .fetch(run.leader(TIERED), &[(TIERED, offset)], 1 << 20, READ_COMMITTED)?
+                    .pop();
                 Ok(data.filter(|data| {
                     data.records.as_ref().is_some_and(|records| !records.is_empty())
                 }))

@@ -104,8 +104,12 @@ impl Run {
         self.store.lock().faults.unavailable = if is_store_down { 1_000 } else { 0 };
         self.checks.may_truncate = true;
 
-        let request =
-            ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
+        const UNCLEAN: i8 = 1;
+        let request = ElectLeadersRequest {
+            election_type: UNCLEAN,
+            topic_partitions: None,
+            timeout_ms: 1_000,
+        };
         self.until("the lagging replica is elected", |run| {
             run.call(0, &request, 2)?;
             Ok((run.leader(TIERED) == 1 && run.leader(COMPACTED) == 1).then_some(()))

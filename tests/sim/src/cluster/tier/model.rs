@@ -71,7 +71,7 @@ impl Model {
         self.batches_of(producer).next()?.transaction
     }
 
-    /// Returns a timestamp to search for: that of the batch at `offset`, plus one if that is odd.
+    /// Returns a timestamp to search for: that of the batch at `offset`, plus one at an odd offset.
     pub(super) fn timestamp_near(&self, offset: i64) -> i64 {
         self.batches_from(offset)
             .first()

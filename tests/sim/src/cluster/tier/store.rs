@@ -100,6 +100,8 @@ impl Run {
         self.command(|io| async move { manifest::load(&io, prefix, &[]).await }).map(Some)
     }
 
+    /// Checks that `new` does not go back from `old`, that its entries are contiguous, and that its
+    /// objects exist.
     fn check_manifest(&self, old: Option<&Manifest>, new: &Manifest) -> Checked {
         let order =
             |manifest: &Manifest| (manifest.generation, manifest.leader_epoch, manifest.sequence);
@@ -167,7 +169,8 @@ impl Run {
         }
 
         let mut objects = manifest.entries().map(|entry| {
-            &bucket.objects[&entry.batches_key(manifest.prefix)].0[..entry.bytes as usize]
+            let (content, _) = &bucket.objects[&entry.batches_key(manifest.prefix)];
+            &content[..entry.bytes as usize]
         });
         let end =
             objects.try_fold(0, |offset, records| self.model.check_records(offset, records))?;
@@ -178,6 +181,7 @@ impl Run {
     }
 }
 
+/// Returns the keys of the objects that a manifest names, without its own.
 pub(super) fn keys_of(manifest: &Manifest) -> impl Iterator<Item = String> {
     let pages = manifest.pages.iter().map(|page| manifest.prefix.object(page.id, PAGE));
     manifest.entries().flat_map(|entry| entry.keys(manifest.prefix)).chain(pages)

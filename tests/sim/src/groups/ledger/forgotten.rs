@@ -34,16 +34,16 @@ impl Ledger {
         // Each period has one lead of the wall clock, and ends when the next begins.
         let ends = self.wall_clock_leads.iter().skip(1).map(|(since, _)| *since).chain([u64::MAX]);
         let mut earliest_start_ms = i64::MAX;
-        for (&(since, beyond), end) in self.wall_clock_leads.iter().zip(ends) {
+        for (&(since, lead_ms), end) in self.wall_clock_leads.iter().zip(ends) {
             let first = from.max(since);
             let last = time.min(end);
             if first > last {
                 continue;
             }
             if first <= until {
-                earliest_start_ms = earliest_start_ms.min(ms(first) + beyond);
+                earliest_start_ms = earliest_start_ms.min(ms(first) + lead_ms);
             }
-            if ms(last) + beyond >= earliest_start_ms.saturating_add(retention_ms) {
+            if ms(last) + lead_ms >= earliest_start_ms.saturating_add(retention_ms) {
                 return true;
             }
         }

@@ -74,6 +74,7 @@ impl MemberView {
     /// out, and no process can have taken its instance id.
     pub(super) fn is_certainly_member(&self, spec: &GroupSpec, claims: &Claims, time: u64) -> bool {
         let claims = self.instance.as_ref().and_then(|instance| claims.get(instance));
+        // A claim evicts the holder, unless both use the consumer protocol.
         if claims.is_some_and(|claims| claims.classic > 0 || self.is_classic && claims.modern > 0) {
             return false;
         }
@@ -175,10 +176,10 @@ impl Ledger {
         time: u64,
     ) {
         let name = member.name();
-        let other =
+        let other_owner =
             |tp: &TopicPartition| self.owners.get(&(epoch, *tp)).filter(|other| *other != name);
-        let other = topic_partitions.iter().find_map(|tp| Some((*tp, other(tp)?.clone())));
-        if let Some((tp, other)) = other
+        let conflict = topic_partitions.iter().find_map(|tp| Some((*tp, other_owner(tp)?.clone())));
+        if let Some((tp, other)) = conflict
             && !self.maybe_restart(member.id, time)
         {
             self.fail(&format!("{tp:?} is told to {name} and to {other} in epoch {epoch}"));

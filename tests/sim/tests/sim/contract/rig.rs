@@ -88,6 +88,7 @@ pub(crate) fn done(rig: &mut dyn Rig, op: Op<u32>) -> Result<(), IoError> {
     }
 }
 
+/// Opens a file, and returns it with its length.
 pub(crate) fn open(
     rig: &mut dyn Rig,
     path: impl Into<PathBuf>,

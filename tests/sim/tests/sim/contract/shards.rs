@@ -40,9 +40,11 @@ pub(crate) fn messages_between_shards_keep_their_order(rig: &mut dyn Rig) {
 }
 
 pub(crate) fn a_connection_is_handed_over_with_all_its_bytes(rig: &mut dyn Rig) {
+    const EARLY_BYTES: &[u8] = b"sent before anybody listened";
+
     for _ in 0..8 {
         let client = rig.connect();
-        rig.client_send(client, b"sent before anybody listened");
+        rig.client_send(client, EARLY_BYTES);
         let mut completions = Vec::new();
         let (from, socket) = 'accepted: loop {
             for shard in [SHARD, ShardId(1)] {
@@ -69,11 +71,11 @@ pub(crate) fn a_connection_is_handed_over_with_all_its_bytes(rig: &mut dyn Rig) 
         let mut ops = vec![Op::Receive { socket }];
         for _ in 0..2000 {
             rig.turn(to, &mut ops, 1, &mut completions);
-            if received(&completions, socket).len() == 28 {
+            if received(&completions, socket).len() == EARLY_BYTES.len() {
                 break;
             }
         }
-        assert_eq!(received(&completions, socket), b"sent before anybody listened");
+        assert_eq!(received(&completions, socket), EARLY_BYTES);
         rig.turn(to, &mut vec![Op::Close { socket }], 0, &mut Vec::new());
     }
 }

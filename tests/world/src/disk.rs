@@ -125,6 +125,7 @@ impl Disk {
         self.wall = wall;
     }
 
+    /// Opens a file for the process `incarnation`, and returns it with its length.
     pub(crate) fn open(
         &mut self,
         path: &Path,
@@ -172,8 +173,8 @@ impl Disk {
 
         let before = self.tree.open_file(handle).disk_bytes();
         let end = position + data.len() as u64;
-        let room = before.saturating_add(self.free_bytes(end.saturating_sub(before)));
-        let fits = room.saturating_sub(position).min(data.len() as u64);
+        let end_max = before.saturating_add(self.free_bytes(end.saturating_sub(before)));
+        let fits = end_max.saturating_sub(position).min(data.len() as u64);
 
         self.resize(handle.ino, |file| {
             file.write(size(position), &data[..size(fits)]);
@@ -189,6 +190,7 @@ impl Disk {
         self.tree.open_file_mut(handle).sync();
     }
 
+    /// Simulates a failed sync. `torn_page` is the share of dirty pages that are torn, per mille.
     pub(crate) fn fail_sync(&mut self, handle: &Handle, rng: &mut Rng, torn_page: u32) {
         self.resize(handle.ino, |file| file.fail_sync(rng, torn_page));
     }

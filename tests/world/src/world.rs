@@ -457,6 +457,7 @@ impl<M> World<M> {
         self.events.first_key_value().map(|(&(time, _), _)| time)
     }
 
+    /// Converts a reading of the process's monotonic clock to [`World::time`].
     fn time_of(&self, mono: Mono) -> u64 {
         mono.0.saturating_sub(self.mono_offset)
     }

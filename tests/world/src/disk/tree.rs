@@ -128,10 +128,12 @@ impl Tree {
         }
     }
 
+    /// Returns the data of a file that is already open.
     pub(super) fn open_file(&self, handle: &Handle) -> &FileData {
         self.file(handle.ino).expect("an open file has its inode")
     }
 
+    /// Returns the number of descriptors that have not been dropped.
     pub(super) fn open_files(&self) -> usize {
         let handles = self.inodes.values().flat_map(|inode| &inode.handles);
         handles.filter(|handle| handle.strong_count() > 0).count()

@@ -55,7 +55,8 @@ impl<M> World<M> {
         self.apply_to_file(op, 0);
     }
 
-    /// Writes the first part of a split write and returns its length.
+    /// Sometimes applies only the first part of a write, and returns that part's length. `None`
+    /// means that the caller must apply the whole operation.
     fn apply_first_part(&mut self, op: &Op<M>) -> Option<usize> {
         let Op::Write { file, position, chunks, .. } = op else {
             return None;

@@ -39,7 +39,8 @@ impl<M> World<M> {
         self.disk_stall.as_ref().filter(|stall| self.time < stall.until)
     }
 
-    /// Returns when the disk begins an operation that is submitted now.
+    /// Returns when the disk begins an operation that is submitted now. A write to a stalled disk
+    /// also stalls its shard if the stall `blocks_shards`.
     pub(super) fn start_time(&mut self, shard: ShardId, op: &Op<M>) -> u64 {
         let Some(&DiskStall { until, blocks_shards, .. }) = self.current_stall() else {
             return self.time;

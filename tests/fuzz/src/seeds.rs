@@ -62,6 +62,7 @@ pub(crate) fn messages() -> Vec<Vec<u8>> {
 
     let golden = std::fs::read_to_string(root.join("net/testdata/kafka_python.txt"));
     for line in golden.expect("the golden bytes are here").lines() {
+        // The first word is the API, the third its version and the fourth the body.
         let words: Vec<&str> = line.split(' ').collect();
         let Some(api) = index(words[0]) else { continue };
         let version: i16 = words[2].parse().expect("a version");
@@ -299,6 +300,8 @@ pub(crate) fn tls_scripts() -> Vec<Vec<u8>> {
 /// Returns a `MetricsData` message for each type of metric. The field numbers are those of
 /// `opentelemetry/proto/metrics/v1/metrics.proto`.
 pub(crate) fn otlp_metrics() -> Vec<Vec<u8>> {
+    // A Protobuf tag is the field's number above three bits of wire type: 0 for a varint, 1 for
+    // eight bytes and 2 for a value with a length.
     let nested = |number: u8, fields: &[&[u8]]| {
         let content = fields.concat();
         let mut writer = Writer::new();

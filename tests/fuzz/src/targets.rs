@@ -121,7 +121,7 @@ pub(crate) fn batch(data: &[u8]) {
 /// Fuzzes decompression. The first byte selects the codec.
 pub(crate) fn decompress(data: &[u8]) {
     if let Some((codec, compressed)) = data.split_first() {
-        let codec = CODECS[usize::from(codec & 3)];
+        let codec = CODECS[usize::from(*codec) % CODECS.len()];
         if let Ok(plain) =
             millrace_engine::compression::decompress(codec, compressed, DECOMPRESSED_BYTES_MAX)
         {
@@ -143,7 +143,9 @@ pub(crate) fn records(data: &[u8]) {
 
 /// Fuzzes the key and value of transaction, snapshot and quorum control records.
 pub(crate) fn control_record(data: &[u8]) {
-    let (key, value) = data.split_at(data.len().min(4));
+    const KEY_BYTES: usize = 4;
+
+    let (key, value) = data.split_at(data.len().min(KEY_BYTES));
     let _ = millrace_engine::ControlType::of_key(Some(key));
     let _ = millrace_replication::control::control_type(key);
     let _ = millrace_replication::control::read_snapshot_header(value);

@@ -8,13 +8,15 @@
 //! - `payload`: instead of `records`, an already compressed records section in hex. It needs
 //!   `count`.
 //! - `count`: a record count that overrides the real one.
+//! - `repeat`: how often `records` is written.
+//! - `length`: a batch length that overrides the real one.
 //! - `crc`: a number that is added to the correct CRC.
 //! - `cut`: the number of bytes to drop from the end.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use crate::codec::{Input, from_hex, put_uvarint, to_hex};
+use crate::codec::{Input, SIGNED, UNSIGNED, from_hex, put_uvarint, to_hex};
 
 /// The default batch timestamp, 2023-11-14T22:13:20Z, in Unix milliseconds.
 pub const TIMESTAMP: i64 = 1_700_000_000_000;
@@ -109,6 +111,7 @@ fn low_bytes<const N: usize>(value: i64) -> [u8; N] {
     bytes
 }
 
+/// Appends a signed varint in zigzag encoding.
 fn put_varint(out: &mut Vec<u8>, value: i64) {
     put_uvarint(out, ((value << 1) ^ (value >> 63)).cast_unsigned());
 }
@@ -174,20 +177,20 @@ pub fn decode_all(bytes: &[u8]) -> Result<Value> {
 /// Decodes one complete batch. Long payloads are summarized, and the broker's clock is masked.
 fn decode(bytes: &[u8]) -> Result<Value> {
     let mut input = Input { bytes, position: 0 };
-    let base_offset = input.int(8, true)?;
-    let _length = input.int(4, true)?;
-    let leader_epoch = input.int(4, true)?;
-    let magic = input.int(1, true)?;
-    let crc = input.int(4, false)?;
+    let base_offset = input.int(8, SIGNED)?;
+    let _length = input.int(4, SIGNED)?;
+    let leader_epoch = input.int(4, SIGNED)?;
+    let magic = input.int(1, SIGNED)?;
+    let crc = input.int(4, UNSIGNED)?;
     let has_valid_crc = crc == i64::from(crc32c(&bytes[input.position..]));
-    let attributes = input.int(2, true)?;
-    let last_offset_delta = input.int(4, true)?;
-    let base_timestamp = input.int(8, true)?;
-    let max_timestamp = input.int(8, true)?;
-    let producer_id = input.int(8, true)?;
-    let producer_epoch = input.int(2, true)?;
-    let base_sequence = input.int(4, true)?;
-    let count = input.int(4, true)?;
+    let attributes = input.int(2, SIGNED)?;
+    let last_offset_delta = input.int(4, SIGNED)?;
+    let base_timestamp = input.int(8, SIGNED)?;
+    let max_timestamp = input.int(8, SIGNED)?;
+    let producer_id = input.int(8, SIGNED)?;
+    let producer_epoch = input.int(2, SIGNED)?;
+    let base_sequence = input.int(4, SIGNED)?;
+    let count = input.int(4, SIGNED)?;
     let payload = &bytes[input.position..];
 
     let has_horizon = attributes & DELETE_HORIZON != 0;

@@ -11,6 +11,11 @@ use serde_json::{Map, Value, json};
 use crate::batch;
 use crate::layout::{Field, Kind, Message};
 
+/// Makes [`Input::int`] read a two's complement number.
+pub const SIGNED: bool = true;
+/// Makes [`Input::int`] read a number without a sign.
+pub const UNSIGNED: bool = false;
+
 /// Encodes bytes as lower-case hex.
 pub fn to_hex(bytes: &[u8]) -> String {
     let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
@@ -171,6 +176,7 @@ fn put_length(
     Ok(())
 }
 
+/// Appends a value of this `kind`. `fields` describes a struct, or the structs of an array.
 fn put_value(
     out: &mut Vec<u8>,
     kind: &Kind,
@@ -270,7 +276,7 @@ impl<'a> Input<'a> {
         let length = if flexible {
             i64::try_from(self.uvarint()?)? - 1
         } else {
-            self.int(if prefix == Prefix::Int32 { 4 } else { 2 }, true)?
+            self.int(if prefix == Prefix::Int32 { 4 } else { 2 }, SIGNED)?
         };
         ensure!(length >= -1, "length {length}");
         Ok(usize::try_from(length).ok())
@@ -313,13 +319,16 @@ impl<'a> Input<'a> {
 
     fn field(&mut self, field: &Field, version: i16, flexible: bool) -> Result<Value> {
         // A nullable struct starts with a byte that is negative for null.
-        if field.kind == Kind::Struct && field.nullable.contains(version) && self.int(1, true)? < 0
+        if field.kind == Kind::Struct
+            && field.nullable.contains(version)
+            && self.int(1, SIGNED)? < 0
         {
             return Ok(Value::Null);
         }
         self.value(&field.kind, &field.fields, version, flexible)
     }
 
+    /// Reads a value of this `kind`. `fields` describes a struct, or the structs of an array.
     fn value(
         &mut self,
         kind: &Kind,
@@ -328,9 +337,9 @@ impl<'a> Input<'a> {
         flexible: bool,
     ) -> Result<Value> {
         Ok(match kind {
-            Kind::Bool => json!(self.int(1, false)? != 0),
+            Kind::Bool => json!(self.int(1, UNSIGNED)? != 0),
             Kind::Int(bytes, signed) => json!(self.int(usize::from(*bytes), *signed)?),
-            Kind::Float64 => json!(f64::from_bits(self.int(8, true)?.cast_unsigned())),
+            Kind::Float64 => json!(f64::from_bits(self.int(8, SIGNED)?.cast_unsigned())),
             Kind::String => match self.length(flexible, Prefix::Int16)? {
                 None => Value::Null,
                 Some(length) => json!(std::str::from_utf8(self.take(length)?)?),

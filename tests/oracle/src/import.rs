@@ -48,6 +48,7 @@ pub fn layouts(directory: &Path) -> Result<String> {
 
 fn read_description(path: &Path) -> Result<Value> {
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
+    // The files have comments, which JSON does not allow.
     let json: String = text
         .lines()
         .filter(|line| !line.trim_start().starts_with("//"))

@@ -89,6 +89,7 @@ fn record_older(version: &str, bootstrap: &str, filter: &str) -> Result<bool> {
     Ok(true)
 }
 
+/// Prints the outcome of each selected case, and returns whether all have passed.
 fn check_broker(bootstrap: &str, filter: &str) -> Result<bool> {
     let report = check::check(bootstrap, filter, &mut print_outcome)?;
 

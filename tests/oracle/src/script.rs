@@ -435,6 +435,7 @@ impl<'a> Player<'a> {
         let main = self.connection.replace(connection);
         let reply = self.read_reply(&call.api, call.version, correlation)?;
         if let Some(connection) = std::mem::replace(&mut self.connection, main) {
+            // The connection stays open, and the next send replaces the request and its ID.
             let extra = ExtraConnection { connection, call: call.clone(), correlation: 0 };
             self.extra_connections.insert(number, extra);
         }

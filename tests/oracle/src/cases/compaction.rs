@@ -9,6 +9,10 @@ use serde_json::{Value, json};
 use super::{BROKER, DELETE, SET, config_change, fetch, produce, with};
 use crate::script::Script;
 
+/// The ListOffsets timestamps that select the start and the end of a log.
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     scripts.push(latest_values());
     scripts.push(tombstones());
@@ -73,8 +77,11 @@ fn latest_values() -> Script {
     for offset in [1, 3, 4, 6, 8, 11, 12] {
         script = script.call("Fetch", 12, fetch(12, 0, offset, &json!({})));
     }
-    script =
-        script.call("ListOffsets", 7, list_offsets(-2)).call("ListOffsets", 7, list_offsets(-1));
+    script = script.call("ListOffsets", 7, list_offsets(EARLIEST)).call(
+        "ListOffsets",
+        7,
+        list_offsets(LATEST),
+    );
 
     // A second compaction runs over the result of the first.
     script = put(script, &[("c", Some("2")), ("g", Some("1"))], &none);
@@ -108,6 +115,7 @@ fn old_tombstones() -> Script {
     script = put(script, &[("a", None)], &none);
     script = roll(script, 1);
 
+    // The first compaction sets the delete horizon bit, 64, and the second removes the batch.
     let first_batch_field = |name: &str| format!("/Responses/0/Partitions/0/Records/0/{name}");
     let fetch_all = fetch(12, 0, 0, &json!({}));
     script =

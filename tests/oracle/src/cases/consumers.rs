@@ -290,6 +290,7 @@ fn metadata(topic: &str, owned: &[i32]) -> String {
             owned.iter().map(|partition| format!("{partition:08x}")).collect();
         format!("00000001$hex16:{topic}${:08x}{}", owned.len(), partitions.concat())
     };
+    // The fields are the version, a list of one topic, null user data and the owned partitions.
     format!("000100000001$hex16:{topic}$ffffffff{owned_hex}")
 }
 

@@ -12,8 +12,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::quotas::{Entity, alter, component, describe, remove, set};
+use super::quotas::{Entity, STRICT, alter, component, describe, remove, set};
 use crate::script::{Script, Step};
+
+/// The values of a request's `validate_only`.
+const VALIDATE: bool = true;
+const APPLY: bool = false;
 
 /// The partition count of the request that overdraws a bucket of 11 tokens.
 const OVERDRAFT_PARTITIONS: i32 = 400;
@@ -79,7 +83,12 @@ fn list_topics(script: Script, names: &[&str]) -> Script {
 
 /// Puts the client into debt.
 fn overdraw(script: Script) -> Script {
-    call_limited(script, "CreateTopics", 7, new_topics(&[("%T-many", OVERDRAFT_PARTITIONS)], true))
+    call_limited(
+        script,
+        "CreateTopics",
+        7,
+        new_topics(&[("%T-many", OVERDRAFT_PARTITIONS)], VALIDATE),
+    )
 }
 
 fn stored_values() -> Script {
@@ -88,7 +97,7 @@ fn stored_values() -> Script {
         script = alter(script, 1, ENTITY, &json!([set(KEY, value)]));
     }
     let client = component("client-id", 0, Some(CLIENT));
-    script = describe(script, 1, std::slice::from_ref(&client), true);
+    script = describe(script, 1, std::slice::from_ref(&client), STRICT);
 
     for entity in [&[("user", None)][..], &[("user", Some("%T-u")), ("client-id", None)][..]] {
         script = alter(script, 1, entity, &json!([set(KEY, 2.0)]));
@@ -97,7 +106,7 @@ fn stored_values() -> Script {
     script = alter(script, 1, &[("ip", Some("203.0.113.7"))], &json!([set(KEY, 2.0)]));
 
     script = alter(script, 1, ENTITY, &json!([remove(KEY)]));
-    describe(script, 1, &[client], true)
+    describe(script, 1, &[client], STRICT)
 }
 
 fn creations(version: i16) -> Script {
@@ -109,14 +118,18 @@ fn creations(version: i16) -> Script {
         .owns_topic("fourth");
 
     // Validate-only requests count against the quota too.
+    let script = call_limited(
+        script,
+        api,
+        version,
+        new_topics(&[("%T-none", OVERDRAFT_PARTITIONS)], VALIDATE),
+    );
     let script =
-        call_limited(script, api, version, new_topics(&[("%T-none", OVERDRAFT_PARTITIONS)], true));
-    let script =
-        call_limited(script, api, version, new_topics(&[("%T-first", 1), ("%T-second", 2)], false));
-    let script = call_limited(script, api, version, new_topics(&[("%T-third", 1)], true));
+        call_limited(script, api, version, new_topics(&[("%T-first", 1), ("%T-second", 2)], APPLY));
+    let script = call_limited(script, api, version, new_topics(&[("%T-third", 1)], VALIDATE));
 
     let script = remove_quota(script).pause(PROPAGATION_DELAY);
-    let script = call_limited(script, api, version, new_topics(&[("%T-fourth", 1)], false));
+    let script = call_limited(script, api, version, new_topics(&[("%T-fourth", 1)], APPLY));
     list_topics(script, &["%T-first", "%T-second", "%T-third", "%T-fourth"])
 }
 
@@ -168,17 +181,17 @@ fn more_partitions(version: i16) -> Script {
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 0.2)])).pause(PROPAGATION_DELAY);
 
     // Validating 40 new partitions puts the client into debt.
-    let script = call_limited(script, api, version, body(&[("%T-a", 41)], true));
-    let script = call_limited(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], false));
-    let script = call_limited(script, api, version, body(&[("%T-a", 0)], false));
-    let script = call_limited(script, api, version, body(&[("%T-none", 2)], false));
+    let script = call_limited(script, api, version, body(&[("%T-a", 41)], VALIDATE));
+    let script = call_limited(script, api, version, body(&[("%T-a", 2), ("%T-b", 3)], APPLY));
+    let script = call_limited(script, api, version, body(&[("%T-a", 0)], APPLY));
+    let script = call_limited(script, api, version, body(&[("%T-none", 2)], APPLY));
 
     let script = remove_quota(script);
     // Growing to three partitions succeeds from two, but not from three.
-    script.call("CreatePartitions", 3, body(&[("%T-a", 3)], true)).call(
+    script.call("CreatePartitions", 3, body(&[("%T-a", 3)], VALIDATE)).call(
         "CreatePartitions",
         3,
-        body(&[("%T-b", 3)], true),
+        body(&[("%T-b", 3)], VALIDATE),
     )
 }
 
@@ -189,10 +202,10 @@ fn invalid_and_throttled() -> Script {
         overdraw(with_quota("mutations/refused-besides".to_owned(), 1.0).topic("a", 1, &[]));
 
     let invalid_requests = [
-        new_topics(&[("%T-a", 1)], false),
-        new_topics(&[("bad name", 1)], false),
-        new_topics(&[("%T-x", 0)], false),
-        new_topics(&[("%T-x", 1), ("%T-x", 1)], false),
+        new_topics(&[("%T-a", 1)], APPLY),
+        new_topics(&[("bad name", 1)], APPLY),
+        new_topics(&[("%T-x", 0)], APPLY),
+        new_topics(&[("%T-x", 1), ("%T-x", 1)], APPLY),
         json!({ "Topics": [{ "Name": "%T-x", "NumPartitions": 1, "ReplicationFactor": 3 }],
             "timeoutMs": 30_000, "validateOnly": false }),
         json!({ "Topics": [{ "Name": "%T-x", "NumPartitions": 1, "ReplicationFactor": 1,
@@ -211,10 +224,10 @@ fn invalid_and_throttled() -> Script {
 fn within_rate() -> Script {
     let api = "CreateTopics";
     let script = with_quota("mutations/within".to_owned(), 1.0).owns_topic("a").owns_topic("b");
-    let script = call_limited(script, api, 7, new_topics(&[("%T-a", 3)], false));
+    let script = call_limited(script, api, 7, new_topics(&[("%T-a", 3)], APPLY));
 
     let topics = [("%T-b", 100), ("%T-x", 1), ("%T-y", 1)];
-    let script = remove_quota(call_limited(script, api, 7, new_topics(&topics, false)));
+    let script = remove_quota(call_limited(script, api, 7, new_topics(&topics, APPLY)));
     list_topics(script, &["%T-a", "%T-x", "%T-y"])
 }
 
@@ -232,7 +245,7 @@ fn unaffected_requests() -> Script {
     let script =
         overdraw(with_quota("mutations/others".to_owned(), 1.0)).owns_topic("a").owns_topic("b");
 
-    let script = script.call(api, 7, new_topics(&[("%T-a", 1)], false));
+    let script = script.call(api, 7, new_topics(&[("%T-a", 1)], APPLY));
     let script = call_limited(
         script,
         "IncrementalAlterConfigs",
@@ -242,7 +255,7 @@ fn unaffected_requests() -> Script {
     );
     let filter = json!({ "Components": [component("client-id", 0, Some(CLIENT))], "Strict": true });
     let script = call_limited(script, "DescribeClientQuotas", 1, filter);
-    let script = script.call(api, 7, new_topics(&[("%T-b", 1)], false)).with_client_id("%T-d");
+    let script = script.call(api, 7, new_topics(&[("%T-b", 1)], APPLY)).with_client_id("%T-d");
 
     remove_quota(script)
 }
@@ -252,8 +265,8 @@ fn raised_rate() -> Script {
     let api = "CreateTopics";
     let script =
         overdraw(with_quota("mutations/lifted".to_owned(), 1.0)).owns_topic("a").owns_topic("b");
-    let script = call_limited(script, api, 7, new_topics(&[("%T-a", 1)], false));
+    let script = call_limited(script, api, 7, new_topics(&[("%T-a", 1)], APPLY));
 
     let script = alter(script, 1, ENTITY, &json!([set(KEY, 100_000.0)])).pause(PROPAGATION_DELAY);
-    remove_quota(call_limited(script, api, 7, new_topics(&[("%T-b", 1)], false)))
+    remove_quota(call_limited(script, api, 7, new_topics(&[("%T-b", 1)], APPLY)))
 }

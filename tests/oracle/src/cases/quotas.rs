@@ -9,6 +9,10 @@ use serde_json::{Value, json};
 
 use crate::script::Script;
 
+/// A strict filter matches only the entities that have no other components than its own.
+pub(super) const STRICT: bool = true;
+const NOT_STRICT: bool = false;
+
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 0..=1 {
         scripts.push(lifecycle(version));
@@ -64,7 +68,7 @@ fn lifecycle(version: i16) -> Script {
     let both = [user.clone(), client.clone()];
 
     let script = Script::new(format!("quotas/life-v{version}"));
-    let script = describe(script, version, std::slice::from_ref(&user), false);
+    let script = describe(script, version, std::slice::from_ref(&user), NOT_STRICT);
 
     let ops = json!([set("producer_byte_rate", 1024.0), set("request_percentage", 12.5)]);
     let script = alter(script, version, &[USER], &ops);
@@ -77,10 +81,10 @@ fn lifecycle(version: i16) -> Script {
         &json!([set("controller_mutation_rate", 0.5)]),
     );
 
-    let script = describe(script, version, std::slice::from_ref(&user), false);
-    let script = describe(script, version, std::slice::from_ref(&user), true);
-    let script = describe(script, version, &both, true);
-    let script = describe(script, version, &[client], true);
+    let script = describe(script, version, std::slice::from_ref(&user), NOT_STRICT);
+    let script = describe(script, version, std::slice::from_ref(&user), STRICT);
+    let script = describe(script, version, &both, STRICT);
+    let script = describe(script, version, &[client], STRICT);
 
     // This changes one value, removes another, and removes one that is not set.
     let ops = json!([
@@ -89,7 +93,7 @@ fn lifecycle(version: i16) -> Script {
         remove("consumer_byte_rate")
     ]);
     let script = alter(script, version, &[USER], &ops);
-    let script = describe(script, version, std::slice::from_ref(&user), true);
+    let script = describe(script, version, std::slice::from_ref(&user), STRICT);
 
     let script = alter(script, version, &[USER], &json!([remove("producer_byte_rate")]));
     let script = alter(
@@ -99,7 +103,7 @@ fn lifecycle(version: i16) -> Script {
         &json!([remove("producer_byte_rate"), remove("consumer_byte_rate")]),
     );
     let script = alter(script, version, &[CLIENT], &json!([remove("controller_mutation_rate")]));
-    describe(script, version, &[user], false)
+    describe(script, version, &[user], NOT_STRICT)
 }
 
 fn refusals(version: i16) -> Script {
@@ -147,7 +151,7 @@ fn values() -> Script {
     // One invalid value prevents the valid ones from being stored.
     let mixed = json!([set("consumer_byte_rate", 5.0), set("producer_byte_rate", -5.0)]);
     script = alter(script, 1, &[USER, CLIENT], &mixed);
-    script = describe(script, 1, &[component("user", 0, Some("%T-u"))], false);
+    script = describe(script, 1, &[component("user", 0, Some("%T-u"))], NOT_STRICT);
 
     let ops: Value = ["producer_byte_rate", "request_percentage", "consumer_byte_rate"]
         .iter()
@@ -175,14 +179,14 @@ fn addresses() -> Script {
 
     let rate = json!([set("connection_creation_rate", 100_000.0)]);
     script = alter(script, 1, &[("ip", None)], &rate);
-    script = describe(script, 1, &[component("ip", 0, ip.1)], true);
-    script = describe(script, 1, &[component("ip", 1, None)], true);
-    script = describe(script, 1, &[component("ip", 2, None)], false);
+    script = describe(script, 1, &[component("ip", 0, ip.1)], STRICT);
+    script = describe(script, 1, &[component("ip", 1, None)], STRICT);
+    script = describe(script, 1, &[component("ip", 2, None)], NOT_STRICT);
 
     let removal = json!([remove("connection_creation_rate")]);
     script = alter(script, 1, &[ip], &removal);
     script = alter(script, 1, &[("ip", None)], &removal);
-    describe(script, 1, &[component("ip", 2, None)], false)
+    describe(script, 1, &[component("ip", 2, None)], NOT_STRICT)
 }
 
 fn filters(version: i16) -> Script {
@@ -205,8 +209,8 @@ fn filters(version: i16) -> Script {
         vec![user(1, None), client(2, None)],
         vec![user(0, Some("%T-none"))],
     ] {
-        script = describe(script, version, &components, false);
-        script = describe(script, version, &components, true);
+        script = describe(script, version, &components, NOT_STRICT);
+        script = describe(script, version, &components, STRICT);
     }
 
     // These filters are invalid.
@@ -221,7 +225,7 @@ fn filters(version: i16) -> Script {
         vec![component("group", 0, user_name)],
         vec![user(0, user_name), component("ip", 2, None)],
     ] {
-        script = describe(script, version, &components, false);
+        script = describe(script, version, &components, NOT_STRICT);
     }
 
     for parts in entities {
@@ -240,7 +244,7 @@ fn validate_only() -> Script {
     });
 
     let script = script.call("AlterClientQuotas", 1, body);
-    describe(script, 1, &[component("user", 0, Some("%T-u"))], false)
+    describe(script, 1, &[component("user", 0, Some("%T-u"))], NOT_STRICT)
 }
 
 fn repeats() -> Script {
@@ -250,14 +254,14 @@ fn repeats() -> Script {
 
     let script = Script::new("quotas/repeats");
     let script = alter(script, 1, &[USER], &twice);
-    let script = describe(script, 1, &[component("user", 0, Some("%T-u"))], false);
+    let script = describe(script, 1, &[component("user", 0, Some("%T-u"))], NOT_STRICT);
 
     let body = json!({
         "Entries": [entry(&[CLIENT], &rate), entry(&[CLIENT], &other)],
         "ValidateOnly": false,
     });
     let script = script.call("AlterClientQuotas", 1, body);
-    let script = describe(script, 1, &[component("client-id", 0, Some("%T-c"))], false);
+    let script = describe(script, 1, &[component("client-id", 0, Some("%T-c"))], NOT_STRICT);
 
     let removal = json!([remove("producer_byte_rate"), remove("consumer_byte_rate")]);
     let script = script.setup(
@@ -269,6 +273,6 @@ fn repeats() -> Script {
 
     let script = alter(script, 1, &[USER, ("user", Some("%T-v"))], &rate);
     // If an entity type is repeated, the last name applies.
-    let script = describe(script, 1, &[component("user", 0, Some("%T-v"))], false);
+    let script = describe(script, 1, &[component("user", 0, Some("%T-v"))], NOT_STRICT);
     alter(script, 1, &[("user", Some("%T-v"))], &removal)
 }

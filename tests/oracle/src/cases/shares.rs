@@ -98,7 +98,7 @@ impl ShareScript {
 
     /// Sets one of the group's configs and waits until it applies.
     fn configure(self, name: &str, value: &str) -> Self {
-        let resource = json!({ "ResourceType": 32, "ResourceName": GROUP });
+        let resource = json!({ "ResourceType": super::GROUP, "ResourceName": GROUP });
         let set = with(resource.clone(), &json!({ "Configs": [{ "Name": name, "Value": value }] }));
         let describe =
             json!({ "Resources": [with(resource, &json!({ "ConfigurationKeys": [name] }))] });

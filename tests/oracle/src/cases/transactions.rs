@@ -14,6 +14,15 @@ use serde_json::{Value, json};
 use super::{batch, fetch, produce, with};
 use crate::script::Script;
 
+/// The outcomes that EndTxn and WriteTxnMarkers request.
+const COMMIT: bool = true;
+const ABORT: bool = false;
+/// The values of `VerifyOnly` in AddPartitionsToTxn.
+const VERIFY: bool = true;
+const ADD: bool = false;
+/// The attribute bit of a transactional batch.
+const TRANSACTIONAL: i32 = 16;
+
 const ID: &str = "%T-id";
 const TIMEOUT_MS: i32 = 60_000;
 
@@ -111,7 +120,7 @@ fn partitions(indexes: &[i32]) -> Value {
 fn write(protocol: Protocol, partition: i32, epoch: i32, sequence: i32, values: &[&str]) -> Value {
     let records = with(
         batch(values),
-        &json!({ "attributes": 16, "producer_id": "$pid", "producer_epoch": epoch,
+        &json!({ "attributes": TRANSACTIONAL, "producer_id": "$pid", "producer_epoch": epoch,
             "base_sequence": sequence }),
     );
     let body = produce(protocol.produce_version(), partition, -1, &json!([records]));
@@ -225,30 +234,30 @@ fn end_txn_epochs(scripts: &mut Vec<Script>, protocol: Protocol) {
     let pause = Duration::from_millis(50);
     let commit_then_abort = |script: Script, epoch: i32| {
         script
-            .call("EndTxn", version, end_txn("$pid", epoch, true))
+            .call("EndTxn", version, end_txn("$pid", epoch, COMMIT))
             .pause(pause)
-            .call("EndTxn", version, end_txn("$pid", epoch, false))
+            .call("EndTxn", version, end_txn("$pid", epoch, ABORT))
             .pause(pause)
     };
 
     scripts.push(
         with_producer("end-strangers", protocol)
-            .call("EndTxn", version, end_txn("$pid", 1, true))
-            .call("EndTxn", version, end_txn("$pid", 7, false))
+            .call("EndTxn", version, end_txn("$pid", 1, COMMIT))
+            .call("EndTxn", version, end_txn("$pid", 7, ABORT))
             .call(
                 "EndTxn",
                 version,
-                with(end_txn("$pid", 0, true), &json!({ "ProducerId": 987_654 })),
+                with(end_txn("$pid", 0, COMMIT), &json!({ "ProducerId": 987_654 })),
             )
             .call(
                 "EndTxn",
                 version,
-                with(end_txn("$pid", 0, true), &json!({ "TransactionalId": "%T-none" })),
+                with(end_txn("$pid", 0, COMMIT), &json!({ "TransactionalId": "%T-none" })),
             )
             .call(
                 "EndTxn",
                 version,
-                with(end_txn("$pid", 0, true), &json!({ "TransactionalId": "" })),
+                with(end_txn("$pid", 0, COMMIT), &json!({ "TransactionalId": "" })),
             )
             .call("DescribeTransactions", 0, describe(ID)),
     );
@@ -295,8 +304,8 @@ fn fenced(scripts: &mut Vec<Script>, protocol: Protocol) {
             .call("AddPartitionsToTxn", 3, add(ID, "$pid", 0, partitions(&[0])))
             .call("AddOffsetsToTxn", 3, add_group(0))
             .call("TxnOffsetCommit", 3, commit("$pid", 0, 5))
-            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, true))
-            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, false))
+            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, COMMIT))
+            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, ABORT))
             .call("InitProducerId", 4, init(ID, &json!("$pid"), 0))
             .call("DescribeTransactions", 0, describe(ID))
             .read_all(),
@@ -313,9 +322,9 @@ fn timed_out(scripts: &mut Vec<Script>) {
             // The coordinator checks for expired transactions every ten seconds.
             .wait_for_state("CompleteAbort")
             .call("DescribeTransactions", 0, describe(ID))
-            .call("EndTxn", 5, end_txn("$pid", 1, true))
-            .call("EndTxn", 5, end_txn("$pid", 1, false))
-            .call("EndTxn", 5, end_txn("$pid", 2, true))
+            .call("EndTxn", 5, end_txn("$pid", 1, COMMIT))
+            .call("EndTxn", 5, end_txn("$pid", 1, ABORT))
+            .call("EndTxn", 5, end_txn("$pid", 2, COMMIT))
             .call("Produce", 12, write(Protocol::V2, 0, 1, 1, &["b"]))
             .call("InitProducerId", 4, init(ID, &json!("$pid"), 1))
             .call("InitProducerId", 4, init(ID, &json!("$pid"), 1))
@@ -362,7 +371,7 @@ fn refused_records(scripts: &mut Vec<Script>, protocol: Protocol) {
             .call("Produce", produce_version, plain(0, 1))
             .call("Produce", produce_version, write(0, 0, 5, &["gap"]))
             .call("Produce", produce_version, write(0, 0, 1, &["b"]))
-            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, true))
+            .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, COMMIT))
             .wait_for_state("CompleteCommit")
             .read_all(),
     );
@@ -412,7 +421,7 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
 
     script = add_offsets(script, 0).call("TxnOffsetCommit", version, commit("$pid", 0, 3));
     script = fetch_offsets(script)
-        .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, true))
+        .call("EndTxn", protocol.end_version(), end_txn("$pid", 0, COMMIT))
         .wait_for_state("CompleteCommit")
         .until_not(
             "OffsetFetch",
@@ -428,7 +437,7 @@ fn offsets(scripts: &mut Vec<Script>, protocol: Protocol) {
         commit("$pid", next_epoch, 9),
     );
     script = fetch_offsets(script)
-        .call("EndTxn", protocol.end_version(), end_txn("$pid", next_epoch, false))
+        .call("EndTxn", protocol.end_version(), end_txn("$pid", next_epoch, ABORT))
         .wait_for_state("CompleteAbort")
         .until_not(
             "OffsetFetch",
@@ -513,7 +522,7 @@ fn add_errors(scripts: &mut Vec<Script>) {
                     with(add_group(0), &json!({ "TransactionalId": "" })),
                 )
                 .call("AddOffsetsToTxn", version, with(add_group(0), &json!({ "GroupId": "" })))
-                .call("EndTxn", 3, end_txn("$pid", 0, false)),
+                .call("EndTxn", 3, end_txn("$pid", 0, ABORT)),
         );
     }
 }
@@ -528,17 +537,17 @@ fn verification(scripts: &mut Vec<Script>) {
     for version in [4, 5] {
         let mut script = with_producer(&format!("verify-{version}"), Protocol::V1);
         for requests in [
-            json!([request(ID, 0, true, &[0])]),
-            json!([request(ID, 0, false, &[0])]),
-            json!([request(ID, 0, true, &[0])]),
-            json!([request(ID, 0, true, &[0, 1])]),
-            json!([request(ID, 3, true, &[0])]),
-            json!([request("%T-none", 0, true, &[0])]),
+            json!([request(ID, 0, VERIFY, &[0])]),
+            json!([request(ID, 0, ADD, &[0])]),
+            json!([request(ID, 0, VERIFY, &[0])]),
+            json!([request(ID, 0, VERIFY, &[0, 1])]),
+            json!([request(ID, 3, VERIFY, &[0])]),
+            json!([request("%T-none", 0, VERIFY, &[0])]),
         ] {
             script =
                 script.call("AddPartitionsToTxn", version, json!({ "Transactions": requests }));
         }
-        scripts.push(script.call("EndTxn", 3, end_txn("$pid", 0, false)));
+        scripts.push(script.call("EndTxn", 3, end_txn("$pid", 0, ABORT)));
     }
 }
 
@@ -562,12 +571,12 @@ fn markers(scripts: &mut Vec<Script>) {
         scripts.push(
             Script::new(format!("transactions/markers-v{version}"))
                 .topic("a", 1, &[])
-                .call("WriteTxnMarkers", version, marker(3, false, 2))
-                .call("WriteTxnMarkers", version, marker(3, false, 2))
-                .call("WriteTxnMarkers", version, marker(3, true, 2))
-                .call("WriteTxnMarkers", version, marker(4, true, 1))
-                .call("WriteTxnMarkers", version, marker(2, true, 2))
-                .call("WriteTxnMarkers", version, marker(4, true, 3))
+                .call("WriteTxnMarkers", version, marker(3, ABORT, 2))
+                .call("WriteTxnMarkers", version, marker(3, ABORT, 2))
+                .call("WriteTxnMarkers", version, marker(3, COMMIT, 2))
+                .call("WriteTxnMarkers", version, marker(4, COMMIT, 1))
+                .call("WriteTxnMarkers", version, marker(2, COMMIT, 2))
+                .call("WriteTxnMarkers", version, marker(4, COMMIT, 3))
                 .call("WriteTxnMarkers", version, unknown)
                 .call("WriteTxnMarkers", version, json!({ "Markers": [] }))
                 .call("Fetch", 12, read(0, 0, 0)),
@@ -602,7 +611,7 @@ fn listings(scripts: &mut Vec<Script>) {
             json!({ "TransactionalIds": [ID, "%T-two", "%T-none", ""] }),
         )
         .call("DescribeTransactions", 0, json!({ "TransactionalIds": [] }))
-        .call("EndTxn", 5, end_txn("$pid", 0, false));
+        .call("EndTxn", 5, end_txn("$pid", 0, ABORT));
     scripts.push(script);
 }
 
@@ -614,18 +623,18 @@ fn protocol_switch(scripts: &mut Vec<Script>) {
         with_producer("changed-over", v1)
             .add_partitions(v1, 0, &[0])
             .call("Produce", 11, write(v1, 0, 0, 0, &["a"]))
-            .call("EndTxn", 4, end_txn("$pid", 0, true))
+            .call("EndTxn", 4, end_txn("$pid", 0, COMMIT))
             .wait_for_state("CompleteCommit")
             .call("Produce", 12, write(v2, 0, 0, 1, &["b"]))
-            .call("EndTxn", 5, end_txn("$pid", 0, true))
+            .call("EndTxn", 5, end_txn("$pid", 0, COMMIT))
             .wait_for_state("CompleteCommit")
             .call("Produce", 12, write(v2, 1, 1, 0, &["c"]))
-            .call("EndTxn", 5, end_txn("$pid", 1, false))
+            .call("EndTxn", 5, end_txn("$pid", 1, ABORT))
             .wait_for_state("CompleteAbort")
-            .call("EndTxn", 4, end_txn("$pid", 1, false))
+            .call("EndTxn", 4, end_txn("$pid", 1, ABORT))
             .add_partitions(v1, 2, &[0])
             .call("Produce", 11, write(v1, 0, 2, 0, &["d"]))
-            .call("EndTxn", 4, end_txn("$pid", 2, true))
+            .call("EndTxn", 4, end_txn("$pid", 2, COMMIT))
             .wait_for_state("CompleteCommit")
             .call("DescribeTransactions", 0, describe(ID))
             .read_all(),

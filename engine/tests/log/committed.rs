@@ -174,7 +174,7 @@ impl Workload {
 
     fn append(&mut self) {
         let key = format!("k{}", self.rng.below(6));
-        let is_tombstone = self.rng.chance(300);
+        let is_tombstone = self.rng.chance_per_mille(300);
         let value = if is_tombstone { None } else { Some(format!("v{}", self.rng.word())) };
 
         let index = self.rng.index(4);
@@ -195,7 +195,7 @@ impl Workload {
     fn end_transaction(&mut self) {
         let index = self.rng.index(3);
         let records = std::mem::take(&mut self.producers[index].uncommitted);
-        let is_committed = self.rng.chance(500);
+        let is_committed = self.rng.chance_per_mille(500);
         let outcome = if is_committed { TxnOutcome::Committed } else { TxnOutcome::Aborted };
         self.rig.append(&marker(index as i64 + 1, 0, outcome)).unwrap();
 
@@ -214,7 +214,7 @@ impl Workload {
     fn restart(&mut self) {
         let cleaned_to = self.rig.log.first_dirty_offset();
         let mut opening = Opening { cleaned_to, ..Opening::default() };
-        if self.rng.chance(500) {
+        if self.rng.chance_per_mille(500) {
             opening.checkpoint = Some(self.rig.close());
             opening.is_clean = true;
         } else {
@@ -250,7 +250,7 @@ impl Workload {
                 16..=18 => self.compact(),
                 _ => self.restart(),
             }
-            if self.rng.chance(200) {
+            if self.rng.chance_per_mille(200) {
                 self.check(seed);
             }
         }

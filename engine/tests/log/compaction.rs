@@ -450,7 +450,7 @@ impl Workload {
         let records: Vec<(String, Option<String>)> = (0..count)
             .map(|_| {
                 let key = format!("k{}", rng.below(*keys));
-                let is_tombstone = rng.chance(200);
+                let is_tombstone = rng.chance_per_mille(200);
                 let value = if is_tombstone { None } else { Some(format!("v{}", rng.word())) };
                 (key, value)
             })
@@ -487,7 +487,7 @@ impl Workload {
             }
         }
 
-        if self.rng.chance(500) {
+        if self.rng.chance_per_mille(500) {
             self.model.check(&mut self.rig, self.seed);
         }
     }

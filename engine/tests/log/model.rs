@@ -29,8 +29,8 @@ fn random_config(rng: &mut Rng) -> LogConfig {
         segment_bytes: 2048 << rng.below(6),
         index_interval_bytes: 64 << rng.below(6),
         durability,
-        preallocate: rng.chance(500),
-        writeback_bytes: if rng.chance(500) { 4096 } else { 0 },
+        preallocate: rng.chance_per_mille(500),
+        writeback_bytes: if rng.chance_per_mille(500) { 4096 } else { 0 },
         file_delete_delay_ms: rng.below(100_000),
         retention_ms: None,
         ..LogConfig::default()
@@ -160,11 +160,11 @@ fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
     let log_start = Offset(model.log_start);
     let old_checkpoint = rig.log.checkpoint();
 
-    if rng.chance(300) {
+    if rng.chance_per_mille(300) {
         rig.run_for_ms(5_000);
         let checkpoint = rig.close();
         model.take_events(rig);
-        let checkpoint = rng.chance(700).then_some(checkpoint);
+        let checkpoint = rng.chance_per_mille(700).then_some(checkpoint);
         rig.kill();
 
         let opening = Opening { is_clean: true, checkpoint, log_start, ..Opening::default() };
@@ -180,7 +180,7 @@ fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
     model.take_events(rig);
 
     // Only a contract with fsync keeps acknowledged batches across a power loss.
-    let is_power_loss = is_durable && rng.chance(500);
+    let is_power_loss = is_durable && rng.chance_per_mille(500);
     if is_power_loss {
         rig.lose_power();
     } else {
@@ -188,9 +188,9 @@ fn restart(rig: &mut Rig, model: &mut Model, rng: &mut Rng, is_durable: bool) {
     }
 
     let opening = Opening {
-        checkpoint: rng.chance(500).then_some(old_checkpoint),
+        checkpoint: rng.chance_per_mille(500).then_some(old_checkpoint),
         is_same_boot: !is_power_loss,
-        recovery_point: if rng.chance(500) { recovery_point } else { Offset(0) },
+        recovery_point: if rng.chance_per_mille(500) { recovery_point } else { Offset(0) },
         log_start,
         ..Opening::default()
     };

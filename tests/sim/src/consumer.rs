@@ -357,7 +357,7 @@ impl Consumer {
         // request may not have arrived, so the next one lists all partitions.
         let session = self.session;
         self.forget_session();
-        if session.is_some() && self.rng.chance(300) {
+        if session.is_some() && self.rng.chance_per_mille(300) {
             self.session = session;
         }
         self.wake = world.time() + self.rng.between(5_000_000, 200_000_000);

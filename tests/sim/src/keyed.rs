@@ -67,11 +67,11 @@ impl Profile {
     /// Returns the seed's settings, or `None` for the minority of seeds without this client.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6B65_7965_6431);
-        if rng.chance(300) {
+        if rng.chance_per_mille(300) {
             return None;
         }
 
-        let are_tombstones_brief = rng.chance(500);
+        let are_tombstones_brief = rng.chance_per_mille(500);
         let retention = if are_tombstones_brief { 0 } else { 86_400_000 };
         let config = |name: &str, value: String| (name.to_owned(), value);
         let mut configs = vec![
@@ -83,7 +83,7 @@ impl Profile {
             config("index.interval.bytes", rng.between(0, 2000).to_string()),
             config("file.delete.delay.ms", rng.between(0, 2000).to_string()),
         ];
-        if rng.chance(300) {
+        if rng.chance_per_mille(300) {
             configs.push(config("max.compaction.lag.ms", "1000".to_owned()));
         }
 
@@ -261,7 +261,8 @@ impl Keyed {
             return Call::Identity;
         }
 
-        let wants_reading = self.current.is_none() && (self.is_draining || self.rng.chance(60));
+        let wants_reading =
+            self.current.is_none() && (self.is_draining || self.rng.chance_per_mille(60));
         if self.reading.is_some() || wants_reading {
             let reading = self.reading.get_or_insert_default();
             let part = FetchPartition {
@@ -312,7 +313,7 @@ impl Keyed {
                 let length = usize::try_from(rng.between(1, bytes_max)).expect("small");
                 // A word has up to 16 hexadecimal digits, so the value has about `length` bytes.
                 let value = format!("{:x}", rng.word()).repeat(length / 16 + 1);
-                let is_tombstone = rng.chance(150);
+                let is_tombstone = rng.chance_per_mille(150);
                 Record { key, value: if is_tombstone { None } else { Some(value) } }
             })
             .collect();

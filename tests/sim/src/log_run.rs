@@ -137,7 +137,7 @@ fn config(rng: &mut Rng) -> LogConfig {
         segment_bytes: [2048, 4096, 20_000, 1 << 20][rng.index(4)],
         index_interval_bytes: [0, 100, 1000, 4096][rng.index(4)],
         segment_index_bytes: [64, 1024, 10 << 20][rng.index(3)],
-        preallocate: rng.chance(500),
+        preallocate: rng.chance_per_mille(500),
         writeback_bytes: [0, 1000, 8 << 20][rng.index(3)],
         retention_ms: None,
         durability,
@@ -151,7 +151,7 @@ impl LogRun {
         let config = Arc::new(config(&mut rng));
         let mut faults = Faults::swarm(&mut rng);
         let is_durable = config.contract() != Durability::PageCache;
-        if rng.chance(200) {
+        if rng.chance_per_mille(200) {
             faults.sync_error = 20;
         }
         // This takes no random number, so that the other draws of existing seeds stay the same.
@@ -435,7 +435,7 @@ impl LogRun {
         self.checkpoints.recovery_point = self.log.recovery_point();
         self.checkpoints.high_watermark = self.log.high_watermark();
         self.checkpoints.log_start = self.log.log_start_offset();
-        if self.rng.chance(500) {
+        if self.rng.chance_per_mille(500) {
             self.checkpoints.checkpoint = Some(self.log.checkpoint());
             self.checkpoints.boot = self.boot;
         }
@@ -483,7 +483,7 @@ impl LogRun {
         }
         self.is_ending = false;
 
-        if self.rng.chance(500) {
+        if self.rng.chance_per_mille(500) {
             self.lose_power();
         } else {
             self.kill();

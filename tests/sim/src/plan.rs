@@ -238,7 +238,7 @@ impl Plan {
     /// Returns a plan for a short run with transactions, groups and compaction.
     pub fn of_transactions(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x74_786E);
-        let wants_offsets = rng.chance(700);
+        let wants_offsets = rng.chance_per_mille(700);
         // The workloads are derived from a seed, so this searches for one that has both.
         let (seed, profile) = loop {
             let seed = rng.word();
@@ -264,7 +264,7 @@ impl Plan {
         // The delays shrink to fit the short run.
         plan.faults.spike_ms_max = plan.faults.spike_ms_max.div_ceil(100);
         plan.faults.stall_ms_max = plan.faults.stall_ms_max.div_ceil(30);
-        plan.faults.open_exhausted = if rng.chance(100) { 5 } else { 0 };
+        plan.faults.open_exhausted = if rng.chance_per_mille(100) { 5 } else { 0 };
         plan.topics.truncate(1);
         plan.wal_bytes = plan.wal_bytes.min(32 << 10);
 
@@ -293,11 +293,11 @@ fn topic_with_durability(rng: &mut Rng, name: &str, durable: Option<&str>) -> To
     if let Some(durability) = durable {
         configs.push(("millrace.durability".to_owned(), durability.to_owned()));
     }
-    if rng.chance(700) {
+    if rng.chance_per_mille(700) {
         // This is the minimum. Most bugs of a log occur when it rolls a segment.
         configs.push(("segment.bytes".to_owned(), (1 << 20).to_string()));
     }
-    if rng.chance(500) {
+    if rng.chance_per_mille(500) {
         let bytes = rng.between(0, 2048).to_string();
         configs.push(("index.interval.bytes".to_owned(), bytes));
     }
@@ -336,9 +336,9 @@ pub fn producer_profile(rng: &mut Rng) -> producer::Profile {
         in_flight_max: 1 + rng.index(5),
         records_max: rng.between(1, 8),
         record_bytes_max,
-        codec: if rng.chance(200) { Codec::Lz4 } else { Codec::None },
+        codec: if rng.chance_per_mille(200) { Codec::Lz4 } else { Codec::None },
         pause_max: rng.between(1, 60) * MS,
-        corruption_rate: if rng.chance(300) { 30 } else { 0 },
+        corruption_rate: if rng.chance_per_mille(300) { 30 } else { 0 },
     }
 }
 
@@ -378,7 +378,7 @@ fn events(rng: &mut Rng, faults_end: u64, has_groups: bool) -> Vec<(u64, Event)>
         (Event::CreateTopic, 4),
     ];
     for (kind, count_max) in kinds {
-        if rng.chance(500) {
+        if rng.chance_per_mille(500) {
             continue;
         }
         for _ in 0..rng.between(1, count_max) {
@@ -411,20 +411,20 @@ fn events(rng: &mut Rng, faults_end: u64, has_groups: bool) -> Vec<(u64, Event)>
         }
     }
 
-    if rng.chance(250) {
+    if rng.chance_per_mille(250) {
         let at = rng.below(faults_end);
         events.push((at, Event::FillDisk(rng.between(0, 100_000))));
         events.push((at + rng.between(10, 2000) * MS, Event::FreeDisk));
     }
 
-    if has_groups && rng.chance(400) {
+    if has_groups && rng.chance_per_mille(400) {
         for _ in 0..rng.between(1, 3) {
             let ms = rng.between(60_000, 3_600_000) as i64;
             events.push((rng.below(faults_end), Event::JumpClock(ms)));
         }
     }
 
-    if rng.chance(250) {
+    if rng.chance_per_mille(250) {
         for _ in 0..rng.between(1, 3) {
             let operations = [
                 FailingOp::Read,

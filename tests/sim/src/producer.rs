@@ -328,7 +328,7 @@ impl Producer {
             queue.has_accepted_batch || self.profile.guarantee != Guarantee::OnceInOrder;
         batch.is_corrupt = is_order_safe
             && !self.is_draining
-            && self.rng.chance(self.profile.corruption_rate)
+            && self.rng.chance_per_mille(self.profile.corruption_rate)
             && batch.sends == 1;
         if !batch.is_corrupt {
             return batch.bytes.clone();

@@ -431,7 +431,8 @@ impl Run {
         }
 
         let kills = self.plan.transactions.map_or(0, |profile| profile.kills);
-        if self.machine.history.as_mut().is_some_and(History::take_ending) && self.rng.chance(kills)
+        if self.machine.history.as_mut().is_some_and(History::take_ending)
+            && self.rng.chance_per_mille(kills)
         {
             self.apply_event(Event::Kill);
         }
@@ -439,7 +440,7 @@ impl Run {
 
     /// Crashes the machine during or shortly after the renames of some moves.
     fn disrupt_moves(&mut self) {
-        if std::mem::take(&mut self.machine.is_promoting) && self.rng.chance(200) {
+        if std::mem::take(&mut self.machine.is_promoting) && self.rng.chance_per_mille(200) {
             self.crash_step = Some(self.steps + self.rng.below(8).pow(2));
         }
 
@@ -491,7 +492,7 @@ impl Run {
             }
         };
 
-        let is_second = self.plan.has_moves() && self.rng.chance(500);
+        let is_second = self.plan.has_moves() && self.rng.chance_per_mille(500);
         let directory = directory.replace("/data", moves::LOG_DIRS[usize::from(is_second)]);
         self.machine.world.fail_once(operation, directory);
     }
@@ -527,7 +528,7 @@ impl Run {
 
         match event {
             Event::Kill => self.kill(),
-            Event::Repair if self.rng.chance(500) => self.kill(),
+            Event::Repair if self.rng.chance_per_mille(500) => self.kill(),
             Event::LosePower => {
                 self.stopping_since = None;
                 self.machine.lose_power();
@@ -614,8 +615,10 @@ impl Run {
 
     fn move_partitions(&mut self) {
         let path = moves::LOG_DIRS[self.rng.index(2)];
-        let request =
-            moves::request(path, self.machine.partitions().filter(|_| self.rng.chance(400)));
+        let request = moves::request(
+            path,
+            self.machine.partitions().filter(|_| self.rng.chance_per_mille(400)),
+        );
         let world = &mut self.machine.world;
         Link::connect(world).send(world, &request, 2);
     }

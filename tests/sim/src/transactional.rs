@@ -68,7 +68,7 @@ impl Profile {
     /// Returns the seed's settings. About half of the seeds have transactional producers.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6C65_6467_6572);
-        if !rng.chance(500) {
+        if !rng.chance_per_mille(500) {
             return None;
         }
 
@@ -84,7 +84,7 @@ impl Profile {
         Self {
             dialect: [Some(Dialect::V1), Some(Dialect::V2), None][rng.index(3)],
             initial_epoch: [None, None, Some(32_761), Some(32_764), Some(32_765)][rng.index(5)],
-            is_compacted: rng.chance(400),
+            is_compacted: rng.chance_per_mille(400),
             are_states_synced: true,
             replicas: 1,
             kills: 0,

@@ -72,7 +72,7 @@ impl Faults {
     /// because one fault can hide the effects of another.
     pub fn swarm(rng: &mut Rng) -> Self {
         let mut pick = |high: u64| -> u32 {
-            let is_enabled = rng.chance(500);
+            let is_enabled = rng.chance_per_mille(500);
             let strength = rng.between(1, high);
             if is_enabled { u32::try_from(strength).unwrap_or(u32::MAX) } else { 0 }
         };

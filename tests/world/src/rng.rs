@@ -52,7 +52,7 @@ impl Rng {
     }
 
     /// Returns true with a probability of `per_mille` in 1,000.
-    pub fn chance(&mut self, per_mille: u32) -> bool {
+    pub fn chance_per_mille(&mut self, per_mille: u32) -> bool {
         // A zero probability draws no number, so adding a fault type never changes the traces of
         // runs without it.
         per_mille > 0 && self.below(1000) < u64::from(per_mille)

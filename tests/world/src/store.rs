@@ -93,29 +93,29 @@ impl Bucket {
         if let Some(kind) = self.refusal.and_then(|refuse| refuse(&request)) {
             return Err(kind.because("Refused"));
         }
-        if rng.chance(self.faults.unavailable) {
+        if rng.chance_per_mille(self.faults.unavailable) {
             return Err(Unavailable.because("SlowDown"));
         }
-        if rng.chance(self.faults.rejected) {
+        if rng.chance_per_mille(self.faults.rejected) {
             return Err(Rejected.because("ExpiredToken"));
         }
-        if rng.chance(self.faults.late) {
+        if rng.chance_per_mille(self.faults.late) {
             self.late.push((time + rng.below(1_000_000_000), request));
             return Err(Unavailable.because("the request timed out"));
         }
 
         let mut result = self.execute(request);
-        if rng.chance(self.faults.lost_response) {
+        if rng.chance_per_mille(self.faults.lost_response) {
             return Err(Unavailable.because("the connection was reset"));
         }
         if let Ok(StoreResponse::Object(body, _)) = &mut result
             && !body.is_empty()
-            && rng.chance(self.faults.corrupt_read)
+            && rng.chance_per_mille(self.faults.corrupt_read)
         {
             let mut bytes = body.to_vec();
             let position = rng.index(body.len());
             bytes[position] ^= 1;
-            if rng.chance(500) {
+            if rng.chance_per_mille(500) {
                 bytes.truncate(position);
             }
             *body = bytes.into();

@@ -213,7 +213,7 @@ impl<M> World<M> {
 
         // The turn consumed time, during which other events continued.
         let mut pause = self.rng.between(500, self.turn_ns_max);
-        if self.rng.chance(self.faults.stall) {
+        if self.rng.chance_per_mille(self.faults.stall) {
             pause += self.rng.below(self.faults.stall_ms_max.max(1) * 1_000_000);
         }
         self.stall_shard(shard, self.time + pause);
@@ -221,7 +221,7 @@ impl<M> World<M> {
 
     /// Appends the shard's ready completions and returns the time. Time does not advance.
     pub fn deliver(&mut self, shard: ShardId, completions: &mut Vec<Completion<M>>) -> Now {
-        if self.rng.chance(self.faults.clock_jump) {
+        if self.rng.chance_per_mille(self.faults.clock_jump) {
             let jump_ms_max = self.faults.clock_jump_ms_max.max(1);
             let ms = self.rng.between(0, 2 * jump_ms_max) as i64 - jump_ms_max as i64;
             self.jump_wall(ms);
@@ -531,7 +531,7 @@ impl<M> World<M> {
 
     /// Returns a random duration of a disk operation, in nanoseconds.
     fn delay(&mut self) -> u64 {
-        if self.rng.chance(self.faults.spike) {
+        if self.rng.chance_per_mille(self.faults.spike) {
             return self.rng.below(self.faults.spike_ms_max.max(1) * 1_000_000);
         }
         match self.rng.below(8) {

@@ -169,8 +169,11 @@ impl Run {
             self.begin_session();
             self.session.take_boundary_names();
             // Some clients disappear, so that their state is there at the restart.
-            let length =
-                if self.rng.chance(250) { self.rng.index(script.len()) } else { usize::MAX };
+            let length = if self.rng.chance_per_mille(250) {
+                self.rng.index(script.len())
+            } else {
+                usize::MAX
+            };
 
             for step in script.iter().take(length) {
                 let remaining = targets.entry(step.key).or_default();
@@ -213,7 +216,7 @@ impl Run {
             // The last step deletes the value or appends to it. A connection limit or a drained node
             // would end the run.
             let is_deleted = key.name.contains("connection")
-                || self.rng.chance(500)
+                || self.rng.chance_per_mille(500)
                 || key.name == DRAINED_NODES;
             self.session.set("then", if is_deleted { DELETE } else { APPEND });
             for step in scripts::titled("setting").flatten() {
@@ -285,7 +288,7 @@ impl Run {
         if let Some(target) = target {
             let other_fields_rate = pick(&mut self.rng, &[0, 0, 0, 150]);
             request.visit(&mut |field, value| {
-                if std::ptr::eq(field, target) || self.rng.chance(other_fields_rate) {
+                if std::ptr::eq(field, target) || self.rng.chance_per_mille(other_fields_rate) {
                     mutate(&mut self.rng, layout, field, value);
                 }
             });
@@ -371,7 +374,7 @@ impl Cluster {
             if !logs.all(|log| millrace::decoders::offsets_topic(&log)) {
                 return Err(format!("node {} has an unreadable group record", id_of(node.index)));
             }
-            if self.rng.chance(300) {
+            if self.rng.chance_per_mille(300) {
                 node.stop();
             } else {
                 node.kill(self.now);

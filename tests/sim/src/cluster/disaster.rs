@@ -153,9 +153,9 @@ pub fn play(seed: u64, plant: Plant, report: Option<&mut dyn FnMut(&str)>) -> (O
 impl Run {
     fn new(seed: u64, plant: Plant, is_traced: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let nodes = if rng.chance(300) { 1 } else { 3 };
+        let nodes = if rng.chance_per_mille(300) { 1 } else { 3 };
         let mut site = Site::new(seed, nodes, plant, is_traced);
-        let source = if rng.chance(600) { Some(Source::new(&mut site)) } else { None };
+        let source = if rng.chance_per_mille(600) { Some(Source::new(&mut site)) } else { None };
 
         Self {
             site,
@@ -175,7 +175,7 @@ impl Run {
     fn play(&mut self) -> Checked {
         self.begin()?;
 
-        let step_count = if self.rng().chance(50) { 6 } else { 2 };
+        let step_count = if self.rng().chance_per_mille(50) { 6 } else { 2 };
         for _ in 0..step_count {
             let step = self.choose_step();
             self.coverage.steps.push(step);
@@ -232,15 +232,15 @@ impl Run {
         let topics = self.ledger.topics();
         let positions = groups::poll(&mut self.site, Side::Main, &self.ledger, &topics)?;
         for group in &mut self.groups {
-            if self.site.rng().chance(700) {
+            if self.site.rng().chance_per_mille(700) {
                 group.consume(&mut self.site, Side::Main, &self.ledger, &positions)?;
             }
         }
-        if self.rng().chance(700) {
+        if self.rng().chance_per_mille(700) {
             self.share_worker.consume(&mut self.site, &self.ledger)?;
         }
 
-        if self.rng().chance(300) {
+        if self.rng().chance_per_mille(300) {
             self.producers.abandon_transaction(&mut self.site, &mut self.ledger, &writable)?;
         }
         let pause_ms = [0, 20, 400][self.rng().index(3)];

@@ -17,7 +17,7 @@ const CHECKPOINTED_NS: u64 = 3 * SECOND;
 impl Cluster {
     /// Kills a broker and, once the controller no longer relies on its replicas, wipes or restores its disk.
     pub(super) fn replace_disk(&mut self, index: usize) -> Result<(), String> {
-        let is_wiped = self.rng.chance(500);
+        let is_wiped = self.rng.chance_per_mille(500);
         let copy = if is_wiped { Vec::new() } else { self.nodes[index].copy_disk() };
         self.client.hurry(self.now + 20 * MS);
         self.run(100 * MS)?;
@@ -44,7 +44,8 @@ impl Cluster {
     /// All nodes crash, and one comes back without the records that were acknowledged last.
     pub(super) fn restore_after_crash(&mut self) -> Result<(), String> {
         let index = self.rng.index(self.terms.brokers());
-        let copy = if self.rng.chance(300) { Vec::new() } else { self.nodes[index].copy_disk() };
+        let copy =
+            if self.rng.chance_per_mille(300) { Vec::new() } else { self.nodes[index].copy_disk() };
 
         self.client.hurry(self.now + 50 * MS);
         self.run(SECOND / 2)?;

@@ -20,13 +20,13 @@ impl Cluster {
         // The victim is any node but the quorum's leader.
         let victim =
             (leader.unwrap_or(0) + 1 + self.rng.index(self.terms.nodes - 1)) % self.terms.nodes;
-        if self.terms.scenario == Scenario::Amnesia || self.rng.chance(300) {
+        if self.terms.scenario == Scenario::Amnesia || self.rng.chance_per_mille(300) {
             self.controller.isr_delay = self.rng.below(2 * SECOND);
         }
 
         while self.now < end {
             let burst_ns = self.rng.below(6 * MS);
-            if self.rng.chance(800) {
+            if self.rng.chance_per_mille(800) {
                 self.client.hurry(self.now + burst_ns);
             }
             self.run(burst_ns)?;
@@ -34,8 +34,10 @@ impl Cluster {
             let until = end.min(self.now + self.rng.below(self.terms.troubled * 2 / 3));
             let mut pause = self.rng.below(self.terms.troubled / 3);
             match self.terms.scenario {
-                Scenario::Mixed if self.rng.chance(300) => self.inject_operational_fault(until)?,
-                Scenario::Mixed if self.rng.chance(150) => self.stall_any_node(until),
+                Scenario::Mixed if self.rng.chance_per_mille(300) => {
+                    self.inject_operational_fault(until)?
+                }
+                Scenario::Mixed if self.rng.chance_per_mille(150) => self.stall_any_node(until),
                 Scenario::Sickness => return self.play_sickness(),
                 Scenario::Restore => return self.restore_after_crash(),
                 Scenario::Mixed
@@ -75,7 +77,7 @@ impl Cluster {
     pub(super) fn inject_random_fault(&mut self, until: u64) {
         let any = self.rng.index(self.terms.nodes);
         let index = match self.quorum_leader() {
-            Some(leader) if self.rng.chance(300) => leader,
+            Some(leader) if self.rng.chance_per_mille(300) => leader,
             _ => any,
         };
         // The other end of a network fault is any node or the model controller.
@@ -98,7 +100,7 @@ impl Cluster {
             }
             12 => {
                 for link in self.network.connections_of(index) {
-                    if self.rng.chance(500) {
+                    if self.rng.chance_per_mille(500) {
                         node.world.break_connection(link);
                     }
                 }
@@ -115,7 +117,11 @@ impl Cluster {
             _ if self.terms.has_transactions => {}
             _ => {
                 self.has_clock_jump = true;
-                node.world.jump_wall(if self.rng.chance(500) { HOUR_MS } else { -HOUR_MS });
+                node.world.jump_wall(if self.rng.chance_per_mille(500) {
+                    HOUR_MS
+                } else {
+                    -HOUR_MS
+                });
             }
         }
     }
@@ -191,7 +197,7 @@ impl Cluster {
 
         for position in 0..self.terms.nodes {
             let node = &mut self.nodes[(first + position) % self.terms.nodes];
-            if gap > 0 && self.rng.chance(500) {
+            if gap > 0 && self.rng.chance_per_mille(500) {
                 node.stop();
             } else {
                 node.kill(last + self.rng.below(SECOND));

@@ -80,7 +80,7 @@ pub fn play(
     run.cluster.await_health()?;
 
     let is_compacted = match fault {
-        Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance(500),
+        Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance_per_mille(500),
         Fault::LostEverywhere => false,
         Fault::FlippedBeforeCompaction | Fault::BehindCompaction | Fault::LostStart => true,
     };
@@ -174,7 +174,7 @@ impl Run {
         let count = self.segments(leader).len();
         match fault {
             Fault::LostSegment => {
-                let is_crash = self.cluster.rng.chance(500);
+                let is_crash = self.cluster.rng.chance_per_mille(500);
                 if !is_crash {
                     self.cluster.nodes[leader].stop();
                     while self.cluster.nodes[leader].is_up() {
@@ -247,7 +247,7 @@ impl Run {
         // The first node may be the only controller.
         let node = 1 + self.cluster.rng.index(REPLICAS - 1);
         let until = self.cluster.now + 10 * SECOND;
-        if self.cluster.rng.chance(500) {
+        if self.cluster.rng.chance_per_mille(500) {
             self.cluster.nodes[node].kill(until);
         } else {
             self.cluster.nodes[node].pause_until(until);

@@ -127,7 +127,8 @@ impl Run {
     fn play(&mut self) -> Checked {
         self.begin()?;
         // An id from before the mirror is also in use at the source.
-        let early_id = if self.rng().chance(400) { Some(self.producer_id()?) } else { None };
+        let early_id =
+            if self.rng().chance_per_mille(400) { Some(self.producer_id()?) } else { None };
         for _ in 0..self.rng().below(5) {
             self.change_source()?;
         }
@@ -142,14 +143,14 @@ impl Run {
             self.check_replicas()?;
         }
 
-        let is_planned = self.rng().chance(500);
+        let is_planned = self.rng().chance_per_mille(500);
         if is_planned {
             self.promote()?;
         } else {
-            let has_diverged = self.source_nodes().len() == 1 && self.rng().chance(400);
+            let has_diverged = self.source_nodes().len() == 1 && self.rng().chance_per_mille(400);
             if has_diverged {
                 self.lose_records()?;
-            } else if self.rng().chance(300) {
+            } else if self.rng().chance_per_mille(300) {
                 self.fall_behind()?;
             }
             self.fail_over(has_diverged)?;
@@ -179,7 +180,7 @@ impl Run {
                 self.request(Action::Alter(self.settings.clone(), None))?;
             }
             18 => self.expect_read_only()?,
-            _ if self.rng().chance(300) => self.commit(Side::Destination, EVENTS, 0)?,
+            _ if self.rng().chance_per_mille(300) => self.commit(Side::Destination, EVENTS, 0)?,
             _ => self.pass(1_000)?,
         }
 
@@ -205,7 +206,7 @@ impl Run {
     }
 
     fn inject_fault_per_mille(&mut self, per_mille: u32) {
-        if self.rng().chance(per_mille) {
+        if self.rng().chance_per_mille(per_mille) {
             self.heals_at = self.cluster.now + self.rng().below(2 * SECOND);
             self.cluster.inject_random_fault(self.heals_at);
         }
@@ -229,7 +230,7 @@ impl Run {
         self.request(Action::Promote)?;
 
         self.inject_fault_per_mille(400);
-        if self.rng().chance(300) {
+        if self.rng().chance_per_mille(300) {
             self.inject_source_fault();
         }
 
@@ -259,12 +260,12 @@ impl Run {
 
     /// Ends the source for good, while the destination may be behind or may change its leader.
     fn fail_over(&mut self, has_diverged: bool) -> Checked {
-        if self.rng().chance(400) && self.models[&EVENTS].committed.is_some() {
+        if self.rng().chance_per_mille(400) && self.models[&EVENTS].committed.is_some() {
             self.pass(1_000)?;
         }
 
         // The model does not describe a source that has lost records, so nothing is written there.
-        if self.rng().chance(300) && !has_diverged {
+        if self.rng().chance_per_mille(300) && !has_diverged {
             // A consumer moves early, with an offset that may never be copied.
             self.produce(EVENTS, IDEMPOTENT_PRODUCER)?;
             self.commit(Side::Destination, EVENTS, self.models[&EVENTS].end)?;

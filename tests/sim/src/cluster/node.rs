@@ -95,7 +95,7 @@ impl Node {
     pub(super) fn new(index: usize, terms: Parameters, seed: u64, is_traced: bool) -> Self {
         let mut rng = Rng::new(seed);
         let has_two_shards =
-            rng.chance(if terms.scenario == Scenario::Sickness { 700 } else { 250 });
+            rng.chance_per_mille(if terms.scenario == Scenario::Sickness { 700 } else { 250 });
         let shards: u16 = if has_two_shards { 2 } else { 1 };
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
         if is_traced {

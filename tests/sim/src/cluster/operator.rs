@@ -55,7 +55,7 @@ impl Operator {
             return create(TOPIC.to_owned(), PARTITIONS);
         }
 
-        if terms.has_moves && rng.chance(950) {
+        if terms.has_moves && rng.chance_per_mille(950) {
             let partitions = (0..PARTITIONS).map(|index| (TOPIC, index));
             return (
                 Operation::Other,
@@ -71,7 +71,8 @@ impl Operator {
                 let first = rng.index(brokers);
                 let replicas = (first..first + REPLICAS).map(|node| id_of(node % brokers).0);
                 // A request without replicas cancels the reassignment.
-                let replicas = if rng.chance(850) { Some(replicas.collect()) } else { None };
+                let replicas =
+                    if rng.chance_per_mille(850) { Some(replicas.collect()) } else { None };
                 let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
                 let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
                 frame(&AlterPartitionReassignmentsRequest { topics, ..Default::default() })

@@ -86,7 +86,7 @@ impl ShareGroup {
             audit: Audit::Find,
             audit_at: 0,
             auditor: None,
-            start_offset: if rng.chance(300) { -1 } else { 0 },
+            start_offset: if rng.chance_per_mille(300) { -1 } else { 0 },
             ends: Vec::new(),
         }
     }

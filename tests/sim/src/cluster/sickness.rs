@@ -71,7 +71,7 @@ impl Cluster {
         match self.rng.below(4) {
             // Kafka's controller ignores the reports of witnesses.
             0 if self.terms.control != Control::Played && index < self.terms.brokers() => {
-                if self.terms.scenario == Scenario::Sickness && self.rng.chance(500) {
+                if self.terms.scenario == Scenario::Sickness && self.rng.chance_per_mille(500) {
                     self.network.drop_large_responses(index, until);
                 } else {
                     self.block_listener(index, until);
@@ -84,9 +84,10 @@ impl Cluster {
                 Fault::Shard(shard)
             }
             _ => {
-                let dir =
-                    LOG_DIRS[usize::from(self.terms.has_moves && self.rng.chance(500))].into();
-                let blocks_shards = self.rng.chance(400);
+                let dir = LOG_DIRS
+                    [usize::from(self.terms.has_moves && self.rng.chance_per_mille(500))]
+                .into();
+                let blocks_shards = self.rng.chance_per_mille(400);
                 node.world.stall_disk(DiskStall { dir, until, blocks_shards });
                 Fault::Disk { blocks_shards }
             }
@@ -98,10 +99,10 @@ impl Cluster {
         let first = usize::from(self.terms.control == Control::First);
         let any = first + self.rng.index(self.terms.brokers() - first);
         let victim = match self.quorum_leader() {
-            Some(leader) if self.rng.chance(400) && leader >= first => leader,
+            Some(leader) if self.rng.chance_per_mille(400) && leader >= first => leader,
             _ => any,
         };
-        if self.terms.control != Control::Played && self.rng.chance(500) {
+        if self.terms.control != Control::Played && self.rng.chance_per_mille(500) {
             self.create_unreplicated_topic(victim)?;
         }
 

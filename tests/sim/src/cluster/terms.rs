@@ -196,16 +196,16 @@ impl Parameters {
             nodes: REPLICAS + rng.index(6).saturating_sub(3),
             control,
             scenario,
-            troubled: if rng.chance(5) { 60 * SECOND } else { 3 * SECOND },
-            is_synced: rng.chance(333)
+            troubled: if rng.chance_per_mille(5) { 60 * SECOND } else { 3 * SECOND },
+            is_synced: rng.chance_per_mille(333)
                 && !matches!(scenario, Scenario::Amnesia | Scenario::Restore),
-            has_transactions: rng.chance(transactions_rate)
+            has_transactions: rng.chance_per_mille(transactions_rate)
                 && !matches!(
                     scenario,
                     Scenario::TroubledStart | Scenario::Restore | Scenario::Sickness
                 ),
             has_share_group: false,
-            is_legacy: rng.chance(400),
+            is_legacy: rng.chance_per_mille(400),
             has_moves: false,
         }
     }

@@ -127,10 +127,11 @@ impl Run {
     fn play(&mut self) -> Checked {
         // The election stops two nodes, which a quorum that is still forming may not survive.
         let Parameters { nodes, control, .. } = self.cluster.terms;
-        let has_unclean = nodes > 1 && self.rng().chance(300) && control == Control::First;
+        let has_unclean =
+            nodes > 1 && self.rng().chance_per_mille(300) && control == Control::First;
         let replicas = if has_unclean { 2 } else { 3 };
         self.begin(replicas)?;
-        if self.rng().chance(200) {
+        if self.rng().chance_per_mille(200) {
             self.configure(&[("retention.bytes", "2500")])?;
         }
 
@@ -139,9 +140,9 @@ impl Run {
         }
 
         if has_unclean {
-            let is_store_down = self.rng().chance(500);
+            let is_store_down = self.rng().chance_per_mille(500);
             self.elect_uncleanly(is_store_down)?;
-        } else if self.rng().chance(350) {
+        } else if self.rng().chance_per_mille(350) {
             self.restore()?;
         }
 
@@ -174,13 +175,13 @@ impl Run {
             10 | 11 => self.produce_keyed(5)?,
             12..=14 => drop(self.read(offset)?),
             15 => self.check_timestamp_search(self.model.timestamp_near(offset))?,
-            16 if self.rng().chance(400) => self.delete_records(offset)?,
+            16 if self.rng().chance_per_mille(400) => self.delete_records(offset)?,
             17 if nodes > 1 => self.wipe(node)?,
-            17 if self.rng().chance(500) => self.lose_only_replica()?,
+            17 if self.rng().chance_per_mille(500) => self.lose_only_replica()?,
             17 => self.lose_unsynced()?,
             18..=20 => {
                 let rng = self.rng();
-                let mut pick = |value: u32| if rng.chance(400) { value } else { 0 };
+                let mut pick = |value: u32| if rng.chance_per_mille(400) { value } else { 0 };
                 let faults = StoreFaults {
                     unavailable: pick(300) + pick(700),
                     rejected: pick(150),

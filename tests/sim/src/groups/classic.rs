@@ -524,7 +524,7 @@ impl Member {
         match error {
             ErrorCode::None => self.renewed_at = mark.time,
             ErrorCode::RebalanceInProgress => {
-                if self.rng.chance(700) {
+                if self.rng.chance_per_mille(700) {
                     let topic_partitions: Vec<TopicPartition> =
                         self.cursors.iter().map(|cursor| cursor.tp).collect();
                     self.commit_for(world, shared, &topic_partitions);
@@ -558,7 +558,7 @@ impl Member {
         world: &mut World<M>,
         shared: &mut SharedState,
     ) {
-        if self.rng.chance(300) {
+        if self.rng.chance_per_mille(300) {
             self.commit_all(world, shared);
         }
     }

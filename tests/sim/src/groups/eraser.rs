@@ -86,8 +86,11 @@ impl Eraser {
 
         // The plan adds a last group without members for this client.
         let memberless = shared.ledgers.len() - 1;
-        let group =
-            if self.rng.chance(600) { memberless } else { self.rng.index(shared.ledgers.len()) };
+        let group = if self.rng.chance_per_mille(600) {
+            memberless
+        } else {
+            self.rng.index(shared.ledgers.len())
+        };
         let request = match self.rng.below(10) {
             0..=4 if group == memberless => {
                 Some(self.commit(world, shared, group, &topic_partitions))
@@ -139,7 +142,7 @@ impl Eraser {
             return None;
         }
 
-        let chosen = |tp: &&TopicPartition| tp.topic == topic && self.rng.chance(700);
+        let chosen = |tp: &&TopicPartition| tp.topic == topic && self.rng.chance_per_mille(700);
         let topic_partitions: Vec<TopicPartition> =
             topic_partitions.iter().filter(chosen).copied().collect();
         let ledger = &mut shared.ledgers[group];

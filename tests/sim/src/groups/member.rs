@@ -356,7 +356,7 @@ impl Member {
         }
 
         // After a stall, the member sometimes acts before it reads what has arrived.
-        if !self.has_stalled || self.rng.chance(500) {
+        if !self.has_stalled || self.rng.chance_per_mille(500) {
             self.on_readable(world, shared)?;
         }
         self.wake = time + 1 + self.rng.below(20 * MS);
@@ -367,7 +367,7 @@ impl Member {
         self.check_responses(time)?;
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
-            if self.rng.chance(400) {
+            if self.rng.chance_per_mille(400) {
                 self.send_find(world, shared);
             }
         }
@@ -440,7 +440,7 @@ impl Member {
             }
             Fault::Convert(ms) => {
                 let until = time + ms * MS;
-                if self.rng.chance(700) {
+                if self.rng.chance_per_mille(700) {
                     self.leave(world, shared, until);
                 } else {
                     self.crash(world, shared, until);

@@ -138,7 +138,9 @@ impl Member {
         let is_urgent = modern.reports_owned || modern.epoch == 0;
         let is_due = is_urgent || time >= self.next_heartbeat;
         // An urgent heartbeat is sometimes delayed, so that retries do not spin.
-        if is_heartbeat_in_flight || !is_due || (time < self.next_heartbeat && self.rng.chance(500))
+        if is_heartbeat_in_flight
+            || !is_due
+            || (time < self.next_heartbeat && self.rng.chance_per_mille(500))
         {
             return Ok(());
         }
@@ -165,7 +167,7 @@ impl Member {
                     self.modern().revokes_at = Some(due);
                 }
                 Some(due) if time >= due => {
-                    if self.rng.chance(700) {
+                    if self.rng.chance_per_mille(700) {
                         self.commit_for(world, shared, &revoked);
                     }
                     self.cursors.retain(|cursor| !revoked.contains(&cursor.tp));

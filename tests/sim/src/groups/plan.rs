@@ -69,7 +69,7 @@ impl Profile {
     /// Returns the seed's group workload, or `None` for a seed without groups.
     pub fn of_seed(seed: u64) -> Option<Self> {
         let rng = &mut Rng::new(seed ^ 0x6772_6F75_7073);
-        if rng.chance(400) {
+        if rng.chance_per_mille(400) {
             return None;
         }
 
@@ -77,8 +77,8 @@ impl Profile {
         let mut topics: Vec<String> =
             (0..count).map(|index| format!("group-topic-{index}")).collect();
         // The classic protocol has no topic ids, so a run that recreates a topic does not use it.
-        let recreates = rng.chance(250);
-        let is_durable = rng.chance(500);
+        let recreates = rng.chance_per_mille(250);
+        let is_durable = rng.chance_per_mille(500);
         let session_ms = rng.between(100, 1_000);
         let heartbeat_ms = rng.between(10, session_ms / 3);
         // The clock jumps by up to an hour, and otherwise a run takes some seconds.
@@ -113,7 +113,7 @@ impl Profile {
             });
         }
 
-        let erases = rng.chance(500);
+        let erases = rng.chance_per_mille(500);
         if erases {
             // The deleting client gets a group without members.
             specs.push(GroupSpec {
@@ -139,7 +139,7 @@ impl Profile {
         let mut deletion_rng = Rng::new(seed ^ 0x6772_6F75_7033);
         if recreates {
             recreate(rng, &mut tasks, &mut topics);
-        } else if count > 1 && deletion_rng.chance(300) {
+        } else if count > 1 && deletion_rng.chance_per_mille(300) {
             delete(&mut deletion_rng, &mut tasks, count);
         }
 
@@ -186,11 +186,11 @@ fn settings(
     if is_durable {
         settings.push(("millrace.durability", "group-commit".to_owned()));
     }
-    if rng.chance(700) {
+    if rng.chance_per_mille(700) {
         // The offsets topic rolls often and is compacted again and again while groups run.
         settings.push(("log.roll.ms", rng.between(100, 2_000).to_string()));
         settings.push(("log.cleaner.min.cleanable.ratio", ["0", "0.3"][rng.index(2)].to_owned()));
-        if rng.chance(300) {
+        if rng.chance_per_mille(300) {
             settings.push(("log.cleaner.delete.retention.ms", "0".to_owned()));
         }
     }
@@ -222,10 +222,10 @@ fn delete(rng: &mut Rng, tasks: &mut Vec<(u64, Task)>, count: usize) -> (usize, 
 fn tasks(rng: &mut Rng, count: usize) -> Vec<(u64, Task)> {
     let mut tasks = Vec::new();
     for topic in 0..count {
-        let at = if topic == 0 || rng.chance(500) { 0 } else { rng.below(FAULTS_END_NS) };
+        let at = if topic == 0 || rng.chance_per_mille(500) { 0 } else { rng.below(FAULTS_END_NS) };
         let partitions = 1 + rng.index(4);
         tasks.push((at, Task::Create(topic, partitions)));
-        if rng.chance(400) {
+        if rng.chance_per_mille(400) {
             let later = at + rng.between(100, 3_000) * MS;
             tasks.push((later, Task::Grow(topic, partitions + 1 + rng.index(2))));
         }
@@ -243,20 +243,20 @@ fn group_members(
     heartbeat_ms: u64,
 ) -> Vec<MemberPlan> {
     let count = [1, 2, 2, 3, 3, 4][rng.index(6)];
-    let is_static = rng.chance(350);
-    let has_twins = is_static && template.kind != Kind::Mixed && rng.chance(400);
+    let is_static = rng.chance_per_mille(350);
+    let has_twins = is_static && template.kind != Kind::Mixed && rng.chance_per_mille(400);
 
     let mut members = Vec::new();
     for number in 0..count {
         // Twins share an instance id, so one replaces the other.
         let instance_number = if has_twins && number == 1 { 0 } else { number };
-        let instance = if is_static && rng.chance(900) {
+        let instance = if is_static && rng.chance_per_mille(900) {
             Some(format!("instance-{instance_number}"))
         } else {
             None
         };
         // This is the version of ConsumerGroupHeartbeat, 0 or 1.
-        let version = i16::from(rng.chance(700));
+        let version = i16::from(rng.chance_per_mille(700));
         let profile = member::Profile {
             group_id: template.name.clone(),
             subscription: subscription(rng, template, version),
@@ -267,7 +267,7 @@ fn group_members(
             heartbeat_ms,
             commit_ms: [5, 50, 400][rng.index(3)],
             fetch_bytes: [200, 2_000, 100_000][rng.index(3)],
-            is_cooperative: rng.chance(500),
+            is_cooperative: rng.chance_per_mille(500),
             offset_versions: offset_versions(rng, template, instance.is_some()),
             instance,
         };
@@ -283,7 +283,7 @@ fn group_members(
         let (protocol, other) = match template.kind {
             Kind::Classic => (classic, None),
             Kind::Modern => (modern, None),
-            Kind::Mixed if rng.chance(500) => (classic, Some(modern)),
+            Kind::Mixed if rng.chance_per_mille(500) => (classic, Some(modern)),
             Kind::Mixed => (modern, Some(classic)),
         };
         members.push(MemberPlan { group, profile, protocol, other });
@@ -310,11 +310,12 @@ fn offset_versions(rng: &mut Rng, template: &GroupTemplate, is_static: bool) -> 
 /// Draws a subscription for a member with this `version` of ConsumerGroupHeartbeat.
 fn subscription(rng: &mut Rng, template: &GroupTemplate, version: i16) -> Subscription {
     // Version 0 has no expressions.
-    if template.kind != Kind::Classic && version >= 1 && rng.chance(250) {
+    if template.kind != Kind::Classic && version >= 1 && rng.chance_per_mille(250) {
         return Subscription::Everything;
     }
 
-    let mut topics: BTreeSet<usize> = (0..template.topics).filter(|_| rng.chance(700)).collect();
+    let mut topics: BTreeSet<usize> =
+        (0..template.topics).filter(|_| rng.chance_per_mille(700)).collect();
     if topics.is_empty() {
         topics.insert(rng.index(template.topics));
     }

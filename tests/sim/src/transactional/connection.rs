@@ -115,7 +115,7 @@ impl<A> Connection<A> {
 
     /// Delays the next request by a random time, which is usually short.
     pub(super) fn back_off(&mut self, time: u64, rng: &mut Rng) {
-        let longest = if rng.chance(200) { 100_000_000 } else { 10_000_000 };
+        let longest = if rng.chance_per_mille(200) { 100_000_000 } else { 10_000_000 };
         self.wake = time + rng.between(100_000, longest);
     }
 }

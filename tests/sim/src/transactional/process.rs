@@ -125,7 +125,7 @@ impl Process {
         self.connection.wake = machines.time() + 1 + self.rng.below(self.profile.pause_max.max(1));
 
         let crash_rate = if self.connection.in_flight.is_some() { 3 } else { 15 };
-        if !self.is_draining && self.rng.chance(crash_rate) {
+        if !self.is_draining && self.rng.chance_per_mille(crash_rate) {
             // A request in flight may arrive after those of the restarted process.
             if self.connection.in_flight.is_some() {
                 self.connection.abandon();
@@ -154,7 +154,7 @@ impl Process {
     fn restart(&mut self, outcomes: &mut Outcomes) {
         let previous = self.producer.take();
         self.previous_producer =
-            if previous.is_some() && self.rng.chance(500) { previous } else { None };
+            if previous.is_some() && self.rng.chance_per_mille(500) { previous } else { None };
 
         if let Some(open) = self.open.take() {
             // A commit that was sent may have taken effect.
@@ -173,7 +173,7 @@ impl Process {
         }
 
         if self.late.is_some()
-            && self.rng.chance(400)
+            && self.rng.chance_per_mille(400)
             && let Some(late) = self.late.take()
         {
             self.route_to(machines, &late.step);
@@ -182,7 +182,8 @@ impl Process {
         }
 
         let level_change_rate = if outcomes.newest.is_none() { 600 } else { 20 };
-        if self.profile.dialect != Some(Dialect::V2) && self.rng.chance(level_change_rate) {
+        if self.profile.dialect != Some(Dialect::V2) && self.rng.chance_per_mille(level_change_rate)
+        {
             self.connection.send(machines, &wire::version_request([1, 2][self.rng.index(2)]), 1);
             return Call::Level;
         }
@@ -254,8 +255,8 @@ impl Process {
         let first = i32::try_from(rng.below(3)).expect("small");
         let partitions = (0..PARTITIONS).map(|index| (first + index) % PARTITIONS);
         let partitions: Vec<i32> = partitions.take(1 + rng.index(self.sequences.len())).collect();
-        let has_offset = self.profile.offsets.is_some() && rng.chance(600);
-        let committed = rng.chance(650);
+        let has_offset = self.profile.offsets.is_some() && rng.chance_per_mille(600);
+        let committed = rng.chance_per_mille(650);
         let adds_explicitly = matches!(self.dialect, Dialect::V1 | Dialect::Old);
 
         let mut steps = VecDeque::new();
@@ -264,7 +265,7 @@ impl Process {
         }
         for &partition in &partitions {
             let next = &mut self.sequences[partition.unsigned_abs() as usize];
-            let batch_count = if rng.chance(250) { 4 } else { 1 };
+            let batch_count = if rng.chance_per_mille(250) { 4 } else { 1 };
             for batch in 0..batch_count {
                 let number = (batch == 0).then_some(number);
                 steps.push_back(Step::Write { partition, sequence: *next, number });
@@ -273,7 +274,7 @@ impl Process {
         }
 
         // In the mixed dialect, a late batch would look like the first of the next transaction.
-        let gives_up = !committed && self.dialect != Dialect::Mixed && rng.chance(400);
+        let gives_up = !committed && self.dialect != Dialect::Mixed && rng.chance_per_mille(400);
         let mut held = None;
         if gives_up
             && let Some(step) = steps.pop_back()
@@ -410,7 +411,7 @@ impl Process {
             }
             // Only KIP-890 can distinguish a repeated EndTxn from that of the next transaction.
             self.late = open.held;
-            if self.late.is_none() && self.rng.chance(300) {
+            if self.late.is_none() && self.rng.chance_per_mille(300) {
                 self.late = Some(sent);
             }
             return self.adopt_identity(outcomes, issued);

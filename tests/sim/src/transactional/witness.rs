@@ -44,7 +44,7 @@ impl Witness {
         }
 
         let partition = self.rng.index(self.stable.len());
-        let is_committed = self.rng.chance(700);
+        let is_committed = self.rng.chance_per_mille(700);
         let from = self.rng.between(0, self.stable[partition].unsigned_abs()).cast_signed();
         let mut request = wire::fetch_request(i32::try_from(partition).expect("small"), from);
         request.isolation_level = i8::from(is_committed);

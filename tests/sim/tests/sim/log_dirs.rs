@@ -28,7 +28,7 @@ fn choose(rng: &mut Rng) -> Vec<&'static str> {
     let mut chosen = Vec::new();
     while !remaining.is_empty() {
         let dir = remaining.swap_remove(rng.index(remaining.len()));
-        if rng.chance(700) {
+        if rng.chance_per_mille(700) {
             chosen.push(dir);
         }
     }

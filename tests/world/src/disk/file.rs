@@ -97,7 +97,7 @@ impl FileData {
     pub(super) fn fail_sync(&mut self, rng: &mut Rng, torn_page: u32) {
         self.write_back_partly(rng, torn_page);
         let length = self.cached.len();
-        if rng.chance(500) {
+        if rng.chance_per_mille(500) {
             self.cached.clone_from(&self.durable);
             self.cached.truncate(length);
         }
@@ -187,7 +187,7 @@ fn page_moment(salt: u64, sector: usize, horizon: usize, torn_page: u32) -> usiz
     let before_tear = moment();
     let after_tear = moment();
 
-    let is_torn = rng.chance(torn_page);
+    let is_torn = rng.chance_per_mille(torn_page);
     let tear = rng.index(PAGE_BYTES / SECTOR_BYTES);
     if is_torn && sector % (PAGE_BYTES / SECTOR_BYTES) >= tear { after_tear } else { before_tear }
 }

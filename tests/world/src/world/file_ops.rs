@@ -61,7 +61,7 @@ impl<M> World<M> {
         let Op::Write { file, position, chunks, .. } = op else {
             return None;
         };
-        if !self.rng.chance(self.faults.write_split) {
+        if !self.rng.chance_per_mille(self.faults.write_split) {
             return None;
         }
 
@@ -114,7 +114,7 @@ impl<M> World<M> {
             Op::Compute { token, work }
             | Op::ComputeOffloaded { token, work }
             | Op::ComputeBulk { token, work } => {
-                let result = if self.rng.chance(self.faults.worker_panic) {
+                let result = if self.rng.chance_per_mille(self.faults.worker_panic) {
                     Err(EIO)
                 } else {
                     Ok(work.run())
@@ -234,7 +234,7 @@ impl<M> World<M> {
 
         let (token, result) = match op {
             Op::Open { token, path, mode } => {
-                let result = if self.rng.chance(self.faults.open_exhausted) {
+                let result = if self.rng.chance_per_mille(self.faults.open_exhausted) {
                     Err(TOO_MANY_OPEN)
                 } else {
                     self.disk.open(&path, mode, self.incarnation)
@@ -242,9 +242,9 @@ impl<M> World<M> {
                 return Completion::Opened { token, result };
             }
             Op::ReadWhole { token, path, length_max } => {
-                let result = if self.rng.chance(self.faults.read_error) {
+                let result = if self.rng.chance_per_mille(self.faults.read_error) {
                     Err(EIO)
-                } else if self.rng.chance(self.faults.open_exhausted) {
+                } else if self.rng.chance_per_mille(self.faults.open_exhausted) {
                     Err(TOO_MANY_OPEN)
                 } else {
                     self.disk.read_whole(&path, length_max).map(Bytes::copy_from_slice)
@@ -252,7 +252,7 @@ impl<M> World<M> {
                 return Completion::Read { token, result };
             }
             Op::List { token, path, details } => {
-                let result = if self.rng.chance(self.faults.open_exhausted) {
+                let result = if self.rng.chance_per_mille(self.faults.open_exhausted) {
                     Err(TOO_MANY_OPEN)
                 } else {
                     self.disk
@@ -262,11 +262,11 @@ impl<M> World<M> {
                 };
                 return Completion::Listed { token, result };
             }
-            Op::WriteWhole { token, .. } if self.rng.chance(self.faults.write_error) => {
+            Op::WriteWhole { token, .. } if self.rng.chance_per_mille(self.faults.write_error) => {
                 (token, Err(EIO))
             }
             Op::WriteWhole { token, .. } | Op::Touch { token, .. } | Op::SyncDir { token, .. }
-                if self.rng.chance(self.faults.open_exhausted) =>
+                if self.rng.chance_per_mille(self.faults.open_exhausted) =>
             {
                 (token, Err(TOO_MANY_OPEN))
             }
@@ -313,7 +313,7 @@ impl<M> World<M> {
     /// without a completion.
     pub(super) fn apply_partly(&mut self, op: Op<M>, written: usize) {
         let incarnation = self.incarnation;
-        let completes = self.rng.chance(500);
+        let completes = self.rng.chance_per_mille(500);
 
         if let Op::Write { file, position, chunks, .. } = op {
             let data = chunks.concat();
@@ -342,7 +342,9 @@ impl<M> World<M> {
     }
 
     fn read(&mut self, file: &FileRef, position: u64, length: u32) -> Result<Bytes, IoError> {
-        if self.breaks_file(FailingOp::Read, file) || self.rng.chance(self.faults.read_error) {
+        if self.breaks_file(FailingOp::Read, file)
+            || self.rng.chance_per_mille(self.faults.read_error)
+        {
             return Err(EIO);
         }
         let bytes = self.disk.read(handle(file, self.incarnation), position, u64::from(length));
@@ -357,8 +359,8 @@ impl<M> World<M> {
         chunks: &[Bytes],
         written: usize,
     ) -> Result<(), IoError> {
-        let fails =
-            self.breaks_file(FailingOp::Write, file) || self.rng.chance(self.faults.write_error);
+        let fails = self.breaks_file(FailingOp::Write, file)
+            || self.rng.chance_per_mille(self.faults.write_error);
 
         let data = match chunks {
             [one] => one.clone(),
@@ -375,7 +377,7 @@ impl<M> World<M> {
     fn sync(&mut self, file: &FileRef) -> Result<(), IoError> {
         let fails = self.breaks_file(FailingOp::Sync, file);
         let handle = handle(file, self.incarnation);
-        if fails || self.rng.chance(self.faults.sync_error) {
+        if fails || self.rng.chance_per_mille(self.faults.sync_error) {
             self.sync_failures += 1;
             let mut rng = self.rng.fork();
             self.disk.fail_sync(handle, &mut rng, self.faults.torn_page);

@@ -164,7 +164,7 @@ impl<M> World<M> {
                 // There is one delivery per turn, because the shard may react with `ReceiveInto`.
                 if !arrived.is_empty() && socket.undelivered_bytes == 0 {
                     let bytes_max =
-                        if self.rng.chance(self.faults.trickle) { 8 } else { 16 * 1024 };
+                        if self.rng.chance_per_mille(self.faults.trickle) { 8 } else { 16 * 1024 };
                     let length =
                         piece_length(&mut self.rng, self.unsplit, arrived.len().min(bytes_max));
                     let data = arrived.split_to(length).freeze();
@@ -214,7 +214,8 @@ impl<M> World<M> {
 
         let mut events = Vec::new();
         while !pipe.unsent.is_empty() && pipe.room_bytes() > 0 {
-            let bytes_max = if self.rng.chance(self.faults.trickle) { 16 } else { 64 * 1024 };
+            let bytes_max =
+                if self.rng.chance_per_mille(self.faults.trickle) { 16 } else { 64 * 1024 };
             let available = pipe.unsent.len().min(pipe.room_bytes()).min(bytes_max);
             let length = piece_length(&mut self.rng, self.unsplit, available);
             let bytes = pipe.unsent.split_to(length).freeze();
@@ -281,7 +282,7 @@ impl<M> World<M> {
                     record
                 }
                 Chunk::File { file, position, length: left } => {
-                    if read_fails || self.rng.chance(self.faults.read_error) {
+                    if read_fails || self.rng.chance_per_mille(self.faults.read_error) {
                         self.break_server(client, CloseReason::Error(EIO));
                         self.end_client(client, RESET);
                         return;
@@ -306,7 +307,7 @@ impl<M> World<M> {
             self.schedule_piece(client, at, NetEvent::ToClient(client, piece));
 
             // The rest is taken a little later, so that files change between the pieces.
-            if self.rng.chance(200) {
+            if self.rng.chance_per_mille(200) {
                 let at = self.time + self.rng.between(1_000, 100_000);
                 self.schedule(at, Event::Net(NetEvent::Pump(client)));
                 return;
@@ -317,14 +318,14 @@ impl<M> World<M> {
     /// Schedules the arrival of a piece, which a reset may follow.
     fn schedule_piece(&mut self, client: ClientId, at: u64, event: NetEvent) {
         self.schedule(at, Event::Net(event));
-        if self.rng.chance(self.faults.reset) {
+        if self.rng.chance_per_mille(self.faults.reset) {
             self.schedule(at, Event::Net(NetEvent::Reset(client)));
         }
     }
 
     /// Returns a random network delay in nanoseconds.
     pub(super) fn net_delay(&mut self) -> u64 {
-        if self.rng.chance(self.faults.spike) {
+        if self.rng.chance_per_mille(self.faults.spike) {
             return self.rng.below(self.faults.spike_ms_max.max(1) * 1_000_000);
         }
         self.rng.between(5_000, 150_000)
@@ -349,7 +350,7 @@ impl<M> World<M> {
         if reason != CloseReason::Eof {
             link.to_server.unsent.clear();
             // A reset may discard the data that the client has not read.
-            if self.rng.chance(500) {
+            if self.rng.chance_per_mille(500) {
                 link.to_client.arrived.clear();
             }
         }
@@ -364,7 +365,7 @@ impl<M> World<M> {
 
     /// Fails the server's socket. The shard sees that now or when it next uses the socket.
     pub(super) fn break_server(&mut self, client: ClientId, reason: CloseReason) {
-        let is_deferred = self.rng.chance(300);
+        let is_deferred = self.rng.chance_per_mille(300);
         let Some(link) = self.net.links.get_mut(&client) else { return };
         link.to_server.arrived.clear();
         let Server::Open(socket) = &mut link.server else { return };
@@ -549,7 +550,7 @@ impl<M> World<M> {
     /// `in_transit` holds the pieces that had not reached their clients, in order.
     pub(super) fn end_connections(&mut self, in_transit: Vec<(ClientId, Bytes)>) {
         for (client, bytes) in in_transit {
-            let arrives = self.rng.chance(500);
+            let arrives = self.rng.chance_per_mille(500);
             let Some(link) = self.net.links.get_mut(&client) else { continue };
             // Once a piece is lost, so is all that follows. A closed window records that.
             if !arrives {
@@ -562,7 +563,7 @@ impl<M> World<M> {
         self.net.clear_tables();
         let clients: Vec<_> = self.net.links.keys().copied().collect();
         for client in clients {
-            let reason = if self.rng.chance(500) { RESET } else { CloseReason::Eof };
+            let reason = if self.rng.chance_per_mille(500) { RESET } else { CloseReason::Eof };
             if let Some(link) = self.net.links.get_mut(&client) {
                 link.server = Server::Gone;
                 link.to_server.unsent.clear();
@@ -576,7 +577,7 @@ impl<M> World<M> {
 /// Returns how many of the `available` bytes travel together. With the probability `unsplit`, per
 /// mille, all of them do, as on a fast network.
 fn piece_length(rng: &mut Rng, unsplit: u32, available: usize) -> usize {
-    if rng.chance(unsplit) { available } else { 1 + rng.index(available) }
+    if rng.chance_per_mille(unsplit) { available } else { 1 + rng.index(available) }
 }
 
 /// Bytes that fit into the buffer without growing it.

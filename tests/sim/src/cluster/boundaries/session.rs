@@ -59,7 +59,7 @@ impl Session {
     pub(super) fn take_boundary_names(&mut self) {
         for name in ["client_id", "group_id", "member_id", "transactional_id", "group_instance_id"]
         {
-            if self.rng.chance(150) {
+            if self.rng.chance_per_mille(150) {
                 let current = self.text(name).to_owned();
                 let text = boundary_text(&mut self.rng, &current);
                 self.set(name, Value::Text(text));

@@ -46,14 +46,14 @@ impl SourceProxy {
             .expect("a node has sent it");
         let mut response = layout.read(&mut reader, &layout.response()).expect("it is complete");
 
-        if self.rng.chance(self.rate) {
+        if self.rng.chance_per_mille(self.rate) {
             self.changed_count += 1;
             let rng = &mut self.rng;
             let target = pick(rng, &layout.nested_fields(&layout.response()));
             response.visit(&mut |field, value| {
                 let has_records = matches!(value, Value::Bytes(bytes) if !bytes.is_empty());
                 let is_chosen = std::ptr::eq(field, target) || has_records;
-                if rng.chance(if is_chosen { 600 } else { 10 }) {
+                if rng.chance_per_mille(if is_chosen { 600 } else { 10 }) {
                     mutate(rng, layout, field, value);
                 }
             });

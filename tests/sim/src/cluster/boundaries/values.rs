@@ -51,9 +51,13 @@ pub(in crate::cluster) fn overwrite_integer(rng: &mut Rng, bytes: &mut [u8]) {
 
 /// Returns a special text, or `current` with padding up to a limit.
 pub(super) fn boundary_text(rng: &mut Rng, current: &str) -> String {
-    if rng.chance(450) {
+    if rng.chance_per_mille(450) {
         let texts: Vec<&str> = TEXTS.split('|').collect();
-        return if rng.chance(200) { String::new() } else { pick(rng, &texts).to_owned() };
+        return if rng.chance_per_mille(200) {
+            String::new()
+        } else {
+            pick(rng, &texts).to_owned()
+        };
     }
 
     let length = pick(rng, &[249, 256, STRING_BYTES_MAX - 7, STRING_BYTES_MAX, STRING_BYTES_MAX]);
@@ -64,7 +68,7 @@ pub(super) fn boundary_text(rng: &mut Rng, current: &str) -> String {
 /// Replaces the value of a field with a boundary value. The message stays well formed.
 pub(super) fn mutate(rng: &mut Rng, layout: Layout, field: &Field, value: &mut Value) {
     if field.nullable_versions.is_some_and(|versions| versions.contains(layout.version))
-        && rng.chance(150)
+        && rng.chance_per_mille(150)
     {
         *value = Value::Null;
     } else {
@@ -104,7 +108,7 @@ fn mutate_list(rng: &mut Rng, layout: Layout, kind: &Type, items: &mut Vec<Value
         3 => {
             mutate_value(rng, layout, kind, &mut first);
             first.visit(&mut |field, value| {
-                if rng.chance(300) {
+                if rng.chance_per_mille(300) {
                     mutate(rng, layout, field, value);
                 }
             });
@@ -118,7 +122,7 @@ fn mutate_list(rng: &mut Rng, layout: Layout, kind: &Type, items: &mut Vec<Value
 /// bytes at an even position.
 fn mutate_bytes(rng: &mut Rng, bytes: &mut Vec<u8>) {
     let sizes: Vec<usize> = BatchIter::new(bytes).map(|batch| batch.bytes.len()).collect();
-    if !sizes.is_empty() && rng.chance(900) {
+    if !sizes.is_empty() && rng.chance_per_mille(900) {
         let index = rng.index(sizes.len());
         let start: usize = sizes[..index].iter().sum();
         return mutate_batch(rng, &mut bytes[start..start + sizes[index]]);

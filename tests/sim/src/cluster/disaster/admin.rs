@@ -36,7 +36,7 @@ pub(super) fn policy_settings(policy: Policy, rng: &mut Rng) -> Vec<Setting> {
         Policy::Tiered => vec![
             ("remote.storage.enable", "true"),
             // With -2, the local limit is that of `retention.bytes`.
-            ("local.retention.bytes", if rng.chance(500) { "300" } else { "-2" }),
+            ("local.retention.bytes", if rng.chance_per_mille(500) { "300" } else { "-2" }),
         ],
         Policy::Compacted => {
             vec![("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.1")]
@@ -60,7 +60,7 @@ impl Site {
         let mut settings = policy_settings(policy, self.rng());
         settings.extend(common_settings(replicas));
         // A mirror that lags for longer than this stops and needs a new copy.
-        if topic == COMPACTED && self.rng().chance(500) {
+        if topic == COMPACTED && self.rng().chance_per_mille(500) {
             settings.push(("delete.retention.ms", "500"));
         }
 

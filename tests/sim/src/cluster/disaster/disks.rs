@@ -31,7 +31,7 @@ pub(super) fn wipe_disk(node: &mut Node) {
 
 impl Run {
     pub(super) fn maybe_copy_disk(&mut self) {
-        if self.old_disk.is_none() || self.rng().chance(300) {
+        if self.old_disk.is_none() || self.rng().chance_per_mille(300) {
             let node = self.site.any_node();
             let files = self.site.cluster.nodes[node].copy_disk();
             self.old_disk = Some(DiskCopy { node, files });
@@ -53,7 +53,7 @@ impl Run {
     }
 
     pub(super) fn remove_file(&mut self) -> Checked {
-        if self.site.node_count() == 1 && self.rng().chance(400) {
+        if self.site.node_count() == 1 && self.rng().chance_per_mille(400) {
             return self.remove_only_replica();
         }
 
@@ -104,7 +104,7 @@ impl Run {
 
     /// Stops or kills a node of a healthy cluster. The clients work before that or afterwards.
     fn take_down(&mut self, node: usize) -> Checked {
-        let works_afterwards = self.site.node_count() > 1 && self.rng().chance(500);
+        let works_afterwards = self.site.node_count() > 1 && self.rng().chance_per_mille(500);
         if !works_afterwards {
             self.site.maybe_inject_fault();
             self.work()?;
@@ -117,7 +117,7 @@ impl Run {
 
     /// Stops or kills a node, which then stays down until it is resumed.
     fn end_process(&mut self, node: usize) -> Checked {
-        let is_clean = self.rng().chance(500);
+        let is_clean = self.rng().chance_per_mille(500);
         self.site.log(format_args!("node {} ends, cleanly: {is_clean}", node + 1));
         if is_clean {
             self.site.cluster.nodes[node].stop();

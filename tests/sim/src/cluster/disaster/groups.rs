@@ -167,7 +167,7 @@ impl Group {
 
     fn commit(&mut self, site: &mut Site, side: Side, positions: &Positions) -> Checked {
         // Some client libraries commit without a leader epoch.
-        let has_epochs = site.rng().chance(500);
+        let has_epochs = site.rng().chance_per_mille(500);
         let topics = positions.iter().map(|(&topic, position)| OffsetCommitRequestTopic {
             name: topic.to_owned(),
             partitions: vec![OffsetCommitRequestPartition {

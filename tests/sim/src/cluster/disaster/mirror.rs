@@ -114,7 +114,7 @@ impl Run {
         self.maybe_disconnect_source();
         self.work()?;
         if let Some(source) = &mut self.source
-            && self.site.rng().chance(400)
+            && self.site.rng().chance_per_mille(400)
         {
             source.producers.abandon_transaction(&mut self.site, &mut self.ledger, &[MIRRORED])?;
         }
@@ -148,7 +148,7 @@ impl Run {
 
     /// Sometimes holds back the source's responses, so that the mirror lags.
     fn maybe_disconnect_source(&mut self) {
-        if self.rng().chance(500) {
+        if self.rng().chance_per_mille(500) {
             let until = self.site.cluster.now + self.rng().below(2 * SECOND);
             let source = self.site.node_count();
             for node in 0..source {

@@ -67,7 +67,8 @@ impl Session {
         for offset in 0..site.rng().between(1, 3).cast_signed() {
             let id = ledger.new_id();
             let key = site.rng().word().to_be_bytes()[0] % KEYS;
-            let is_tombstone = ledger.policy(topic) == Policy::Compacted && site.rng().chance(200);
+            let is_tombstone =
+                ledger.policy(topic) == Policy::Compacted && site.rng().chance_per_mille(200);
             let value = (!is_tombstone).then(|| value_of(id));
             batch.append(EARLY_MS + i64::from(id), Some(&[key]), value.as_deref(), &[]);
             records.push(Record { id, offset, key, is_tombstone });
@@ -158,7 +159,7 @@ impl Producers {
             batches.push((topic, session.send(site, ledger, topic)?));
         }
 
-        let commits = site.rng().chance(600);
+        let commits = site.rng().chance_per_mille(600);
         session.end_transaction(site, commits)?;
 
         if commits {

@@ -183,7 +183,7 @@ impl Run {
     fn check_restored(&mut self, copy: &mut Site) -> Checked {
         let mut ledger = self.ledger.clone();
         let mut groups = self.groups.clone();
-        let mode = if self.rng().chance(700) { Mode::Rehearsal } else { Mode::TakeOver };
+        let mode = if self.rng().chance_per_mille(700) { Mode::Rehearsal } else { Mode::TakeOver };
         let restoration = copy.run_restore(&ledger, mode)?;
         restoration.account(&self.backed_up, &mut ledger, &mut groups)?;
 

@@ -27,13 +27,13 @@ impl Run {
         for _ in 0..25 {
             self.change_source()?;
             self.pass(150)?;
-            if self.rng().chance(250) {
+            if self.rng().chance_per_mille(250) {
                 // This retries the partitions that have failed.
                 self.request(Action::Resume)?;
             }
         }
 
-        if self.rng().chance(500) {
+        if self.rng().chance_per_mille(500) {
             self.request(Action::ForcePromote)?;
         }
         self.cluster.restart()?;

@@ -230,7 +230,7 @@ impl Run {
     /// Writes a batch or a marker of a random producer. Only producer 0 has no transactions.
     pub(super) fn write(&mut self, partition: TopicPartition) -> Checked {
         let producer = if partition == KEYED { 0 } else { self.rng().below(3).cast_signed() };
-        if self.model(partition).open.contains(&producer) && self.rng().chance(600) {
+        if self.model(partition).open.contains(&producer) && self.rng().chance_per_mille(600) {
             return self.end_transaction(partition, producer);
         }
         self.produce(partition, producer)
@@ -305,7 +305,7 @@ impl Run {
             name: partition.topic.to_owned(),
             partition_indexes: vec![partition.index],
         }];
-        let transaction_result = self.rng().chance(600);
+        let transaction_result = self.rng().chance_per_mille(600);
         let marker = markers::WritableTxnMarker {
             producer_id,
             transaction_result,

@@ -23,7 +23,7 @@ impl Node {
         let is_shortened = naming == Naming::Shortened
             && self.has_served
             && !was_misconfigured
-            && self.rng.chance(500);
+            && self.rng.chance_per_mille(500);
         if is_shortened && self.terms.control == Control::Joined {
             setup.membership = None;
         }
@@ -43,7 +43,7 @@ impl Node {
             Naming::SoleVoter => NamedController::OwnId,
             Naming::Formatted => {
                 role.voters.clear();
-                let has_server = !role.has_broker || self.rng.chance(700);
+                let has_server = !role.has_broker || self.rng.chance_per_mille(700);
                 membership.controllers.truncate(usize::from(has_server));
                 if has_server { NamedController::OtherAddress } else { NamedController::None }
             }

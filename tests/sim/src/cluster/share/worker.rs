@@ -99,7 +99,7 @@ impl Worker {
             Some(session) => session.link.waiting() > 0,
             None => !nodes.all[node].is_up(),
         };
-        if is_stuck || !self.is_draining && self.rng.chance(30) {
+        if is_stuck || !self.is_draining && self.rng.chance_per_mille(30) {
             return self.disconnect(nodes, ledger);
         }
 
@@ -123,7 +123,7 @@ impl Worker {
         session.sent = (0..PARTITIONS).map(sent).collect();
         session.link.send(nodes.world(session.node), &request, 2);
 
-        let dies_soon = !self.is_draining && self.rng.chance(15);
+        let dies_soon = !self.is_draining && self.rng.chance_per_mille(15);
         self.wake = at + if dies_soon { self.rng.below(5 * MS) } else { 2 * SECOND };
         self.session = Some(session);
     }
@@ -172,15 +172,15 @@ impl Worker {
     }
 
     fn request(&mut self, session: &mut Session) -> ShareFetchRequest {
-        let is_renew_ack = !session.held.is_empty() && self.rng.chance(100);
+        let is_renew_ack = !session.held.is_empty() && self.rng.chance_per_mille(100);
         let partitions = self.acknowledge(session, is_renew_ack);
 
         let rng = &mut self.rng;
-        if session.epoch > 0 && rng.chance(30) {
+        if session.epoch > 0 && rng.chance_per_mille(30) {
             session.epoch = CLOSING_EPOCH;
         }
 
-        let is_strict = rng.chance(500);
+        let is_strict = rng.chance_per_mille(500);
         // A request that renews locks must not fetch.
         let mut pick = |values: [i32; 3]| if is_renew_ack { 0 } else { values[rng.index(3)] };
         let max_records = pick([1, 4, 500]);

@@ -28,7 +28,7 @@ impl Run {
         self.produce(25)?;
         self.produce_keyed(10)?;
         self.settle()?;
-        if self.rng().chance(300) {
+        if self.rng().chance_per_mille(300) {
             self.configure(&[("retention.bytes", "3500")])?;
         }
 
@@ -36,7 +36,7 @@ impl Run {
         for _ in 0..5 {
             let originals = self.store.lock().objects.clone();
             self.change_objects();
-            if self.cluster.terms.nodes > 1 && self.rng().chance(500) {
+            if self.cluster.terms.nodes > 1 && self.rng().chance_per_mille(500) {
                 // A follower without a log starts at the end of the tier.
                 let follower = &mut self.cluster.nodes[1];
                 follower.lose_power(self.cluster.now);
@@ -59,11 +59,11 @@ impl Run {
         for (key, (content, _)) in &mut bucket.objects {
             let directory = key.strip_suffix("manifest");
             let rate = if directory.is_some() { 600 } else { 200 };
-            if content.starts_with(b"MILLRTIR") && rng.chance(rate) {
+            if content.starts_with(b"MILLRTIR") && rng.chance_per_mille(rate) {
                 *content = with_boundary(rng, key, content).into();
             }
             if let Some(directory) = directory
-                && rng.chance(200)
+                && rng.chance_per_mille(200)
             {
                 let base = pick(rng, &[0, i64::MIN, i64::MAX]);
                 let sequence = pick(rng, &[0, i64::MIN, i64::MAX]);

@@ -175,7 +175,7 @@ impl Run {
         for _ in 0..count {
             let producer = self.rng().below(3).cast_signed();
             let timestamp = EARLY_MS + self.end() + self.rng().below(30).cast_signed();
-            if self.model.open_transaction(producer).is_some() && self.rng().chance(700) {
+            if self.model.open_transaction(producer).is_some() && self.rng().chance_per_mille(700) {
                 self.end_transaction(producer)?;
             } else {
                 // A replica that has forgotten a transactional producer would reject its sequence.
@@ -332,9 +332,9 @@ impl Run {
     pub fn read(&mut self, offset: i64) -> Checked<i64> {
         let leader = self.leader(TIERED);
         let nodes = self.cluster.terms.nodes;
-        let node = if self.rng().chance(300) { self.rng().index(nodes) } else { leader };
+        let node = if self.rng().chance_per_mille(300) { self.rng().index(nodes) } else { leader };
         let max_bytes = 100 << self.rng().index(6);
-        let is_committed = self.rng().chance(700);
+        let is_committed = self.rng().chance_per_mille(700);
         let Some(data) = self.fetch(node, &[(TIERED, offset)], max_bytes, is_committed)?.pop()
         else {
             return Ok(offset);

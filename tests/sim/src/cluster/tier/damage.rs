@@ -62,7 +62,7 @@ impl Run {
         }
 
         self.heal();
-        let files = if self.rng().chance(500) { self.copy_logs() } else { Vec::new() };
+        let files = if self.rng().chance_per_mille(500) { self.copy_logs() } else { Vec::new() };
         self.produce(6)?;
         self.produce_keyed(12)?;
         let pause_ms = self.rng().below(4_000);
@@ -70,9 +70,9 @@ impl Run {
 
         // With its checkpoints, the node skips the offsets that were not uploaded.
         let ends = PerTopic { tiered: self.end(), compacted: self.list_offset(COMPACTED, LATEST)? };
-        let keeps_checkpoints = self.uploaded() == ends && self.rng().chance(700);
+        let keeps_checkpoints = self.uploaded() == ends && self.rng().chance_per_mille(700);
         self.replace_logs(files, keeps_checkpoints);
-        if self.rng().chance(500) {
+        if self.rng().chance_per_mille(500) {
             let pause_ms = self.rng().below(60);
             self.pass(pause_ms)?;
             self.cluster.nodes[0].lose_power(self.cluster.now);
@@ -108,13 +108,13 @@ impl Run {
         let key = keys.swap_remove(self.rng().index(keys.len()));
 
         let (content, version) = self.store.lock().objects.remove(&key).expect("it is named");
-        if self.rng().chance(500) {
+        if self.rng().chance_per_mille(500) {
             let mut content = content.to_vec();
             let position = self.rng().index(content.len());
             content[position] ^= 1;
             self.store.lock().objects.insert(key.clone(), (content.into(), version));
         }
-        if self.rng().chance(500) {
+        if self.rng().chance_per_mille(500) {
             self.kill(self.leader(TIERED))?;
         }
 

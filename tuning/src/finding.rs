@@ -155,6 +155,7 @@ pub(crate) fn bytes_text(bytes: u64) -> String {
         unit += 1;
     }
 
-    let digits = usize::from(unit > 0 && value < 10.0 && value.fract() > 0.05);
+    let needs_decimal = unit > 0 && value < 10.0 && value.fract() > 0.05;
+    let digits = usize::from(needs_decimal);
     format!("{value:.digits$} {}", UNITS[unit])
 }

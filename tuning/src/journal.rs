@@ -77,6 +77,7 @@ pub fn apply(
     let mut writes = Vec::new();
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
+        // Setting the default also extends the allowed list, which a rollback must restore too.
         if path == CONGESTION_CONTROL {
             originals.record(host, CONGESTION_CONTROLS_ALLOWED, None);
         }
@@ -118,6 +119,7 @@ pub fn rollback(host: &Host, journal: &Path) -> Result<Vec<Applied>, JournalErro
     Ok(undone)
 }
 
+/// Reads the journal, which is empty if the file does not exist.
 fn read(path: &Path) -> Result<Journal, JournalError> {
     match fs::read(path) {
         Ok(bytes) => {

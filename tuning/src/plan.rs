@@ -31,6 +31,7 @@ impl Plan {
         let changes = findings.iter().flat_map(|finding| {
             finding.changes.iter().map(move |change| (change.clone(), finding.reason))
         });
+        // The changes are visited in reverse, so the first one seen for a path is its last.
         let mut paths = std::collections::BTreeSet::new();
         let is_last = |(change, _): &(Change, _)| match change {
             Change::Write { path, .. } => paths.insert(path.clone()),

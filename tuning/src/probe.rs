@@ -99,6 +99,7 @@ impl Probe {
 }
 
 /// Returns the append method that wins the most comparisons.
+/// It is `None` if io_uring is unavailable.
 fn best_method(directory: &Path) -> io::Result<Option<AppendMethod>> {
     let mut winners = Vec::new();
     for _ in 0..APPENDS_COMPARED {

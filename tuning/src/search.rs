@@ -77,7 +77,8 @@ pub fn search(
             let Prediction { mean, error } = surface.predict(levels, best);
             mean - OPTIMISM_ERRORS * error
         };
-        let levels = if round % 4 == 3 { best } else { min_by_score(&candidates, optimistic_cost) };
+        let repeats_best = round % 4 == 3;
+        let levels = if repeats_best { best } else { min_by_score(&candidates, optimistic_cost) };
         surface.add(levels, measure(&settings(knobs, levels))?);
     }
 
@@ -118,6 +119,7 @@ pub(crate) fn combinations(knobs: &[Knob]) -> Vec<Levels> {
 }
 
 /// Returns random combinations in which each value of a setting occurs equally often.
+/// `counts` has the number of non-default values of each setting.
 fn random_combinations(counts: &[usize]) -> Vec<Levels> {
     let mut rows = vec![Vec::new(); RANDOM_RUNS];
     let mut rng = Rng::new(1);
@@ -125,6 +127,7 @@ fn random_combinations(counts: &[usize]) -> Vec<Levels> {
         for (row, level) in rows.iter_mut().zip((0..=*count).cycle()) {
             row.push(level);
         }
+        // Shuffling the rows makes the next setting's values independent of those so far.
         shuffle(&mut rows, &mut rng);
     }
     rows
@@ -134,21 +137,24 @@ fn random_combinations(counts: &[usize]) -> Vec<Levels> {
 fn predicted_best<'a>(surface: &Surface, candidates: &'a [Levels]) -> &'a Levels {
     min_by_score(candidates, |levels| {
         let changed = levels.iter().filter(|level| **level > 0).count();
-        surface.predict(levels, &[]).mean + SHARE_MIN * changed as f64
+        let defaults = &[];
+        surface.predict(levels, defaults).mean + SHARE_MIN * changed as f64
     })
 }
 
 fn min_by_score(candidates: &[Levels], score: impl Fn(&Levels) -> f64) -> &Levels {
     let scores = candidates.iter().map(|levels| (score(levels), levels));
     let lowest = scores.min_by(|(a, _), (b, _)| a.total_cmp(b));
-    lowest.expect("there are the defaults").1
+    let (_, levels) = lowest.expect("there are the defaults");
+    levels
 }
 
 /// Estimates the effect of the best value of the knob at `index`, with the other knobs as `chosen`.
+/// Returns `None` for a knob without values.
 fn step(surface: &Surface, chosen: &[usize], index: usize, knob: &Knob) -> Option<Step> {
     let with = |level: usize| [&chosen[..index], &[level], &chosen[index + 1..]].concat();
-    let beliefs = (1..).map(|level| surface.predict(&with(level), &with(0)));
-    let values = knob.values.iter().zip(beliefs);
+    let predictions = (1..).map(|level| surface.predict(&with(level), &with(0)));
+    let values = knob.values.iter().zip(predictions);
     let (value, Prediction { mean, error }) =
         values.min_by(|(_, a), (_, b)| a.mean.total_cmp(&b.mean))?;
 

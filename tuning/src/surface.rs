@@ -41,6 +41,7 @@ pub(crate) struct Prediction {
 pub(crate) struct Surface {
     /// The index of each setting's first value among all values.
     first_values: Vec<usize>,
+    /// The number of non-default values of all settings together.
     values: usize,
     /// The terms of each measurement, and the logarithm of its result.
     measured: Vec<(Vec<usize>, f64)>,
@@ -161,6 +162,7 @@ const fn term(one: usize, other: usize) -> usize {
     one * (one + 1) / 2 + other
 }
 
+/// Adds up the `numbers` at the indices `terms`.
 fn sum(numbers: &[f64], terms: &[usize]) -> f64 {
     terms.iter().map(|term| numbers[*term]).sum()
 }

@@ -32,6 +32,8 @@ const ROUNDS_MAX: u32 = 12;
 const ROUNDS_MIB: u32 = 256;
 /// The benchmark's launcher passes this setting to the broker separately.
 const SHARDS: &str = "millrace.shards=";
+/// The shard count that lets the broker choose.
+const AUTOMATIC_SHARDS: u16 = 0;
 
 /// Starts a broker and returns the cost of one MiB of the workload. The broker is new, so its
 /// sockets and files inherit the host's current settings.
@@ -45,7 +47,9 @@ pub fn broker_cost(
     settings: &[String],
     workload: Workload,
 ) -> Result<Cost> {
-    Trial::start(Broker::start(program, settings, 0, directory)?, workload, 1)?.round()
+    let broker = Broker::start(program, settings, AUTOMATIC_SHARDS, directory)?;
+    let rounds = 1;
+    Trial::start(broker, workload, rounds)?.round()
 }
 
 /// Returns the [`Cost::combined`] with the settings, relative to that without them. The arguments
@@ -72,6 +76,7 @@ pub fn cost_over_defaults(
     };
 
     let compare = |mut tuned: Trial, mut baseline: Trial| {
+        // The load runs on the first CPU, and the brokers take turns at going first.
         sys::confine_thread(&cpus[..cpus.len().min(1)])?;
         let mut ratios = Vec::new();
         for round in 0..=rounds {
@@ -165,10 +170,10 @@ impl Trial {
     fn start(broker: Broker, workload: Workload, rounds: u32) -> Result<Self> {
         let Workload { partitions, batch_bytes, record_bytes, reads, written_mib, .. } = workload;
         let topic = TOPIC.to_owned();
-        let count = i32::try_from(partitions)?;
+        let partition_count = i32::try_from(partitions)?;
         // A batch of many small records is slightly larger than requested.
         let limit = [("max.message.bytes".to_owned(), (2 * batch_bytes).max(1 << 20).to_string())];
-        Client::connect(broker.addr)?.create_topic(TOPIC, count, &limit)?;
+        Client::connect(broker.addr)?.create_topic(TOPIC, partition_count, &limit)?;
 
         // A batch cannot have every exact size, so it gets as many records as fit.
         let records_max = usize::try_from(batch_bytes / (record_bytes + RECORD_HEAD_BYTES))?.max(1);
@@ -177,14 +182,15 @@ impl Trial {
         let (built, batch_records) = build_batch(batch, 1);
         let batch_bytes = u32::try_from(built.len())?;
         let acks = if workload.acks_all { -1 } else { 1 };
-        let shape = ProduceShape { topic: topic.clone(), partitions: count, batch, acks };
+        let shape = ProduceShape { topic: topic.clone(), partitions: partition_count, batch, acks };
 
-        let batches = ((written_mib << 20) / batch_bytes).min(BATCHES_MAX * written_mib);
-        let batches = batches.div_ceil(partitions * rounds).max(1);
+        let total_batches = ((written_mib << 20) / batch_bytes).min(BATCHES_MAX * written_mib);
+        // Each round writes this many batches to each partition.
+        let batches = total_batches.div_ceil(partitions * rounds).max(1);
         let produce = ProducePlan::new(&shape)?;
         let fetch = FetchPlan::new(FetchShape {
             topic,
-            partitions: count,
+            partitions: partition_count,
             fetch_bytes: batch_bytes,
             batch_bytes,
             batch_records,

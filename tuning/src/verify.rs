@@ -148,6 +148,7 @@ fn measure_pairs(
     let mut cpu = Vec::new();
     let mut wall = Vec::new();
     for pair in 0..2 * pairs {
+        // The second half runs only if the first suggests a gain in either time.
         if pair == pairs && median(&cpu).min(median(&wall)) >= 1.0 - SHARE_MIN {
             break;
         }

@@ -6,6 +6,11 @@ use millrace_load::plan::trace::Trace;
 use millrace_load::plan::{Pace, Plan};
 use millrace_load::workloads;
 
+/// The most partitions that the tuner writes to.
+const PARTITIONS_MAX: u32 = 1000;
+/// The smallest record that the tuner writes.
+const RECORD_BYTES_MIN: u32 = 16;
+
 /// The shape of an application's producer and consumer traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Workload {
@@ -15,7 +20,7 @@ pub struct Workload {
     pub batch_bytes: u32,
     /// The size of a record.
     pub record_bytes: u32,
-    /// The number of consumer connections. Each reads all partitions in rotation.
+    /// The number of consumer connections. Each reads one partition.
     pub consumers: u32,
     /// The number of times that each record is read.
     pub reads: u32,
@@ -60,21 +65,22 @@ impl Workload {
     #[allow(clippy::cast_possible_truncation, reason = "casts from floats saturate")]
     fn from_plan(plan: &Plan, rate: f64, record_bytes: f64) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let partitions = plan.partitions.unsigned_abs().min(1000);
+        let partitions = plan.partitions.unsigned_abs().min(PARTITIONS_MAX);
         // With keys, a producer fills a batch for every partition at once. Otherwise it fills one.
         let open_batches = count(plan.producers) * if plan.keys.count > 0 { partitions } else { 1 };
-        let batch_rate = rate / f64::from(open_batches);
-        let gathered = (batch_rate * plan.linger_ms / 1000.0 * record_bytes) as u32;
-        let record_bytes = (record_bytes as u32).max(16);
+        let rate_per_open_batch = rate / f64::from(open_batches);
+        let bytes_per_linger =
+            (rate_per_open_batch * plan.linger_ms / 1000.0 * record_bytes) as u32;
+        let record_bytes = (record_bytes as u32).max(RECORD_BYTES_MIN);
 
         Self {
             partitions,
-            batch_bytes: gathered.min(count(plan.batch_bytes)).max(record_bytes),
+            batch_bytes: bytes_per_linger.min(count(plan.batch_bytes)).max(record_bytes),
             record_bytes,
             consumers: count(plan.consumers * plan.groups),
             reads: count(plan.groups),
             acks_all: plan.acks == -1,
-            rate: if rate < f64::MAX { Some(batch_rate.ceil() as u32) } else { None },
+            rate: if rate < f64::MAX { Some(rate_per_open_batch.ceil() as u32) } else { None },
             ..Self::default()
         }
     }
@@ -93,6 +99,7 @@ impl Workload {
             let records = trace.entries().len() as f64;
             let bytes: usize = trace.entries().iter().map(|entry| entry.bytes).sum();
             let mut plan = Plan::default();
+            // The shape depends only on whether there are keys, so the count is 0 or 1.
             plan.keys.count = trace.entries().iter().any(|entry| entry.key != 0).into();
             return Ok(Self::from_plan(&plan, records / trace.seconds(), bytes as f64 / records));
         }
@@ -114,6 +121,7 @@ impl Workload {
         Ok(workload)
     }
 
+    /// Applies one `name = value` line.
     fn set(&mut self, line: &str) -> Result<()> {
         let (name, value) =
             line.split_once(['=', ':']).ok_or_else(|| anyhow!("expected `name = value`"))?;
@@ -125,9 +133,9 @@ impl Workload {
         };
 
         match name {
-            "partitions" => self.partitions = number(1, 1000)?,
+            "partitions" => self.partitions = number(1, PARTITIONS_MAX)?,
             "batch.bytes" => self.batch_bytes = number(256, 8 << 20)?,
-            "record.bytes" => self.record_bytes = number(16, 4 << 20)?,
+            "record.bytes" => self.record_bytes = number(RECORD_BYTES_MIN, 4 << 20)?,
             "consumers" => self.consumers = number(1, 200)?,
             "reads" => self.reads = number(1, 100)?,
             "rate" => self.rate = Some(number(1, 100_000_000)?),

@@ -25,6 +25,7 @@ fn check_cpu_quota(host: &Host, findings: &mut Vec<Finding>) {
     };
 
     let v2_quotas = v2_files(host, "cpu.max").into_iter().filter_map(|text| {
+        // The file holds QUOTA PERIOD. Without a quota, the first is `max`, which does not parse.
         let (quota, period) = text.split_once(' ')?;
         Some(quota.parse::<f64>().ok()? / period.parse::<f64>().ok()?)
     });
@@ -77,6 +78,7 @@ fn check_disk_limit(host: &Host, findings: &mut Vec<Finding>) {
         kinds.map(|kind| host.text(&format!("{group}/blkio.throttle.{kind}_device")))
     });
     let mut limits = v2_files(host, "io.max").into_iter().chain(v1_limits.flatten());
+    // A file is empty without a limit. Only one line of one file is shown.
     let limit = limits.rfind(|text| !text.is_empty());
 
     let grade = if limit.is_some() { Grade::Warning } else { Grade::Good };

@@ -47,6 +47,7 @@ pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
             }
             _ => (format!("{card}: on {} CPUs", used.len()), Grade::Good),
         };
+        // The fix assigns the interrupts to the CPUs in rotation.
         let changes = affinities.iter().enumerate().map(|(index, (irq, _))| {
             Change::file(format!("/proc/irq/{irq}/smp_affinity_list"), index % cpus)
         });

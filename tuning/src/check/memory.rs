@@ -14,6 +14,8 @@ const MIN_FREE_KIB: u64 = 16 << 10;
 const SWAPPINESS_MAX: u64 = 10;
 /// The feature bit of a balloon that returns free pages to the host. Source: Virtio 1.2, 5.5.3.
 const FREE_PAGE_REPORTING: usize = 5;
+/// The kernel's default interval of periodic writeback.
+const WRITEBACK_CENTISECS: u64 = 500;
 
 pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
     let total = meminfo(host, "MemTotal:").unwrap_or(0);
@@ -98,13 +100,15 @@ fn check_dirty_limits(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     let limit = |name| dirty_bytes(host, name);
     if let Some(bytes) = limit("dirty") {
         let grade = if bytes < DIRTY_MIN { Grade::Warning } else { Grade::Good };
+        // The new limit is a fifth of the memory, between 256 MiB and 4 GiB.
         let wanted = (total / 5).clamp(DIRTY_MIN, 4 << 30);
         let change = Change::sysctl("vm.dirty_bytes", wanted).with_twin("vm.dirty_ratio");
         findings.push(LIMIT.finding(bytes_text(bytes), grade, vec![change]));
     }
 
     if let Some(bytes) = limit("dirty_background") {
-        let interval = host.number("/proc/sys/vm/dirty_writeback_centisecs").unwrap_or(500);
+        let interval =
+            host.number("/proc/sys/vm/dirty_writeback_centisecs").unwrap_or(WRITEBACK_CENTISECS);
         let mut changes = Vec::new();
         let mut current = bytes_text(bytes);
         let mut grade = Grade::Good;
@@ -116,7 +120,7 @@ fn check_dirty_limits(host: &Host, total: u64, findings: &mut Vec<Finding>) {
 
         if interval == 0 {
             current = format!("{current}; periodic writeback is disabled");
-            changes.push(Change::sysctl("vm.dirty_writeback_centisecs", 500));
+            changes.push(Change::sysctl("vm.dirty_writeback_centisecs", WRITEBACK_CENTISECS));
             grade = Grade::Warning;
         }
 
@@ -125,6 +129,7 @@ fn check_dirty_limits(host: &Host, total: u64, findings: &mut Vec<Finding>) {
 }
 
 /// Checks the cost of new pages, which every append needs.
+/// `total` is the memory size in bytes.
 fn check_page_supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     const RESERVE: Recommendation = Recommendation {
         name: "free pages",
@@ -146,7 +151,8 @@ fn check_page_supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
     };
 
     if let Some(kib) = host.number("/proc/sys/vm/min_free_kbytes") {
-        let is_short = total >= 4 << 30 && kib < MIN_FREE_KIB;
+        let has_memory_to_spare = total >= 4 << 30;
+        let is_short = has_memory_to_spare && kib < MIN_FREE_KIB;
         let grade = if is_short { Grade::Advice } else { Grade::Good };
         let change = Change::sysctl("vm.min_free_kbytes", 4 * MIN_FREE_KIB);
         findings.push(RESERVE.finding(bytes_text(kib << 10), grade, vec![change]));
@@ -162,6 +168,7 @@ fn check_page_supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
 
     const BALLOONS: &str = "/sys/bus/virtio/drivers/virtio_balloon";
     let reports = |name: &String| {
+        // The file has one character for each feature bit, starting with bit 0.
         let features = host.text(&format!("{BALLOONS}/{name}/features"));
         features.is_some_and(|bits| bits.as_bytes().get(FREE_PAGE_REPORTING) == Some(&b'1'))
     };

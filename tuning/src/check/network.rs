@@ -145,7 +145,8 @@ fn check_queues(host: &Host, findings: &mut Vec<Finding>) {
     if cpus < MANY_CPUS || unsteered.is_empty() {
         return;
     }
-    let current = format!("{} has one queue", unsteered[0].0);
+    let (first_card, _) = &unsteered[0];
+    let current = format!("{first_card} has one queue");
     let changes =
         unsteered.into_iter().map(|(_, path)| Change::file(path, cpu_mask(cpus))).collect();
     findings.push(QUEUES.finding(current, Grade::Advice, changes));

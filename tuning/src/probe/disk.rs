@@ -28,6 +28,8 @@ const FILE_BYTES_MAX: u64 = 512 << 20;
 const FILE_BYTES_MIN: u64 = 16 << 20;
 /// The steps are the sequential write and read, the random reads at each depth, and the syncs.
 pub(super) const STEPS: u64 = 2 + DEPTHS.len() as u64 + 1;
+/// A measurement of at least this duration uses the largest file.
+const FULL_FILE_MS: u64 = 5_000;
 
 /// The measured performance of a disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,9 +51,10 @@ pub(super) fn measure(
     on_progress: &mut dyn FnMut(),
 ) -> Result<DiskSpeed> {
     let free = millrace_uring::sys::fs_info_at(directory)?.bytes_free;
+    // The file takes at most a quarter of the free space.
     ensure!(free / 4 >= FILE_BYTES_MIN, "not enough disk space: only {free} bytes are free");
     // The size depends on the time, because a slow disk could not fill a large file.
-    let wanted = u64::try_from(time.as_millis())? * FILE_BYTES_MAX / 5_000;
+    let wanted = u64::try_from(time.as_millis())? * FILE_BYTES_MAX / FULL_FILE_MS;
     let bytes = wanted.clamp(FILE_BYTES_MIN, (free / 4).min(FILE_BYTES_MAX));
     let bytes = bytes / PIECE_BYTES * PIECE_BYTES;
 
@@ -82,6 +85,7 @@ pub(super) fn measure(
 enum Work {
     Write,
     Read,
+    /// Random reads, with this many in flight.
     Blocks(u64),
     Syncs,
 }
@@ -101,9 +105,10 @@ fn on_executor(path: &Path, bytes: u64, time: Duration, work: Work) -> Result<f6
     };
 
     let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu)).name("probe");
-    let speed = builder.spawn(run).and_then(ExecutorJoinHandle::join);
-    let speed = speed.map_err(|error| anyhow!("{error}"));
-    let speed = speed
+    // The outer error is the executor's, and the inner one is the step's.
+    let joined = builder.spawn(run).and_then(ExecutorJoinHandle::join);
+    let speed = joined
+        .map_err(|error| anyhow!("{error}"))
         .context("direct I/O requires io_uring and 512 KiB of locked memory (see `ulimit -l`)")?;
     speed.map_err(|error| anyhow!(error))
 }

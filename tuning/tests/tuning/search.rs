@@ -62,6 +62,8 @@ fn knobs() -> [Knob; 4] {
 /// Returns a measurement with up to 4 % of noise, and a large outlier one time in thirty.
 fn machine(costs: &Costs, mut noise: u64) -> impl FnMut(&[String]) -> anyhow::Result<f64> {
     move |settings| {
+        // `noise` is the state of a linear congruential generator, whose high bits are the most
+        // random.
         noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let parts = u32::try_from((noise >> 33) % 801).expect("below 801");
         let outlier = if (noise >> 48).is_multiple_of(30) { 1.4 } else { 1.0 };

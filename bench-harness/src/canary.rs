@@ -82,12 +82,14 @@ fn cpu_ns() -> u64 {
     sys::process_cpu_ns(std::process::id()).unwrap_or(0)
 }
 
+/// Returns the CPU time of this process during `work`, in ns.
 fn timed(work: impl FnOnce()) -> u64 {
     let before = cpu_ns();
     work();
     cpu_ns() - before
 }
 
+/// Writes one byte to each page.
 fn touch(memory: &mut [u8], value: u8) {
     for byte in memory.iter_mut().step_by(sys::page_bytes()) {
         *byte = std::hint::black_box(value);
@@ -103,6 +105,7 @@ fn write_all(file: &File, chunk: &[u8]) -> Result<u64> {
     Ok(cpu_ns() - before)
 }
 
+/// Returns the median round trip of a small request to a sink that stores nothing.
 fn echo_us(placement: &Placement) -> Result<f64> {
     let spec = Spec::epoll_baseline(Kind::Sink, Files::Nowhere);
     let server = Server::start(&spec, placement)?;

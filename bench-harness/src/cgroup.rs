@@ -59,6 +59,7 @@ impl Cgroup {
         let cpu = hierarchy_of("cpu")?;
         let accounting = if cpu.is_v2 { cpu.clone() } else { hierarchy_of("cpuacct")? };
         let mut members = vec![Member::create(&cpu, "cpu")?];
+        // In v1, the two controllers may be mounted together or separately.
         if accounting != cpu {
             members.push(Member::create(&accounting, "cpuacct")?);
         }

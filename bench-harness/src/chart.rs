@@ -90,6 +90,7 @@ impl Scale {
         match self {
             Self::Linear => value,
             Self::Log => value.max(f64::MIN_POSITIVE).log10(),
+            // 90 % maps to 1, 99 % to 2 and so on. The limit keeps 100 % finite.
             Self::Nines => -(1.0 - (value / 100.0).min(1.0 - 1e-9)).log10(),
         }
     }
@@ -99,6 +100,7 @@ impl Scale {
         let span = (high - low).max(1e-12);
         match self {
             Self::Linear => {
+                // The step is rounded up to 1, 2 or 5 times a power of ten.
                 let rough = span / count as f64;
                 let power = 10.0_f64.powf(rough.log10().floor());
                 let step = [1.0, 2.0, 5.0, 10.0].iter().map(|factor| factor * power);
@@ -108,8 +110,9 @@ impl Scale {
                 ticks.take_while(|tick| *tick <= high + step * 1e-6).collect()
             }
             Self::Log => {
+                // A short axis also gets ticks within each decade, and a long one skips decades.
                 let factors: &[f64] = if span < 2.5 { &[1.0, 2.0, 5.0] } else { &[1.0] };
-                let every = (span / count as f64).ceil().max(1.0);
+                let decades_per_step = (span / count as f64).ceil().max(1.0);
                 let mut ticks = Vec::new();
                 let mut decade = low.floor();
                 while decade <= high {
@@ -118,7 +121,7 @@ impl Scale {
                         let position = value.log10();
                         position >= low - 1e-9 && position <= high + 1e-9
                     }));
-                    decade += every;
+                    decade += decades_per_step;
                 }
                 ticks
             }
@@ -193,7 +196,7 @@ impl Chart {
     }
 
     fn draw(&self, root: DrawingArea<SVGBackend<'_>, Shift>, frame: Frame) -> Drawn {
-        let width = root.dim_in_pixel().0;
+        let (width, _) = root.dim_in_pixel();
         let gap = f64::from(LABEL_PIXELS) / f64::from(width);
         let x = Span::new(self.x.scale, self.x_range(), if width > 500 { 8 } else { 4 }, gap);
         let y = Span::new(self.y.scale, self.y_range(), 5, 0.0);
@@ -209,6 +212,7 @@ impl Chart {
         let mut chart = builder.build_cartesian_2d(x, y)?;
 
         if let Some(end) = self.shaded_to {
+            // Coordinates are clamped, so `f64::MIN` and `f64::MAX` are the edges of the chart.
             let corners = [(f64::MIN, f64::MAX), (end, f64::MIN)];
             chart.draw_series([Rectangle::new(corners, SHADE.filled())])?;
         }

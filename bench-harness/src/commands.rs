@@ -260,6 +260,7 @@ pub(crate) fn workloads_command(args: &WorkloadsArgs) -> Result<()> {
 /// A smaller payload file repeats within a batch of librdkafka's default size.
 const PAYLOAD_BYTES_MIN: usize = 1_000_000;
 
+/// Parses `--payload-file`. It checks the file's content, and warns if it is small.
 fn payload_file(text: &str) -> Result<PathBuf> {
     if check_log(Path::new(text))? < PAYLOAD_BYTES_MIN {
         warn(
@@ -314,6 +315,7 @@ impl WarmupArgs {
     }
 }
 
+/// Splits each `KEY=VALUE`.
 fn pairs(texts: &[String]) -> Result<Vec<(String, String)>> {
     let pair = |text: &String| {
         let (key, value) =
@@ -392,6 +394,7 @@ impl PlanArgs {
 
         // The extra millisecond includes the last record.
         let seconds = trace.seconds() / speed + 0.001;
+        // The warm-up is part of the trace, and takes at most a fifth of it.
         plan.warmup_s = plan.warmup_s.min((seconds / 5.0).floor());
         plan.duration_s = seconds - plan.warmup_s;
         plan.pace = Pace::Trace { path: path.to_owned(), speed };
@@ -455,6 +458,7 @@ impl PlanArgs {
             plan.acks = if text == "all" { -1 } else { text.parse().context("--acks")? };
         }
 
+        // A rate in bytes depends on the record size and content, which are set by now.
         match (self.rate.as_deref(), &self.steps) {
             (Some("max"), _) => plan.pace = Pace::Closed,
             (Some(text), _) => {

@@ -181,6 +181,7 @@ pub fn compare(
         bar.inc(1);
     }
 
+    // Counting system calls slows a server down, so it has a run of its own.
     for arm in &mut arms {
         let counter = meter::SyscallCounter::start(&[arm.server.pid()]);
         let requests = run_once(arm, &workload.times(COUNTED_TIMES), rounds.total())?.requests;
@@ -199,6 +200,7 @@ fn progress(steps: usize, title: &str) -> ProgressBar {
     ProgressBar::new(steps as u64).with_style(style).with_prefix(title.to_owned())
 }
 
+/// Summarizes `arm`, and compares it with each other baseline among `arms`.
 fn arm_result(arm: &Arm, arms: &[Arm]) -> Result<ArmResult> {
     let mut ratios = BTreeMap::new();
     for other in arms.iter().filter(|other| other.server.spec().is_baseline()) {
@@ -318,19 +320,20 @@ fn fill(arm: &mut Arm, batch: BatchShape, partitions: i32, batches: u32) -> Resu
     Ok(topic)
 }
 
+/// Calls `run`, and relates the server's CPU time and metrics to the requests that it completed.
 fn measure(server: &Server, run: impl FnOnce() -> Result<Outcome>) -> Result<Sample> {
-    let metrics = server.metrics();
-    let machine = Machine::read()?;
+    let metrics_before = server.metrics();
+    let machine_before = Machine::read()?;
     let before = meter::read(server.pid())?;
     let outcome = run()?;
     let used = meter::read(server.pid())?.since(before);
-    let steal_percent = Machine::read()?.steal_percent_since(machine);
+    let steal_percent = Machine::read()?.steal_percent_since(machine_before);
 
     let requests = outcome.requests as f64;
     let seconds = outcome.wall_ns as f64 / 1e9;
     let mut counters = BTreeMap::new();
     for (name, value) in server.metrics() {
-        let increase = value - metrics.get(&name).copied().unwrap_or(0.0);
+        let increase = value - metrics_before.get(&name).copied().unwrap_or(0.0);
         if increase != 0.0 {
             counters.insert(name, increase / requests);
         }

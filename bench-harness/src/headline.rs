@@ -1,7 +1,7 @@
 //! Measures capacity per core under a CPU quota, and latency, CPU and memory at a fixed rate.
 //!
 //! Each row starts a cluster, warms it up, runs an open loop without a quota, and runs a closed loop
-//! under each quota. A figure comes from the first attempt that passes its checks.
+//! under each quota. A figure comes from the last attempt that passes its checks.
 
 pub(crate) mod attempt;
 mod plot;
@@ -93,9 +93,9 @@ impl Session<'_> {
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
             (self.log)(&format!("[{}/{}] {} x {nodes}", index + 1, rows.len(), product.name()));
 
-            let weights: u32 =
+            let remaining_weight: u32 =
                 rows[index..].iter().map(|&(product, nodes)| weight(product, nodes)).sum();
-            let share = f64::from(weight(product, nodes)) / f64::from(weights);
+            let share = f64::from(weight(product, nodes)) / f64::from(remaining_weight);
             let budget_s = (self.budget_s - started.elapsed().as_secs_f64()) * share;
             let mut row = Row::new(product, nodes);
             let measured =
@@ -115,6 +115,8 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Starts the row's cluster, and fills in its attempts. `budget_s` is the row's share of the
+    /// time.
     fn measure_row(&self, method: &Method, budget_s: f64, row: &mut Row) -> Result<()> {
         let started = Instant::now();
         let mut cluster = Cluster::connect(&self.deployment, row.product, row.nodes.into())?;
@@ -146,10 +148,11 @@ impl Session<'_> {
 pub(crate) fn cluster_plan(mut plan: Plan, product: Product, nodes: u8) -> Plan {
     plan.is_realtime = true;
     plan.unread_max = (plan.pace == Pace::Closed && plan.consumers > 0).then_some(UNREAD_MAX);
-    plan.replicas = -1;
 
-    // The other brokers take the number of replicas from their own configuration.
-    if product.protocol().is_none() {
+    // Pulsar and RabbitMQ take the number of replicas from their own configuration.
+    plan.replicas = -1;
+    let speaks_kafka = product.protocol().is_none();
+    if speaks_kafka {
         plan.replicas = nodes.into();
         let key = "min.insync.replicas";
         if plan.topic_configs.iter().all(|(name, _)| name != key) {

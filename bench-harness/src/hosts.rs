@@ -88,6 +88,7 @@ impl Deployment {
         Ok(if product.protocol().is_some() && !cfg!(feature = "foreign") {
             Err(WITHOUT_FOREIGN.to_owned())
         } else if self.launcher.is_some() {
+            // There is nothing to install for a custom launcher, and its version is unknown.
             Ok(String::new())
         } else {
             cluster.install().map_err(|error| format!("{error:#}"))
@@ -109,6 +110,7 @@ impl Deployment {
 
     /// Returns the command that runs the shell command `line` on `host`.
     fn remote(&self, host: &RemoteHost, line: &str) -> Command {
+        // A local shell splits `remote_shell` into words. The second "sh" is its `$0`.
         let mut command = Command::new("sh");
         command.args([
             "-c",

@@ -119,6 +119,7 @@ fn table(figures: &Figures) -> String {
     out
 }
 
+/// Returns the figures, the charts and the environment of one run.
 fn section(result: &RunResult) -> String {
     let mut out = tiles(result);
     for chart in charts(result) {
@@ -247,6 +248,7 @@ fn over_time(result: &RunResult, name: &str, figure: impl Fn(&Second) -> Option<
     Series { name: name.to_owned(), points: points.collect() }
 }
 
+/// Returns the charts of one run, except for those without data.
 pub(crate) fn charts(result: &RunResult) -> Vec<Chart> {
     let shaded_to = Some(result.plan.warmup_s).filter(|end| *end > 0.0);
     let chart = |title: &str, note: &str, y: Axis, series: Vec<Series>| Chart {
@@ -269,9 +271,11 @@ pub(crate) fn charts(result: &RunResult) -> Vec<Chart> {
     let rates = Axis { scale: Scale::Linear, label: short };
     // The seconds after the load have only the last responses, and are omitted.
     let load_s = result.plan.warmup_s + result.steady_s;
-    let within = |second: &Second, value: f64| ((second.second as f64) < load_s).then_some(value);
-    let counted =
-        |second: &Second, count: u64| if count > 0 { within(second, count as f64) } else { None };
+    let during_load =
+        |second: &Second, value: f64| ((second.second as f64) < load_s).then_some(value);
+    let nonzero_during_load = |second: &Second, count: u64| {
+        if count > 0 { during_load(second, count as f64) } else { None }
+    };
 
     let mut charts = vec![
         chart(
@@ -298,9 +302,11 @@ pub(crate) fn charts(result: &RunResult) -> Vec<Chart> {
             rates,
             vec![
                 over_time(result, "acknowledged", |second| {
-                    counted(second, second.counts.acknowledged)
+                    nonzero_during_load(second, second.counts.acknowledged)
                 }),
-                over_time(result, "read", |second| counted(second, second.counts.received)),
+                over_time(result, "read", |second| {
+                    nonzero_during_load(second, second.counts.received)
+                }),
             ],
         ),
         chart(
@@ -308,9 +314,9 @@ pub(crate) fn charts(result: &RunResult) -> Vec<Chart> {
             "CPUs used by the target's processes and by the load generator.",
             Axis { scale: Scale::Linear, label: plain },
             vec![
-                over_time(result, "target", |second| within(second, second.target_cpus?)),
+                over_time(result, "target", |second| during_load(second, second.target_cpus?)),
                 over_time(result, "generator", |second| {
-                    Some(counted(second, second.counts.cpu_ns)? / 1e9)
+                    Some(nonzero_during_load(second, second.counts.cpu_ns)? / 1e9)
                 }),
             ],
         ),
@@ -365,6 +371,7 @@ fn percentiles(result: &RunResult) -> Figures {
     }
 }
 
+/// Returns a table of a run's target, batches, errors and machine.
 fn facts(result: &RunResult) -> String {
     let mut facts: Vec<(String, String)> = vec![("target".to_owned(), result.bootstrap.clone())];
     if let Some(process) = &result.process {

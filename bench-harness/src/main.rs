@@ -520,6 +520,8 @@ impl PlacementArgs {
 }
 
 impl BrokerArgs {
+    /// Returns Millrace for each combination of program, backend and shard count, and then any
+    /// Kafka.
     fn specs(&self) -> Result<Vec<Spec>> {
         let mut specs = Vec::new();
         if !self.no_millrace {
@@ -559,6 +561,7 @@ fn new_report() -> Report {
     }
 }
 
+/// Prints text on standard output, with failed checks in red.
 pub(crate) fn print_line(text: &str) -> Result<()> {
     let mut out = std::io::stdout();
     for line in text.split('\n') {
@@ -592,12 +595,13 @@ fn finish(report: &Report, placement: &PlacementArgs) -> Result<()> {
 }
 
 fn suites_named(names: &[String]) -> Result<Vec<Suite>> {
+    let ignore_case = true;
     let mut suites = Vec::new();
     for name in names {
         match name.as_str() {
             "own" => suites.extend(BASELINE_SUITES),
             "kafka" => suites.extend(KAFKA_SUITES),
-            other => match <Suite as clap::ValueEnum>::from_str(other, true) {
+            other => match <Suite as clap::ValueEnum>::from_str(other, ignore_case) {
                 Ok(suite) => suites.push(suite),
                 Err(_) => bail!("unknown suite {other}"),
             },
@@ -772,6 +776,7 @@ fn compaction(args: &CompactionArgs) -> Result<()> {
     let dirty_bytes = (gb * 1e9) as u64;
     let options = CompactionOptions {
         dirty_bytes,
+        // By default, each key has five records on average.
         keys: args.keys.unwrap_or(dirty_bytes / args.record_bytes as u64 / 5).max(1),
         rates_mb: args.rates.clone(),
         acks: args.acks.clone(),
@@ -875,6 +880,7 @@ fn produce(args: &ProduceArgs) -> Result<()> {
         let cpu = used.cpu_ns as f64;
         let bytes = outcome.record_bytes as f64;
         let requests = outcome.requests as f64;
+        // One ns per byte equals one second per GB.
         let per_gb = cpu / bytes;
         let per_million = cpu / requests / 1000.0;
         print_line(&format!(

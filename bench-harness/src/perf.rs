@@ -23,6 +23,7 @@ pub struct Window {
     seconds: u64,
     records: u64,
     bytes: u64,
+    /// The sum of the latencies of all acknowledged records.
     latency_ms: f64,
     latency_ms_max: f64,
 }
@@ -85,6 +86,7 @@ pub fn read_header(is_detailed: bool) -> String {
 /// Returns the columns after a consumer's timestamps: the total read so far and the rate over the
 /// `last` interval of `seconds`. The fetch time is the part of the interval without a rebalance.
 pub fn read_figures(total: &Counts, last: &Counts, seconds: f64) -> String {
+    // The interval and the fetch time are divisors, so each is at least 1 ms.
     let ms = (seconds * 1e3).round().max(1.0);
     let rebalance_ms = (last.rebalance_ns as f64 / 1e6).round().min(ms - 1.0);
     let fetch_ms = ms - rebalance_ms;

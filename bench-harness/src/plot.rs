@@ -18,6 +18,10 @@ use crate::suites::{LatencyResult, OverloadResult};
 use crate::units::time;
 
 const SIZE: (u32, u32) = (960, 540);
+/// The width of a character in a table, in pixels.
+const CHARACTER_WIDTH: usize = 8;
+/// The height of a line in a table, in pixels.
+const LINE_HEIGHT: usize = 18;
 
 /// Writes SVG files into a directory.
 pub(crate) struct Plots<'a> {
@@ -59,19 +63,22 @@ impl<'a> Plots<'a> {
 
     /// Draws a formatted table as text, because its cells have no common unit.
     pub(crate) fn table(&mut self, text: &str) -> Result<()> {
-        let width = 20 + 8 * text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
-        let height = 18 * (text.lines().count() + 1);
+        let width =
+            20 + CHARACTER_WIDTH * text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
+        let height = LINE_HEIGHT * (text.lines().count() + 1);
         let mut svg = format!(
             "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
              font-family='monospace' font-size='13'><rect width='100%' height='100%' fill='white'/>"
         );
 
-        for (line, y) in text.lines().map(escape).zip((20..).step_by(18)) {
+        for (line, y) in text.lines().map(escape).zip((20..).step_by(LINE_HEIGHT)) {
             write!(svg, "<text x='10' y='{y}' xml:space='preserve'>{line}</text>")?;
         }
         self.svg("table", &(svg + "</svg>"))
     }
 
+    /// Draws the CPU cost of each suite, the latencies at each rate, and the throughput under
+    /// overload.
     pub(crate) fn suites(&mut self, report: &Report) -> Result<()> {
         for suite in &report.suites {
             self.svg(&suite.name, &cpu_per_request(suite).svg())?;

@@ -38,6 +38,7 @@ pub fn cpu_s_per_gb(result: &RunResult, placement: &Placement) -> Result<Option<
     Ok(Some(cost_per_gb * counts.batch_bytes as f64 / counts.acknowledged_bytes as f64))
 }
 
+/// Returns the CPU-seconds per GB for receiving and writing batches of this size.
 fn write_cost(batch_bytes: usize, placement: &Placement) -> Result<f64> {
     let batch = one_record(batch_bytes);
     let shape = ProduceShape { topic: "raw".to_owned(), partitions: 1, batch, acks: 1 };
@@ -49,6 +50,7 @@ fn write_cost(batch_bytes: usize, placement: &Placement) -> Result<f64> {
     })
 }
 
+/// Returns the CPU-seconds per GB for sending cached batches to a consumer.
 fn read_cost(placement: &Placement) -> Result<f64> {
     let shape = BatchShape {
         batch_bytes: FETCH_BYTES as usize,
@@ -78,6 +80,7 @@ const fn one_record(batch_bytes: usize) -> BatchShape {
     BatchShape { batch_bytes: 0, record_bytes: batch_bytes - BATCH_BYTES_MIN + 1, records_max: 1 }
 }
 
+/// Returns a closed loop with one request more than `requests`, so that it is never empty.
 const fn closed(requests: usize) -> RunOptions {
     RunOptions { connections: 4, depth: 5, requests: requests as u64 + 1, pace: Pace::Closed }
 }

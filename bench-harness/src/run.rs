@@ -83,14 +83,14 @@ pub fn run(
         bail!("{} does not support {feature}", without_login(&target.bootstrap));
     }
 
-    let warmed = warmup::until_stable(plan, stop, |trial| {
+    let warmup_verdict = warmup::until_stable(plan, stop, |trial| {
         run_once(target, trial, stop, &mut |progress| {
             on_second(Progress { is_warmup: true, ..progress });
         })
     })?;
 
     let mut result = run_once(target, plan, stop, &mut on_second)?;
-    result.add_warmup(warmed);
+    result.add_warmup(warmup_verdict);
     Ok(result)
 }
 
@@ -124,6 +124,7 @@ fn run_once(
         };
         // This ends the attempts to reconnect to a target that is gone.
         shared.stop.store(true, Ordering::Relaxed);
+        // If the bootstrap broker is gone, any leader can still take the topic's deletion.
         addresses.extend_from_slice(&shared.leaders.map().brokers);
         outcome
     });
@@ -314,6 +315,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
     })
 }
 
+/// Returns the plan's topic, or the name of the temporary topic for the run with this ID.
 fn topic_of(plan: &Plan, run: u32) -> String {
     plan.topic.clone().unwrap_or_else(|| format!("millrace-bench-{run:08x}"))
 }
@@ -321,6 +323,7 @@ fn topic_of(plan: &Plan, run: u32) -> String {
 #[derive(Default)]
 struct Threads {
     producers: Vec<JoinHandle<Result<ProducerLedger>>>,
+    /// Each thread returns whether it reached the end of its partitions.
     consumers: Vec<JoinHandle<Result<bool>>>,
 }
 

@@ -323,6 +323,7 @@ fn format_kafka(script: &Path, data: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Starts a server's process. Only for a baseline does this wait until it listens.
 fn launch(
     spec: &Spec,
     placement: &Placement,

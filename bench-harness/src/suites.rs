@@ -134,6 +134,7 @@ pub struct SuiteOptions {
 const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;
 
+/// Returns the shape of a batch of exactly `batch_bytes`, filled with values of `record_bytes`.
 fn records(batch_bytes: usize, record_bytes: usize) -> BatchShape {
     BatchShape { batch_bytes, record_bytes, records_max: usize::MAX }
 }
@@ -200,6 +201,7 @@ fn crcsinks() -> Vec<Spec> {
     ]
 }
 
+/// Returns the workload, the baselines and the goal of a suite. `scale` multiplies its requests.
 fn recipe(suite: Suite, scale: f64) -> Recipe {
     let source = |bytes| {
         vec![

@@ -140,6 +140,8 @@ impl Session<'_> {
         Ok(RunningCluster { cluster, target, is_jvm })
     }
 
+    /// Repeats a row's workload until each figure has `runs` valid runs or the attempts are used
+    /// up. It starts `cluster` if there is none, and leaves it running for the next row.
     fn measure_row(
         &self,
         system: &System,
@@ -172,6 +174,8 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Runs the workload once, or on a JVM until it is warm. A JVM whose cost may still fall sets
+    /// `row.error`.
     fn warm_up(&self, running: &mut RunningCluster, row: &mut Row) -> Result<()> {
         if !running.is_jvm || row.plan.jvm_warmup_s <= 0.0 {
             if running.is_jvm {
@@ -189,6 +193,7 @@ impl Session<'_> {
         let verdict = repeat_until_warm(remaining_s, self.stop, || {
             for _ in 0..ATTEMPTS_PER_RUN {
                 let attempt = self.attempt(running, &row.plan, "warm-up")?;
+                // A run that ended with an error has no throughput, and is repeated.
                 if attempt.mb_per_s > 0.0 {
                     let compiler_share = compiler_share(&attempt.nodes);
                     // An attempt's cost excludes compilation, whereas a trial's includes it.

@@ -55,14 +55,14 @@ impl Foreign {
 
         let root = ServerDir::create(dir)?;
         let ports = [free_port()?, free_port()?, free_port()?];
-        let (text, port) = match protocol {
+        let (script, port) = match protocol {
             Protocol::Streams => (RABBITMQ, ports[0]),
             Protocol::QuorumQueues => (RABBITMQ, ports[1]),
             Protocol::Pulsar => (PULSAR, ports[0]),
         };
 
         let started = Instant::now();
-        let mut command = Command::new(write_script(root.path().join("start.sh"), text)?);
+        let mut command = Command::new(write_script(root.path().join("start.sh"), script)?);
         command.arg(root.path()).args(ports.map(|port| port.to_string())).process_group(0);
         let process = root.spawn(&mut command, &[])?;
         let address = format!("{}://127.0.0.1:{port}", protocol.scheme());
@@ -88,6 +88,7 @@ impl Drop for Foreign {
     fn drop(&mut self) {
         let is_running = matches!(self.process.has_exited(), Ok(false));
         if is_running && self.process.terminate().is_err() {
+            // A negative ID addresses the whole process group.
             let group = format!("-{}", self.pid());
             let _killed = Command::new("kill").args(["-KILL", "--", &group]).status();
         }

@@ -373,6 +373,7 @@ impl Comparison {
             return Verdict { check, state: State::Unchecked, explanation };
         }
 
+        // All figures are reported, but only the CPU time decides the check.
         let is_quiet =
             factors.iter().all(|(name, factor)| *name != CPU || *factor <= 1.0 + NOISE_MAX);
         let explanation = format!(

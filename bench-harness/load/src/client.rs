@@ -36,6 +36,8 @@ pub enum ConfigOf<'a> {
 
 /// How long a new topic may be without leaders.
 const TIMEOUT: Duration = Duration::from_mins(1);
+/// The ListOffsets timestamp of a log's end.
+const LATEST: i64 = -1;
 
 impl Client {
     /// Connects to a broker.
@@ -137,7 +139,7 @@ impl Client {
         let partitions = (0..partitions).map(|partition_index| ListOffsetsPartition {
             partition_index,
             current_leader_epoch: -1,
-            timestamp: -1,
+            timestamp: LATEST,
         });
         let request = ListOffsetsRequest {
             replica_id: -1,

@@ -34,6 +34,8 @@ impl Reading {
 
 /// A tick of /proc: USER_HZ is 100 on all architectures this runs on.
 const TICK_NS: u64 = 10_000_000;
+/// The number of fields between the name and `utime` in `/proc/PID/stat`.
+const FIELDS_BEFORE_UTIME: usize = 11;
 
 /// Reads a process's CPU time.
 pub fn read(pid: u32) -> Result<Reading> {
@@ -43,7 +45,7 @@ pub fn read(pid: u32) -> Result<Reading> {
 
     // The name in parentheses may contain spaces, so the fields are counted from its end.
     let fields = stat.rsplit_once(')').context("stat")?.1;
-    let mut fields = fields.split_whitespace().skip(11).map(str::parse::<u64>);
+    let mut fields = fields.split_whitespace().skip(FIELDS_BEFORE_UTIME).map(str::parse::<u64>);
     let user = fields.next().context("utime")??;
     let system = fields.next().context("stime")??;
     Ok(Reading { cpu_ns, user_ns: user * TICK_NS, system_ns: system * TICK_NS })
@@ -120,6 +122,7 @@ pub fn thread_cpu_ns(thread: &Path) -> Result<u64> {
 pub fn own_runnable_ns() -> Result<u64> {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat")
         .context("cannot read the scheduler's statistics")?;
+    // The first two fields are the time on a CPU and the time on a run queue.
     times.split_whitespace().take(2).map(|ns| Ok(ns.parse::<u64>()?)).sum()
 }
 
@@ -214,6 +217,7 @@ impl SyscallCounter {
     pub fn finish(mut self) -> Option<u64> {
         let child = self.0.as_mut()?;
         let pid = child.id().to_string();
+        // On SIGINT, `perf` prints a line of comma-separated values that starts with the count.
         Command::new("kill").args(["-INT", &pid]).status().ok()?;
 
         let mut text = String::new();

@@ -261,7 +261,7 @@ impl Plan {
 
         let is_steady = self.constant_rate().is_some() && self.arrivals == Arrivals::Constant;
         let processes = self.producers + self.groups * self.consumers;
-        let has_content = if self.sizes == Sizes::Lines {
+        let supports_content = if self.sizes == Sizes::Lines {
             self.content != Content::Random
         } else {
             matches!(self.content, Content::Json | Content::Random)
@@ -276,7 +276,10 @@ impl Plan {
                 self.sizes.bounds().is_some_and(|(min, max)| min != max),
                 "stock clients with varying sizes",
             ),
-            (!has_content, "stock clients with this combination of --content and --record-size"),
+            (
+                !supports_content,
+                "stock clients with this combination of --content and --record-size",
+            ),
             (self.pins_producers, "stock clients with --pin-producers"),
             (self.keys.count > 0 || self.headers.count > 0, "stock clients with keys or headers"),
             (self.has_transactions(), "stock clients with transactions"),

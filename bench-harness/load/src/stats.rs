@@ -43,6 +43,7 @@ impl Spread {
 impl std::fmt::Display for Spread {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { median, min, max } = *self;
+        // Small figures get one or two decimals, for about three significant digits.
         let digits = usize::from(median < 100.0) + usize::from(median < 10.0);
         write!(out, "{median:.digits$} ({min:.digits$}-{max:.digits$})")
     }

@@ -31,6 +31,7 @@ pub struct Workload {
     pub name: &'static str,
     /// A description of what the workload measures and where it comes from.
     pub description: &'static str,
+    /// Builds the plan for this number of CPUs.
     plan: fn(f64) -> Plan,
 }
 

@@ -16,7 +16,8 @@ pub(super) fn run_ring(addr: SocketAddr) -> Result<()> {
         Mesh::<()>::new(&DriverConfig { backend: Backend::Uring, ..DriverConfig::default() })?;
     let mut driver =
         mesh.take_shard_resources().pop().context("the mesh has no shard")?.into_driver()?;
-    announce(driver.listen(addr)?.1)?;
+    let (_, bound_addr) = driver.listen(addr)?;
+    announce(bound_addr)?;
 
     let mut ops = Vec::new();
     let mut completions = Vec::new();

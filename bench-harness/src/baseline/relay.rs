@@ -53,7 +53,7 @@ pub(super) fn run(listener: &TcpListener, dir: &Path) -> Result<()> {
     let topic = Topic::new(dir)?;
     let mut relay = Relay { address, topic, sessions: BTreeMap::new() };
     let mut connections = BTreeMap::new();
-    let mut last = LISTENER;
+    let mut last_number = LISTENER;
     let mut ready = Vec::new();
     let mut closed = Vec::new();
 
@@ -70,14 +70,15 @@ pub(super) fn run(listener: &TcpListener, dir: &Path) -> Result<()> {
             } else if number == LISTENER {
                 let (stream, _) = listener.accept()?;
                 stream.set_nodelay(true)?;
-                last += 1;
-                poller.add(stream.as_fd(), last)?;
+                last_number += 1;
+                poller.add(stream.as_fd(), last_number)?;
                 let inbox = Inbox::new();
                 let responses = Vec::new();
-                connections.insert(last, Connection { stream, inbox, responses });
+                connections.insert(last_number, Connection { stream, inbox, responses });
             }
         }
 
+        // The batches are written before they are acknowledged or sent to consumers.
         relay
             .topic
             .write(|index| relay.sessions.values_mut().for_each(|session| session.wake(index)))?;

@@ -163,6 +163,7 @@ struct Peers<'a> {
     listener: &'a TcpListener,
     poller: Poller,
     by_number: BTreeMap<u64, Peer>,
+    /// The number of the most recently accepted peer.
     last: u64,
 }
 
@@ -287,6 +288,7 @@ pub(super) fn run_coalesced(listener: &TcpListener, options: &Options) -> Result
             }
         }
 
+        // Compacting invalidates the ranges in `frames`, so it comes last.
         for number in &ready {
             if let Some(peer) = peers.by_number.get_mut(number) {
                 peer.inbox.compact();

@@ -44,6 +44,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Connections start this far apart in the file, as if each read its own partition.
 const STRIDE_BYTES: u64 = FILE_BYTES / 4;
 
+/// Creates the file that is served. Writing it leaves it in the page cache.
 fn cached_file(dir: &Path) -> io::Result<File> {
     std::fs::create_dir_all(dir)?;
     let path = dir.join("source.log");
@@ -63,6 +64,8 @@ struct Envelope {
 
 /// The position of the correlation ID in a response.
 const RESPONSE_CORRELATION: std::ops::Range<usize> = 4..8;
+/// The position of the correlation ID in a request.
+const REQUEST_CORRELATION: std::ops::Range<usize> = 8..12;
 
 /// Builds the envelope of a response to the Fetch request in `frame`.
 fn envelope(frame: &[u8], fetch_bytes: u32) -> Result<Envelope> {
@@ -139,7 +142,7 @@ impl Feed {
             Some(existing) => existing,
             none => none.insert(envelope(frame, fetch_bytes)?),
         };
-        envelope.head[RESPONSE_CORRELATION].copy_from_slice(&frame[8..12]);
+        envelope.head[RESPONSE_CORRELATION].copy_from_slice(&frame[REQUEST_CORRELATION]);
 
         let head = [IoSlice::new(&envelope.head)];
         let sent = sys::send_vectored(self.stream.as_fd(), &head, More::Follows)?;
@@ -209,7 +212,7 @@ pub(super) fn run_epoll(listener: &TcpListener, options: &SourceOptions) -> Resu
 
     let mut feeds: BTreeMap<u64, Feed> = BTreeMap::new();
     let mut ready = Vec::new();
-    let mut last = 0;
+    let mut last_number = 0;
     loop {
         ready.clear();
         ready.extend(poller.wait(None)?);
@@ -218,9 +221,9 @@ pub(super) fn run_epoll(listener: &TcpListener, options: &SourceOptions) -> Resu
             if event.data == 0 {
                 if let Ok((stream, _)) = listener.accept() {
                     stream.set_nonblocking(true)?;
-                    last += 1;
-                    poller.add(stream.as_fd(), last)?;
-                    feeds.insert(last, Feed::new(stream, last)?);
+                    last_number += 1;
+                    poller.add(stream.as_fd(), last_number)?;
+                    feeds.insert(last_number, Feed::new(stream, last_number)?);
                 }
                 continue;
             }
@@ -252,6 +255,7 @@ fn on_event(
         sent = feed.send(file)?;
     }
 
+    // The poller reports writability only while a response is incomplete.
     let is_blocked = sent == Sent::Part;
     if is_blocked != was_blocked {
         poller.remove(feed.stream.as_fd())?;

@@ -86,6 +86,7 @@ impl Store {
         }
 
         self.segment += 1;
+        // No segment is displaced until the segments hold `KEPT_BYTES`.
         let old = self.segment.checked_sub(KEPT_BYTES / SEGMENT_BYTES);
         let old = old.map(|old| segment_path(&self.dir, old));
         match (old, self.files) {

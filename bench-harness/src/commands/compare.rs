@@ -60,6 +60,7 @@ pub(crate) struct VersusArgs {
 }
 
 impl VersusArgs {
+    /// Returns whether the command line names targets instead of suites.
     pub(crate) const fn is_requested(&self) -> bool {
         !self.target.is_empty() || !self.profile.is_empty()
     }
@@ -142,8 +143,8 @@ pub(crate) fn versus_command(
     for text in args.target.iter().flat_map(|text| split_targets(text)) {
         let (name, kind) = launcher.parse(text, brokers)?;
         // A repeated name is numbered, as in "kafka (2)".
-        let same = named.iter().filter(|(other, _)| other.split(" (").next() == Some(&name));
-        let name = match same.count() {
+        let namesakes = named.iter().filter(|(other, _)| other.split(" (").next() == Some(&name));
+        let name = match namesakes.count() {
             0 => name,
             count => format!("{name} ({})", count + 1),
         };
@@ -151,6 +152,7 @@ pub(crate) fn versus_command(
     }
 
     let config = args.command_config.as_deref();
+    // With only profiles, the file need not be complete, because it is merged with each of them.
     let security = security_in(if named.is_empty() { None } else { config })?;
     let profiles = args.profile.iter().map(|name| profile_target(name, config));
     let profiles = profiles.collect::<Result<Vec<_>>>()?;
@@ -169,6 +171,7 @@ pub(crate) fn versus_command(
         server.stop()?;
     }
 
+    // The workloads that were completed before an error are still reported.
     if comparisons.is_empty() {
         return outcome;
     }
@@ -225,6 +228,7 @@ fn has_runs(comparisons: &[Comparison]) -> bool {
     comparisons.iter().flat_map(|comparison| &comparison.sides).any(|side| !side.runs.is_empty())
 }
 
+/// Prints the verdicts, the medians and the ratios.
 fn report(comparisons: &[Comparison]) -> Result<()> {
     for comparison in comparisons {
         for verdict in comparison.verdicts() {

@@ -76,6 +76,7 @@ pub(super) struct DeploymentArgs {
 const SSH: &str = "ssh -T -o BatchMode=yes -o ConnectTimeout=15 -o ServerAliveInterval=15";
 
 impl DeploymentArgs {
+    /// Returns the deployment. The broker's executable must exist only if `has_millrace` is set.
     pub(super) fn resolve(&self, has_millrace: bool) -> Result<Deployment> {
         ensure!(self.hosts.len() <= 3, "--hosts takes at most three hosts, one for each node");
         let adjacent = std::env::current_exe()?.with_file_name("millrace");

@@ -67,6 +67,7 @@ fn with_common_name(flag: Arg) -> Arg {
     }
 }
 
+/// Sorts a flag by its position in [`COMMON`]. Other flags come last, and only in `--help`.
 fn common_first(flag: Arg) -> Arg {
     // Positional arguments are always shown.
     let Some(name) = flag.get_long() else { return flag };

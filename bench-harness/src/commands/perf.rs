@@ -117,6 +117,7 @@ impl ProducerPerfArgs {
         // The record count ends the run, so the duration is effectively unlimited.
         let mut plan = Plan {
             topic: Some(self.topic.clone()),
+            // A new topic gets the broker's default number of partitions.
             partitions: -1,
             producers: 1,
             consumers: 0,
@@ -147,16 +148,16 @@ pub(crate) fn producer_command(args: &ProducerPerfArgs) -> Result<()> {
 
     let interval_s = args.reporting_interval.div_ceil(1000).max(1);
     let mut window = Window::default();
-    let mut full = None::<Window>;
+    let mut completed = None::<Window>;
     let result = run::run(&args.server.target(&properties)?, &plan, &stop, |progress| {
         // A line is printed one second late, because the last second is partial and only
         // counts toward the total.
-        if let Some(full) = full.take() {
+        if let Some(completed) = completed.take() {
             // A write error is reported by the summary, which fails in the same way.
-            drop(print_line(&full.sent_line()));
+            drop(print_line(&completed.sent_line()));
         }
         if window.add(progress.second) >= interval_s {
-            full = Some(std::mem::take(&mut window));
+            completed = Some(std::mem::take(&mut window));
         }
     })?;
 
@@ -340,6 +341,7 @@ pub(crate) struct EndToEndArgs {
 const REPORTED_EVERY: u64 = 1000;
 
 pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
+    // The positional form is BROKERS TOPIC RECORDS ACKS BYTES [CONFIG-FILE].
     let positional = |index: usize| args.positional.get(index).cloned();
     let number =
         |text: &str| text.parse::<u64>().with_context(|| format!("expected a number, got {text}"));
@@ -366,17 +368,18 @@ pub(crate) fn end_to_end_command(args: &EndToEndArgs) -> Result<()> {
         header_value_bytes: usize::try_from(args.record_header_size).ok(),
     };
 
-    let mut times = end_to_end(&target, &topic, records, |index, elapsed| {
+    let mut latencies_ns = end_to_end(&target, &topic, records, |index, elapsed| {
         if index % REPORTED_EVERY == 0 {
             // A write error is reported by the summary, which fails in the same way.
             drop(print_line(&format!("{index}\t{}", elapsed as f64 / 1e6)));
         }
     })?;
 
-    ensure!(!times.is_empty(), "the number of records must be above 0");
-    let mean = times.iter().sum::<u64>() as f64 / times.len() as f64 / 1e6;
-    times.sort_unstable();
-    let quantile_ms = |per_mille: usize| times[times.len() * per_mille / 1000] / 1_000_000;
+    ensure!(!latencies_ns.is_empty(), "the number of records must be above 0");
+    let mean = latencies_ns.iter().sum::<u64>() as f64 / latencies_ns.len() as f64 / 1e6;
+    latencies_ns.sort_unstable();
+    let quantile_ms =
+        |per_mille: usize| latencies_ns[latencies_ns.len() * per_mille / 1000] / 1_000_000;
     print_line(&format!("Avg latency: {mean:.4} ms"))?;
     print_line(&format!(
         "Percentiles: 50th = {}, 99th = {}, 99.9th = {}",

@@ -39,6 +39,7 @@ pub(crate) struct RunArgs {
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
+        // This handler runs first, so it exits only if an earlier signal has set the flag.
         signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&stop))?;
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
@@ -61,7 +62,8 @@ pub(crate) fn show_second(bar: &ProgressBar, name: &str, progress: Progress<'_>)
 }
 
 pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
-    let plan = args.plan.over(args.warmup.over(args.workload.plan(&args.plan, identity)?))?;
+    let base = args.workload.plan(&args.plan, identity)?;
+    let plan = args.plan.over(args.warmup.over(base))?;
     run::validate(&plan)?;
     let stop = stop_flag()?;
     let bar = progress_bar()?;
@@ -69,7 +71,8 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
     let mut log = args.hdr_log.as_deref().map(IntervalLog::new);
     let mut has_warned = false;
     let show = |progress: Progress<'_>| {
-        if !has_warned && progress.second.second as f64 > progress.seconds && plan.producers > 0 {
+        let is_overdue = progress.second.second as f64 > progress.seconds;
+        if !has_warned && is_overdue && plan.producers > 0 {
             has_warned = true;
             bar.suspend(|| warn("the load has ended; waiting for the target's last responses"));
         }

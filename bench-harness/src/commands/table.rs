@@ -79,7 +79,8 @@ fn system(text: &str) -> Result<System> {
         let script = find_script(path)?;
         System { name: script_name(&script), product: Product::Kafka, launcher: Some(script) }
     } else {
-        let product = Product::from_str(target, true).ok().with_context(|| {
+        let ignore_case = true;
+        let product = Product::from_str(target, ignore_case).ok().with_context(|| {
             format!("expected script@FILE or one of {TARGETS}; `compare` measures running brokers")
         })?;
         System { name: product.name().to_owned(), product, launcher: None }
@@ -92,6 +93,7 @@ fn system(text: &str) -> Result<System> {
 }
 
 impl TableArgs {
+    /// Returns a workload with the flags applied. It fails if the table cannot measure it.
     fn load(&self, name: &str) -> Result<Load> {
         let payload = PlanArgs { payload_file: self.payload_file.clone(), ..PlanArgs::default() };
         let load = load_named(name, &payload, |plan| default_timing(plan, None))?;

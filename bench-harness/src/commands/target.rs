@@ -98,6 +98,7 @@ pub(super) fn target_inputs(
     profiles: &[String],
     config: Option<&Path>,
 ) -> Vec<PathBuf> {
+    // A path follows the `@` in `script@FILE` and `millrace@PROGRAM`.
     let programs = targets.iter().filter_map(|text| Some(text.split_once('@')?.1.into()));
     let profiles = profiles
         .iter()
@@ -105,6 +106,7 @@ pub(super) fn target_inputs(
     programs.chain(profiles).chain(config.map(Path::to_owned)).collect()
 }
 
+/// Reads the TLS and SASL settings of a properties file. Without one, connections are plaintext.
 pub(super) fn security_in(config: Option<&Path>) -> Result<Security> {
     Ok(config.map(read_security).transpose()?.unwrap_or_default())
 }
@@ -157,6 +159,7 @@ impl SingleTargetArgs {
 
         let mut launcher =
             Launcher::new(&PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None })?;
+        // The outputs may be in the directory that the launcher has just created.
         check_outputs(outputs, &inputs)?;
 
         let brokers = BrokerArgs {
@@ -220,7 +223,7 @@ impl Launcher {
         Ok(Target { bootstrap, managed: Some(Arc::new(ManagedServer::new(server))), ..target })
     }
 
-    /// Reads `[NAME=]TARGET`.
+    /// Parses `[NAME=]TARGET`, and returns the target's name in reports and its kind.
     pub(super) fn parse(&self, text: &str, brokers: &BrokerArgs) -> Result<(String, TargetKind)> {
         let (name, target) = split_name(text);
         let kind = match target.split_once('@').unwrap_or((target, "")) {

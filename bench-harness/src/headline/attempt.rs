@@ -83,7 +83,8 @@ impl Attempt {
         };
 
         ensure!(readings.len() == ends.len(), "the run ended early");
-        Ok(Self::new(&result, quota, readings.remove(1)?, memory))
+        let measured_usage = readings.remove(1)?;
+        Ok(Self::new(&result, quota, measured_usage, memory))
     }
 
     /// Derives the figures of a run, and adapts its general checks to the quota and the cluster.
@@ -116,6 +117,8 @@ impl Attempt {
         );
 
         verdicts.extend(cluster_checks(&nodes, bytes, read / result.plan.groups as f64));
+        // The acknowledged bytes are counted before compression, so they are no measure of the
+        // files.
         if result.plan.codec != "none" {
             verdicts.retain(|verdict| verdict.check != "replicas");
             verdicts.push(compressed_replicas_check(&nodes));
@@ -219,9 +222,9 @@ fn compiler_check(check: &str, nodes: &[Usage], limit: f64) -> Verdict {
 fn quota_check(nodes: &[Usage], quota: f64) -> Verdict {
     let used = nodes.iter().map(Usage::cores).fold(0.0, f64::max) / quota;
     // Replicas wait for each other, so they can take turns at being throttled.
-    let per_s: f64 =
+    let throttled_periods_per_s: f64 =
         nodes.iter().map(|node| node.cpu.throttled_periods as f64 / node.seconds).sum();
-    let throttled = per_s * f64::from(PERIOD_US) / 1e6;
+    let throttled = throttled_periods_per_s * f64::from(PERIOD_US) / 1e6;
     let explanation = format!(
         "the busiest node used {:.0} % of its quota, and {throttled:.2} nodes were throttled per period",
         used * 100.0
@@ -243,6 +246,7 @@ fn compressed_replicas_check(nodes: &[Usage]) -> Verdict {
 }
 
 /// Checks that the nodes were warm and undisturbed, and left none of their work for later.
+/// `written` and `read` are the acknowledged bytes and those that each group received.
 fn cluster_checks(nodes: &[Usage], written: f64, read: f64) -> [Verdict; 4] {
     let share_verdict = |check, is_good, subject: &str, share: f64, whole: &str| {
         verdict(check, state(is_good), format!("{subject} {:.1} % of {whole}", share * 100.0))

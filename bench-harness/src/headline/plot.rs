@@ -69,10 +69,10 @@ impl Headline {
                         root.draw_text(LEFT_OUT, &faint, (x, y))?;
                         continue;
                     };
-                    let top =
+                    let largest =
                         rows.iter().filter_map(|other| other.figure(column)).fold(0.0, f64::max);
                     #[expect(clippy::cast_possible_truncation, reason = "it is at most BAR_MAX")]
-                    let end = x + (value / top * BAR_MAX).ceil() as i32;
+                    let end = x + (value / largest * BAR_MAX).ceil() as i32;
                     let colour = COLOURS[row.product as usize].filled();
                     root.draw(&Rectangle::new([(x, y - 9), (end, y + 9)], colour))?;
                     root.draw_text(&number(value), &plain, (end + 6, y))?;

@@ -125,6 +125,7 @@ impl Row {
         attempts.iter().rfind(|attempt| !is_damaged && attempt.failures(irrelevant).is_empty())
     }
 
+    /// Returns the attempts at the fixed rate, followed by those for each quota.
     fn measurements(&self) -> impl Iterator<Item = &Vec<Attempt>> {
         std::iter::once(&self.fixed_rate).chain(&self.capacity)
     }

@@ -72,6 +72,7 @@ pub fn serve(input: impl BufRead, mut output: impl Write) -> Result<()> {
     for line in input.lines() {
         let response = match &mut agent {
             Some(agent) => agent.handle(serde_json::from_str(&line?)?),
+            // The first line is the `Setup`.
             None => Agent::new(&serde_json::from_str(&line?)?)
                 .map(|new| json!((agent.insert(new).endpoint, meter::machine_line()))),
         };
@@ -204,6 +205,7 @@ impl Counters {
     }
 
     fn since(&self, earlier: &Self) -> Usage {
+        // A new entry counts in full, and one that has shrunk or disappeared counts as zero.
         let growth = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| -> u64 {
             now.iter().map(|(key, value)| value.saturating_sub(*then.get(key).unwrap_or(&0))).sum()
         };

@@ -52,6 +52,7 @@ impl Cluster {
             peers,
             index: 0,
             secret: std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned(),
+            // A remote agent uses the uploaded copy, which is next to its own program.
             millrace: if deployment.hosts.is_empty() { deployment.millrace.clone() } else { None },
             set: deployment.set.clone(),
             launcher: deployment.launcher.clone(),
@@ -61,6 +62,7 @@ impl Cluster {
     }
 
     /// Installs the broker where it is missing, and returns its version.
+    /// If the hosts have different versions, they are separated by slashes.
     pub(crate) fn install(&mut self) -> Result<String> {
         let request = Request::Install(self.first.clone());
         let versions = self.agents.iter_mut().map(|agent| agent.call(&request));

@@ -68,6 +68,7 @@ pub fn versus_page(comparisons: &[Comparison]) -> String {
 /// Lists the failed checks, with lost records first. Many failures of another check are folded into
 /// one item, so that they do not hide the rest of the page.
 fn failures(comparisons: &[Comparison]) -> String {
+    // The key is whether a check may be folded, and its name. Integrity therefore sorts first.
     let mut kinds: BTreeMap<(bool, &str), Vec<Verdict>> = BTreeMap::new();
     for comparison in comparisons {
         let verdicts = comparison.verdicts_by_check().into_iter();
@@ -111,9 +112,12 @@ fn cpu_bars(comparison: &Comparison) -> String {
     );
     for (name, cpu) in bars {
         let name = escape(name);
-        let share = cpu / highest.max(1e-9) * 80.0;
-        let _written =
-            write!(out, "<dt>{name}</dt><dd><i style=\"width:{share:.1}%\"></i>{cpu:.2}</dd>");
+        // The longest bar takes 80 % of the width, and its label follows it.
+        let width_percent = cpu / highest.max(1e-9) * 80.0;
+        let _written = write!(
+            out,
+            "<dt>{name}</dt><dd><i style=\"width:{width_percent:.1}%\"></i>{cpu:.2}</dd>"
+        );
     }
     out + "</dl></figure>"
 }

@@ -35,6 +35,10 @@ pub struct Records {
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The limit on the decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 256 << 20;
+/// The ListOffsets timestamp of a log's end.
+const LATEST: i64 = -1;
+/// The replication factor that selects the broker's default.
+const DEFAULT_REPLICAS: i16 = -1;
 
 /// Sends the records through partition 0 of `topic`, creating the topic if necessary. Returns each
 /// record's time from send to receipt in ns, and also passes it to `on_record` with the record's
@@ -52,15 +56,16 @@ pub fn end_to_end(
 
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
     if broker.topic(topic)?.is_none() {
-        broker.create_topic(topic, 1, -1, &[])?;
+        broker.create_topic(topic, 1, DEFAULT_REPLICAS, &[])?;
     }
 
     let leader =
         broker.await_topic(topic)?.leaders[0].clone().context("partition 0 has no leader")?;
     let mut producer = Broker::connect(&leader, &target.security)?;
     let mut consumer = Broker::connect(&leader, &target.security)?;
-    let ends = consumer.offsets(topic, &[0], -1)?;
-    let mut next = ends.first().context("cannot find the end offset of partition 0")?.1;
+    let ends = consumer.offsets(topic, &[0], LATEST)?;
+    let (_, mut next_offset) =
+        *ends.first().context("cannot find the end offset of partition 0")?;
 
     let mut rng = Rng::new(0x6532_6500);
     let mut letters = |bytes: usize| {
@@ -85,7 +90,7 @@ pub fn end_to_end(
 
         let started = sys::mono().0;
         produce(&mut producer, topic, records.acks, records_bytes)?;
-        next = consume(&mut consumer, topic, next, &value)?;
+        next_offset = consume(&mut consumer, topic, next_offset, &value)?;
         let elapsed = sys::mono().0 - started;
 
         times.push(elapsed);

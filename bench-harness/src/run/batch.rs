@@ -21,6 +21,8 @@ const ATTRIBUTES_AT: usize = 21;
 /// The maximum size of a record's length, attributes, timestamp, offset, key length, value length
 /// and header count.
 const RECORD_OVERHEAD_MAX: usize = 5 + 1 + 10 + 5 + 5 + 5 + 1;
+/// The position of the first byte that a batch's length field counts.
+const LENGTH_FROM: usize = 12;
 
 /// Records for one partition, and when each was due.
 #[derive(Debug)]
@@ -78,13 +80,19 @@ impl OpenBatch {
         let index = i32::try_from(self.due_times.len()).unwrap_or(i32::MAX);
         let timestamp_delta = now_ms - self.base_timestamp;
         let key_bytes = key.map_or(-1, |key| i32::try_from(key.len()).unwrap_or(i32::MAX));
-        let fixed = 1 + headers.len() + varint_bytes(timestamp_delta) + varint_bytes(index.into());
+
+        // A record starts with its length, so the sizes of its fields are added up first.
+        let attributes_bytes = 1;
+        let fixed = attributes_bytes
+            + headers.len()
+            + varint_bytes(timestamp_delta)
+            + varint_bytes(index.into());
         let fields = fixed + varint_bytes(key_bytes.into()) + varint_bytes(value_bytes.into());
         let length = fields + key.map_or(0, <[u8]>::len) + stamp.len() + content.len();
 
         let mut body = Writer::over(std::mem::take(&mut self.bytes));
         body.varint(i32::try_from(length).unwrap_or(i32::MAX));
-        body.i8(0);
+        body.i8(0); // attributes
         body.varlong(timestamp_delta);
         body.varint(index);
         body.varint(key_bytes);
@@ -120,7 +128,7 @@ impl OpenBatch {
         let count = i32::try_from(self.due_times.len())?;
         let header = BatchHeader {
             base_offset: Offset(0),
-            batch_length: i32::try_from(bytes.len() - 12)?,
+            batch_length: i32::try_from(bytes.len() - LENGTH_FROM)?,
             leader_epoch: LeaderEpoch::NONE,
             crc: 0,
             attributes: BatchHeader::attributes_of(codec, TimestampType::CreateTime, flags),
@@ -143,6 +151,7 @@ impl OpenBatch {
 /// Returns the size of `value` as a signed variable-length integer.
 fn varint_bytes(value: i64) -> usize {
     let zigzag = (value << 1) ^ (value >> 63);
+    // Each byte holds seven bits, and zero also takes a byte.
     let bits = 64 - (zigzag.cast_unsigned() | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }
@@ -156,6 +165,7 @@ pub(super) struct ProduceParams<'a> {
 }
 
 /// Encodes a produce request as pieces for a vectored write, so that the batches are not copied.
+/// `batches` has each partition with its batch, and must not be empty.
 pub(super) fn produce_pieces(
     version: i16,
     correlation_id: i32,
@@ -176,23 +186,23 @@ pub(super) fn produce_pieces(
         writer.nullable_string(transactional_id);
     }
     writer.i16(acks);
-    writer.i32(30_000);
+    writer.i32(30_000); // timeout_ms
 
-    let count = |writer: &mut Writer, count: usize| {
+    let write_count = |writer: &mut Writer, count: usize| {
         if flexible {
             writer.compact_array_count(Some(count));
         } else {
             writer.array_count(Some(count));
         }
     };
-    count(&mut writer, 1);
+    write_count(&mut writer, 1);
     if flexible {
         writer.compact_nullable_string(Some(topic));
     } else {
         writer.nullable_string(Some(topic));
     }
 
-    count(&mut writer, batches.len());
+    write_count(&mut writer, batches.len());
     for (partition, batch) in batches {
         writer.i32(partition);
         let length = i32::try_from(batch.len()).unwrap_or(i32::MAX);

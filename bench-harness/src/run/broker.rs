@@ -211,6 +211,7 @@ impl Broker {
 
     /// Returns the log end offsets (`timestamp` -1) or log start offsets (-2) of partitions that
     /// this broker leads.
+    /// Any other timestamp is a time to search for. Each offset is paired with its partition.
     pub fn offsets(
         &mut self,
         topic: &str,

@@ -46,6 +46,7 @@ pub(super) struct Collector {
     threads: BTreeMap<usize, BTreeMap<u64, ThreadTimes>>,
 }
 
+/// The target's counters at the start of a second, and the machine's load in the second before.
 #[derive(Clone, Copy, Default)]
 struct Sample {
     used: Option<ResourceUse>,
@@ -116,8 +117,9 @@ impl Collector {
                 self.close(second.saturating_sub(SECONDS_OPEN), on_second);
             }
 
-            let next_sample = (self.start_ns + second * SECOND_NS).saturating_sub(now);
-            match buckets.recv_timeout(Duration::from_nanos(next_sample.min(SECOND_NS / 10))) {
+            let until_sample_ns = (self.start_ns + second * SECOND_NS).saturating_sub(now);
+            // The wait is bounded, so that `stop` is noticed soon.
+            match buckets.recv_timeout(Duration::from_nanos(until_sample_ns.min(SECOND_NS / 10))) {
                 Ok(bucket) => self.merge(bucket),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -131,6 +133,8 @@ impl Collector {
         self.close(u64::MAX, on_second);
     }
 
+    /// Adds one thread's bucket to its second, and keeps that thread's times for the generator
+    /// check.
     fn merge(&mut self, bucket: Bucket) {
         if bucket.second as f64 >= self.warmup_s {
             let times =
@@ -203,11 +207,12 @@ impl Collector {
         watch: Option<&Watch>,
         calls: Option<u64>,
     ) -> RunResult {
-        let end_s = self
+        // The run ends with the last second in which a record was created or received.
+        let active_seconds = self
             .seconds
             .iter()
             .filter(|second| second.counts.created > 0 || second.counts.received > 0);
-        let mut end_s = end_s.map(|second| (second.second + 1) as f64).fold(0.0, f64::max);
+        let mut end_s = active_seconds.map(|second| (second.second + 1) as f64).fold(0.0, f64::max);
         if plan.records_max.is_some() || plan.producers == 0 {
             // Such a run ends within a second, which may be its only one.
             end_s = end_s.min(self.last_ns as f64 / SECOND_NS as f64);
@@ -223,7 +228,7 @@ impl Collector {
 
         // The wait for the last responses is not part of the load.
         let wall_ns = (end_s - self.warmup_s).max(1e-9) * SECOND_NS as f64;
-        let max_percent = |figure: fn(&ThreadTimes) -> u64| {
+        let highest_thread_percent = |figure: fn(&ThreadTimes) -> u64| {
             let totals = self.threads.values().map(|seconds| {
                 let loaded = seconds.iter().filter(|(second, _)| (**second as f64) < end_s);
                 loaded.map(|(_, times)| figure(times)).sum::<u64>()
@@ -250,8 +255,8 @@ impl Collector {
             lateness: Latency::of(&self.lateness),
             process: watch.map(|watch| process(watch, &self.seconds, self.warmup_s, calls)),
             integrity: Integrity::default(),
-            generator_busy: max_percent(|times| times.cpu_ns),
-            generator_waited: max_percent(|times| times.waited_ns),
+            generator_busy: highest_thread_percent(|times| times.cpu_ns),
+            generator_waited: highest_thread_percent(|times| times.waited_ns),
             verdicts: Vec::new(),
             events: Vec::new(),
             errors: self.errors,
@@ -260,6 +265,8 @@ impl Collector {
     }
 }
 
+/// Summarizes the target's resource use after the warm-up. The system calls in `calls` cover the
+/// whole run, so they are divided by all records.
 fn process(watch: &Watch, seconds: &[Second], warmup_s: f64, calls: Option<u64>) -> Process {
     let records: u64 = seconds.iter().map(|second| second.counts.acknowledged).sum();
     let steady = || seconds.iter().filter(|second| second.second as f64 >= warmup_s);

@@ -46,6 +46,8 @@ const OUTAGE_NS_MAX: u64 = 15_000_000_000;
 const STALL_NS_MAX: u64 = 10_000_000_000;
 /// The delay before the next fetch after an error.
 const RETRY_NS: u64 = 100_000_000;
+/// The last version of Fetch that names topics instead of using their IDs.
+const FETCH_VERSION_MAX: i16 = 12;
 
 struct Position {
     partition: i32,
@@ -120,6 +122,7 @@ impl Worker {
         let members = shared.plan.members().skip(thread).step_by(shared.plan.threads);
         let consumers = members.map(|(group, index)| Consumer { group, index, assignment: None });
         let mut worker = Self {
+            // Consumer threads are numbered after the producer threads.
             recorder: Recorder::new(shared.plan.threads + thread, buckets),
             poller: Poller::new(1024)?,
             connections: Vec::new(),
@@ -146,10 +149,10 @@ impl Worker {
         let plan = &shared.plan;
         let is_consume_only = plan.producers == 0;
         let timeout = if is_consume_only { nanos(plan.idle_timeout_s) } else { LAG_NS_MAX };
-        let mut over_at = None;
-        let mut ended_at = None;
+        let mut producers_ended_at = None;
+        let mut log_ends_reached_at = None;
         let mut reached_end = true;
-        let mut previous = start_ns;
+        let mut assignments_checked_at = start_ns;
         let mut connected_ns = start_ns;
 
         while !self.consumers.is_empty() {
@@ -157,8 +160,8 @@ impl Worker {
             if plan.joins_groups() {
                 let checked = shared.groups.iter().try_for_each(Group::check);
                 checked.inspect_err(|_| shared.stop.store(true, Ordering::Relaxed))?;
-                self.follow_assignments(now.saturating_sub(previous))?;
-                previous = previous.max(now);
+                self.follow_assignments(now.saturating_sub(assignments_checked_at))?;
+                assignments_checked_at = assignments_checked_at.max(now);
             }
             self.recorder.advance(now);
 
@@ -166,7 +169,7 @@ impl Worker {
             // `timeout` to appear.
             let is_over = shared.producing.load(Ordering::Acquire) == 0;
             if is_over && self.is_at_end() {
-                let since = *ended_at.get_or_insert(now);
+                let since = *log_ends_reached_at.get_or_insert(now);
                 let since = if is_consume_only { self.active_ns } else { since };
                 let has_all = !is_consume_only
                     && self.have_all_received(shared.acknowledged.load(Ordering::Relaxed));
@@ -174,7 +177,7 @@ impl Worker {
                     break;
                 }
             } else {
-                ended_at = None;
+                log_ends_reached_at = None;
             }
 
             // A target with an injected fault is expected to return.
@@ -196,7 +199,10 @@ impl Worker {
             }
 
             let drain_max = if is_stopped { LAG_NS_MAX } else { DRAIN_NS_MAX };
-            if is_over && !is_consume_only && now - *over_at.get_or_insert(now) > drain_max {
+            if is_over
+                && !is_consume_only
+                && now - *producers_ended_at.get_or_insert(now) > drain_max
+            {
                 reached_end = false;
                 break;
             }
@@ -209,8 +215,8 @@ impl Worker {
                 || self.connections.iter().any(|connection| {
                     connection.link.is_none() && !connection.positions.is_empty()
                 });
-            let wait_max = if is_waiting { 1_000_000 } else { 20_000_000 };
-            let wait = self.recorder.bucket_end().saturating_sub(now).min(wait_max);
+            let wait_ns_max = if is_waiting { 1_000_000 } else { 20_000_000 };
+            let wait = self.recorder.bucket_end().saturating_sub(now).min(wait_ns_max);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
             for event in ready {
                 let index = usize::try_from(event.data)?;
@@ -334,6 +340,7 @@ impl Worker {
                 max_wait_ms: if is_over { DRAIN_WAIT_MS } else { WAIT_MS },
                 min_bytes: 1,
                 max_bytes: FETCH_BYTES_MAX,
+                // Level 1 is `read_committed`.
                 isolation_level: i8::from(self.shared.plan.has_transactions()),
                 session_id,
                 session_epoch,
@@ -342,7 +349,7 @@ impl Worker {
             };
 
             self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
-            let version = link.versions.of::<FetchRequest>(12)?;
+            let version = link.versions.of::<FetchRequest>(FETCH_VERSION_MAX)?;
             let frame = request_frame(&request, version, self.correlation_id, Some(CLIENT_ID));
             link.queue(frame);
             connection.is_requested = true;
@@ -359,7 +366,7 @@ impl Worker {
         loop {
             let Some(link) = &mut self.connections[index].link else { return Ok(()) };
             link.flush(&self.poller, index as u64)?;
-            let version = link.versions.of::<FetchRequest>(12)?;
+            let version = link.versions.of::<FetchRequest>(FETCH_VERSION_MAX)?;
             if let Some(frame) = link.frame()? {
                 let (_, response) = read_response::<FetchRequest>(frame, version)
                     .map_err(|error| anyhow!("cannot decode a response: {error}"))?;
@@ -371,6 +378,8 @@ impl Worker {
         }
     }
 
+    /// Advances the fetch session of connection `index`, and handles each partition of the
+    /// response.
     fn on_response(&mut self, index: usize, response: &FetchResponse) -> Result<()> {
         let session = &mut self.connections[index].session;
         let lost = [ErrorCode::FetchSessionIdNotFound, ErrorCode::InvalidFetchSessionEpoch];
@@ -383,6 +392,8 @@ impl Worker {
             bail!("fetch failed: {}", name_of(response.error_code));
         }
 
+        // ID 0 means that there is no session. The epoch wraps around to 1, because 0 starts a new
+        // one.
         *session = match response.session_id {
             0 => Session::default(),
             id if id == session.id => Session { id, epoch: (session.epoch % i32::MAX) + 1 },

@@ -60,6 +60,7 @@ pub(super) fn run(
     let mut watch = target.watch(&address.to_string());
     let calls = if plan.counts_calls { watch.as_ref().map(Watch::count_calls) } else { None };
 
+    // The batcher reports as thread 0, and the clients as thread 1.
     let (buckets, receiver) = channel();
     let tracker = Arc::new(Tracker::new(plan, started.run(), Recorder::new(1, buckets.clone())));
     let lanes = 0..plan.producers * tracker.partitions.len();
@@ -73,8 +74,8 @@ pub(super) fn run(
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
         let ready = |start_ns| ready.send(start_ns).is_ok();
         let tracker = &client_tracker;
-        let first = runtime()?;
-        let mut served = LocalSet::new().block_on(&first, async {
+        let load_runtime = runtime()?;
+        let mut served = LocalSet::new().block_on(&load_runtime, async {
             match address.protocol {
                 Protocol::Streams => {
                     serve::<streams::Streams>(&address, tracker, batches, ready).await
@@ -91,7 +92,7 @@ pub(super) fn run(
 
         tracker.close();
         // Dropping the runtime ends all connections, which `streams::remove` requires.
-        drop(first);
+        drop(load_runtime);
         if address.protocol == Protocol::Streams {
             let removed = with_timeout(streams::remove(&address, &tracker.partitions));
             served = served.and(runtime()?.block_on(removed));
@@ -110,12 +111,14 @@ pub(super) fn run(
 
     let (producer_ledger, consumer_ledger) = tracker.take_ledger();
     // The end offsets are unknown, so missing records at the end count as unread, not as lost.
-    let integrity = integrity_of(plan, &producer_ledger, consumer_ledger, false);
+    let reached_end = false;
+    let integrity = integrity_of(plan, &producer_ledger, consumer_ledger, reached_end);
     let calls = calls.and_then(SyscallCounter::finish);
     let result = collector.context("the run did not start")?.finish(plan, watch.as_ref(), calls);
     Ok(started.evaluate(result, target, integrity, stop))
 }
 
+/// Opens a client, calls [`run_load`], and closes the client even if the load has failed.
 async fn serve<C: Client>(
     address: &Address,
     tracker: &Arc<Tracker>,
@@ -152,11 +155,11 @@ async fn run_load<C: Client>(
     }
 
     let plan = &tracker.plan;
-    let mut late = None;
+    let mut late_group = None;
     let groups = if plan.consumers > 0 { plan.groups } else { 0 };
     for group in 0..groups {
         if plan.is_late(group) {
-            late = Some(group);
+            late_group = Some(group);
         } else {
             subscribe(client, tracker, group, tasks).await?;
         }
@@ -171,7 +174,7 @@ async fn run_load<C: Client>(
     let late_ns = start_ns + nanos(plan.load_s() * plan.late);
 
     while has_started && !tracker.is_over() {
-        if let Some(group) = late.take_if(|_| sys::mono().0 >= late_ns) {
+        if let Some(group) = late_group.take_if(|_| sys::mono().0 >= late_ns) {
             subscribe(client, tracker, group, tasks).await?;
             sys::no_delay_everywhere()?;
         }
@@ -183,6 +186,7 @@ async fn run_load<C: Client>(
     Ok(())
 }
 
+/// Starts the readers of a group: one per partition, or in a queue one per partition and consumer.
 async fn subscribe(
     client: &impl Client,
     tracker: &Arc<Tracker>,

@@ -89,11 +89,11 @@ pub(super) fn inject(
         }
         condition()
     };
-    let thirds_s = |thirds: f64| shared.plan.warmup_s + shared.plan.duration_s * thirds / 3.0;
+    let after_thirds_s = |thirds: f64| shared.plan.warmup_s + shared.plan.duration_s * thirds / 3.0;
     let mut events = Vec::new();
     let mut record = |kind| events.push(Event { at_s: now_s(), kind });
 
-    if !wait(&|| now_s() >= thirds_s(1.0)) {
+    if !wait(&|| now_s() >= after_thirds_s(1.0)) {
         return Ok(Vec::new());
     }
 
@@ -107,7 +107,7 @@ pub(super) fn inject(
             };
             set_absent(true);
             record(EventKind::ConsumerLeft);
-            wait(&|| now_s() >= thirds_s(2.0));
+            wait(&|| now_s() >= after_thirds_s(2.0));
             set_absent(false);
             record(EventKind::ConsumerReturned);
             return Ok(events);
@@ -131,7 +131,7 @@ pub(super) fn inject(
             let ballast =
                 fill(&managed()?.server().placement().dir, u64::from(left_mb) * 1_000_000)?;
             record(EventKind::Filled);
-            wait(&|| now_s() >= thirds_s(2.0));
+            wait(&|| now_s() >= after_thirds_s(2.0));
             drop(ballast);
             record(EventKind::Freed);
         }

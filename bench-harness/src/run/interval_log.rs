@@ -48,6 +48,7 @@ impl IntervalLog {
         let file = if let Some(file) = &mut self.file {
             file
         } else {
+            // Only the first call writes the header with the start time.
             let began = SystemTime::UNIX_EPOCH + began;
             builder.with_start_time(began).with_base_time(began);
             self.file.insert(File::create(&self.path)?)

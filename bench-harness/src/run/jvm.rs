@@ -103,6 +103,7 @@ pub(crate) fn repeat_until_warm(
     }
 }
 
+/// Returns whether the last [`LEVEL_TRIALS`] costs have no new low. That needs an earlier cost.
 fn has_stopped_falling(costs: &[f64]) -> bool {
     let lowest = |costs: &[f64]| costs.iter().copied().fold(f64::INFINITY, f64::min);
     let split = costs.split_last_chunk::<LEVEL_TRIALS>();

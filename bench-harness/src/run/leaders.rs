@@ -104,6 +104,7 @@ impl Leaders {
 }
 
 impl Cache {
+    /// Fetches the metadata of topic `name` for each request, until the sender is dropped.
     fn refresh_on_request(
         &self,
         refresh_requests: &Receiver<()>,
@@ -126,6 +127,7 @@ impl Cache {
         }
     }
 
+    /// Publishes a new snapshot if a leader has changed.
     fn update(&self, topic: &Topic) {
         let mut old = self.map();
         let mut map = Map::clone(&old);

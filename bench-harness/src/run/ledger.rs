@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use millrace_load::plan::stamp::Stamp;
 
-/// Identifies one producer's records in one partition.
+/// Identifies one producer's records in one partition, as the partition and the producer's number.
 pub type Lane = (i32, u32);
 
 /// The findings of one consumer, or of several that share the partitions.
@@ -181,14 +181,14 @@ impl ProducerLedger {
             }
 
             for (from, to) in gaps {
-                let within = produced.unacknowledged_within(from, to);
-                lost += to - from - within;
-                if within < to - from && examples.len() < EXAMPLES_MAX {
+                let unacknowledged = produced.unacknowledged_within(from, to);
+                lost += to - from - unacknowledged;
+                if unacknowledged < to - from && examples.len() < EXAMPLES_MAX {
                     let (partition, producer) = lane;
                     examples.push(format!(
                         "lost: {} records starting at {from} of producer {producer}, \
                          partition {partition}",
-                        to - from - within
+                        to - from - unacknowledged
                     ));
                 }
             }
@@ -198,6 +198,7 @@ impl ProducerLedger {
 }
 
 impl ProducedLane {
+    /// Returns how many of the records `from..to` were not acknowledged.
     fn unacknowledged_within(&self, from: u64, to: u64) -> u64 {
         let until_to = self.unacknowledged.range(..to);
         until_to.map(|(start, end)| (*end).min(to).saturating_sub((*start).max(from))).sum()

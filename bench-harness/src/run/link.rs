@@ -132,6 +132,7 @@ impl Link {
             }
         }
 
+        // TLS may still hold bytes that the socket has not accepted.
         match self.stream.flush() {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
@@ -146,6 +147,7 @@ impl Link {
             self.filled = 0;
         }
 
+        // The buffer must have room for the whole next frame.
         let wanted = self.frame_bytes()?.unwrap_or(0).max(INPUT_BYTES);
         if self.input.len() - self.start < wanted {
             self.input.copy_within(self.start..self.filled, 0);

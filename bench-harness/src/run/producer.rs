@@ -48,6 +48,10 @@ const TIMEOUT_NS: u64 = 10_000_000_000;
 const TRANSACTION_CHECK_NS: u64 = 5_000_000;
 /// The poller token of a producer's coordinator connection is this plus the producer's index.
 const COORDINATOR_TOKENS: u64 = 1 << 32;
+/// The longest wait. Neither a request to stop nor a new connection wakes the poller.
+const WAIT_NS_MAX: u64 = 100_000_000;
+/// The last version of Produce that names topics instead of using their IDs.
+const PRODUCE_VERSION_MAX: i16 = 12;
 
 struct Producer {
     rng: Rng,
@@ -79,6 +83,7 @@ pub(super) struct Worker {
     connections: Vec<Connection>,
     map: Arc<Map>,
     lingering: VecDeque<Linger>,
+    /// The key and value bytes of the records that were created and have no result yet.
     waiting_bytes: usize,
     waiting_bytes_max: usize,
     schedule: Option<Schedule>,
@@ -90,6 +95,7 @@ pub(super) struct Worker {
     settled_from: u64,
     /// When the broker last stopped blocking this thread. Any later delay is the generator's.
     free_since: u64,
+    /// Whether a full send buffer or ending transactions prevent new records.
     is_blocked: bool,
     start_ns: u64,
     correlation_id: i32,
@@ -142,6 +148,7 @@ impl Worker {
         };
 
         let waiting_bytes_max = plan.waiting_bytes_max(producers.len());
+        // The shares of all threads add up to exactly the total.
         let records_left = plan.records_max.map_or(u64::MAX, |total| {
             let thread = thread as u64;
             let threads = threads as u64;
@@ -209,6 +216,7 @@ impl Worker {
                 self.create_due_records(now, end_ns)?
             };
 
+            // Once the load is over, no batch waits for more records.
             self.end_lingering(if is_over { u64::MAX } else { self.schedule_time(now) });
             let linger_ends = self.lingering.front().map_or(u64::MAX, |linger| linger.deadline);
             self.end_transactions(now, is_over)?;
@@ -219,7 +227,7 @@ impl Worker {
             if self.shared.plan.transaction_ms > 0.0 {
                 until = until.min(now + TRANSACTION_CHECK_NS);
             }
-            let wait = until.saturating_sub(sys::mono().0).min(100_000_000);
+            let wait = until.saturating_sub(sys::mono().0).min(WAIT_NS_MAX);
             let ready: Vec<_> = self.poller.wait_exact(wait)?.collect();
 
             for event in ready {
@@ -283,6 +291,7 @@ impl Worker {
                     self.recorder.bucket.lateness.record(late.max(1))?;
                     (due, shape)
                 }
+                // In a closed loop, a record is due whenever there is room for it.
                 None => (now, None),
             };
             self.create_record(due, shape)?;
@@ -319,9 +328,9 @@ impl Worker {
         let rng = &mut self.producers[producer].rng;
         let stamp_bytes = shared.plan.stamp_bytes();
         let line = &mut self.next_line;
-        let number = (shared.plan.content == Content::Numbers).then(|| self.created.to_string());
-        let content = match (&number, shape) {
-            (Some(number), _) => number.as_bytes(),
+        let digits = (shared.plan.content == Content::Numbers).then(|| self.created.to_string());
+        let content = match (&digits, shape) {
+            (Some(digits), _) => digits.as_bytes(),
             (None, Some(shape)) => shared.pool.slice(shape.bytes.saturating_sub(stamp_bytes), line),
             (None, None) => shared.pool.draw(stamp_bytes, rng, line),
         };
@@ -346,7 +355,8 @@ impl Worker {
         let number = lane.next_number;
 
         if let Some(transaction) = &mut self.producers[producer].transaction {
-            transaction.add(due, usize::from(lane.open.is_none()));
+            let opens_batch = lane.open.is_none();
+            transaction.add(due, usize::from(opens_batch));
         }
         let open = lane.open.get_or_insert_with(|| {
             lane.opened += 1;
@@ -442,15 +452,15 @@ impl Worker {
     /// Sends requests until the connection has its maximum in flight or nothing is ready.
     fn send(&mut self, index: usize) -> Result<()> {
         loop {
-            let mut has_more = false;
+            let mut has_queued = false;
             while self.connections[index].in_flight.len() < self.shared.plan.in_flight
                 && self.send_one(index)?
             {
-                has_more = true;
+                has_queued = true;
             }
 
             let Some(link) = &mut self.connections[index].link else { return Ok(()) };
-            if !has_more {
+            if !has_queued {
                 return Ok(());
             }
             link.flush(&self.poller, index as u64)?;
@@ -484,8 +494,8 @@ impl Worker {
                 continue;
             }
 
-            let next = lane.full.front().or(lane.open.as_ref()).map_or(0, OpenBatch::len);
-            if bytes > 0 && bytes + next > REQUEST_BYTES_MAX {
+            let next_bytes = lane.full.front().or(lane.open.as_ref()).map_or(0, OpenBatch::len);
+            if bytes > 0 && bytes + next_bytes > REQUEST_BYTES_MAX {
                 break;
             }
 
@@ -493,8 +503,8 @@ impl Worker {
             // A retry goes first, then a full batch, and then the open batch if it is due.
             let retry = lane.retries.pop_front();
             let taken = if retry.is_none() { lane.full.pop_front() } else { None };
-            let is_open = retry.is_none() && taken.is_none() && lane.is_due;
-            let taken = if is_open { lane.open.take() } else { taken };
+            let takes_open = retry.is_none() && taken.is_none() && lane.is_due;
+            let taken = if takes_open { lane.open.take() } else { taken };
             lane.is_ready = !lane.retries.is_empty()
                 || !lane.full.is_empty()
                 || (lane.is_due && lane.open.is_some());
@@ -503,7 +513,7 @@ impl Worker {
             }
 
             // The sticky partition also changes when its batch is sent before it is full.
-            let may_rotate = is_open && !self.shared.plan.pins_producers;
+            let may_rotate = takes_open && !self.shared.plan.pins_producers;
             if may_rotate && i32::try_from(state.partition) == Ok(lane.partition) {
                 state.partition = (state.partition + 1) % self.shared.from.len();
             }
@@ -536,7 +546,7 @@ impl Worker {
 
         self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
         let correlation_id = self.correlation_id;
-        let version = link.versions.of::<ProduceRequest>(12)?;
+        let version = link.versions.of::<ProduceRequest>(PRODUCE_VERSION_MAX)?;
         let params = ProduceParams {
             topic: &self.shared.topic,
             acks: self.shared.plan.acks,
@@ -580,7 +590,7 @@ impl Worker {
             else {
                 return Ok(());
             };
-            let version = link.versions.of::<ProduceRequest>(12)?;
+            let version = link.versions.of::<ProduceRequest>(PRODUCE_VERSION_MAX)?;
             if let Some(frame) = link.frame()? {
                 let (correlation_id, response) = read_response::<ProduceRequest>(frame, version)
                     .map_err(|error| anyhow::anyhow!("cannot decode a response: {error}"))?;
@@ -630,6 +640,7 @@ impl Worker {
         }
     }
 
+    /// Releases the buffer space of a written batch, and counts it unless it awaits a commit.
     fn acknowledge(&mut self, now: u64, batch: SentBatch) -> Result<()> {
         self.waiting_bytes -= usize::try_from(batch.payload_bytes).unwrap_or(0);
         match self.transaction_of(&batch) {
@@ -667,6 +678,8 @@ impl Worker {
         self.producer_ledger.sent(lane, batch.first_number + batch.due_times.len() as u64);
     }
 
+    /// Releases a batch's buffer space, counts its records as failed, and makes any transaction
+    /// abort.
     fn fail_batch(&mut self, batch: &SentBatch, reason: &str) {
         self.waiting_bytes -= usize::try_from(batch.payload_bytes).unwrap_or(0);
         if let Some(transaction) = self.transaction_of(batch) {

@@ -201,6 +201,7 @@ impl Recorder {
 
     /// Sends the last bucket.
     pub fn finish(mut self) {
+        // The next bucket is never used, so its second does not matter.
         self.send(0);
     }
 }

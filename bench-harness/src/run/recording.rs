@@ -74,6 +74,8 @@ pub fn record_trace(
 }
 
 impl Recording<'_> {
+    /// Reads from `since_ms` to the current log end. It stops after the fetch that reaches
+    /// `records_max`.
     fn read_partition(&self, leader: &mut Broker, partition: i32) -> Result<Vec<ObservedRecord>> {
         // The offset is -1 if no record is recent enough.
         let (_, mut next) = leader.offsets(self.topic, &[partition], self.since_ms)?[0];

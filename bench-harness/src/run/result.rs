@@ -243,7 +243,8 @@ impl RunResult {
             read += second.counts.received;
 
             // Even a consumer at the end of the log lags by the records in flight.
-            let has_caught_up = read + second.counts.acknowledged * groups / 10 >= written;
+            let records_in_100_ms = second.counts.acknowledged * groups / 10;
+            let has_caught_up = read + records_in_100_ms >= written;
             if second.second as f64 >= began_s && has_caught_up && read > 0 {
                 return Some((second.second + 1) as f64 - began_s);
             }
@@ -300,7 +301,8 @@ impl Latency {
         let quantile_us = |quantile: f64| us(histogram.value_at_quantile(quantile));
         let mut curve = Vec::new();
         let mut tail = 1.0_f64;
-        // The curve ends where the tail has less than one sample.
+        // `tail` is the share of slower samples. The curve has ten points for each of up to eight
+        // nines, and ends where the tail has less than one sample.
         while tail * histogram.len() as f64 >= 1.0 && curve.len() < 80 {
             curve.push(((1.0 - tail) * 100.0, quantile_us(1.0 - tail)));
             tail /= 10.0_f64.powf(0.1);

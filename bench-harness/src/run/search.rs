@@ -28,7 +28,9 @@ pub struct Search {
     start: f64,
     /// The relative gap between a sustained and a failed rate at which the bisection ends.
     precision: f64,
+    /// The highest rate that passed a probe, which is lowered after a failed confirmation.
     sustained: Option<f64>,
+    /// The lowest rate that failed a probe.
     failed: Option<f64>,
     /// The number of failed confirmations.
     retreats: i32,

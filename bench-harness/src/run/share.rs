@@ -72,6 +72,7 @@ impl Worker {
             }
         }
 
+        // Consumer threads are numbered after the producer threads.
         let recorder = Recorder::new(plan.threads + thread, buckets);
         let idle = (0..connections.len()).collect();
         Ok(Self { shared, recorder, poller, connections, idle })
@@ -87,6 +88,7 @@ impl Worker {
         result
     }
 
+    /// Fetches until the run is over. The result is that of [`Self::run`].
     fn consume(&mut self) -> Result<bool> {
         let shared = Arc::clone(&self.shared);
         let mut last_confirmed = 0;
@@ -140,6 +142,7 @@ impl Worker {
         Ok(link.flush(&self.poller, index as u64)?)
     }
 
+    /// Handles a connection's response once it is complete, and fetches again unless it has errors.
     fn serve(&mut self, index: usize) -> Result<()> {
         let Connection { link, session, .. } = &mut self.connections[index];
         link.flush(&self.poller, index as u64)?;

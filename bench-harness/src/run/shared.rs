@@ -27,7 +27,7 @@ pub(super) struct Shared {
     /// Whether only this run writes to the topic.
     pub(super) is_own_topic: bool,
     pub(super) leaders: Leaders,
-    /// The offset at which the run starts in each partition.
+    /// The offset at which the run starts in each partition. Its length is the partition count.
     pub(super) from: Vec<i64>,
     /// The ID of the run in its records.
     pub(super) run: u32,

@@ -39,6 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3 * REPORT_INTERVAL_MS);
 /// How long producers may take to finish their schedule, and consumers may make no progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Starts the consumers and then the producers, measures them, and compares their record counts.
 pub(super) fn run_load(
     target: &Target,
     shared: &Shared,
@@ -107,6 +108,7 @@ pub(super) fn run_load(
     drop(producers);
     result.publish = slowest.unwrap_or_default();
 
+    // `checked` is the number of the producers' records that the topic holds.
     let mut integrity = drain(shared, &consumers, stop)?;
     integrity.lost = acknowledged.saturating_sub(integrity.checked);
     if is_exact {
@@ -185,6 +187,7 @@ fn sample(
         let sent = after.sent.saturating_sub(before.sent);
         let received = after.received.saturating_sub(before.received);
 
+        // One bucket has the record counts, and each client thread gets another for its CPU time.
         let mut bucket = Bucket::new(0, second);
         let counts = &mut bucket.counts;
         counts.created = sent;

@@ -25,6 +25,8 @@ const STOCK_RATE_SHARE: f64 = 0.95;
 const LAG_S_MAX: f64 = 1.0;
 /// The share of its CPU quota that a target must use to count as the bottleneck.
 const QUOTA_SHARE: f64 = 0.9;
+/// The number of full seconds that the noise check needs.
+const NOISE_SECONDS_MIN: usize = 6;
 
 /// Returns the verdicts of a run, with failures first.
 pub fn evaluate(result: &RunResult) -> Vec<Verdict> {
@@ -41,6 +43,7 @@ pub(crate) fn state(is_good: bool) -> State {
     if is_good { State::Passed } else { State::Failed }
 }
 
+/// Checks that the consumers received each acknowledged record once, in order and unchanged.
 fn integrity(result: &RunResult) -> Verdict {
     let integrity = &result.integrity;
     if result.plan.producers == 0 {
@@ -167,6 +170,7 @@ pub(crate) fn steady_seconds(result: &RunResult) -> Vec<&Second> {
     result.seconds.iter().filter(|second| measured.contains(&(second.second as f64))).collect()
 }
 
+/// Returns the mean of a figure over [`steady_seconds`], or `None` if there are none.
 pub(crate) fn steady_mean(result: &RunResult, figure: fn(&Second) -> f64) -> Option<f64> {
     let seconds = steady_seconds(result);
     (!seconds.is_empty())
@@ -225,13 +229,15 @@ fn generator(result: &RunResult) -> Verdict {
 }
 
 fn noise(result: &RunResult) -> Verdict {
-    compare_halves(result, true)
+    let with_latency = true;
+    compare_halves(result, with_latency)
 }
 
 /// The noise check of a run under a CPU quota, whose latency is not reported. The caller
 /// checks CPU steal.
 pub(crate) fn throughput_noise(result: &RunResult) -> Verdict {
-    compare_halves(result, false)
+    let with_latency = false;
+    compare_halves(result, with_latency)
 }
 
 /// Checks that both halves of the measured time have a similar throughput. `with_latency` adds
@@ -239,7 +245,7 @@ pub(crate) fn throughput_noise(result: &RunResult) -> Verdict {
 fn compare_halves(result: &RunResult, with_latency: bool) -> Verdict {
     let steady = steady_seconds(result);
     let steal = steady_mean(result, |second| second.steal).unwrap_or(0.0);
-    if steady.len() < 6 {
+    if steady.len() < NOISE_SECONDS_MIN {
         let explanation = format!("{} full seconds are too few to measure noise", steady.len());
         return verdict("noise", State::Unchecked, explanation);
     }
@@ -253,16 +259,19 @@ fn compare_halves(result: &RunResult, with_latency: bool) -> Verdict {
     let p50 =
         |second: &Second| second.publish.or(second.end_to_end).map_or(0.0, |latency| latency.p50);
     let records = |second: &Second| second.counts.acknowledged.max(second.counts.received) as f64;
-    let p50 = factor(&p50);
-    let records = factor(&records);
+    let p50_factor = factor(&p50);
+    let records_factor = factor(&records);
 
-    let is_quiet =
-        records <= HALVES_MAX && (!with_latency || (steal <= STEAL_MAX && p50 <= HALVES_MAX));
-    let latency =
-        if with_latency { format!("{p50:.2} in median latency and ") } else { String::new() };
+    let is_quiet = records_factor <= HALVES_MAX
+        && (!with_latency || (steal <= STEAL_MAX && p50_factor <= HALVES_MAX));
+    let latency = if with_latency {
+        format!("{p50_factor:.2} in median latency and ")
+    } else {
+        String::new()
+    };
     let explanation = format!(
-        "the two halves of the run differ by a factor of {latency}{records:.2} in throughput; \
-         CPU steal was {steal:.1} %"
+        "the two halves of the run differ by a factor of {latency}{records_factor:.2} in \
+         throughput; CPU steal was {steal:.1} %"
     );
     let advice = if is_quiet {
         ""

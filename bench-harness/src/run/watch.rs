@@ -138,6 +138,7 @@ fn hex_of(ip: IpAddr) -> String {
     }
 }
 
+/// Returns the ID of a process that has the socket with this inode open.
 fn owner_of(inode: &str) -> Option<u32> {
     let wanted = format!("socket:[{inode}]");
     processes().into_iter().find(|pid| {

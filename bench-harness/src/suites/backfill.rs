@@ -94,6 +94,7 @@ pub fn backfill(
             );
             let elapsed = Duration::from_nanos(cold.produced.wall_ns);
 
+            // The other two phases last as long as the read from disk did.
             let repeat = || consume(&server, &cached, fetches, elapsed / fetches);
             alone.push(measure_alone(&server, rate, elapsed)?);
             from_disk.push(cold);
@@ -227,6 +228,7 @@ pub(super) fn summarize(
     Ok(())
 }
 
+/// Formats one phase as [`COLUMNS`]. `alone` has the same rounds without a consumer.
 fn row(name: String, samples: &[Sample], alone: &[Sample]) -> Vec<String> {
     let median_cell = |figure: fn(&Sample) -> f64| format!("{:.0}", median_by(samples, figure));
     let p99: fn(&Sample) -> f64 = |sample| micros(&sample.produced.latency, 0.99);

@@ -62,6 +62,7 @@ pub struct Cost {
 /// Costs by the name of their case.
 pub type Costs = BTreeMap<String, Cost>;
 
+/// The number of requests in a step of the cases that pipeline them.
 const PIPELINED: u32 = 16;
 const STEPS: usize = 60;
 /// The rank of the reported step. The lowest may lack a turn that was attributed to the next step.
@@ -86,6 +87,7 @@ pub fn costs(
     Ok(costs)
 }
 
+/// Runs the steps of one case, and returns the typical cost of a request on each of its brokers.
 fn measure(
     spec: &Spec,
     case: Case,

@@ -179,6 +179,7 @@ pub fn compaction_under_load(
     Ok((results, curves))
 }
 
+/// Measures one rate and acks setting. Also returns the latency curves without and with compaction.
 fn row(
     server: &Server,
     options: &CompactionOptions,
@@ -216,10 +217,10 @@ fn row(
     );
 
     let name = format!("{} acks={acks}", server.spec().name());
-    let requests = rate_mb * 1e6 / (options.record_bytes * options.records) as f64;
+    let requests_per_s = rate_mb * 1e6 / (options.record_bytes * options.records) as f64;
     let curves = [
-        curve(format!("{name} alone"), requests, &alone, options)?,
-        curve(format!("{name} during compaction"), requests, &during, options)?,
+        curve(format!("{name} alone"), requests_per_s, &alone, options)?,
+        curve(format!("{name} during compaction"), requests_per_s, &during, options)?,
     ];
 
     let ratio = |figure: fn(&Phase) -> f64| {
@@ -315,6 +316,7 @@ fn ratio_together(alone: &[Outcome], during: &[Outcome], quantile: f64) -> Resul
     }))
 }
 
+/// Combines the latencies of several phases at `rate` requests per second.
 fn curve(
     server: String,
     rate: f64,
@@ -380,7 +382,7 @@ fn fill(client: &mut Client, options: &CompactionOptions) -> Result<()> {
             sent.push((client.send(&request, PRODUCE_VERSION)?, length));
         }
 
-        let mut is_early = false;
+        let mut must_retry = false;
         for (sent, length) in sent.drain(..) {
             let response = client.receive::<ProduceRequest>(sent)?;
             let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
@@ -389,12 +391,12 @@ fn fill(client: &mut Client, options: &CompactionOptions) -> Result<()> {
                 // The directory of the previous topic with this name is still being deleted.
                 Some(STORAGE_ERROR) if began.elapsed() < TIMEOUT => {
                     bytes -= length;
-                    is_early = true;
+                    must_retry = true;
                 }
                 Some(code) => bail!("cannot fill topic {DIRTY}: error {code}"),
             }
         }
-        if is_early {
+        if must_retry {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -423,15 +425,15 @@ fn set_cleaner_rate(server: &Server, client: &mut Client, rate: &str) -> Result<
     client.set_configs(ConfigOf::Broker(""), &[(RATE, rate)])?;
 
     let started = Instant::now();
-    let mut quiet = 0;
+    let mut polls_without_reads = 0;
     loop {
         let before = server.metric(READ);
         std::thread::sleep(Duration::from_millis(200));
         let is_reading = server.metric(READ) > before;
-        quiet = if is_reading { 0 } else { quiet + 1 };
+        polls_without_reads = if is_reading { 0 } else { polls_without_reads + 1 };
 
         let is_over = server.metric(RUNNING) < 1.0;
-        let has_taken_effect = if rate == PAUSED { quiet >= 3 } else { is_reading };
+        let has_taken_effect = if rate == PAUSED { polls_without_reads >= 3 } else { is_reading };
         if has_taken_effect || is_over {
             return Ok(());
         }
@@ -439,18 +441,19 @@ fn set_cleaner_rate(server: &Server, client: &mut Client, rate: &str) -> Result<
     }
 }
 
+/// Runs the producer once, and measures its latency and the compaction's progress meanwhile.
 fn phase(
     server: &Server,
     options: &CompactionOptions,
     load: ProducerLoad,
 ) -> Result<(Phase, Outcome)> {
-    let cpu = meter::read(server.pid())?;
+    let cpu_before = meter::read(server.pid())?;
     let before = server.metrics();
     let started = Instant::now();
     let outcome = produce(server, options, load)?;
     let seconds = started.elapsed().as_secs_f64();
     let after = server.metrics();
-    let used = meter::read(server.pid())?.since(cpu);
+    let used = meter::read(server.pid())?.since(cpu_before);
 
     let increase = |name: &str| {
         let value = |metrics: &BTreeMap<String, f64>| metrics.get(name).copied().unwrap_or(0.0);
@@ -523,7 +526,8 @@ pub fn compaction_figures(title: String, results: &[CompactionResult]) -> Figure
         let read: f64 = with.iter().map(|phase| phase.bytes_read).sum();
         let written: f64 = with.iter().map(|phase| phase.bytes_written).sum();
 
-        let cpu: f64 = result.pairs.iter().map(|(without, with)| with.cpu_s - without.cpu_s).sum();
+        let compaction_cpu_s: f64 =
+            result.pairs.iter().map(|(without, with)| with.cpu_s - without.cpu_s).sum();
         let ratio =
             |ratio: Estimate| format!("{:.2} ({:.2}-{:.2})", ratio.median, ratio.low, ratio.high);
 
@@ -540,7 +544,7 @@ pub fn compaction_figures(title: String, results: &[CompactionResult]) -> Figure
             format!("{:.2}", result.p999_ratio.median),
             format!("{:.0}", read / seconds / 1e6),
             format!("{:.0}", written / seconds / 1e6),
-            format!("{:.3}", cpu / (read + written) * 1e9),
+            format!("{:.3}", compaction_cpu_s / (read + written) * 1e9),
             format!("{:.0}", with.iter().map(|phase| phase.late_us).fold(0.0, f64::max)),
         ]
     };
@@ -577,8 +581,8 @@ pub fn compaction_quiet(
         produce(&server, options, ProducerLoad { rate_mb, acks: 1 })?;
         fill(&mut client, options)?;
 
-        let topic = |name: &str| directory_bytes(&server.log_dir(), name);
-        let dirty = topic(DIRTY);
+        let topic_bytes = |name: &str| directory_bytes(&server.log_dir(), name);
+        let dirty = topic_bytes(DIRTY);
         let cached_before = cached_bytes(&server.log_dir(), TAIL);
 
         let before = meter::read(server.pid())?;
@@ -601,7 +605,7 @@ pub fn compaction_quiet(
             format!("{:.0}", dirty as f64 / 1e6 / seconds),
             format!("{cpu:.2}"),
             format!("{:.2}", cpu / (dirty as f64 / 1e9)),
-            format!("{:.0}", topic(DIRTY) as f64 / 1e6),
+            format!("{:.0}", topic_bytes(DIRTY) as f64 / 1e6),
             cached(cached_before),
             cached(cached_after),
         ]);
@@ -611,6 +615,7 @@ pub fn compaction_quiet(
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
+/// Waits until the cleaner's checkpoint lists the partition of [`DIRTY`].
 fn await_cleaned(server: &Server) -> Result<()> {
     let started = Instant::now();
     let path = server.log_dir().join("cleaner-offset-checkpoint");
@@ -626,6 +631,7 @@ fn await_cleaned(server: &Server) -> Result<()> {
     }
 }
 
+/// Returns the segment files of all partitions of a topic.
 fn log_files(log_dir: &Path, topic: &str) -> Vec<std::path::PathBuf> {
     let directories = std::fs::read_dir(log_dir).into_iter().flatten().flatten();
     let is_of_topic = |name: &str| name.rsplit_once('-').is_some_and(|(prefix, _)| prefix == topic);

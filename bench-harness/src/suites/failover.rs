@@ -40,6 +40,7 @@ pub fn failover(spec: &Spec, counts: &[usize], placement: &Placement) -> Result<
 
 /// Kills the node whose ID is `distance` above the controller's, and returns the cells of its row.
 fn measure(mut trio: Trio, count: usize, distance: i32) -> Result<[String; 4]> {
+    // The node IDs are 1 to 3, and wrap around.
     let victim = (trio.controller()? - 1 + distance) % 3 + 1;
     let names: Vec<String> = (0..count).map(|number| format!("bench-{number}")).collect();
 

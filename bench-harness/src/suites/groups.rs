@@ -106,22 +106,26 @@ fn find_coordinator(client: &mut Client) -> Result<()> {
     }
 }
 
+/// Creates the history of offset commits, in bursts of up to [`DEPTH`] requests.
 fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
     let partitions = u64::try_from(options.partitions)?;
     let per_request = options.per_request as u64;
-    let mut number = 0;
+    let mut commits_sent = 0;
     let mut sent = Vec::new();
-    while number < options.commits {
-        while sent.len() < DEPTH && number < options.commits {
+    while commits_sent < options.commits {
+        while sent.len() < DEPTH && commits_sent < options.commits {
             // The groups take turns, and each turn of a group covers its next partitions.
-            let first = number / per_request / options.groups * per_request;
-            let offsets = (first..first + per_request).map(|index| OffsetCommitRequestPartition {
-                partition_index: i32::try_from(index % partitions).unwrap_or(0),
-                committed_offset: i64::try_from(number).unwrap_or(0),
-                ..OffsetCommitRequestPartition::default()
+            let request_number = commits_sent / per_request;
+            let first_partition = request_number / options.groups * per_request;
+            let offsets = (first_partition..first_partition + per_request).map(|index| {
+                OffsetCommitRequestPartition {
+                    partition_index: i32::try_from(index % partitions).unwrap_or(0),
+                    committed_offset: i64::try_from(commits_sent).unwrap_or(0),
+                    ..OffsetCommitRequestPartition::default()
+                }
             });
             let request = OffsetCommitRequest {
-                group_id: format!("bench-group-{}", number / per_request % options.groups),
+                group_id: format!("bench-group-{}", request_number % options.groups),
                 generation_id_or_member_epoch: -1,
                 topics: vec![OffsetCommitRequestTopic {
                     name: TOPIC.to_owned(),
@@ -130,7 +134,7 @@ fn commit(client: &mut Client, options: GroupLoadOptions) -> Result<()> {
                 }],
                 ..OffsetCommitRequest::default()
             };
-            number += per_request;
+            commits_sent += per_request;
             sent.push(client.send(&request, COMMIT_VERSION)?);
         }
 
@@ -149,6 +153,7 @@ fn remove_snapshot(server: &Server) {
 }
 
 /// Kills the broker, starts it, and waits until its groups are loaded.
+/// Returns a table row with the label `from`.
 fn load(server: &mut Server, from: &str) -> Result<Vec<String>> {
     server.kill()?;
     let directory = server.log_dir().join(OFFSETS);

@@ -26,6 +26,8 @@ pub struct IdleOptions {
 
 /// This exceeds any window, so that no fetch times out during the measurement.
 const MAX_WAIT_MS: i32 = 600_000;
+/// A server is nearly idle if it uses less CPU time than this in 200 ms, which is 2 % of a CPU.
+const SETTLED_CPU_NS: u64 = 4_000_000;
 
 fn parked_fetch(topic: &str, partition: i32) -> Vec<u8> {
     let request = FetchRequest {
@@ -87,6 +89,7 @@ pub fn idle(spec: &Spec, options: IdleOptions, placement: &Placement) -> Result<
     let percent = cpu_percent(&server, options.window)?;
     row(&format!("{} fetches waiting", options.connections), Some(percent), &server)?;
 
+    // The measurement is valid only if every fetch is still waiting.
     for stream in &waiting {
         stream.set_nonblocking(true)?;
         let mut byte = [0];
@@ -114,7 +117,7 @@ fn settle(server: &Server) -> Result<()> {
     for _ in 0..100 {
         let before = meter::read(server.pid())?;
         std::thread::sleep(Duration::from_millis(200));
-        if meter::read(server.pid())?.since(before).cpu_ns < 4_000_000 {
+        if meter::read(server.pid())?.since(before).cpu_ns < SETTLED_CPU_NS {
             return Ok(());
         }
     }

@@ -131,14 +131,14 @@ pub(super) fn latency_result(server: String, rate: f64, runs: &[Outcome]) -> Res
     for run in &runs[1..] {
         merged.add(&run.latency)?;
     }
-    let responded: Vec<f64> =
+    let achieved_rates: Vec<f64> =
         runs.iter().map(|run| run.requests as f64 / (run.wall_ns as f64 / 1e9)).collect();
     let lateness = runs.iter().map(|run| micros(&run.lateness, 0.99)).collect();
 
     Ok(LatencyResult {
         server,
         rate,
-        achieved_per_s: median(&responded),
+        achieved_per_s: median(&achieved_rates),
         p50_us: median(&quantiles(0.5)),
         p99_us: median(&quantiles(0.99)),
         p99_worst_us: worst(quantiles(0.99)),
@@ -154,6 +154,7 @@ fn curve_of(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
     CURVE.iter().map(|percentile| (*percentile, micros(histogram, percentile / 100.0))).collect()
 }
 
+/// Returns a quantile of a histogram of nanoseconds, in µs.
 pub(super) fn micros(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1000.0
 }

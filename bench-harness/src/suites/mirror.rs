@@ -208,6 +208,7 @@ fn produce(client: &mut Client, options: &MirrorOptions) -> Result<usize> {
 
 /// Deletes all records, to bound the disk space. The mirror follows the source's log start offset.
 fn delete_records(client: &mut Client) -> Result<()> {
+    // Offset -1 stands for the high watermark.
     let partitions = (0..PARTITIONS)
         .map(|partition_index| DeleteRecordsPartition { partition_index, offset: -1 });
     let topics =
@@ -215,6 +216,8 @@ fn delete_records(client: &mut Client) -> Result<()> {
     client.call(&DeleteRecordsRequest { topics, timeout_ms: 30_000 }, 1).map(drop)
 }
 
+/// Writes the plot and returns the table. `costs` has the CPU-seconds per GB of each of [`ARMS`] in
+/// every round, including the warm-up.
 fn summarize(options: &MirrorOptions, costs: &[Vec<f64>; 3]) -> Result<Figures> {
     let title = format!("Copying records of {} bytes: CPU-seconds per GB", options.record_bytes);
     let series = ARMS.iter().zip(costs).map(|(name, costs)| Series {

@@ -53,16 +53,16 @@ pub fn partitions(
     let server = Server::start(spec, placement)?;
     let mut single = target(&server, "bench-one-", 1, options)?;
     let run = run_options(options)?;
-    // This run is the warm-up, so that the broker's fixed buffers are part of `empty`.
+    // This run is the warm-up, so that the broker's fixed buffers are part of `memory_empty`.
     produce(&server, &mut single, run)?;
-    let empty = meter::memory(server.pid())?.anonymous;
+    let memory_empty = meter::memory(server.pid())?.anonymous;
 
     let mut many = target(&server, "bench-many", options.partitions, options)?;
-    let created = meter::memory(server.pid())?.anonymous;
+    let memory_created = meter::memory(server.pid())?.anonymous;
     let first = produce(&server, &mut many, run)?;
-    let written = meter::memory(server.pid())?.anonymous;
+    let memory_written = meter::memory(server.pid())?.anonymous;
     std::thread::sleep(REST);
-    let rested = meter::memory(server.pid())?.anonymous;
+    let memory_rested = meter::memory(server.pid())?.anonymous;
 
     let mut alone = Vec::new();
     let mut spread = Vec::new();
@@ -91,10 +91,27 @@ pub fn partitions(
     };
 
     let rows = vec![
-        vec![format!("{count} created"), none(), none(), none(), kib_each(created, empty)],
+        vec![
+            format!("{count} created"),
+            none(),
+            none(),
+            none(),
+            kib_each(memory_created, memory_empty),
+        ],
         row("into one partition".to_owned(), &alone, none(), none()),
-        row(format!("over {count}, first time"), &[first], none(), kib_each(written, created)),
-        vec!["both, after idling".to_owned(), none(), none(), none(), kib_each(rested, empty)],
+        row(
+            format!("over {count}, first time"),
+            &[first],
+            none(),
+            kib_each(memory_written, memory_created),
+        ),
+        vec![
+            "both, after idling".to_owned(),
+            none(),
+            none(),
+            none(),
+            kib_each(memory_rested, memory_empty),
+        ],
         row(format!("over {count}"), &spread, ratio.to_string(), none()),
     ];
 
@@ -108,6 +125,7 @@ pub fn partitions(
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
+/// Creates a topic, and builds the requests that write to it.
 fn target(
     server: &Server,
     name: &str,

@@ -72,8 +72,11 @@ struct Arm {
     name: String,
     trio: Trio,
     leaders: Vec<Leader>,
+    /// The CPU-seconds per GB of each round's closed loop.
     costs: Vec<f64>,
+    /// The MB/s of each round's closed loop.
     rates: Vec<f64>,
+    /// Each round's open loop.
     paced: Vec<Outcome>,
 }
 
@@ -82,6 +85,7 @@ impl Arm {
         let trio = Trio::start(spec, placement)?;
         let mut leaders = Leader::of_all(trio.nodes[0].addr(), PARTITIONS);
         if !spec.is_baseline() {
+            // Each partition starts its list at the next node, which spreads the leaders.
             let replicas = |first| (first..first + 3).map(|index| index % 3 + 1).collect();
             trio.create(&[TOPIC.to_owned()], &(0..PARTITIONS).map(replicas).collect::<Vec<_>>())?;
             trio.await_written(&[TOPIC.to_owned()])?;
@@ -100,6 +104,7 @@ impl Arm {
 
     /// Runs a load, and also returns the CPU time of all three nodes in ns.
     fn produce(&self, requests: u64, pace: Pace) -> Result<(u64, Outcome)> {
+        // The closed loop sends full batches, and the open loop single records.
         let (batch_bytes, records_max) =
             if pace == Pace::Closed { (BATCH_BYTES, usize::MAX) } else { (0, 1) };
         let batch = BatchShape { batch_bytes, record_bytes: 1000, records_max };

@@ -75,6 +75,7 @@ pub fn returning(
         let mut samples = Vec::new();
         for _ in 0..options.rounds {
             let server = Server::launch_at(&tls_spec, placement, free_port()?, &[])?;
+            // This runs on its own thread, so that the priority ends with the round.
             let prioritized = || {
                 let has_priority = sys::become_realtime().is_ok();
                 Ok((measure(&server, &security, options.clients)?, has_priority))
@@ -160,6 +161,7 @@ fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
     Ok(broker)
 }
 
+/// Measures one client's latency while `clients` others connect, and then for as long without that.
 fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sample> {
     let mut measured_client = first_client(server.addr(), security)?;
     let address = &server.addr().to_string();
@@ -193,6 +195,8 @@ fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sampl
 
     let cpu_ms = meter::read(server.pid())?.since(before).cpu_ns as f64 / 1e6 / clients as f64;
     let alone = write_until(&mut measured_client, |count| count >= during.len())?;
+    // The measured client wrote on its schedule until all had connected, so its count gives the
+    // time.
     Ok(Sample { connect_ms: (during.len() * GAP_NS) as f64 / 1e6, during, alone, cpu_ms })
 }
 

@@ -47,7 +47,7 @@ pub fn sessions(spec: &Spec, options: SessionsOptions, placement: &Placement) ->
     Ok(Figures { title, columns: vec!["case".to_owned(), few, many, "ratio".to_owned()], rows })
 }
 
-/// Both sessions use the same broker and topic.
+/// Returns the table rows for a consumer's session. Both sessions use the same broker and topic.
 fn consumers(
     spec: &Spec,
     options: SessionsOptions,
@@ -67,18 +67,18 @@ fn consumers(
         ..FetchRequest::default()
     });
 
-    let mut end = 0;
+    let mut end_offset = 0;
     compare(options, &["consumer"], [&[server.pid()]; 2], |arm, is_busy| {
         let request = &mut requests[arm];
         request.max_wait_ms = if is_busy { 10_000 } else { WAIT_MS.into() };
         // An incremental fetch lists only the partition that has advanced.
         if request.session_epoch > 0 {
-            request.topics = if is_busy { listing(1, end) } else { Vec::new() };
+            request.topics = if is_busy { listing(1, end_offset) } else { Vec::new() };
         }
 
         let sent = consumer.send(request, 12)?;
         if is_busy {
-            end = produce(&mut producer)?;
+            end_offset = produce(&mut producer)?;
         }
         let response = consumer.receive::<FetchRequest>(sent)?;
 
@@ -94,6 +94,8 @@ fn consumers(
     })
 }
 
+/// Returns the table rows for replication, or none for a broker other than Millrace.
+///
 /// Each session has a cluster of its own, so the costs include the periodic work for partitions.
 fn followers(
     spec: &Spec,
@@ -138,6 +140,7 @@ fn await_directories(server: &Server, count: u16) -> Result<()> {
 
 /// Runs `step` for the small and the large arm in alternating order, first idle and then busy.
 /// `pids` has each arm's process for each role.
+/// `step` receives the arm (0 is the small one) and whether to produce a record.
 fn compare(
     options: SessionsOptions,
     roles: &[&str],

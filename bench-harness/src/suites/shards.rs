@@ -45,9 +45,11 @@ pub fn shards(
 
     let mut specs = Vec::new();
     for count in &options.counts {
-        specs.push(with_shards(broker, *count, false)?);
+        let with_one_address = with_shards(broker, *count, false)?;
+        specs.push(with_one_address);
         if *count > 1 {
-            specs.push(with_shards(broker, *count, true)?);
+            let with_address_per_shard = with_shards(broker, *count, true)?;
+            specs.push(with_address_per_shard);
         }
     }
 

@@ -63,6 +63,7 @@ pub fn start(specs: &[Spec], options: StartOptions, placement: &Placement) -> Re
     let mut arms: Vec<Arm> = specs.iter().map(|_| Arm::default()).collect();
     let turns = || Rounds { warmup: 0, measured: repeats }.slots(specs.len()).map(|slot| slot.arm);
     for index in turns() {
+        // Only the last server of each arm is kept, for the later measurements.
         drop(arms[index].server.take());
         let server = Server::start(&specs[index], placement)?;
         let response_ms = ms(server.startup_time());
@@ -118,6 +119,7 @@ fn under_load(spec: &Spec, options: StartOptions, placement: &Placement) -> Resu
         for _ in 0..repeats {
             bytes += load_and_kill(&mut server, &shape, load_mb)?;
 
+            // The first record after the restart goes to the partition in the middle.
             let mut plan = ProducePlan::over(&shape, &[&[partitions / 2]])?;
             let single_request =
                 RunOptions { connections: 1, depth: 1, requests: 1, pace: Pace::Closed };

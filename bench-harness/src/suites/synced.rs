@@ -93,6 +93,7 @@ pub fn synced(
     ensure!(options.partitions > 16, "--partitions must be above 16");
 
     let cases = cases(options);
+    // The samples are indexed by server, then by case, and then by round.
     let mut samples = vec![vec![Vec::new(); cases.len()]; specs.len()];
     let progress = ProgressBar::new((options.rounds * specs.len() * cases.len()) as u64);
     let rounds = Rounds { warmup: 0, measured: options.rounds };
@@ -112,10 +113,12 @@ pub fn synced(
             let is_closed = case.pace == Pace::Closed;
             let against = if is_closed { &samples[0][index] } else { &by_case[ONE_PARTITION] };
             rows.push(row(*case, spec.name(), &by_case[index], against, &samples[0][index]));
-            if !is_closed
+
+            // In a brief run, the only open loop over many partitions is on a new topic.
+            let has_curve = !is_closed
                 && (case.age != Age::New || options.brief)
-                && case.partitions == options.partitions
-            {
+                && case.partitions == options.partitions;
+            if has_curve {
                 let runs: Vec<Outcome> =
                     by_case[index].iter().map(|sample| sample.outcome.clone()).collect();
                 curves.push(latency_result(spec.name(), f64::from(options.rate), &runs)?);
@@ -150,43 +153,45 @@ fn cases(options: SyncedOptions) -> Vec<Case> {
     let requests = u64::from(options.rate) * u64::from(options.seconds);
     let pace = Pace::Open(f64::from(options.rate));
     let paced = Case { partitions: 1, records: 1, requests, pace, age: Age::Established };
-    let piece = requests * 2;
-    let closed = Case { partitions: many, pace: Pace::Closed, requests: piece, ..paced };
-    let first = Case { partitions: many, age: Age::New, requests: many as u64, ..paced };
-    let medium = Case { records: 16, requests: piece.div_ceil(8), ..closed };
+    let piece_requests = requests * 2;
+    let closed = Case { partitions: many, pace: Pace::Closed, requests: piece_requests, ..paced };
+    let first_records = Case { partitions: many, age: Age::New, requests: many as u64, ..paced };
+    let closed_16_kb = Case { records: 16, requests: piece_requests.div_ceil(8), ..closed };
 
     if options.brief {
-        let paced = Case { requests: first.requests, ..paced };
+        let paced = Case { requests: first_records.requests, ..paced };
         return vec![
             Case { age: Age::New, ..paced },
             paced,
-            first,
-            Case { age: Age::Young, ..medium },
-            medium,
+            first_records,
+            Case { age: Age::Young, ..closed_16_kb },
+            closed_16_kb,
         ];
     }
     vec![
         // This case is the warm-up, and is not reported.
         Case { age: Age::New, requests: requests.div_ceil(4), ..paced },
         paced,
-        first,
+        first_records,
         Case { age: Age::Young, ..closed },
         closed,
         // This follows the closed loop, so that the logs are busy and may owe fsyncs for half of the
         // write-ahead log.
         Case { partitions: many, ..paced },
-        medium,
+        closed_16_kb,
         Case {
             partitions: 16,
             age: Age::New,
             records: 256,
-            requests: piece.div_ceil(128),
+            requests: piece_requests.div_ceil(128),
             ..closed
         },
         Case { partitions: 1, ..closed },
     ]
 }
 
+/// Runs one case. A closed loop is repeated until it reaches its share of `seconds` or its byte
+/// limit.
 fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
     let Case { partitions, requests, pace, .. } = case;
     let topic = format!("bench-synced-{partitions}");
@@ -207,14 +212,14 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
 
     let depth = if pace == Pace::Closed { 5 } else { 64 };
     let run = RunOptions { connections: CONNECTIONS, depth, requests, pace };
-    let before = syncs(server);
+    let syncs_before = syncs(server);
     let bytes = usize::try_from(requests)? * case.records * RECORD_BYTES;
-    let mut piece = || {
+    let mut run_piece = || {
         // Otherwise one server would get recently freed pages, and the next costlier untouched ones.
         canary::warm_up(&server.placement().dir, bytes)?;
         generator::run(server.addr(), &mut plan, run)
     };
-    let mut outcome = piece()?;
+    let mut outcome = run_piece()?;
 
     let whole_ns = u64::from(seconds) * 1_000_000_000;
     let (ns_max, bytes_max) = if case.age == Age::Young {
@@ -223,10 +228,10 @@ fn measure(server: &Server, case: Case, seconds: u32) -> Result<Sample> {
         (whole_ns / 2, CLOSED_BYTES_MAX)
     };
     while pace == Pace::Closed && outcome.wall_ns < ns_max && outcome.record_bytes < bytes_max {
-        outcome.extend(&piece()?)?;
+        outcome.extend(&run_piece()?)?;
     }
 
-    let syncs = syncs(server).zip(before).map(|(after, before)| after - before);
+    let syncs = syncs(server).zip(syncs_before).map(|(after, before)| after - before);
     Ok(Sample { outcome, syncs, created_ms })
 }
 

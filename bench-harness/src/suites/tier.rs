@@ -128,6 +128,7 @@ impl Bench {
     fn start(spec: &Spec, options: TierOptions, placement: &Placement) -> Result<Self> {
         let mut spec = spec.clone();
         let Spec::Millrace { set, .. } = &mut spec else { bail!("this benchmark needs Millrace") };
+        // This comes first, so that the user's settings override it.
         set.insert(0, "remote.log.manager.task.interval.ms=100".to_owned());
         let store = Store::open(set, placement)?;
         Ok(Self { server: Server::start(&spec, placement)?, store, options })
@@ -141,6 +142,8 @@ impl Bench {
         self.client()?.create_topic("tail", 1, &[])?;
         self.limit_uploads(i64::from(transfer_mb) * 1_000_000)?;
         let cached = fill(server, "cached", CACHED_FETCHES)?;
+        // At 1 MB/s, each byte takes one µs. A fetch has about 1 MB, so `backlog_mb` also counts
+        // fetches.
         let pause = Duration::from_micros(cached.fetch_bytes.into()) / transfer_mb;
         let bytes = u64::from(backlog_mb) * u64::from(cached.fetch_bytes);
 
@@ -165,6 +168,8 @@ impl Bench {
         Ok([alone, uploading, from_store, from_cache])
     }
 
+    /// Measures uploads and remote reads without a rate limit, and a download that bypasses the
+    /// broker.
     fn throughput(&self, progress: &ProgressBar) -> Result<Vec<Figure>> {
         let TierOptions { backlog_mb, rounds, .. } = self.options;
         let mut figures = [
@@ -294,6 +299,8 @@ impl Bench {
         self.client()?.set_configs(ConfigOf::Broker(""), &[setting])
     }
 
+    /// Writes back the dirty pages of the broker's filesystem, so that they do not disturb the next
+    /// step.
     fn sync(&self) -> Result<()> {
         Ok(sys::sync_filesystem(File::open(&self.server.placement().dir)?.as_fd())?)
     }
@@ -325,14 +332,14 @@ impl Store {
     fn open(set: &mut Vec<String>, placement: &Placement) -> Result<Self> {
         let directory =
             tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&placement.dir)?;
-        let find = |set: &[String], name: &str| {
+        let last_value = |set: &[String], name: &str| {
             set.iter()
                 .rev()
                 .find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         };
 
         let path = directory.path().canonicalize()?;
-        let url = find(set, millrace_store::URL).map_or_else(
+        let url = last_value(set, millrace_store::URL).map_or_else(
             || format!("file://{}", path.display()),
             |url| {
                 format!(
@@ -345,7 +352,7 @@ impl Store {
         set.push(format!("{}={url}", millrace_store::URL));
 
         let client =
-            millrace_store::open(&|name| find(set, name), &millrace_store::process_variable);
+            millrace_store::open(&|name| last_value(set, name), &millrace_store::process_variable);
         let store = Self { client: client.map_err(anyhow::Error::msg)?, _directory: directory };
 
         // A store that is unusable fails here, before the broker starts.
@@ -375,6 +382,8 @@ impl Store {
         let mut keys = self.keys("topics/")?;
         keys.retain(|key| key.rsplit('.').next() == Some("log"));
 
+        // Each thread downloads one in `DOWNLOADERS` ranges of each object, starting with range
+        // `first`.
         let stripe = &|first: u64| -> Result<u64> {
             let mut total = 0;
             for key in &keys {

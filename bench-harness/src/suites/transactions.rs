@@ -49,6 +49,8 @@ const END_VERSION: i16 = 5;
 const CONCURRENT_TRANSACTIONS: i16 = 51;
 /// How long a coordinator may take to become available.
 const TIMEOUT: Duration = Duration::from_mins(1);
+/// The FindCoordinator key type of a transactional ID.
+const TRANSACTION_KEY_TYPE: i8 = 1;
 
 /// The cost and latency of one run.
 #[derive(Clone, Copy, Debug)]
@@ -177,7 +179,7 @@ impl Producer {
         let mut client = Client::connect(server.addr())?;
         let transactional_id = format!("bench-{index}");
         let find = FindCoordinatorRequest {
-            key_type: 1,
+            key_type: TRANSACTION_KEY_TYPE,
             coordinator_keys: vec![transactional_id.clone()],
             ..FindCoordinatorRequest::default()
         };
@@ -235,6 +237,7 @@ impl Producer {
         Ok(latencies)
     }
 
+    /// Sends one batch to every partition in one request, and waits until all are acknowledged.
     fn write(&mut self, has_transactions: bool) -> Result<()> {
         let stamp = ProducerStamp {
             id: ProducerId(self.id),

@@ -170,6 +170,7 @@ pub(super) fn wait_for(subject: &str, mut condition: impl FnMut() -> Result<bool
             return Ok(());
         }
         ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {subject}: {outcome:?}");
+        // Polling slows down during a long wait, to intervals of 2 % of the time so far.
         std::thread::sleep(Duration::from_millis(20).max(started.elapsed() / 50));
     }
 }

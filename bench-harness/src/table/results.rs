@@ -116,6 +116,8 @@ impl Row {
         columns_of(&self.plan).all(|column| self.figure(column, runs).is_some())
     }
 
+    /// Returns whether the generator may have limited an unthrottled run, whose throughput is then
+    /// a lower bound.
     fn is_generator_limited(&self) -> bool {
         let mut verdicts = self.attempts.iter().flat_map(|run| &run.verdicts);
         self.plan.pace == Pace::Closed
@@ -175,6 +177,8 @@ impl Table {
         }
     }
 
+    /// Returns the table. Each CPU ratio is relative to the first row with the same workload and
+    /// nodes.
     fn figures(&self) -> Figures {
         let runs = self.conditions.runs;
         let mut columns = ["Workload", "Replicas", "Broker"].map(str::to_owned).to_vec();

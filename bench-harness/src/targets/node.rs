@@ -83,6 +83,8 @@ impl Node {
     /// Returns a command that installs the broker if necessary, and prints its version.
     pub(crate) fn install_command(&self, dir: &ServerDir) -> Result<Command> {
         let mut command = self.command(dir)?;
+        // Millrace needs no installation. The scripts of the others stop early with
+        // BENCH_FETCH_ONLY.
         if self.product == Product::Millrace {
             command = Command::new(command.get_program());
             command.arg("--version");

@@ -247,6 +247,7 @@ impl State {
         ProduceResponse { responses: vec![response], ..Default::default() }
     }
 
+    /// Stores a batch, and applies the fault if it is due. Only `Slow` applies more than once.
     fn append(&mut self, partition: i32, batch: &Bytes) {
         let view = BatchView::first(batch).unwrap();
         assert!(view.has_valid_crc() && view.bytes.len() == batch.len());
@@ -261,7 +262,7 @@ impl State {
             | Fault::Corrupt(after) => after,
         };
         // The affected record is the first of a batch with at least two.
-        let is_corrupted = self.records >= after && count > 1;
+        let is_affected = self.records >= after && count > 1;
         self.records += count;
 
         match self.fault {
@@ -281,7 +282,7 @@ impl State {
         }
 
         let mut kept = batch.to_vec();
-        if is_corrupted {
+        if is_affected {
             let open = OpenBatch::open(&view, 1 << 24).unwrap();
             let records = open.records().map(Result::unwrap);
             let mut records: Vec<(i64, Vec<u8>)> = records
@@ -303,6 +304,7 @@ impl State {
             kept = builder.build().unwrap().to_vec();
         }
 
+        // The assigned offset replaces the batch's base offset.
         kept[..8].copy_from_slice(&Offset(log.next).0.to_be_bytes());
         let header = BatchView::first(&kept).unwrap().header;
         log.batches.push((log.next, kept.into()));

@@ -24,6 +24,8 @@ const HEADER_BYTES: usize = 61;
 const CRC_FROM: usize = 21;
 /// The position of the producer ID, which the epoch and the base sequence follow.
 const PRODUCER_AT: usize = 43;
+/// The position of the first byte that a batch's length field counts.
+const LENGTH_FROM: usize = 12;
 
 /// Returns the current time. A broker would delete records with a fixed, old timestamp.
 fn timestamp_ms() -> i64 {
@@ -44,8 +46,8 @@ pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
         let record = encode_record(count, shape.record_bytes, &mut rng);
         // If there may be no room for a record after this one, this one takes all that is left.
         if shape.batch_bytes > 0 && records.len() + 2 * record.len() + 16 > room {
-            let value = fit(count, room - records.len());
-            records.raw(&encode_record(count, value, &mut rng));
+            let value_bytes = fit(count, room - records.len());
+            records.raw(&encode_record(count, value_bytes, &mut rng));
             count += 1;
             break;
         }
@@ -78,6 +80,7 @@ pub fn build_keyed_batch(keys: &[u64], record_bytes: usize, seed: u64) -> Vec<u8
 /// Returns the value size that makes record number `index` exactly `bytes` long.
 fn fit(index: i32, bytes: usize) -> usize {
     let mut rng = Rng::new(1);
+    // The other fields of a record take fewer than 32 bytes, so only these sizes can match.
     (bytes.saturating_sub(32)..bytes)
         .find(|value| encode_record(index, *value, &mut rng).len() == bytes)
         .unwrap_or_else(|| panic!("no value size gives a record of {bytes} bytes"))
@@ -87,6 +90,7 @@ fn encode_record(index: i32, value_bytes: usize, rng: &mut Rng) -> Vec<u8> {
     encode_keyed(index, None, value_bytes, rng)
 }
 
+/// Encodes record number `index` of a batch, with a random value.
 fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, rng: &mut Rng) -> Vec<u8> {
     let mut body = Writer::over(Vec::with_capacity(value_bytes + 16));
     body.i8(0); // attributes
@@ -114,7 +118,9 @@ fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, rng: &mut Rn
 fn with_header(records: &[u8], count: i32) -> Vec<u8> {
     let mut batch = Writer::over(Vec::with_capacity(HEADER_BYTES + records.len()));
     batch.i64(0); // base offset
-    batch.i32(i32::try_from(HEADER_BYTES + records.len() - 12).expect("a batch fits a frame"));
+    batch.i32(
+        i32::try_from(HEADER_BYTES + records.len() - LENGTH_FROM).expect("a batch fits a frame"),
+    );
     batch.i32(-1); // leader epoch
     batch.i8(2); // magic
     batch.u32(0); // CRC, which `seal` sets
@@ -140,6 +146,7 @@ pub fn stamp_batch(batch: &mut [u8], stamp: Option<ProducerStamp>) {
     const TRANSACTIONAL: u8 = 0x10;
 
     let ProducerStamp { id, epoch, base_sequence: sequence } = stamp.unwrap_or_default();
+    // This is the low byte of the attributes.
     batch[CRC_FROM + 1] = if stamp.is_some() { TRANSACTIONAL } else { 0 };
     batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.0.to_be_bytes());
     batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&epoch.to_be_bytes());

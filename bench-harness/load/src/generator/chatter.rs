@@ -20,9 +20,11 @@ use crate::client::Client;
 
 const TOPIC: &str = "bench-chatter";
 const PARTITIONS: i32 = 16;
+/// How long each long poll waits.
 const POLL_MS: i32 = 2;
 /// Members must outlast the runs of all other arms.
 const SESSION_MS: i32 = 1_800_000;
+/// The maximum number of attempts to find a coordinator.
 const TRIES_MAX: usize = 600;
 
 /// The request that each connection repeats.
@@ -133,6 +135,7 @@ impl Plan for ChatterPlan {
             Err(error) => return Err(error.into()),
         };
 
+        // The stream repeats one response, and a read may start or end anywhere in it.
         let response = &self.exchanges[connection.index].response;
         let expected = response.iter().cycle().skip(connection.received).take(count);
         ensure!(expected.eq(&self.scratch[..count]), "a response differs from the first one");

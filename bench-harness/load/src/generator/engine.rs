@@ -196,18 +196,18 @@ impl<P: Plan> Connected<P> {
         let mut engine =
             Engine { plan, options, links, poller, issued: 0, responded: 0, latency, lateness };
 
-        let cpu = sys::usage();
+        let before = sys::usage();
         let start = sys::mono().0;
         engine.run(start, until)?;
         let Engine { responded, latency, lateness, .. } = engine;
         let end = sys::mono().0;
-        let used = sys::usage();
+        let after = sys::usage();
 
         Ok(Outcome {
             requests: responded,
             record_bytes: plan.record_bytes() - bytes_before,
             wall_ns: end - start,
-            client_cpu_ns: used.user_ns + used.system_ns - cpu.user_ns - cpu.system_ns,
+            client_cpu_ns: after.user_ns + after.system_ns - before.user_ns - before.system_ns,
             latency,
             lateness,
         })
@@ -218,6 +218,7 @@ impl<P: Plan> Engine<'_, P> {
     /// Sends requests and handles responses until `end`. `start` is the monotonic time in ns.
     fn run(&mut self, start: u64, end: End) -> Result<()> {
         if !matches!(self.options.pace, Pace::Open(_)) {
+            // Unless the links share equally, any of them may send all requests.
             let sharing = if self.options.pace == Pace::Shared { self.links.len() } else { 1 };
             for index in 0..self.links.len() {
                 self.links[index].share = self.options.requests.div_ceil(sharing as u64);
@@ -340,6 +341,7 @@ impl<P: Plan> Engine<'_, P> {
             let link = &mut self.links[index];
             match self.plan.receive(&mut link.plan, &link.stream)? {
                 None => return Ok(()),
+                // Only part of a response has arrived.
                 Some(0) => {}
                 Some(responses) => {
                     for _ in 0..responses {

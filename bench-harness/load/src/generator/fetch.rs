@@ -99,6 +99,7 @@ impl FetchPlan {
         Ok(Self { shape, scratch: vec![0; 256 * 1024], head_bytes, record_bytes: 0 })
     }
 
+    /// Encodes a request whose fetch offset is [`OFFSET_MARK`], which each send overwrites.
     fn request(&self, partition: i32) -> Vec<u8> {
         let bytes = i32::try_from(self.shape.fetch_bytes).unwrap_or(i32::MAX);
         let request = FetchRequest {
@@ -134,24 +135,24 @@ impl FetchPlan {
         let code = &head[error_at..error_at + 2];
         ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
 
-        let mut records = millrace_wire::Reader::new(&head[error_at + LENGTH_AFTER_ERROR..]);
+        let mut reader = millrace_wire::Reader::new(&head[error_at + LENGTH_AFTER_ERROR..]);
         // A compact length is encoded as the length plus one.
-        let records = records.uvarint()?.saturating_sub(1);
+        let record_bytes = reader.uvarint()?.saturating_sub(1);
         ensure!(
-            records.is_multiple_of(self.shape.batch_bytes),
-            "{records} bytes is not a whole number of batches"
+            record_bytes.is_multiple_of(self.shape.batch_bytes),
+            "{record_bytes} bytes is not a whole number of batches"
         );
         connection.rest =
             frame_bytes.checked_sub(self.head_bytes).context("the response is truncated")?;
 
-        let batches = records / self.shape.batch_bytes;
+        let batches = record_bytes / self.shape.batch_bytes;
         // The reader wraps around when the rest of the log is too short for a full response.
         connection.batch += batches;
         let per_fetch = self.shape.fetch_bytes / self.shape.batch_bytes;
         if batches == 0 || connection.batch + per_fetch > self.shape.batches {
             connection.batch = 0;
         }
-        self.record_bytes += u64::from(records);
+        self.record_bytes += u64::from(record_bytes);
         Ok(())
     }
 }

@@ -145,10 +145,11 @@ impl Ring {
         let mut ends: Vec<usize> = Vec::new();
         let mut batch_bytes = 0;
         // The ring holds whole rotations, so that wrapping around keeps the order of partitions.
-        while ends.len() < FRAMES_MAX && blob.len() < BLOB_BYTES
+        while (ends.len() < FRAMES_MAX && blob.len() < BLOB_BYTES)
             || !ends.len().is_multiple_of(partitions.len())
         {
-            let (batch, _) = build_batch(shape.batch, 0x9e37_79b9 * (ends.len() as u64 + 1));
+            let seed = 0x9e37_79b9 * (ends.len() as u64 + 1);
+            let (batch, _) = build_batch(shape.batch, seed);
             batch_bytes = batch.len();
             let request = ProduceRequest {
                 transactional_id: None,
@@ -164,8 +165,13 @@ impl Ring {
                 }],
             };
 
-            let number = i32::try_from(ends.len()).context("frames")?;
-            blob.extend_from_slice(&request_frame(&request, VERSION, number, Some("bench")));
+            let correlation_id = i32::try_from(ends.len()).context("frames")?;
+            blob.extend_from_slice(&request_frame(
+                &request,
+                VERSION,
+                correlation_id,
+                Some("bench"),
+            ));
             ends.push(blob.len());
         }
 
@@ -213,11 +219,11 @@ impl Plan for ProducePlan {
         let Ring { blob, file, ends } = &self.rings[connection.ring];
         while connection.queued > 0 {
             // One call sends the queued frames up to the point where the ring wraps around.
-            let contiguous =
+            let past_last =
                 if connection.next == 0 { ends.len() } else { connection.next }.min(ends.len());
             let first =
                 (connection.next + ends.len() - connection.queued % ends.len()) % ends.len();
-            let end = if contiguous > first { ends[contiguous - 1] } else { blob.len() };
+            let end = if past_last > first { ends[past_last - 1] } else { blob.len() };
             let length = end - connection.sent;
 
             let sent = match file {
@@ -264,15 +270,18 @@ impl Plan for ProducePlan {
         let mut start = 0;
         let mut responses = 0;
         while connection.filled - start >= 4 {
-            let bytes =
+            let frame_bytes =
                 4 + usize::try_from(field_i32(&connection.input, start)?).context("length")?;
-            ensure!(bytes <= connection.input.len(), "invalid response size: {bytes} bytes");
-            if connection.filled - start < bytes {
+            ensure!(
+                frame_bytes <= connection.input.len(),
+                "invalid response size: {frame_bytes} bytes"
+            );
+            if connection.filled - start < frame_bytes {
                 break;
             }
-            self.check(connection, &connection.input[start..start + bytes])?;
+            self.check(connection, &connection.input[start..start + frame_bytes])?;
             connection.due = (connection.due + 1) % self.rings[connection.ring].ends.len();
-            start += bytes;
+            start += frame_bytes;
             responses += 1;
         }
 

@@ -144,12 +144,12 @@ const POOL_BYTES: usize = 8 << 20;
 impl Pool {
     /// Builds the pool. The same arguments give the same pool.
     pub fn new(content: &Content, sizes: &Sizes) -> Result<Self> {
-        let wanted = POOL_BYTES.max(2 * sizes.bounds().map_or(0, |(_, max)| max));
+        let bytes_min = POOL_BYTES.max(2 * sizes.bounds().map_or(0, |(_, max)| max));
         let mut rng = Rng::new(0x6c69_6e65);
-        let mut bytes = Vec::with_capacity(wanted + 1024);
+        let mut bytes = Vec::with_capacity(bytes_min + 1024);
         let mut starts = vec![0];
 
-        let parts = match content {
+        let delimited_file = match content {
             Content::File(path) => Some((path, "\n")),
             Content::Parts(path, delimiter) => Some((path, delimiter.as_str())),
             Content::Access
@@ -159,7 +159,7 @@ impl Pool {
             | Content::Random
             | Content::Numbers => None,
         };
-        if let Some((path, delimiter)) = parts {
+        if let Some((path, delimiter)) = delimited_file {
             let text = if matches!(content, Content::File(_)) {
                 read_log(path)
             } else {
@@ -167,12 +167,14 @@ impl Pool {
             };
             let text = text.with_context(|| path.display().to_string())?;
             ensure!(!delimiter.is_empty(), "the payload delimiter is empty");
+            // These are a byte-order mark and a Latin character, in either byte order.
             let is_utf16 = matches!(text[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, _, ..]);
             ensure!(!is_utf16, "{} is UTF-16; save it as UTF-8", path.display());
             let lines = split(&text, delimiter.as_bytes());
             ensure!(!lines.is_empty(), "{} has no lines", path.display());
 
-            while bytes.len() < wanted {
+            while bytes.len() < bytes_min {
+                // A small file is repeated until it fills the pool.
                 for line in &lines {
                     bytes.extend_from_slice(line);
                     starts.push(bytes.len());
@@ -183,7 +185,7 @@ impl Pool {
 
         let mut line = String::new();
         let mut time_us = 0;
-        while bytes.len() < wanted {
+        while bytes.len() < bytes_min {
             line.clear();
             time_us += rng.below(20_000);
             match content {

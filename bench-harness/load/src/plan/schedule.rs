@@ -135,6 +135,7 @@ impl Schedule {
         }
     }
 
+    /// Returns how many records this worker sends in a burst of `count`.
     #[allow(clippy::cast_possible_truncation, reason = "no more than a u32")]
     fn share_of_burst(&self, count: u32) -> u32 {
         ((f64::from(count) / self.workers).round() as u32).max(1)
@@ -143,14 +144,14 @@ impl Schedule {
     /// Advances by the time that `records` records take, which may span several steps.
     fn advance(&mut self, mut records: f64) {
         while let Some(step) = self.steps.get(self.step) {
-            let room = (self.step_end - self.next) * step.rate;
+            let records_left_in_step = (self.step_end - self.next) * step.rate;
             // A rounding error must not make room for another record.
-            if step.rate > 0.0 && records + ROUNDING < room {
+            if step.rate > 0.0 && records + ROUNDING < records_left_in_step {
                 self.next += records / step.rate;
                 return;
             }
 
-            records -= room.max(0.0);
+            records -= records_left_in_step.max(0.0);
             self.next = self.step_end;
             self.step += 1;
             self.step_end += self.steps.get(self.step).map_or(0.0, |step| step.seconds);

@@ -39,14 +39,14 @@ impl Stamp {
     /// Decodes the stamp of a value. It fails if the record is corrupt or was never stamped.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, Damaged> {
         let (stamp, content) = value.split_first_chunk::<STAMP_BYTES>().ok_or(Damaged)?;
-        let word =
+        let u32_at =
             |position: usize| u32::from_be_bytes([0, 1, 2, 3].map(|byte| stamp[position + byte]));
-        if word(CRC_AT) != checksum(&stamp[..CRC_AT], key, content) {
+        if u32_at(CRC_AT) != checksum(&stamp[..CRC_AT], key, content) {
             return Err(Damaged);
         }
-        let long =
-            |position: usize| u64::from(word(position)) << 32 | u64::from(word(position + 4));
-        Ok(Self { run: word(0), producer: word(4), number: long(8), due_ns: long(16) })
+        let u64_at =
+            |position: usize| u64::from(u32_at(position)) << 32 | u64::from(u32_at(position + 4));
+        Ok(Self { run: u32_at(0), producer: u32_at(4), number: u64_at(8), due_ns: u64_at(16) })
     }
 }
 

@@ -53,21 +53,22 @@ impl Trace {
 
         let mut entries: Vec<Entry> = Vec::new();
         for (index, line) in lines.enumerate().filter(|(_, line)| !line.is_empty()) {
+            // The header is line 1.
+            let line_number = index + 2;
             let mut fields = line.split_whitespace();
             let mut field = |radix| u64::from_str_radix(fields.next()?, radix).ok();
             let entry = (field(10), field(10), field(16));
             let (Some(at_us), Some(bytes), Some(key)) = entry else {
-                anyhow::bail!("line {} is not TIME BYTES KEY", index + 2);
+                anyhow::bail!("line {line_number} is not TIME BYTES KEY");
             };
 
             let bytes = usize::try_from(bytes)?;
             ensure!(
                 bytes <= VALUE_BYTES_MAX,
-                "line {}: a record of {bytes} bytes is too large",
-                index + 2
+                "line {line_number}: a record of {bytes} bytes is too large"
             );
             let last = entries.last().map_or(0, |last| last.at_us);
-            ensure!(at_us >= last, "line {}: the timestamp goes backwards", index + 2);
+            ensure!(at_us >= last, "line {line_number}: the timestamp goes backwards");
             entries.push(Entry { at_us, bytes, key });
         }
 

@@ -28,6 +28,7 @@ const VERSIONS: [(ApiKey, i16); 6] = [
     (ApiKey::DeleteTopics, 5),
 ];
 
+/// Handles a request other than Produce and Fetch, and returns its response frame.
 #[allow(clippy::wildcard_enum_match_arm, reason = "the baseline supports few APIs")]
 pub(super) fn respond(
     header: &RequestHeader<'_>,
@@ -54,6 +55,7 @@ pub(super) fn respond(
             let new = request.topics.first().context("the request has no topic")?;
             let failure = topic.reset(&new.name, new.num_partitions).err();
             let topics = vec![CreatableTopicResult {
+                // A failure is reported as -1, which is UNKNOWN_SERVER_ERROR.
                 error_code: -i16::from(failure.is_some()),
                 error_message: failure.map(|error| error.to_string()),
                 ..Default::default()

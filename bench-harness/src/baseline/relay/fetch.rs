@@ -66,6 +66,7 @@ impl Session {
         }
     }
 
+    /// Returns whether a fetch is waiting, and has records or has timed out.
     pub(super) fn is_due(&self, now: u64) -> bool {
         self.waiting
             .as_ref()

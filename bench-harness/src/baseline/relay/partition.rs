@@ -29,6 +29,7 @@ pub(super) struct Partition {
     /// The bytes from file position `tail_start` on.
     tail: Vec<u8>,
     tail_start: usize,
+    /// The length of the file.
     written: usize,
 }
 
@@ -106,7 +107,8 @@ impl Partition {
         let position =
             |index: usize| self.batches.get(index).map_or(self.written, |&(_, start)| start);
         let start = position(first);
-        start..start.saturating_add(bytes_max).max(position(first + 1)).min(self.written)
+        let first_batch_end = position(first + 1);
+        start..start.saturating_add(bytes_max).max(first_batch_end).min(self.written)
     }
 
     /// Returns a file range if it is in memory and small enough that a copy beats `sendfile`.

@@ -80,6 +80,7 @@ pub(super) fn flags(text: &str, directory: &Path, overrides: &PlanArgs) -> Resul
 }
 
 impl Workload {
+    /// Returns the value of `--content`. The workload's file is in `directory`.
     fn content(&self, directory: &Path) -> String {
         let Some(file) = &self.payload_file else { return "random".to_owned() };
 
@@ -92,6 +93,7 @@ impl Workload {
         "random".to_owned()
     }
 
+    /// Returns the flags for the warm-up, the duration and any backlog.
     fn timing(&self) -> Result<Vec<String>> {
         let warmup_s = self.warmup_duration_minutes.unwrap_or(1.0) * 60.0;
         let mut duration_s = self.test_duration_minutes * 60.0;

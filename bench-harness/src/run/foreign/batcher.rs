@@ -145,6 +145,8 @@ impl Batcher {
         std::thread::park_timeout(Duration::from_nanos(until.saturating_sub(sys::mono().0)));
     }
 
+    /// Adds a record that was scheduled for `due` to the next producer's batch, and sends what is
+    /// ready.
     fn create_record(&mut self, due: u64) {
         let tracker = Arc::clone(&self.tracker);
         let plan = &tracker.plan;
@@ -199,7 +201,9 @@ impl Batcher {
         self.lanes[index].number = number + values.len() as u64;
         self.sticky[index / partitions] += 1;
 
-        let lane = (narrow(index % partitions).cast_signed(), narrow(index / partitions));
+        let partition = narrow(index % partitions).cast_signed();
+        let producer = narrow(index / partitions);
+        let lane = (partition, producer);
         let records = due_times.into_iter().zip(values.iter().map(Vec::len)).collect();
         let receipt = Receipt::new(Arc::clone(&self.tracker), lane, number, records);
         // This fails only if the writer has failed, which ends the run.

@@ -69,6 +69,7 @@ impl Client for Queues {
     async fn write(writer: &mut Writer, values: Vec<Vec<u8>>, receipt: Receipt) -> Result<()> {
         let receipt = Arc::new(receipt);
         for value in values {
+            // The broker numbers a channel's messages from 1, and confirms them by that number.
             writer.published += 1;
             writer.unconfirmed.lock().insert(writer.published, Arc::clone(&receipt));
             let route = BasicPublishArguments::new("", &writer.queue);
@@ -84,7 +85,8 @@ impl Client for Queues {
         mut inbox: Inbox,
     ) -> Result<impl Future<Output = Result<()>> + 'static> {
         let channel = self.reading.open_channel(None).await?;
-        channel.basic_qos(BasicQosArguments::new(0, PREFETCH, false)).await?;
+        let is_global = false;
+        channel.basic_qos(BasicQosArguments::new(0, PREFETCH, is_global)).await?;
         let (_, mut messages) =
             channel.basic_consume_rx(BasicConsumeArguments::new(partition, "")).await?;
 
@@ -93,7 +95,8 @@ impl Client for Queues {
                 inbox.receive(&message.content.unwrap_or_default());
                 let tag = message.deliver.map(|deliver| deliver.delivery_tag());
                 if let Some(tag) = tag.filter(|tag| tag.is_multiple_of(u64::from(PREFETCH / 4))) {
-                    channel.basic_ack(BasicAckArguments::new(tag, true)).await?;
+                    let includes_earlier = true;
+                    channel.basic_ack(BasicAckArguments::new(tag, includes_earlier)).await?;
                 }
             }
             bail!("the broker closed a subscription")
@@ -126,6 +129,7 @@ impl Unconfirmed {
 #[async_trait::async_trait]
 impl ChannelCallback for Unconfirmed {
     async fn close(&mut self, _: &Channel, close: CloseChannel) -> Result<(), Error> {
+        // Every unconfirmed message fails.
         self.complete(u64::MAX, true, &Err(close.to_string()));
         Ok(())
     }

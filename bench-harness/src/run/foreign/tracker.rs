@@ -39,6 +39,7 @@ struct TrackerState {
     /// The recorder, or `None` once the run is over.
     recorder: Option<Recorder>,
     producer_ledger: ProducerLedger,
+    /// The ledger of each group.
     consumer_ledger: Vec<ConsumerLedger>,
     sent: u64,
     responded: u64,
@@ -86,9 +87,10 @@ impl Tracker {
     /// Pauses or resumes the batcher according to the records that all groups have yet to read.
     fn update_backlog(&self, state: &TrackerState) {
         let Some(limit) = self.plan.unread_max else { return };
-        let is_reached =
-            state.acknowledged * state.consumer_ledger.len() as u64 >= state.received + limit;
-        if self.has_backlog.swap(is_reached, Ordering::Relaxed) && !is_reached {
+        let groups = state.consumer_ledger.len() as u64;
+        let is_reached = state.acknowledged * groups >= state.received + limit;
+        let was_reached = self.has_backlog.swap(is_reached, Ordering::Relaxed);
+        if was_reached && !is_reached {
             self.wake_batcher();
         }
     }
@@ -111,8 +113,9 @@ impl Tracker {
             recorder.advance(now);
         }
 
-        let has_all = state.responded == state.sent
-            && state.received >= state.acknowledged * state.consumer_ledger.len() as u64;
+        let groups = state.consumer_ledger.len() as u64;
+        let has_all =
+            state.responded == state.sent && state.received >= state.acknowledged * groups;
         is_load_complete && (has_all || now > state.active_ns + TIMEOUT_NS)
     }
 
@@ -198,7 +201,8 @@ impl Receipt {
         }
 
         self.tracker.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if index + 1 == self.records.len() {
+        let completes_batch = index + 1 == self.records.len();
+        if completes_batch {
             bucket.service += (now - self.sent_ns).max(1);
             bucket.counts.batches += 1;
             bucket.counts.requests += 1;
@@ -213,6 +217,7 @@ pub(super) struct Inbox {
     tracker: Arc<Tracker>,
     pub(super) group: usize,
     partition: i32,
+    /// The position of the latest record in the order of arrival, or -1 before the first.
     offset: i64,
 }
 

@@ -62,7 +62,8 @@ impl<'a> Member<'a> {
         }
 
         for _ in 0..LEAVE_ATTEMPTS {
-            if !self.leave().is_err_and(|error| self.recover(&error)) {
+            let should_retry = self.leave().is_err_and(|error| self.recover(&error));
+            if !should_retry {
                 break;
             }
         }
@@ -109,6 +110,7 @@ impl<'a> Member<'a> {
             || is_any(&[E::RequestTimedOut, E::UnknownTopicOrPartition, E::UnknownServerError])
             || is_any(&[E::UnstableOffsetCommit])
         {
+            // An error without a code, such as a broken connection, is retried too.
             self.coordinator = None;
             std::thread::sleep(RETRY_BACKOFF);
         } else {
@@ -135,6 +137,7 @@ impl<'a> Member<'a> {
         })
     }
 
+    /// Joins the group, and publishes the new assignment to the fetching thread.
     fn join(&mut self) -> Result<()> {
         self.group.assign(self.consumer, None);
         let subscribed = [(self.shared.topic.clone(), self.shared.from.len())].into();
@@ -188,6 +191,8 @@ impl<'a> Member<'a> {
         Ok(partitions.into_iter().zip(acknowledged).map(start).collect())
     }
 
+    /// Commits how far each partition is verified, but no less than its start offset in
+    /// `assignment`.
     fn commit(&mut self, assignment: &Assignment) -> Result<()> {
         self.committed_at = Instant::now();
         if assignment.partitions.is_empty() {

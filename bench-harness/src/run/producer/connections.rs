@@ -10,7 +10,9 @@ impl Worker {
     /// Returns the index of the connection from a lane's producer to its partition's leader.
     pub(super) fn connection_of(&self, lane: usize) -> usize {
         let partitions = self.map.leaders.len();
-        self.map.leaders[lane % partitions] * self.producers.len() + lane / partitions
+        let leader = self.map.leaders[lane % partitions];
+        let producer = lane / partitions;
+        leader * self.producers.len() + producer
     }
 
     /// Adopts new connections, and moves each ready lane to the connection to its current leader.
@@ -20,6 +22,8 @@ impl Worker {
         }
 
         let Some(map) = self.shared.leaders.newer_than(&self.map) else { return Ok(()) };
+        // Each producer needs a connection to every broker that has become a leader for the first
+        // time.
         for index in self.connections.len()..map.brokers.len() * self.producers.len() {
             self.connections.push(Connection::default());
             self.dial(index);
@@ -51,6 +55,7 @@ impl Worker {
     }
 
     fn dial(&self, index: usize) {
-        self.dialer.dial(&self.shared, index, index / self.producers.len());
+        let broker = index / self.producers.len();
+        self.dialer.dial(&self.shared, index, broker);
     }
 }

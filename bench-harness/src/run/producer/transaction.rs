@@ -32,6 +32,8 @@ const END_VERSION: i16 = 5;
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Kafka's default `transaction.timeout.ms`.
 const TIMEOUT_MS: i32 = 60_000;
+/// The FindCoordinator key type of a transactional ID.
+const TRANSACTION_KEY_TYPE: i8 = 1;
 
 /// The phase of the current transaction, as described in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +79,7 @@ impl Transaction {
         let bootstrap = shared.leaders.map().brokers.join(",");
         let find = FindCoordinatorRequest {
             key: id.clone(),
-            key_type: 1,
+            key_type: TRANSACTION_KEY_TYPE,
             coordinator_keys: vec![id.clone()],
         };
         let init = InitProducerIdRequest {
@@ -202,12 +204,12 @@ impl Transaction {
     pub(super) fn maybe_end(&mut self, poller: &Poller, token: u64) -> Result<()> {
         if self.state == State::Flushing && self.pending == 0 {
             self.state = State::Ending;
-            self.request(poller, token)?;
+            self.send_end_txn(poller, token)?;
         }
         Ok(())
     }
 
-    fn request(&mut self, poller: &Poller, token: u64) -> Result<()> {
+    fn send_end_txn(&mut self, poller: &Poller, token: u64) -> Result<()> {
         let request = EndTxnRequest {
             transactional_id: self.id.clone(),
             producer_id: self.producer_id,
@@ -232,6 +234,7 @@ impl Transaction {
         }
     }
 
+    /// Opens the next transaction and returns the ended one, or `None` if EndTxn was sent again.
     fn on_response(
         &mut self,
         response: &EndTxnResponse,
@@ -241,7 +244,7 @@ impl Transaction {
         match ErrorCode::from_code(response.error_code) {
             Some(ErrorCode::None) => {}
             Some(ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress) => {
-                self.request(poller, token)?;
+                self.send_end_txn(poller, token)?;
                 return Ok(None);
             }
             Some(_) | None => bail!("cannot end a transaction: {}", name_of(response.error_code)),

@@ -129,6 +129,7 @@ fn heartbeat(broker: &mut Broker, member: &mut ShareMember) -> Result<()> {
 fn set_offset_reset(broker: &mut Broker, group: &str, value: Option<&str>) -> Result<()> {
     let config = AlterableConfig {
         name: "share.auto.offset.reset".to_owned(),
+        // Operation 0 is SET, and 1 is DELETE.
         config_operation: i8::from(value.is_none()),
         value: value.map(str::to_owned),
     };

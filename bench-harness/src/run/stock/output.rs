@@ -36,6 +36,7 @@ impl Output {
         } else if let [_, "0", _, _, total, _, _, _, _, _] = fields[..]
             && let Ok(total) = total.parse()
         {
+            // The second column is the thread, and the fifth is the number of records so far.
             self.records = total;
         } else if !line.starts_with('\t') {
             let is_error =
@@ -54,6 +55,8 @@ impl Output {
     }
 }
 
+/// Parses the fields of a summary, such as `12 ms 99th`. Returns `None` for a line without
+/// percentiles.
 fn latency(count: u64, fields: &[&str]) -> Option<Latency> {
     let us = |name: &str| {
         let ms = fields.iter().find_map(|field| field.strip_suffix(name)?.strip_suffix(" ms "))?;

@@ -116,6 +116,7 @@ pub(crate) fn install_client(client: Client) -> Result<TempDir> {
     Ok(scripts)
 }
 
+/// Returns a command for `run.sh`. `role` is `Producer`, `Consumer` or `install`.
 fn client_command(scripts: &Path, client: Client, role: &str) -> Command {
     let mut command = Command::new("bash");
     command.arg(scripts.join("run.sh")).args([client.name(), role]).stdin(Stdio::null());

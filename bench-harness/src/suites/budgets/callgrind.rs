@@ -41,6 +41,7 @@ pub(super) struct StepProfile {
 pub(super) struct Profiled {
     pub server: Server,
     dir: TempDir,
+    /// The number of profiles that have been read.
     dumps: u32,
 }
 
@@ -101,6 +102,7 @@ impl Profiled {
         Ok(StepProfile { totals, profiles })
     }
 
+    /// Returns whether no thread is runnable (state R) or in an uninterruptible wait (state D).
     fn is_asleep(&self) -> Result<bool> {
         let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.server.pid()))?.flatten();
         Ok(threads.all(|thread| {
@@ -151,6 +153,7 @@ fn add(totals: Totals, profile: &str) -> Result<Totals> {
         } else if line.starts_with(|first| matches!(first, '0'..='9' | '+' | '-' | '*'))
             && !is_clock(function)
         {
+            // A cost line has a source position, and then the events. Omitted ones are zero.
             let mut costs = line.split_whitespace().skip(1).map(str::parse::<u64>);
             instructions += costs.next().unwrap_or(Ok(0))?;
             system_calls += costs.next().unwrap_or(Ok(0))?;

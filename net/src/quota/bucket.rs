@@ -24,6 +24,8 @@ struct Bucket {
     /// The balance in billionths of a token. A negative balance is a debt.
     tokens: i128,
     filled_at_ms: u64,
+    /// The limit at the last refill, in billionths of a token per millisecond.
+    limit: i128,
     /// The usage and throttling to report in metrics.
     spent: UsageTotals,
 }
@@ -33,6 +35,7 @@ impl Bucket {
         let elapsed_ms = i128::from(now_ms.saturating_sub(self.filled_at_ms));
         self.tokens = self.tokens.saturating_add(limit.saturating_mul(elapsed_ms)).min(burst);
         self.filled_at_ms = self.filled_at_ms.max(now_ms);
+        self.limit = limit;
     }
 
     /// Returns the milliseconds until the debt is repaid, rounded as in Kafka, or 0 without a debt.
@@ -106,7 +109,8 @@ impl Buckets {
         let by_key = &self.by_key;
         let has_room = |key: &str| by_key.len() < METERS_MAX || by_key.contains_key(key);
         let key = key_of(rule, client.user, client.id, has_room);
-        let full = Bucket { tokens: burst, filled_at_ms: now_ms, spent: UsageTotals::default() };
+        let full =
+            Bucket { tokens: burst, filled_at_ms: now_ms, limit, spent: UsageTotals::default() };
         let bucket = self.by_key.entry(key.into_boxed_str()).or_insert(full);
         bucket.refill(limit, burst, now_ms);
 
@@ -150,12 +154,11 @@ impl Buckets {
 
     /// Removes the buckets that would be full by now, since a new bucket starts full.
     fn sweep(&mut self, now_ms: u64) {
-        // An empty bucket refills completely within one window.
+        // Once its debt is repaid, a bucket refills completely within one window.
         let window_ms = self.window.window_ms();
         self.by_key.retain(|_, bucket| {
-            bucket.has_debt()
-                || !bucket.spent.is_zero()
-                || now_ms.saturating_sub(bucket.filled_at_ms) < window_ms
+            let refill_ms = bucket.wait_ms(bucket.limit).saturating_add(window_ms);
+            !bucket.spent.is_zero() || now_ms.saturating_sub(bucket.filled_at_ms) < refill_ms
         });
     }
 
@@ -233,8 +236,10 @@ mod tests {
         buckets.sweep(100_000);
 
         assert!(buckets.take(client("u", "a"), DebtPolicy::Reject, 100_000, 1).is_err());
-        buckets.sweep(2_000_000);
+        buckets.sweep(999_999);
         assert_eq!(buckets.by_key.len(), 1);
+        buckets.sweep(1_000_000);
+        assert_eq!(buckets.by_key.len(), 0, "all 1,000 tokens have been refilled");
 
         buckets.take(client("u", "a"), DebtPolicy::Reject, 2_000_000, 1).unwrap();
         buckets.sweep(2_011_000);

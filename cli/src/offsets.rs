@@ -25,7 +25,16 @@ pub(crate) fn offsets(
     timestamp: i64,
 ) -> Result<BTreeMap<i32, i64>, CliError> {
     let (offsets, unavailable) = available_offsets(cluster, topic, partitions, timestamp)?;
-    unavailable.map_or(Ok(offsets), Err)
+    if let Some(error) = unavailable {
+        return Err(error);
+    }
+
+    if let Some(index) = partitions.iter().find(|index| !offsets.contains_key(*index)) {
+        return Err(CliError::refused(format!(
+            "the broker returned no offset for partition {index}"
+        )));
+    }
+    Ok(offsets)
 }
 
 /// Like [`offsets`], but skips unavailable partitions and also returns the first such error. One

@@ -23,12 +23,14 @@ enum LineEnd {
     Cr,
 }
 
+const BZIP2_MAGIC: &[u8] = b"BZh";
+
 /// The magic bytes of compressed formats, each with its name and the command that decompresses it.
 const COMPRESSED_FORMATS: [(&[u8], &str, &str); 6] = [
     (b"\x1f\x8b", "gzip", "zcat"),
     (b"\x28\xb5\x2f\xfd", "zstd", "zstdcat"),
     (b"\xfd7zXZ\0", "xz", "xzcat"),
-    (b"BZh", "bzip2", "bzcat"),
+    (BZIP2_MAGIC, "bzip2", "bzcat"),
     (b"\x04\x22\x4d\x18", "lz4", "lz4cat"),
     (b"PK\x03\x04", "zip", "unzip -p"),
 ];
@@ -38,7 +40,7 @@ impl InputFormat {
     /// mark. Fails if the input is not lines of text.
     pub(super) fn detect(first: &[u8]) -> Result<(Self, usize), CliError> {
         if let Some((_, name, program)) =
-            COMPRESSED_FORMATS.iter().find(|(magic, ..)| first.starts_with(magic))
+            COMPRESSED_FORMATS.iter().find(|(magic, ..)| has_header(first, magic))
         {
             let hint = format!("decompress it first: {program} FILE | millrace produce TOPIC");
             return Err(
@@ -89,6 +91,19 @@ impl InputFormat {
     }
 }
 
+/// Returns whether the input starts with the header of the format that has these magic bytes.
+fn has_header(input: &[u8], magic: &[u8]) -> bool {
+    let Some(rest) = input.strip_prefix(magic) else { return false };
+    if magic != BZIP2_MAGIC {
+        return true;
+    }
+
+    // Text can start with these letters too. In bzip2, the block size follows them, and then the
+    // marker of a block or of the stream's end.
+    let [b'1'..=b'9', marker @ ..] = rest else { return false };
+    marker.starts_with(b"1AY&SY") || marker.starts_with(b"\x17\x72\x45\x38\x50\x90")
+}
+
 /// Splits a line into key and value. A line without the separator has no key.
 pub(super) fn split_key<'l>(line: &'l [u8], separator: &[u8]) -> (Option<&'l [u8]>, &'l [u8]) {
     if separator.is_empty() {
@@ -119,6 +134,11 @@ mod tests {
     }
 
     #[test]
+    fn text_may_start_like_bzip2() {
+        assert_eq!(lines(b"BZh9 is text"), [b"BZh9 is text".as_slice()]);
+    }
+
+    #[test]
     fn bytes_within_lines_stay() {
         assert_eq!(lines(b"\xff\0\n\rb\r\n"), [&b"\xff\0"[..], b"\rb\r"]);
         assert_eq!(lines(b"a\nb\xef\xbb\xbf"), [&b"a"[..], b"b\xef\xbb\xbf"]);
@@ -128,6 +148,7 @@ mod tests {
     fn compressed_and_utf16_input_is_refused_with_a_hint() {
         for (text, word) in [
             (&b"\x1f\x8b\x08"[..], "zcat"),
+            (b"BZh91AY&SY", "bzcat"),
             (b"\xff\xfea\0\n\0", "iconv"),
             (b"\xfe\xff\0a", "iconv"),
         ] {

@@ -128,6 +128,8 @@ enum LoadState {
 struct Loading {
     /// The segments whose files remain to be read, in reverse order.
     unread: Vec<Offset>,
+    /// The number of consecutive loads that failed before this one.
+    failures: u8,
     /// The file contents, kept if they must be compared with the expected entries.
     read: BTreeMap<Offset, Bytes>,
     rebuild: Option<Rebuild>,

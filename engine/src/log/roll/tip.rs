@@ -14,6 +14,8 @@ pub(crate) struct Tip {
     bytes: u64,
     first_timestamp: Option<i64>,
     created_ms: i64,
+    /// The number of batches added to this tip. It is used while the roll is still queued.
+    added_batches: usize,
 }
 
 impl Tip {
@@ -24,6 +26,7 @@ impl Tip {
             bytes: active.bytes,
             first_timestamp: active.first_timestamp,
             created_ms: active.touched_ms,
+            added_batches: 0,
         }
     }
 
@@ -41,10 +44,12 @@ impl Tip {
                 bytes: 0,
                 first_timestamp: None,
                 created_ms: now.wall.0,
+                added_batches: 0,
             };
         }
 
         self.first_timestamp.get_or_insert(header.max_timestamp);
+        self.added_batches += 1;
         self.bytes += header.bytes_total() as u64;
     }
 
@@ -72,7 +77,24 @@ impl Tip {
             || overflows_index
             || is_quarantined
             || self.is_old(now, header, spec)
-            || is_index_full(spec, active, queued_count)
+            || self.is_index_full(spec, active, queued_count)
+    }
+
+    /// Returns whether the queued batches could overfill an index of the newest segment.
+    #[inline]
+    fn is_index_full(&self, spec: &LogSpec, active: &Segment, queued_count: usize) -> bool {
+        let (offset_bytes, time_bytes, batches) = if active.base_offset == self.base {
+            (active.offset_index.bytes_total(), active.time_index.bytes_total(), queued_count)
+        } else {
+            // A roll is queued, and the new segment starts with empty indexes.
+            (0, 0, self.added_batches)
+        };
+
+        let bytes_max = spec.config.segment_index_bytes as usize;
+        // Each queued batch may add an entry, and so may the new batch and sealing the segment.
+        let new_entries = batches + 2;
+        offset_bytes + new_entries * index::OFFSET_ENTRY_BYTES > bytes_max
+            || time_bytes + new_entries * index::TIME_ENTRY_BYTES > bytes_max
     }
 
     /// Returns whether the active segment is older than `segment.ms`, less its jitter.
@@ -103,14 +125,4 @@ pub(crate) fn jitter(spec: &LogSpec, base: Offset) -> u64 {
         mixed = (mixed ^ (mixed >> shift)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
     mixed
-}
-
-/// Returns whether the queued batches could overfill an index of the active segment.
-#[inline]
-fn is_index_full(spec: &LogSpec, active: &Segment, queued_count: usize) -> bool {
-    let bytes_max = spec.config.segment_index_bytes as usize;
-    // Each queued batch may add an entry, and so may the new batch and sealing the segment.
-    let new_entries = queued_count + 2;
-    active.offset_index.bytes_total() + new_entries * index::OFFSET_ENTRY_BYTES > bytes_max
-        || active.time_index.bytes_total() + new_entries * index::TIME_ENTRY_BYTES > bytes_max
 }

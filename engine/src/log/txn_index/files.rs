@@ -21,6 +21,9 @@ use crate::segment::{TXN_INDEX_SUFFIX, file_name, parse_file_name};
 /// corresponds to a larger marker batch in it.
 pub(crate) const FILE_BYTES_MAX: u32 = 1 << 30;
 
+/// The number of consecutive failed loads after which a log with a waiting write fails.
+const LOAD_FAILURES_MAX: u8 = 8;
+
 /// Returns the base offsets of the segments with a non-empty index file, in descending order.
 fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
     let files = entries.iter().filter(|entry| has_entries(entry));
@@ -326,9 +329,34 @@ impl Log {
         self.on_aborted_loaded(now, Ok(()), ops);
     }
 
+    /// Loads the index again, or fails the log if the error persists.
+    fn retry_txn_index_load<M>(
+        &mut self,
+        earlier_failures: u8,
+        error: IoError,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        // A lack of file descriptors or memory never fails a log.
+        let failures = earlier_failures + u8::from(!is_exhausted(error));
+        if failures >= LOAD_FAILURES_MAX {
+            let dir = self.spec.dir.display();
+            self.fail(format!("reading a .txnindex in {dir} failed: {error}"));
+            return;
+        }
+
+        self.load_aborted(ops);
+        if let LoadState::Loading(loading) = &mut self.aborted.load_state {
+            loading.failures = failures;
+        }
+    }
+
     /// Fails the work that waits for the index, which cannot be read. The next use retries the
     /// load.
     fn on_txn_index_unreadable<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
+        let earlier_failures = match &self.aborted.load_state {
+            LoadState::Loading(loading) => loading.failures,
+            LoadState::Loaded | LoadState::Unloaded => 0,
+        };
         self.aborted.load_state = LoadState::Unloaded;
         self.report_exhausted("reading a .txnindex", error);
 
@@ -343,7 +371,7 @@ impl Log {
                 self.on_aborted_loaded(now, Err(error), ops);
                 // A write is waiting for the index, so the load is retried at once.
                 if self.aborted.unstored_from.is_some() {
-                    self.load_aborted(ops);
+                    self.retry_txn_index_load(earlier_failures, error, ops);
                 }
             }
             Phase::Closing { .. }

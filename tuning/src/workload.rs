@@ -77,8 +77,9 @@ impl Workload {
             partitions,
             batch_bytes: bytes_per_linger.min(count(plan.batch_bytes)).max(record_bytes),
             record_bytes,
-            consumers: count(plan.consumers * plan.groups),
-            reads: count(plan.groups),
+            // A trial always measures reads, even if the plan only writes.
+            consumers: count(plan.consumers * plan.groups).max(1),
+            reads: count(plan.groups).max(1),
             acks_all: plan.acks == -1,
             rate: if rate < f64::MAX { Some(rate_per_open_batch.ceil() as u32) } else { None },
             ..Self::default()

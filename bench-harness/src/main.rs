@@ -764,6 +764,9 @@ fn latency(args: &LatencyArgs) -> Result<()> {
 #[allow(clippy::cast_possible_truncation, reason = "bytes of a disk are far below 2^52")]
 #[allow(clippy::cast_sign_loss, reason = "an amount of data is positive")]
 fn compaction(args: &CompactionArgs) -> Result<()> {
+    ensure!(args.record_bytes > 0, "--record-bytes must be at least 1");
+    ensure!(args.records > 0, "--records must be at least 1");
+
     let mut report = new_report();
     let placement = args.placement.placement()?;
     print_line(&report.machine)?;

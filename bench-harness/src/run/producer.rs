@@ -594,8 +594,10 @@ impl Worker {
             if let Some(frame) = link.frame()? {
                 let (correlation_id, response) = read_response::<ProduceRequest>(frame, version)
                     .map_err(|error| anyhow::anyhow!("cannot decode a response: {error}"))?;
-                let request = in_flight.pop_front();
-                let request = request.filter(|sent| sent.correlation_id == correlation_id);
+                // After a mismatch the request stays in flight, and is lost with the connection.
+                let is_expected =
+                    in_flight.front().is_some_and(|sent| sent.correlation_id == correlation_id);
+                let request = if is_expected { in_flight.pop_front() } else { None };
                 let request = request
                     .ok_or_else(|| anyhow::anyhow!("received a response without a request"))?;
                 self.on_response(request, &response)?;

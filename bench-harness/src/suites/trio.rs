@@ -55,7 +55,7 @@ impl Trio {
         nodes.iter_mut().try_for_each(Server::await_response)?;
         let trio = Self { nodes };
         if !spec.is_baseline() {
-            wait_for("the cluster needs three nodes", || has_nodes(trio.nodes[0].addr(), 3))?;
+            wait_for("all three nodes", || has_nodes(trio.nodes[0].addr(), 3))?;
         }
         Ok(trio)
     }

@@ -133,7 +133,8 @@ impl FetchPlan {
         let frame_bytes = 4 + usize::try_from(field_i32(head, 0)?).context("length")?;
         let error_at = NAME_AT + self.shape.topic.len() + ERROR_AFTER_NAME;
         let code = &head[error_at..error_at + 2];
-        ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
+        let code = i16::from_be_bytes([code[0], code[1]]);
+        ensure!(code == 0, "the server returned error code {code}");
 
         let mut reader = millrace_wire::Reader::new(&head[error_at + LENGTH_AFTER_ERROR..]);
         // A compact length is encoded as the length plus one.

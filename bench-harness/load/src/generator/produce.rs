@@ -133,7 +133,8 @@ impl ProducePlan {
 
         let code =
             response.get(self.error_at..self.error_at + 2).context("the response is truncated")?;
-        ensure!(code == [0, 0], "the server returned error code {}", i16::from(code[1]));
+        let code = i16::from_be_bytes([code[0], code[1]]);
+        ensure!(code == 0, "the server returned error code {code}");
         Ok(())
     }
 }

@@ -48,8 +48,8 @@ pub struct Schedule {
     step_end: f64,
     /// When the next record is due, in seconds from the start.
     next: f64,
-    /// The remaining records of the current burst.
-    in_burst: u32,
+    /// The position of the next record within its burst.
+    in_burst: f64,
     /// The trace that replaces the steps, if any.
     playback: Option<Playback>,
 }
@@ -74,7 +74,7 @@ impl Schedule {
             step: 0,
             step_end: first.seconds,
             next: 0.0,
-            in_burst: 0,
+            in_burst: 0.0,
             playback: None,
         };
 
@@ -85,7 +85,7 @@ impl Schedule {
                 let gap = schedule.exponential();
                 schedule.advance(gap);
             }
-            Arrivals::Bursts(count) => schedule.in_burst = schedule.share_of_burst(count),
+            Arrivals::Bursts(count) => schedule.advance_in_bursts(worker as f64, count),
         }
         schedule
     }
@@ -125,20 +125,17 @@ impl Schedule {
                 let gap = self.exponential() * self.workers;
                 self.advance(gap);
             }
-            Arrivals::Bursts(count) => {
-                self.in_burst = self.in_burst.saturating_sub(1);
-                if self.in_burst == 0 {
-                    self.advance(f64::from(count.max(1)));
-                    self.in_burst = self.share_of_burst(count);
-                }
-            }
+            Arrivals::Bursts(count) => self.advance_in_bursts(self.workers, count),
         }
     }
 
-    /// Returns how many records this worker sends in a burst of `count`.
-    #[allow(clippy::cast_possible_truncation, reason = "no more than a u32")]
-    fn share_of_burst(&self, count: u32) -> u32 {
-        ((f64::from(count) / self.workers).round() as u32).max(1)
+    /// Advances by `records` records in bursts of `count`. Time passes only between bursts.
+    fn advance_in_bursts(&mut self, records: f64, count: u32) {
+        let position = self.in_burst + records;
+        self.in_burst = position % f64::from(count.max(1));
+        if position > self.in_burst {
+            self.advance(position - self.in_burst);
+        }
     }
 
     /// Advances by the time that `records` records take, which may span several steps.
@@ -203,6 +200,14 @@ mod tests {
         assert_eq!(three.len(), 2000);
         let difference = one.iter().zip(&three).map(|(a, b)| a.abs_diff(*b)).max();
         assert!(difference < Some(1000), "the same times but for rounding: {difference:?}");
+    }
+
+    #[test]
+    fn bursts_keep_the_rate_with_any_number_of_workers() {
+        let steps = [Step { rate: 100.0, seconds: 1.0 }];
+        for (count, workers) in [(1, 2), (5, 2), (10, 3)] {
+            assert_eq!(schedule_all(&steps, Arrivals::Bursts(count), workers).len(), 100);
+        }
     }
 
     #[test]

@@ -277,8 +277,8 @@ pub(crate) fn log_files() -> Vec<Vec<u8>> {
     ];
 
     let mut seeds = copied(&texts);
-    // This is a producer snapshot of version 1 with a zero checksum and no producers.
-    seeds.push(vec![0, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
+    // This is a producer snapshot of version 1 with one entry. The target fills in the checksum.
+    seeds.push([[0_u8, 1, 0, 0, 0, 0, 0, 0, 0, 1].as_slice(), [0; 46].as_slice()].concat());
     seeds.push(ShardCheckpoint::default().encode());
     seeds.push(millrace_engine::wal::format::encode(&[].into()).to_vec());
     seeds

@@ -351,6 +351,13 @@ pub(crate) fn log_files(data: &[u8]) {
     let _ = millrace_engine::producer_snapshot::decode(data);
     let _ = millrace_engine::ShardCheckpoint::decode(data);
     let _ = std::str::from_utf8(data).map(millrace_engine::segment::parse_file_name);
+
+    // A producer snapshot has a two-byte version, and then the checksum of all that follows.
+    if let Some(body) = data.get(6..) {
+        let mut repaired = data.to_vec();
+        repaired[2..6].copy_from_slice(&crc32c(body).to_be_bytes());
+        let _ = millrace_engine::producer_snapshot::decode(&repaired);
+    }
 }
 
 /// Fuzzes the record layer of an established TLS connection against that of rustls.

@@ -13,7 +13,8 @@ use millrace_replication::random::Random;
 const PARTITIONS: usize = 100_000;
 const GOAL: Goal = Goal { scope: Scope::Balance, replicas_min: 1, is_manual: false };
 
-/// Returns a cluster with three racks, or none. With 20 or 100 nodes, the racks are unequal.
+/// Returns a cluster with three racks, or none. With 20 or 100 nodes, the racks are unequal. Only
+/// the first three quarters of the nodes have replicas.
 fn cluster(nodes: i32, has_racks: bool, topics: usize) -> Cluster {
     let node = |id| Node {
         rack: has_racks.then(|| format!("rack-{}", id % 3)),
@@ -24,6 +25,7 @@ fn cluster(nodes: i32, has_racks: bool, topics: usize) -> Cluster {
 
     let mut random = Random::new(1);
     for topic in 0..topics {
+        // Each topic has its own least partition size, from 1 MiB to 2 GiB.
         let scale = 1 << (20 + random.u32() % 12);
         for _ in 0..PARTITIONS / topics {
             let first = (random.u32() >> 2).cast_signed();

@@ -172,6 +172,7 @@ impl Balancer {
 
         if mode == Mode::On {
             // A change of the leader disturbs clients and their traffic, which could cause the next.
+            // In the order of reasons, only the count of leaders comes after `Traffic`.
             let may_be_noise = status.reason >= Some(Reason::Traffic) && is_new_plan;
             if may_be_noise && self.unconfirmed_plans < CONFIRMING_ROUNDS {
                 self.unconfirmed_plans += 1;
@@ -216,7 +217,8 @@ const fn goal(scope: Scope) -> Goal {
     Goal { scope, replicas_min: 1, is_manual: false }
 }
 
-/// Elects the preferred leaders, on which all plans are based.
+/// Elects the preferred leaders, on which all plans are based. A partition that already has an
+/// action in `taken` is skipped.
 fn elections(survey: &Survey<'_>, taken: &[Action]) -> Vec<Action> {
     let displaced = survey.partitions.iter().filter(|(topic, partition)| {
         partition.replicas.first() != Some(&partition.leader)
@@ -227,7 +229,8 @@ fn elections(survey: &Survey<'_>, taken: &[Action]) -> Vec<Action> {
     actions.take(LEADER_CHANGES_MAX).collect()
 }
 
-/// Removes the marks of the moves that have ended or were replaced.
+/// Removes the marks of the moves that have ended or were replaced. A partition that already has an
+/// action in `taken` is skipped.
 fn stale_marks(image: &Image, taken: &[Action]) -> Vec<Action> {
     let stale = automatic_move::marked(image).filter(|(topic, partition)| {
         !automatic_move::is_in_flight(image, &topic.name, partition)

@@ -164,7 +164,8 @@ impl Node {
         Self { is_registered: false, availability: Availability::Down, ..Self::new(id) }
     }
 
-    /// Returns the disks among which the node chooses for a new replica.
+    /// Returns the disks among which the node chooses for a new replica. It prefers roomy disks,
+    /// and then those that are not nearly full.
     pub(crate) fn receiving_disks(&self) -> impl Iterator<Item = &Disk> {
         let open = self.disks.iter().filter(|disk| !disk.is_cordoned);
         let rank = |disk: &Disk| (disk.has_room(0), disk.is_roomy(0));

@@ -198,6 +198,7 @@ pub fn plan(cluster: &Cluster, goal: Goal) -> Plan {
     Plan { moves: layout.moves(), obstacles }
 }
 
+/// Balances a layer until a pass changes nothing.
 fn even_out(mut layer: Layer<'_, '_>) {
     for _ in 0..PASSES_MAX {
         let steps = layer.steps();

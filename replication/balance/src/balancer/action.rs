@@ -99,6 +99,7 @@ impl Action {
         match &self.change {
             Change::Move { to, .. } => {
                 let mut records = reassign(Some(to.clone()));
+                // Only a move that adds a replica stays in flight, and so needs a mark.
                 if !records.is_empty() && to.iter().any(|id| !self.partition.replicas.contains(id))
                 {
                     records.insert(0, automatic_move::mark(&self.topic, index, Some(to)));

@@ -93,6 +93,7 @@ impl InFlight {
             && added.iter().all(|id| self.receiving.get(id).is_none_or(has_capacity))
     }
 
+    /// Counts a move that copies `size` bytes from `leader` to each of `added`.
     fn add(&mut self, leader: BrokerId, added: &[BrokerId], size: u64) {
         self.count += 1;
         for id in added {

@@ -44,6 +44,7 @@ struct Traffic {
 }
 
 impl Traffic {
+    /// Records a reported rate, and moves the average towards the median of the recent rates.
     fn add(&mut self, rate: u64) {
         self.recent[self.reports % RECENT_REPORTS] = rate;
         self.reports += 1;
@@ -154,6 +155,7 @@ impl History {
         changed_in + STUCK_ROUNDS <= self.round
     }
 
+    /// Records that a replica of this size is leaving a log directory.
     pub(super) fn observe_departure(&mut self, directory: Uuid, id: PartitionId, bytes: u64) {
         let departure = Departure { bytes, seen_in: self.round };
         self.departures.entry(directory).or_default().insert(id, departure);

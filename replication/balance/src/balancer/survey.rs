@@ -71,6 +71,8 @@ impl<'a> Survey<'a> {
         survey
     }
 
+    /// Adds a partition with the replicas that it has once its move has ended. This also updates
+    /// the nodes' holdings, the balancer's moves in flight and the reason to pause.
     fn add_partition(
         &mut self,
         topic_number: usize,
@@ -131,6 +133,8 @@ impl<'a> Survey<'a> {
         self.partitions.push((topic, partition));
     }
 
+    /// Adds the nodes, and pauses the balancer if their states require it. All partitions must have
+    /// been added, because this consumes the holdings.
     fn add_nodes(&mut self, round: &Round, history: &mut History) {
         let drained = placement::drained_nodes(self.image);
         let epochs: BTreeMap<_, _> =
@@ -172,6 +176,7 @@ impl<'a> Survey<'a> {
             self.cluster.nodes.push(node);
         }
 
+        // A single node that has exceeded the timeout is replaced, which needs no pause.
         match down[..] {
             [] | [(_, Role::Leaving)] => {}
             [(id, _)] => self.pause = Some(Pause::Restarting(id)),

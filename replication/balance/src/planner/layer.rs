@@ -62,6 +62,7 @@ impl<'a, 'c> Layer<'a, 'c> {
         let has_share = |node: &usize| {
             let is_usable = match layout.nodes[*node].availability {
                 Availability::Open | Availability::NearlyFull => true,
+                // A node that takes no new replicas can still lead those that it has.
                 Availability::Closed => unit == Unit::Leader,
                 Availability::Down => false,
             };
@@ -160,12 +161,14 @@ impl<'a, 'c> Layer<'a, 'c> {
         }
 
         let at_source = self.topic_count(topic, from);
-        at_source > self.topic_count(topic, to)
-            && (at_source > 1
+        let keeps_rack_count = || {
+            at_source > 1
                 || !self.needs_all_racks(topic)
                 || self.layout.racks[from] == self.layout.racks[to]
                 || self.topic_count_in_rack(topic, from) > 1
-                || self.topic_count_in_rack(topic, to) == 0)
+                || self.topic_count_in_rack(topic, to) == 0
+        };
+        at_source > self.topic_count(topic, to) && keeps_rack_count()
     }
 
     /// Whether `to` has room for anything that `from` holds.
@@ -249,6 +252,7 @@ pub(super) struct Failures {
 }
 
 impl Failures {
+    /// Whether `partner` need not be tried, because it or enough nodes of its rack have failed.
     pub(super) fn rule_out(&self, layer: &Layer<'_, '_>, partner: usize) -> bool {
         let failed = self.by_rack.get(&layer.layout.racks[partner]);
         failed.is_some_and(|nodes| nodes.len() >= layer.effort || nodes.contains(&partner))

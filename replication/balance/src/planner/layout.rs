@@ -12,6 +12,8 @@ use crate::cluster::{Cluster, Disk, Node, ROOMY_PERCENT, Role};
 
 /// Replicas leave a disk that is at least this full.
 pub(super) const FILLING_PERCENT: u64 = 80;
+/// A disk that is fuller than another by less than this many points counts as equally full.
+const SIMILAR_PERCENT: u64 = 2;
 
 /// The disk space of a node during the plan.
 struct Space<'a> {
@@ -58,6 +60,7 @@ impl<'a> Layout<'a> {
         let mut spaces: Vec<_> = cluster.nodes.iter().map(Space::of).collect();
         let mut indexes: BTreeMap<_, _> = nodes.iter().map(|node| node.id).zip(0..).collect();
 
+        // An unregistered node loses its replicas, unless the plan only drains other nodes.
         let role = if goal.scope == Scope::Drain { Role::Drained } else { Role::Leaving };
         let mut index_of = |id| {
             *indexes.entry(id).or_insert_with(|| {
@@ -160,12 +163,16 @@ impl<'a> Layout<'a> {
         let percent = |disk: &&Disk| disk.percent(disk.used().saturating_sub(departing));
         let source_percent = || source.disks.iter().map(percent).max().unwrap_or(0);
 
-        (self.is_open(to, bytes) || (self.goal.is_manual && self.stays_below(to, bytes, 100)))
+        let may_receive =
+            self.is_open(to, bytes) || (self.goal.is_manual && self.stays_below(to, bytes, 100));
+        may_receive
             && (self.stays_below(to, bytes, ROOMY_PERCENT)
-                || self.stays_below(to, bytes, source_percent() + 2))
+                || self.stays_below(to, bytes, source_percent() + SIMILAR_PERCENT))
     }
 
-    /// Whether an optional move may take a replica from one node to another.
+    /// Whether an optional move may take a replica from one node to another. A repair or a drain
+    /// only redirects the replicas that it has added. A replica that relieves a filling disk needs
+    /// a roomy node that did not have one before.
     pub(super) fn can_move(&self, partition: usize, from: usize, to: usize) -> bool {
         let size = self.sizes[partition];
         let is_relief = matches!(self.reasons[partition], Some(Reason::FillingDisk(_)));
@@ -229,6 +236,7 @@ impl<'a> Layout<'a> {
         position.expect("the node has a replica")
     }
 
+    /// Marks a partition as changed, and keeps the most urgent of its reasons.
     fn record(&mut self, partition: usize, reason: Reason) {
         debug_assert!(!self.is_pinned(partition));
         let recorded = self.reasons[partition].get_or_insert(reason);
@@ -256,6 +264,7 @@ impl<'a> Layout<'a> {
             && self.replicas[partition].len() == self.cluster.partitions[partition].replicas.len()
     }
 
+    /// Returns a move for each partition whose replicas or preferred leader have changed.
     pub(super) fn moves(&self) -> Vec<Move> {
         let moves = self.reasons.iter().enumerate().filter_map(|(partition, reason)| {
             let reason = (*reason)?;

@@ -99,6 +99,7 @@ fn required_destination(
     destination(layer, partition, from, is_last_resort).or(open)
 }
 
+/// Takes a replica off the leaving node `from`, or returns why it must stay.
 fn evacuate(layer: &mut Layer<'_, '_>, partition: usize, from: usize) -> Result<(), Shortage> {
     let layout = layer.layout();
     let reason = Reason::Leaving(layout.nodes[from].id);

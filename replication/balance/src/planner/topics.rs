@@ -51,6 +51,7 @@ pub(super) fn spread(layer: &mut Layer<'_, '_>) {
 }
 
 impl Spread<'_, '_, '_> {
+    /// Replaces the shares with those of `topic`.
     fn begin(&mut self, topic: usize) {
         for share in self.shares.iter_mut().filter(|share| !share.partitions.is_empty()) {
             share.partitions.clear();
@@ -74,6 +75,7 @@ impl Spread<'_, '_, '_> {
         self.shares[node].partitions.len()
     }
 
+    /// Returns the key by which `order` is sorted. The node's totals break ties between shares.
     fn rank(&self, node: usize) -> impl Ord + use<> {
         let load = if self.has_weight { self.layer.load(node) } else { 0 };
         (self.count(node), load, self.layer.count(node), node)
@@ -124,6 +126,7 @@ impl Spread<'_, '_, '_> {
     }
 
     /// Shifts the unit that best evens out the two nodes' loads of the topic, if any may go.
+    /// Returns whether one did. `from` must have more units of the topic than `to`.
     fn shift_best(&mut self, from: usize, to: usize, reason: Reason) -> bool {
         let surplus = self.shares[from].load.saturating_sub(self.shares[to].load);
         let ideal = surplus / (self.count(from) - self.count(to)) as u64;
@@ -169,7 +172,8 @@ impl Spread<'_, '_, '_> {
     }
 
     /// A leadership can go only to another replica, so relieving `start` may need a chain of nodes,
-    /// each of which passes one on. This is a breadth-first search for the shortest chain.
+    /// each of which passes one on. This is a breadth-first search for the shortest chain. Returns
+    /// whether it found and applied one.
     fn shift_along_chain(&mut self, start: usize, reason: Reason) -> bool {
         // Each node that was reached has its predecessor, and the position of the unit there.
         let mut links = vec![None; self.shares.len()];

@@ -17,6 +17,10 @@ const NEGLIGIBLE_BYTES: u64 = 64 << 10;
 const NEGLIGIBLE_TRAFFIC: u64 = 16 << 10;
 /// An exchange must carry at least the average weight divided by this.
 const USEFUL_RATIO: u64 = 16;
+/// The margin of an exchange is at least the gap between its two nodes divided by this.
+const MARGIN_RATIO: u64 = 5;
+/// Nodes are nearly idle if their mean load is at most this many times the least tolerance.
+const IDLE_FACTOR: u64 = 8;
 
 /// How much one exchange may carry.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +71,7 @@ struct Totals<'t, 'a, 'c> {
     reason: Reason,
 }
 
+/// Makes one pass over the loads of a layer, and then over its counts.
 pub(super) fn even_out(layer: &mut Layer<'_, '_>) {
     let mut nodes = layer.nodes.clone();
     if nodes.len() < 2 {
@@ -84,6 +89,7 @@ pub(super) fn even_out(layer: &mut Layer<'_, '_>) {
     }
 
     let units: usize = nodes.iter().map(|node| totals.layer.count(*node)).sum();
+    // No count crosses the mean at first. The second round evens out what remains.
     for mean_count in [Some(units / nodes.len()), None] {
         nodes.sort_by_key(|node| Reverse(totals.layer.count(*node)));
         for &node in &nodes {
@@ -128,6 +134,7 @@ impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
         }
     }
 
+    /// Lists a unit as held by `from`. A leadership is listed once for each follower.
     fn add_held(&mut self, partition: usize, from: usize) {
         if self.layer.unit == Unit::Replica {
             return self.held[from].push(partition);
@@ -209,7 +216,8 @@ impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
             Reach::Halfway => deviation.min(gap / 2) + self.tolerance,
             Reach::Closer => gap,
         };
-        wanted.min(gap.saturating_sub(self.tolerance.max(gap / 5)))
+        let margin = self.tolerance.max(gap / MARGIN_RATIO);
+        wanted.min(gap.saturating_sub(margin))
     }
 
     /// Returns the selected units that may be shifted: those without cost first, then the heaviest.
@@ -230,6 +238,7 @@ impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
             && self.layer.keeps_spread(partition, pair.from, pair.to)
     }
 
+    /// Shifts units in one direction, as far as the limit for the node `outlier` allows.
     fn give(&mut self, outlier: usize, pair: Pair, reach: Reach) {
         let useful = self.useful_weight..=self.limit(outlier, pair, reach);
         let is_useful = |unit: usize| {
@@ -245,6 +254,8 @@ impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
         }
     }
 
+    /// Exchanges heavy units of `pair.from` for lighter ones of `pair.to`, as far as the limit for
+    /// the node `outlier` allows.
     fn swap(&mut self, outlier: usize, pair: Pair, reach: Reach) {
         let heavy = self.candidates(pair, |unit| self.layer.weights[unit] >= self.useful_weight);
         if heavy.is_empty() {
@@ -331,7 +342,7 @@ impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
     /// Whether a unit is cheap to shift, and takes neither node's load beyond the tolerance.
     fn is_negligible(&self, partition: usize, pair: Pair) -> bool {
         let weight = self.layer.weights[partition];
-        let is_nearly_idle = self.mean <= 8 * self.negligible;
+        let is_nearly_idle = self.mean <= IDLE_FACTOR * self.negligible;
         weight == 0
             || (weight <= self.negligible
                 && (is_nearly_idle || weight <= self.tolerance / USEFUL_RATIO)

@@ -173,6 +173,7 @@ impl Rig {
                 ..PartitionChangeRecord::none(TOPIC, index)
             }
             .into()]);
+            // The three target replicas precede those that are being removed.
             self.reassign(index, replicas[..3].to_vec());
         }
     }

@@ -237,7 +237,8 @@ fn extreme_figures_do_not_overflow() {
     assert_ne!(plan(&cluster, BALANCE).moves, []);
 }
 
-/// Returns a cluster with skewed sizes and arbitrary replicas.
+/// Returns a cluster with skewed sizes and arbitrary replicas. Each topic has up to 1, 4 or 24
+/// partitions, and may leave the last node unused.
 fn disordered(racks: &str, seed: u64) -> Cluster {
     let mut random = Random::new(seed);
     let mut cluster = nodes(racks);

@@ -49,6 +49,8 @@ pub(crate) const EPOCH_FIRST: i32 = 1;
 
 /// The name of the group type and of its protocol type.
 pub(crate) const TYPE: &str = "consumer";
+/// The initial state of the 64-bit FNV-1a hash.
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// The state of a consumer group, with Kafka's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -388,8 +390,7 @@ impl ConsumerGroup {
         assert_eq!(seen.len(), self.holders.len(), "{name}: holders without members");
 
         for (instance, id) in &self.statics {
-            let member_instance =
-                self.members.get(id).and_then(|member_instance| member_instance.instance.as_ref());
+            let member_instance = self.members.get(id).and_then(|member| member.instance.as_ref());
             assert_eq!(member_instance, Some(instance), "{name}: instance map");
         }
     }
@@ -404,7 +405,7 @@ fn partitions(held: &HeldPartitions) -> impl Iterator<Item = PartitionId> {
 /// Computes the hash for [`ConsumerGroup::subscription_hash`]: FNV-1a over the name, id and
 /// partition count of each existing topic. The names must be sorted.
 pub(crate) fn topics_hash<'a>(names: impl Iterator<Item = &'a str>, image: &Image) -> i64 {
-    let mut hasher = Fnv(0xcbf2_9ce4_8422_2325);
+    let mut hasher = Fnv(FNV_OFFSET_BASIS);
     let mut count = 0;
     for topic in names.filter_map(|name| image.topic(name)) {
         count += 1;

@@ -87,6 +87,7 @@ impl Group {
         for record in records {
             change.add(record);
         }
+        // Only a change of the group's epoch or type is a rebalance.
         let Some((group_type, _)) = change.epoch.filter(|new| *new != self.type_and_epoch()) else {
             return;
         };

@@ -119,6 +119,7 @@ impl GroupCoordinator {
     }
 
     /// Rejects the heartbeat of an established member whose group is missing, with Kafka's message.
+    /// `epoch` is the member epoch, and `kind` names the group type in the message.
     pub(crate) fn check_exists(&self, name: &str, kind: &str, epoch: i32) -> Result<(), Refusal> {
         if epoch > 0 && self.groups.get(name).is_none_or(Group::has_no_state) {
             return Err(refusal(

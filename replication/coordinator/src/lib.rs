@@ -440,8 +440,14 @@ impl GroupCoordinator {
                     if has_generation { Err(ErrorCode::IllegalGeneration) } else { Ok(()) };
                 self.commit(ticket, &request, if_missing, Committer::Transaction(producer));
             }
-            (GroupRequest::Fetch(request), _) => self.fetch_offsets(ticket, &request, false),
-            (GroupRequest::FetchStable(request), _) => self.fetch_offsets(ticket, &request, true),
+            (GroupRequest::Fetch(request), _) => {
+                let needs_stable = false;
+                self.fetch_offsets(ticket, &request, needs_stable);
+            }
+            (GroupRequest::FetchStable(request), _) => {
+                let needs_stable = true;
+                self.fetch_offsets(ticket, &request, needs_stable);
+            }
             (GroupRequest::DeleteOffsets(request), _) => self.delete_offsets(ticket, &request),
             (GroupRequest::ConsumerHeartbeat(request, requester), _) => {
                 self.consumer_heartbeat(ticket, &request, &requester);
@@ -665,7 +671,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Removes an empty classic group from memory and appends its tombstones.
+    /// Removes an empty classic group from memory and appends its tombstones. `ticket` is `None` if
+    /// the group has expired.
     fn delete_empty(&mut self, group_id: &str, ticket: Option<Ticket>) {
         let Some(mut group) = self.groups.remove(group_id) else {
             debug_assert!(false, "{group_id} does not exist");
@@ -902,21 +909,21 @@ impl GroupCoordinator {
                 continue;
             }
 
-            let records = group.expired(&self.cx);
+            let tombstones = group.expired(&self.cx);
             let is_expired = group.has_no_members()
                 && group.pending.is_empty()
                 && group.queue.is_idle()
-                && records.len() == group.offsets.len();
+                && tombstones.len() == group.offsets.len();
 
-            if !records.is_empty() {
-                group.emit(&mut self.cx, EventKind::OffsetsExpired(records.len()));
+            if !tombstones.is_empty() {
+                group.emit(&mut self.cx, EventKind::OffsetsExpired(tombstones.len()));
             }
             if is_expired && !group.is_classic() {
                 self.delete_non_classic(&name, None);
             } else if is_expired {
                 self.delete_empty(&name, None);
-            } else if !records.is_empty() {
-                self.cx.append(records, Continuation::Nothing);
+            } else if !tombstones.is_empty() {
+                self.cx.append(tombstones, Continuation::Nothing);
             }
         }
     }

@@ -32,6 +32,7 @@ impl MemberList {
         self.reports
     }
 
+    /// Adds a group's members while the list has room, and subtracts their sizes in memory.
     fn extend(&mut self, group: &str, mut members: impl Iterator<Item = MemberReport>) {
         while self.bytes_left > 0
             && let Some(member) = members.next()

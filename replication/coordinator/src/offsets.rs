@@ -293,8 +293,8 @@ impl Group {
 
         let mut response = commit_response(request, ErrorCode::None);
         let mut records = Vec::new();
-        for (topic, result) in request.topics.iter().zip(&mut response.topics) {
-            for (partition, result) in topic.partitions.iter().zip(&mut result.partitions) {
+        for (topic, topic_result) in request.topics.iter().zip(&mut response.topics) {
+            for (partition, result) in topic.partitions.iter().zip(&mut topic_result.partitions) {
                 let epoch = request.generation_id_or_member_epoch;
                 if let Some(member) = &stale_member
                     && !held_in_epoch(member, topic.topic_id, partition.partition_index, epoch)
@@ -326,8 +326,9 @@ impl Group {
             _ if records.is_empty() => cx.reply(ticket, GroupResponse::Committed(response)),
             Committer::Client(_) => cx.append(records, Continuation::Commit { ticket, response }),
             Committer::Transaction(producer) => {
+                let (producer_id, _) = producer;
                 let continuation =
-                    Continuation::CommitInTransaction { ticket, response, producer_id: producer.0 };
+                    Continuation::CommitInTransaction { ticket, response, producer_id };
                 cx.append_as(Some(producer), records, continuation);
             }
         }

@@ -273,7 +273,8 @@ impl GroupCoordinator {
                 Err(refusal(ErrorCode::InvalidGroupId, "The group id is invalid."))
             }
             ShareRequest::AlterOffsets(request) => {
-                find_group(true)?.alter_offsets(&cx.image, ticket, request)
+                let may_create = true;
+                find_group(may_create)?.alter_offsets(&cx.image, ticket, request)
             }
             ShareRequest::DeleteOffsets(request) => {
                 self.share_group(name)?.delete_offsets(&cx.image, ticket, request)

@@ -291,6 +291,7 @@ impl<S: Schema> Stored<S> {
     /// Returns the tombstones of a group without members. `last` has those of the metadata and the
     /// topics, whose order depends on the group type.
     pub(crate) fn tombstones(&self, last: [StoredRecord<S>; 2]) -> Vec<StoredRecord<S>> {
+        // Any assignment that remains has no member, and must be deleted too.
         let ids = self.currents.keys().chain(self.targets.keys());
         let orphans = ids.flat_map(StoredRecord::member_tombstones);
         orphans.chain([StoredRecord::TargetEpoch(None)]).chain(last).collect()

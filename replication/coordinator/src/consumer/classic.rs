@@ -96,7 +96,8 @@ impl Planner<'_> {
     /// Returns the member that a JoinGroup request refers to. A new member gets `id`.
     fn find_classic(&self, request: &JoinGroupRequest, id: &str) -> Result<Sender, ErrorCode> {
         let Some(instance) = &request.group_instance_id else {
-            let member = self.member(id, true).map_err(|refusal| refusal.error)?;
+            let joins = true;
+            let member = self.member(id, joins).map_err(|refusal| refusal.error)?;
             return Ok(Sender { member, replaced: None });
         };
 

@@ -75,6 +75,7 @@ pub(crate) fn upgraded(
         }
     }
 
+    // The topic hash and the time of the assignment are 0, because neither has been computed.
     upgraded.replay(&ConsumerGroup::epoch_record(generation, 0));
     upgraded.replay(&ConsumerGroup::target_epoch_record(generation, 0));
     Some(upgraded)

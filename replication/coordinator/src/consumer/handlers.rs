@@ -40,7 +40,8 @@ impl GroupCoordinator {
     /// Calls `make` with a planner for the group. Returns `None` unless it is a consumer group.
     fn plan<R>(&self, name: &Arc<str>, make: impl FnOnce(&Planner<'_>) -> R) -> Option<R> {
         let group = self.groups.get(name)?.consumer.as_deref()?;
-        Some(make(&self.planner(name, group, false)))
+        let is_new = false;
+        Some(make(&self.planner(name, group, is_new)))
     }
 
     fn planner<'a>(
@@ -98,7 +99,8 @@ impl GroupCoordinator {
         new_id: &str,
     ) -> Result<Outcome, Refusal> {
         if let Some(group) = self.groups.get(name).and_then(|group| group.consumer.as_deref()) {
-            let planner = self.planner(name, group, false);
+            let is_new = false;
+            let planner = self.planner(name, group, is_new);
             return heartbeat_outcome(&planner, ticket, request, requester, new_id);
         }
 

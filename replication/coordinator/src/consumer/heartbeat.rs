@@ -129,13 +129,14 @@ pub(crate) struct Change {
 enum RegexChange {
     Unchanged,
     /// The expression was removed, or the topics of the new one are already known.
-    RegexMatches,
+    Resolved,
     /// The new expression must still be matched against the topics.
     Unresolved,
 }
 
 impl Planner<'_> {
-    /// Plans the change for a heartbeat that passed [`check`] and is not a leave.
+    /// Plans the change for a heartbeat that passed [`check`] and is not a leave. `new_id` is the
+    /// member id for a sender that has none.
     pub(crate) fn heartbeat(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
@@ -214,7 +215,7 @@ impl Planner<'_> {
 
         let regex_change = self.change_regex(before, &updated, &mut records)?;
         let topics_changed = before.topics != updated.topics;
-        let must_bump = topics_changed || regex_change == RegexChange::RegexMatches;
+        let must_bump = topics_changed || regex_change == RegexChange::Resolved;
         let epoch = self.change_epoch(sender, &updated, must_bump, &mut records);
         let (target_epoch, target) = self.change_target(sender, &updated, epoch, &mut records);
 
@@ -275,16 +276,12 @@ impl Planner<'_> {
         }
 
         if new.is_empty() {
-            return Ok(RegexChange::RegexMatches);
+            return Ok(RegexChange::Resolved);
         }
         // An expression that another member uses has been validated already.
         if self.group.regex_count(new) > 0 {
             let is_resolved = self.group.regexes.contains_key(new);
-            return Ok(if is_resolved {
-                RegexChange::RegexMatches
-            } else {
-                RegexChange::Unresolved
-            });
+            return Ok(if is_resolved { RegexChange::Resolved } else { RegexChange::Unresolved });
         }
         if !pattern::is_valid(new) {
             let message =

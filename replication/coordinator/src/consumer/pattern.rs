@@ -109,7 +109,7 @@ fn translate(expression: &str) -> Option<String> {
 
     while let Some(next) = rest.chars().next() {
         let after_next = &rest[next.len_utf8()..];
-        let repetition = repetition_bytes(rest);
+        let operator_bytes = repetition_bytes(rest);
         rest = match next {
             '\\' => translate_escape(rest, &mut out)?,
             '[' => translate_set(after_next, &mut out)?,
@@ -119,25 +119,25 @@ fn translate(expression: &str) -> Option<String> {
                 after_next
             }
             // In RE2, a brace that starts no repetition is a literal.
-            '{' if repetition == 0 => {
+            '{' if operator_bytes == 0 => {
                 out.push_str("\\{");
                 after_next
             }
             _ => {
-                let bytes = repetition.max(next.len_utf8());
+                let bytes = operator_bytes.max(next.len_utf8());
                 out.push_str(&rest[..bytes]);
                 &rest[bytes..]
             }
         };
 
         // A repetition operator was just copied to the end of `out`, where its counts are checked.
-        let mut counts = out[out.len() - repetition..].split(|c: char| !c.is_ascii_digit());
+        let mut counts = out[out.len() - operator_bytes..].split(|c: char| !c.is_ascii_digit());
         let is_too_large =
             |count: &str| count.parse::<u32>().is_ok_and(|count| count > REPEATS_MAX);
-        if repetition > 0 && (follows_repetition || counts.any(is_too_large)) {
+        if operator_bytes > 0 && (follows_repetition || counts.any(is_too_large)) {
             return None;
         }
-        follows_repetition = repetition > 0;
+        follows_repetition = operator_bytes > 0;
     }
     Some(out)
 }
@@ -197,7 +197,8 @@ fn translate_escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     Some(rest)
 }
 
-/// Parses a class escape such as `\d`, and returns it in the form used inside brackets.
+/// Parses a class escape such as `\d`, and returns it in the form used inside brackets. The
+/// remaining text is returned too.
 fn escaped_set(text: &str) -> Option<(String, &str)> {
     let letter = text.strip_prefix('\\')?.chars().next()?;
     let rest = &text[1 + letter.len_utf8()..];

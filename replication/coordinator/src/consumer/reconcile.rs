@@ -123,11 +123,11 @@ impl Reconcile<'_> {
 
             let is_held = |partition: &i32| held.is_some_and(|held| held.contains_key(partition));
             for partition in target.iter().filter(|partition| !is_held(partition)) {
-                let is_own = member
+                let is_being_revoked = member
                     .pending
                     .get(&topic)
                     .is_some_and(|pending| pending.contains_key(partition));
-                if is_own || !is_taken(topic, *partition) {
+                if is_being_revoked || !is_taken(topic, *partition) {
                     added.entry(topic).or_default().insert(*partition);
                 } else {
                     has_unreleased = true;

@@ -71,7 +71,8 @@ fn pools(members: &[&Subscriber<'_>]) -> Vec<Pool> {
 }
 
 /// Spreads partitions over members that all subscribe to them. `held` has each member's previous
-/// partitions.
+/// partitions. It must have at least one member. The result has the new partitions in the same
+/// order.
 fn spread(partitions: &[PartitionId], mut held: Vec<Vec<PartitionId>>) -> Vec<Vec<PartitionId>> {
     let members_per_partition = held.len().div_ceil(partitions.len().max(1));
     let slots = members_per_partition * partitions.len();
@@ -102,6 +103,7 @@ fn spread(partitions: &[PartitionId], mut held: Vec<Vec<PartitionId>>) -> Vec<Ve
     // The remaining slots go to the least loaded members.
     let mut by_load: BTreeSet<(usize, usize)> = held.iter().map(Vec::len).zip(0..).collect();
     for (partition, slots_left) in free_slots {
+        // If the only slot of a partition is free, no member can have it, which saves the search.
         let lacks = |(_, member): &(usize, usize)| {
             members_per_partition == 1 || !held[*member].contains(&partition)
         };

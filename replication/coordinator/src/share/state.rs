@@ -169,7 +169,7 @@ impl ShareGroup {
         image: &Image,
     ) -> Option<Record> {
         let name = |id: &Uuid| image.topic_by_id(*id).map(|topic| topic.name.to_string());
-        let write = |topics: &Target| {
+        let to_stored = |topics: &Target| {
             let topics = topics.iter().filter(|(_, indexes)| !indexes.is_empty()).filter_map(
                 |(id, indexes)| {
                     let partitions = indexes.iter().copied().collect();
@@ -181,8 +181,8 @@ impl ShareGroup {
         let deleting = |id: &Uuid| Some(TopicInfo { topic_id: *id, topic_name: name(id)? });
 
         let value = Topics {
-            initializing_topics: write(&partitions.initializing),
-            initialized_topics: write(&partitions.initialized),
+            initializing_topics: to_stored(&partitions.initializing),
+            initialized_topics: to_stored(&partitions.initialized),
             deleting_topics: partitions.deleting.iter().filter_map(deleting).collect(),
         };
 

@@ -206,6 +206,7 @@ impl<'m, 'a> Plan<'m, 'a> {
             loads.insert(Load { tasks: old.tasks + 1, ..old });
         }
 
+        // The value is an assignment epoch, which a target does not use.
         self.targets[member].insert((role, task), 0);
         self.copies.entry(task).or_default().push(member);
     }

@@ -359,14 +359,15 @@ impl Plan<'_> {
             None => (stored.target_epoch(), stored.targets.get(&self.stored_id)),
         };
 
-        let others = |task| {
+        let other_holders = |task| {
             let holders =
                 self.group.holders.of(task).iter().filter(|(id, _)| *id != self.stored_id);
             holders.filter_map(|(id, role)| {
-                Some((*role, stored.members.get(id)?.process_id == self.member.process_id))
+                let is_same_process = stored.members.get(id)?.process_id == self.member.process_id;
+                Some((*role, is_same_process))
             })
         };
-        let current = before.step(target_epoch, target, owned, others);
+        let current = before.step(target_epoch, target, owned, other_holders);
 
         if stored.currents.get(&self.id) != Some(&current) {
             self.records.push(Record::Current(Arc::clone(&self.id), Some(current.clone())));
@@ -540,6 +541,7 @@ fn owned(request: &Request) -> Option<Tasks<'_>> {
         standby: request.standby_tasks.as_ref()?,
         warmup: request.warmup_tasks.as_ref()?,
     };
+    // A request has no assignment epochs, so each task gets 0.
     Some(tasks::read(lists, 0).collect())
 }
 

@@ -134,11 +134,11 @@ impl Layout {
             return Ok(Self { problem, ..layout });
         }
 
-        let tasks: i64 =
+        let task_count: i64 =
             subtopologies.iter().map(|subtopology| i64::from(counts.tasks(subtopology))).sum();
-        if tasks > TASKS_MAX {
+        if task_count > TASKS_MAX {
             return Err(invalid_topology(format!(
-                "The topology has {tasks} tasks, and the limit is {TASKS_MAX}."
+                "The topology has {task_count} tasks, and the limit is {TASKS_MAX}."
             )));
         }
 

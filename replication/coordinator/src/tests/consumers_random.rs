@@ -18,6 +18,8 @@ use super::consumers::{heartbeat_request, joining};
 use super::*;
 
 const TOPICS: [&str; 3] = ["t", "u", "w"];
+/// The default session timeout of consumer groups.
+const SESSION_TIMEOUT_MS: u64 = 45_000;
 
 #[derive(Default)]
 struct Client {
@@ -166,7 +168,7 @@ impl Run {
     fn check_holders(&self) {
         let mut seen = BTreeMap::new();
         for client in &self.clients {
-            if self.bench.now_ms - client.last_response_ms >= 45_000 {
+            if self.bench.now_ms - client.last_response_ms >= SESSION_TIMEOUT_MS {
                 continue;
             }
             for partition in &client.owned {
@@ -237,7 +239,7 @@ impl Run {
     fn expire(&mut self) {
         let now = self.bench.now_ms;
         for client in &mut self.clients {
-            if client.epoch > 0 && now - client.last_response_ms >= 45_000 {
+            if client.epoch > 0 && now - client.last_response_ms >= SESSION_TIMEOUT_MS {
                 client.epoch = 0;
                 client.owned.clear();
             }

@@ -131,6 +131,7 @@ impl Bench {
 }
 
 fn commit(bench: &mut Bench, group: &str, topic: &str, partition: i32, offset: i64) {
+    // Without a member id and a generation, the commit comes from outside the group.
     let mut request = commit_request("", -1, offset);
     group.clone_into(&mut request.group_id);
     topic.clone_into(&mut request.topics[0].name);

@@ -33,6 +33,8 @@ const RESERVED_PRODUCER_IDS: i64 = 1 << 36;
 const SCATTERED_PRODUCER_IDS: u64 = 1 << 46;
 pub(crate) const MIRRORS_MAX: usize = 100;
 pub(crate) const NAME_BYTES_MAX: usize = 64;
+/// A longer cluster id of a source is not stored.
+const CLUSTER_ID_BYTES_MAX: usize = 255;
 
 /// The brokers' latest reports. A new controller starts without any, and waits for the next ones.
 #[derive(Debug, Default)]
@@ -88,6 +90,7 @@ impl Controller {
         }
     }
 
+    /// Returns the reports on a mirror, after discarding the outdated ones.
     fn reports_of(&mut self, mirror: &Mirror, now_ms: u64) -> &mut Reports {
         let reports = self.reports.entry(mirror.name.clone()).or_default();
         reports.advance(mirror, now_ms);
@@ -147,6 +150,7 @@ fn check_settings(image: &Image, settings: &Settings) -> Result<(), MirrorError>
     }
 }
 
+/// Checks that every broker with a listener supports mirrors.
 fn check_brokers(image: &Image) -> Result<(), MirrorError> {
     let mut brokers = image.brokers().filter(|broker| !broker.endpoints.is_empty());
     match brokers.find(|broker| !broker.features.contains(&feature())) {
@@ -218,7 +222,8 @@ fn on_report(
         && let Some(discovery) = &mut report.discovery
     {
         if mirror.source_cluster_id.is_none() {
-            mirror.source_cluster_id = discovery.cluster_id.take().filter(|id| id.len() < 256);
+            mirror.source_cluster_id =
+                discovery.cluster_id.take().filter(|id| id.len() <= CLUSTER_ID_BYTES_MAX);
             if mirror.source_cluster_id.is_some() {
                 records.push(mirror.record());
             }

@@ -12,6 +12,8 @@ use crate::MirrorError;
 
 /// The size limit of the settings as JSON. It keeps a definition within one Kafka string.
 const SETTINGS_BYTES_MAX: usize = 24_000;
+/// The size limit of a compiled pattern.
+const COMPILED_BYTES_MAX: usize = 1 << 21;
 
 /// What the operator chooses for a mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +67,7 @@ impl Settings {
         if self.topics.trim().is_empty() {
             return Err(MirrorError::EmptyTopicPattern);
         }
+        // The throttle is in bytes per second, and 0 disables it.
         if (1..1_000).contains(&self.throttle) {
             return Err(MirrorError::ThrottleTooLow);
         }
@@ -136,9 +139,11 @@ pub fn literal_names(pattern: &str) -> impl Iterator<Item = String> {
 /// Compiles a comma-separated list of regular expressions, each of which must match a whole name.
 fn compile(pattern: &str) -> Result<Regex, MirrorError> {
     let alternatives = alternatives(pattern).collect::<Vec<_>>().join("|");
-    let regex = RegexBuilder::new(&format!("^(?:{alternatives})$")).size_limit(1 << 21).build();
+    let regex =
+        RegexBuilder::new(&format!("^(?:{alternatives})$")).size_limit(COMPILED_BYTES_MAX).build();
     regex.map_err(|error| {
         let error = error.to_string();
+        // A syntax error quotes the pattern first, and has the reason in its last line.
         let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
         MirrorError::InvalidPattern { pattern: pattern.to_owned(), reason: reason.to_owned() }
     })

@@ -61,6 +61,7 @@ impl SourceSecurity {
         let mut number = 0;
         while !rest.is_empty() {
             let (part, later) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
+            // The number is padded because the parts are read in the order of their names.
             let name = format!("{}{number:02}", prefix(mirror));
             records.push(cluster_setting(name, Some(part.to_owned())));
             rest = later;

@@ -102,7 +102,8 @@ impl Reports {
             self.discovery = discovery;
         }
         if let Some(round) = groups {
-            self.groups.insert(BrokerId(sender.0), round);
+            let (broker, _) = sender;
+            self.groups.insert(BrokerId(broker), round);
         }
         self.groups.retain(|id, _| image.broker(*id).is_some_and(|broker| !broker.fenced));
 
@@ -139,7 +140,8 @@ impl Reports {
     }
 
     /// Returns a shard's part of the throttle. Partitions without lag get what they use, and the
-    /// others share the rest equally.
+    /// others share the rest equally. The result is in bytes per second, and is 0 if the mirror has
+    /// no throttle.
     pub(super) fn throttle_of(&self, image: &Image, mirror: &Mirror, sender: Sender) -> u64 {
         let limit = u128::from(mirror.settings.throttle);
         if limit == 0 {
@@ -238,6 +240,7 @@ impl Reports {
     fn is_compared(&self, image: &Image) -> bool {
         let is_checked = |partition: &Partition| {
             let round = self.groups.get(&partition.leader);
+            // Earlier versions do not look for hidden groups, and send no set of warnings.
             round.is_some_and(|round| round.warnings.is_some() && round.error.is_none())
         };
         self.discovery.is_some()

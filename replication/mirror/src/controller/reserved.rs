@@ -32,6 +32,7 @@ impl ReservedNames {
 
         let Decision { records, responses } =
             controller::create_topics(context, &unreserved, mode, meter);
+        // The refusals and the other results are merged back into the order of the request.
         let mut decided = responses.into_iter();
         let responses = refusals.into_iter().filter_map(|refusal| match refusal {
             Some(refusal) => Some(Err(refusal)),

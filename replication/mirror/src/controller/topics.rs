@@ -23,6 +23,8 @@ use crate::{Mirror, MirroredTopic, SourceTopic};
 const EPOCH_MARGIN: i32 = 10;
 /// No epoch is raised above this, which leaves room for this cluster's own elections.
 const EPOCH_MAX: i32 = i32::MAX - (1 << 24);
+/// The stored reason for a partition's failure is cut to this length.
+const REASON_CHARS_MAX: usize = 1_000;
 
 fn epoch_above(source_epoch: i32) -> i32 {
     source_epoch.saturating_add(EPOCH_MARGIN).clamp(0, EPOCH_MAX)
@@ -40,6 +42,7 @@ pub(super) fn follow(
         topics.iter().partition(|source| image.topic(&source.name).is_some());
     let requests: Vec<_> =
         new.iter().map(|source| new_topic(image, mirror, source, random)).collect();
+    // No mutation quota applies to a mirror, so the meter allows everything.
     let decision = create_topics(context, &requests, Mode::Apply, &mut |_| true);
 
     let mut records = decision.records;
@@ -147,7 +150,7 @@ fn partition_change(
     }
 
     if progress.stage == Stage::Failed && mirrored.failure(index).is_none() {
-        let reason = progress.error.as_ref()?.chars().take(1_000).collect();
+        let reason = progress.error.as_ref()?.chars().take(REASON_CHARS_MAX).collect();
         return Some(topic_setting(&topic.name, &format!("{FAILED}{index}"), Some(reason)));
     }
 

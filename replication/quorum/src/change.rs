@@ -23,6 +23,10 @@ use crate::{Joining, Quorum};
 const CHANGE_TIMEOUT_MS: u64 = 10_000;
 /// A new voter must have been fully caught up within this time, in ms.
 const CAUGHT_UP_MS: u64 = 3_600_000;
+/// The `kraft.version` at which the voters come from the configuration.
+const STATIC_VOTERS_LEVEL: i16 = 0;
+/// The `kraft.version` from which the voters are in the log.
+const DYNAMIC_VOTERS_LEVEL: i16 = 1;
 
 /// A voter set change in progress.
 #[derive(Clone, Debug)]
@@ -90,13 +94,14 @@ impl Quorum {
 
     /// Handles AddVoter by sending ApiVersions to the node. `on_versions` continues the change.
     pub(crate) fn add_voter(&mut self, now: Mono, ticket: u64, voter: Voter, ack: Ack) {
-        if let Some(fault) = self.voter_change_fault(1) {
+        if let Some(fault) = self.voter_change_fault(DYNAMIC_VOTERS_LEVEL) {
             return self.refuse(ticket, fault);
         }
         if self.voters().by_id(voter.id).is_some() {
             return self.refuse(ticket, Fault::DuplicateVoter);
         }
 
+        // The new voter must have a listener with the same name as this node's first one.
         let listener = self.config.own.endpoints.first().map(|(name, ..)| name);
         let endpoint = voter.endpoints.iter().find(|(name, ..)| Some(name) == listener);
         let Some((_, host, port)) = endpoint else {
@@ -114,7 +119,8 @@ impl Quorum {
         self.set_change(Some(Change::Requesting { ticket, voter, ack, until }));
     }
 
-    /// Handles the ApiVersions response of the node being added.
+    /// Handles the ApiVersions response of the node being added. `versions` is its lowest and
+    /// highest `kraft.version`, if it has reported them.
     pub(crate) fn on_versions(&mut self, now: Mono, from: Target, versions: Option<(i16, i16)>) {
         let level = self.voters().kraft_version;
         let Role::Leader(leading) = &mut self.role else { return };
@@ -152,7 +158,7 @@ impl Quorum {
     }
 
     pub(crate) fn remove_voter(&mut self, now: Mono, ticket: u64, key: VoterKey) {
-        if let Some(fault) = self.voter_change_fault(1) {
+        if let Some(fault) = self.voter_change_fault(DYNAMIC_VOTERS_LEVEL) {
             return self.refuse(ticket, fault);
         }
         let is_voter = self.voters().by_id(key.id).is_some_and(|voter| key_of(voter) == key);
@@ -191,7 +197,7 @@ impl Quorum {
             return self.refuse(ticket, Fault::VoterNotFound);
         };
 
-        if self.voters().kraft_version == 0 {
+        if self.voters().kraft_version == STATIC_VOTERS_LEVEL {
             // Static voters are not in the log. An upgrade of `kraft.version` writes these entries.
             if let Role::Leader(leading) = &mut self.role {
                 leading.voter_updates.insert(voter.id, voter);
@@ -202,7 +208,7 @@ impl Quorum {
             return self.reply(ticket, None, Response::Nothing);
         }
 
-        if let Some(fault) = self.voter_change_fault(1) {
+        if let Some(fault) = self.voter_change_fault(DYNAMIC_VOTERS_LEVEL) {
             return self.refuse(ticket, fault);
         }
 
@@ -216,7 +222,7 @@ impl Quorum {
     ///
     /// Returns the offset after the appended records.
     pub fn raise_kraft_version(&mut self, now: Mono) -> Result<i64, Fault> {
-        if let Some(fault) = self.voter_change_fault(0) {
+        if let Some(fault) = self.voter_change_fault(STATIC_VOTERS_LEVEL) {
             return Err(fault);
         }
         let Role::Leader(leading) = &self.role else { return Err(Fault::NotLeaderOrFollower) };
@@ -226,8 +232,11 @@ impl Quorum {
 
         let mut voters = vec![self.config.own.clone()];
         for voter in self.other_voters() {
+            // Each voter must have reported that its highest version allows the upgrade.
             match leading.voter_updates.get(&voter.id) {
-                Some(update) if update.kraft_versions.1 >= 1 => voters.push(update.clone()),
+                Some(update) if update.kraft_versions.1 >= DYNAMIC_VOTERS_LEVEL => {
+                    voters.push(update.clone());
+                }
                 _ => return Err(Fault::UnsupportedVersion),
             }
         }
@@ -244,8 +253,10 @@ impl Quorum {
             }
         }
 
-        let end =
-            self.append_controls(now, vec![Control::KraftVersion(1), Control::Voters(voters)]);
+        let end = self.append_controls(
+            now,
+            vec![Control::KraftVersion(DYNAMIC_VOTERS_LEVEL), Control::Voters(voters)],
+        );
         let until = now.plus_ms(CHANGE_TIMEOUT_MS);
         self.set_change(Some(Change::Committing { ticket: None, end, until }));
         self.advance_high_watermark(now);

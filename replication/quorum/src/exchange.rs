@@ -105,7 +105,7 @@ impl Quorum {
         leader.0 < 0 || epoch == self.epoch && self.leader.is_some_and(|current| current != leader)
     }
 
-    /// Handles the response to the request `call`.
+    /// Handles the response to the request `call`. The response to an abandoned request is ignored.
     pub fn on_response(
         &mut self,
         now: Mono,

@@ -286,7 +286,8 @@ impl Quorum {
         true
     }
 
-    /// Truncates the log because it diverges from the leader's log after `end`.
+    /// Truncates the log because it diverges from the leader's log after `end`. If this log lacks
+    /// the epoch of `end`, it is cut at the end of its last earlier epoch.
     fn truncate_diverged(&mut self, end: LogEnd) {
         let own = self.log.end_of(end.epoch);
         let to = if own.epoch == end.epoch { own.offset.min(end.offset) } else { own.offset };
@@ -303,7 +304,8 @@ impl Quorum {
         self.emit(Action::TruncateTo(to));
     }
 
-    /// Stores the next chunk of the snapshot being fetched. An unexpected chunk abandons the download.
+    /// Stores the next chunk of the snapshot being fetched. An unexpected chunk abandons the
+    /// download. `size` is that of the whole snapshot.
     fn store_chunk(&mut self, size: u64, position: u64, bytes: bytes::Bytes) {
         let Some(following) = self.following() else { return };
         let Some((snapshot, received)) = &mut following.download else { return };

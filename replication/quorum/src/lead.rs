@@ -274,7 +274,9 @@ impl Quorum {
 
         let mut ends: Vec<i64> = self.voters().all.iter().map(end_of).collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
+        // In descending order, the voters up to the middle one form a majority.
         let committed = ends.get(ends.len() / 2).copied().unwrap_or(0);
+        // Records of earlier epochs commit only together with one of this epoch.
         if committed > leading.epoch_start {
             self.commit_to(committed);
             self.release_fetches(now);
@@ -315,13 +317,15 @@ impl Quorum {
     }
 
     /// Returns when this leader resigns unless more voters fetch. Without a majority it would keep
-    /// accepting records that cannot be committed. Source: KIP-595, KAFKA-15489.
+    /// accepting records that cannot be committed. The limit is 1.5 fetch timeouts, and a sole
+    /// voter has none. Source: KIP-595, KAFKA-15489.
     pub(crate) fn quorum_deadline(&self, leading: &Leading) -> Option<Mono> {
         Some(self.majority_contact(leading)?.plus_ms(self.config.fetch_timeout_ms * 3 / 2))
     }
 
     /// Returns when a majority last followed this leader, or `None` if it is a majority by itself.
     fn majority_contact(&self, leading: &Leading) -> Option<Mono> {
+        // This many other voters complete a majority. The leader counts only if it is a voter.
         let needed = self.voters().majority() - usize::from(self.is_voter());
         let contact = |voter: &Voter| {
             let progress = leading.replicas.get(&key_of(voter));

@@ -387,7 +387,8 @@ impl Quorum {
         self.voters().all.iter().filter(move |voter| Some(voter.id) != me)
     }
 
-    /// Returns the address of a node's controller listener.
+    /// Returns the address of a node's controller listener. An address from a message takes
+    /// precedence over the voter set.
     fn address_of(&self, id: BrokerId) -> Option<Address> {
         if let Some(address) = self.addresses.get(&id) {
             return Some(address.clone());
@@ -523,13 +524,15 @@ impl Quorum {
             }
             RoleName::Prospective => {
                 self.role = Role::Prospective { until, votes: Votes::default() };
-                self.count_vote(now, self.me.id, true);
+                let granted = true;
+                self.count_vote(now, self.me.id, granted);
             }
             RoleName::Candidate => {
                 self.set_epoch(self.epoch + 1);
                 self.voted = Some(self.me);
                 self.role = Role::Candidate { until, votes: Votes::default() };
-                self.count_vote(now, self.me.id, true);
+                let granted = true;
+                self.count_vote(now, self.me.id, granted);
             }
             RoleName::Leader => self.begin_leading(now),
             RoleName::Resigned => {

@@ -45,6 +45,8 @@ const SEQ_SNAPSHOT_MADE: u32 = 2;
 const SEQ_SNAPSHOT_LOADED: u32 = 3;
 const SEQ_SNAPSHOT_REMOVED: u32 = 4;
 const SEQ_READS: u32 = 16;
+/// The ticket of every append. The quorum follows the synced offset instead of single appends.
+const UNUSED_TICKET: u64 = 0;
 
 /// The parameters for opening a metadata log.
 #[derive(Clone, Debug)]
@@ -248,7 +250,7 @@ impl MetadataLog {
             return Err(AppendError::Closed);
         }
 
-        self.log.append(now, batch, 0)?;
+        self.log.append(now, batch, UNUSED_TICKET)?;
         // Validation has rejected a negative count.
         let count = u32::try_from(batch.header.record_count).unwrap_or(0);
         let base_offset = self.quorum.propose(now.mono, epoch, count);
@@ -423,6 +425,7 @@ impl MetadataLog {
                 self.quorum.on_done(now.mono);
                 self.quorum.on_synced(now.mono, self.log.committed_offset().0);
             }
+            // The snapshot is still being written, so the change stays pending.
             Some(LogChange::Writing(id, bytes)) => {
                 self.change = Some(LogChange::Writing(id, bytes));
             }
@@ -490,7 +493,7 @@ impl MetadataLog {
             Action::AppendControls { base_offset, epoch, controls } => {
                 self.log.begin_epoch(LeaderEpoch(epoch), ops);
                 let batch = records::write(now.wall, &controls);
-                if let Err(error) = self.log.append(now, &batch, 0) {
+                if let Err(error) = self.log.append(now, &batch, UNUSED_TICKET) {
                     return self.fail(format!("cannot append to the metadata log: {error:?}"));
                 }
                 self.hold_own(now, base_offset, epoch, &batch);
@@ -511,7 +514,7 @@ impl MetadataLog {
     /// Appends a batch from the leader, and holds it until it is committed.
     fn append_replicated<M>(&mut self, now: Now, batch: Batch, ops: &mut Vec<Op<M>>) {
         let validated = ValidatedBatch::trusted(batch.bytes.clone(), ProducerRules::Sequenced);
-        match self.log.append_replica(now, &validated, 0, ops) {
+        match self.log.append_replica(now, &validated, UNUSED_TICKET, ops) {
             Ok(()) => self.held.push_back(batch),
             Err(error) => self.fail(format!("cannot append to the metadata log: {error:?}")),
         }

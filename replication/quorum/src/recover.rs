@@ -207,7 +207,8 @@ fn own_voter(image: &Image, id: BrokerId, directory_id: Option<Uuid>) -> Option<
     Some(Voter { id, directory_id: directory_id?, endpoints, kraft_versions: (0, 1) })
 }
 
-/// Replays the newest snapshot and all whole batches after it, committed or not.
+/// Replays the newest snapshot and all whole batches after it, committed or not. Returns the image,
+/// and its end offset with the highest epoch in the log or in `quorum-state`.
 fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd), RecoverError> {
     let snapshots = files.iter().filter_map(|(name, bytes)| Some((snapshot_id(name)?, bytes)));
     let (mut end, image) = match snapshots.max_by_key(|(id, _)| id.offset) {
@@ -246,7 +247,9 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
     Ok((draft.finish().0, end))
 }
 
-/// Removes the lost brokers from a partition's leadership and ISR, and returns what it loses.
+/// Removes the lost brokers from a partition's leadership and ISR, and returns what it loses. The
+/// result is `None` if it has a complete replica and none on a lost broker. The epochs jump in
+/// either case.
 fn recover_partition(
     partition: &mut PartitionRecord,
     me: BrokerId,

@@ -63,6 +63,7 @@ pub fn name(end: i64, epoch: i32) -> String {
 /// Returns the end offset if `name` is the name of a snapshot.
 pub fn parse_name(name: &str) -> Option<i64> {
     let (end, epoch) = name.strip_suffix(".checkpoint")?.split_once('-')?;
+    // Both numbers are padded with zeros to a fixed width.
     if end.len() != 20 || epoch.len() != 10 {
         return None;
     }

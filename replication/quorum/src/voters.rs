@@ -86,6 +86,7 @@ impl History {
         self.first = self.configured.clone();
         self.first_offset = 0;
 
+        // The records are read like a batch, and any resulting voter set becomes the first one.
         self.read(offset, offset, controls);
         if let Some(version) = self.versions.pop() {
             self.first = version.voters;

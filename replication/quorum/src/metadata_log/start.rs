@@ -107,6 +107,7 @@ impl Starting {
 
         Self {
             spec,
+            // These are the two operations above.
             pending: 2,
             election: None,
             snapshot: None,
@@ -284,7 +285,8 @@ impl Starting {
         if self.next_offset > before { Ok(()) } else { Err(StartError::NoValidBatch(before)) }
     }
 
-    /// Performs the next startup step if no earlier one is still in flight.
+    /// Performs the next startup step if no earlier one is still in flight. Returns the log after
+    /// the last step.
     fn advance<M>(
         &mut self,
         now: Now,

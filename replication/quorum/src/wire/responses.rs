@@ -185,7 +185,10 @@ fn write_without_payload(writer: &mut Writer, key: ApiKey, version: i16, status:
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the keys are Kafka's")]
     match key {
-        ApiKey::Vote => write_vote(writer, version, status, false),
+        ApiKey::Vote => {
+            let vote_granted = false;
+            write_vote(writer, version, status, vote_granted);
+        }
         ApiKey::BeginQuorumEpoch => {
             use begin_quorum_epoch::{NodeEndpoint, ResponsePartitionData, ResponseTopicData};
             let partition =
@@ -258,7 +261,7 @@ fn read_status(
 }
 
 /// Builds a response that has only an error code, which may also mean success.
-fn error_response(code: ErrorCode) -> (ResponseStatus, ResponseBody) {
+fn code_only_response(code: ErrorCode) -> (ResponseStatus, ResponseBody) {
     let status =
         ResponseStatus { fault: fault(code.code()), epoch: -1, leader: None, address: None };
     (status, ResponseBody::Nothing)
@@ -278,7 +281,7 @@ pub fn read(
             let nodes =
                 body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
             let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-                return Ok(error_response(missing_partition_error(body.error_code)));
+                return Ok(code_only_response(missing_partition_error(body.error_code)));
             };
 
             let status = read_status(
@@ -295,7 +298,7 @@ pub fn read(
             let nodes =
                 body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
             let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-                return Ok(error_response(missing_partition_error(body.error_code)));
+                return Ok(code_only_response(missing_partition_error(body.error_code)));
             };
 
             let status = read_status(
@@ -312,7 +315,7 @@ pub fn read(
             let nodes =
                 body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
             let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-                return Ok(error_response(missing_partition_error(body.error_code)));
+                return Ok(code_only_response(missing_partition_error(body.error_code)));
             };
 
             let status = read_status(
@@ -330,11 +333,11 @@ pub fn read(
         }
         ApiKey::AddRaftVoter => {
             let (_, body) = read_response::<AddRaftVoterRequest>(frame, version)?;
-            error_response(code(body.error_code))
+            code_only_response(code(body.error_code))
         }
         ApiKey::RemoveRaftVoter => {
             let (_, body) = read_response::<RemoveRaftVoterRequest>(frame, version)?;
-            error_response(code(body.error_code))
+            code_only_response(code(body.error_code))
         }
         ApiKey::UpdateRaftVoter => {
             let (_, body) = read_response::<UpdateRaftVoterRequest>(frame, version)?;
@@ -347,9 +350,10 @@ pub fn read(
         ApiKey::ApiVersions => {
             let (_, body) = read_response::<ApiVersionsRequest>(frame, version)?;
             let mut features = body.supported_features.into_iter();
-            let level = features.find(|feature| feature.name == KRAFT_VERSION);
-            let level = level.map(|feature| (feature.min_version, feature.max_version));
-            (error_response(code(body.error_code)).0, ResponseBody::Versions(level))
+            let versions = features.find(|feature| feature.name == KRAFT_VERSION);
+            let versions = versions.map(|feature| (feature.min_version, feature.max_version));
+            let (status, _) = code_only_response(code(body.error_code));
+            (status, ResponseBody::Versions(versions))
         }
         _ => return Err(WireError::Invalid("the response is not for a quorum API")),
     })
@@ -360,7 +364,7 @@ fn read_fetch(body: FetchResponse) -> (ResponseStatus, ResponseBody) {
     // An invalid port becomes 0, to which no connection succeeds.
     let nodes = nodes.map(|node| (node.node_id, node.host, u16::try_from(node.port).unwrap_or(0)));
     let Some(partition) = first_partition(body.responses, |topic| topic.partitions) else {
-        return error_response(missing_partition_error(body.error_code));
+        return code_only_response(missing_partition_error(body.error_code));
     };
 
     let LeaderIdAndEpoch { leader_id, leader_epoch } = partition.current_leader;
@@ -384,7 +388,7 @@ fn read_fetch(body: FetchResponse) -> (ResponseStatus, ResponseBody) {
 fn read_chunk(body: FetchSnapshotResponse) -> (ResponseStatus, ResponseBody) {
     let nodes = body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
     let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-        return error_response(missing_partition_error(body.error_code));
+        return code_only_response(missing_partition_error(body.error_code));
     };
 
     let fetch_snapshot::LeaderIdAndEpoch { leader_id, leader_epoch } = partition.current_leader;

@@ -115,6 +115,7 @@ fn round_trip_response(
     let mut writer = begin_response(key, version, 9);
     responses::write(&mut writer, key, version, status, response, content);
     let frame = finish_frame(writer);
+    // The reader expects a frame without its length prefix.
     responses::read(&frame[4..], key, version).unwrap()
 }
 

@@ -276,6 +276,7 @@ impl Cluster {
                         Call { node: id, incarnation: self.nodes[id].incarnation, number: call };
                     let request = requests::write(CLUSTER, "CONTROLLER", request);
                     let request = requests::read(CLUSTER, request).unwrap();
+                    // The host name has the node id, which is one more than the node's index.
                     self.send(Message::Request { to: to - 1, from, request });
                 }
                 Event::Reply { ticket, status, response, content } => {
@@ -315,7 +316,8 @@ impl Cluster {
                 };
 
                 self.last_ticket += 1;
-                self.tickets.insert(self.last_ticket, (from, api(&request).0));
+                let (key, _) = api(&request);
+                self.tickets.insert(self.last_ticket, (from, key));
                 log.on_request(world.now(), ops, self.last_ticket, request);
             }
             Message::Response { to, status, response } => {

@@ -47,6 +47,7 @@ pub(crate) struct Disk {
     pub incarnation: u64,
 }
 
+/// Extends the hash `before` of a log by one batch. The constants only mix the bits.
 pub(crate) fn hash(before: u64, batch: &Batch) -> u64 {
     let mut hash = before ^ 0x9e37_79b9_7f4a_7c15;
     let numbers = [batch.base_offset as u64, batch.next_offset as u64, batch.epoch as u64];

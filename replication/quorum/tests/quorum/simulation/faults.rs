@@ -195,12 +195,12 @@ impl World {
         self.outcome.disks_lost += 1;
         self.report(|| format!("{node} loses its disk"));
 
-        let directories = self.outcome.disks_lost;
+        let disks_lost = self.outcome.disks_lost;
         let node = &mut self.nodes[node];
         let incarnation = node.disk.incarnation + 1;
         node.disk = Disk { incarnation, ..Disk::default() };
         if self.plant != crate::simulation::plant::Plant::SameDirectory {
-            node.key.directory_id = Uuid(1000 + u128::from(directories));
+            node.key.directory_id = Uuid(1000 + u128::from(disks_lost));
         }
     }
 

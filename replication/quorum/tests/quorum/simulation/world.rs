@@ -600,6 +600,7 @@ impl World {
         host: &str,
         mut request: Request,
     ) -> Result<(), Violation> {
+        // The host name has the node id, which is one more than the node's index.
         let to = host.trim_start_matches('n').parse::<usize>();
         let to = to.expect("nodes have such names") - 1;
         let node = &self.nodes[from];
@@ -668,7 +669,7 @@ impl World {
             status = ResponseStatus { epoch: -1, leader: None, address: None, ..status };
         }
 
-        let count = 1 + self.pick(5);
+        let batches_max = 1 + self.pick(5);
         let random = self.random.u64();
         // A voter sometimes restarts right after its vote, while another candidate may still request it.
         let mut dies = false;
@@ -684,7 +685,7 @@ impl World {
             Response::Diverging(end) => ResponseBody::Diverging(end),
             Response::Snapshot(id) => ResponseBody::Snapshot(id),
             Response::Records { from, high_watermark } => {
-                ResponseBody::Records { batches: disk.read(from, count), high_watermark }
+                ResponseBody::Records { batches: disk.read(from, batches_max), high_watermark }
             }
             Response::Chunk { snapshot, position, .. } => {
                 if disk.snapshot.as_ref().is_none_or(|stored| stored.id != snapshot) {
@@ -709,6 +710,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks a node's new high watermark. Only a leader's is compared with the voters' disks.
     fn commit(&mut self, node: usize, offset: i64) -> Result<(), Violation> {
         let Node { disk, quorum, leads, .. } = &mut self.nodes[node];
         disk.high_watermark = offset;

@@ -238,7 +238,8 @@ impl ShareCoordinator {
         }
     }
 
-    /// Returns the record that an operation appends, if it needs one.
+    /// Returns the record that an operation appends, if it needs one. A new state begins with
+    /// snapshot epoch -1, so that its first snapshot has epoch 0.
     fn decide(
         &self,
         now: Now,

@@ -12,6 +12,8 @@ use crate::{ShareKey, ShareState};
 
 const SNAPSHOT: i16 = 0;
 const UPDATE: i16 = 1;
+/// The schema version of every key, and of the values that are written.
+const VERSION: i16 = 0;
 
 #[derive(Debug)]
 pub(crate) enum Record {
@@ -40,7 +42,8 @@ impl Record {
             _ => return Ok(None),
         };
 
-        let ShareStateKey { group_id, topic_id, partition } = ShareStateKey::decode(&mut key, 0)?;
+        let ShareStateKey { group_id, topic_id, partition } =
+            ShareStateKey::decode(&mut key, VERSION)?;
         Ok(Some((ShareKey { group: group_id.into(), topic: topic_id, partition }, record)))
     }
 
@@ -52,13 +55,13 @@ impl Record {
         key.i16(if matches!(self, Self::Update(_)) { UPDATE } else { SNAPSHOT });
         let group_id = share.group.to_string();
         ShareStateKey { group_id, topic_id: share.topic, partition: share.partition }
-            .encode(&mut key, 0);
+            .encode(&mut key, VERSION);
 
         // The value begins with its schema version.
-        value.i16(0);
+        value.i16(VERSION);
         match self {
-            Self::Snapshot(snapshot) => snapshot.encode(&mut value, 0),
-            Self::Update(update) => update.encode(&mut value, 0),
+            Self::Snapshot(snapshot) => snapshot.encode(&mut value, VERSION),
+            Self::Update(update) => update.encode(&mut value, VERSION),
             Self::Tombstone => return (key.into_vec(), None),
         }
         (key.into_vec(), Some(value.into_vec()))

@@ -66,17 +66,18 @@ impl Rewind {
         let rewound = self.0.into_iter().filter_map(|(share, Versions { mut latest, kept })| {
             let log = offsets(&share)?;
             let from = latest.state.start_offset;
+            // A state without a start offset resumes at the start of the restored log.
             let start =
                 if kept.state.start_offset < 0 { log.start } else { kept.state.start_offset };
 
-            let before = std::mem::replace(&mut latest.state.batches, kept.state.batches);
+            let replaced_batches = std::mem::replace(&mut latest.state.batches, kept.state.batches);
             latest.state.start_offset = start.min(from);
             // `truncate` lowers the count to that of the remaining batches.
             latest.state.delivery_complete_count = i32::MAX;
             latest.state.truncate(log.end);
 
             let to = latest.state.start_offset;
-            if to == from && before == latest.state.batches {
+            if to == from && replaced_batches == latest.state.batches {
                 return None;
             }
 

@@ -313,7 +313,8 @@ impl Window {
         }
 
         self.tally.exhausted += self.spans[index].width() as u64;
-        self.discard(index, false);
+        let is_rejected = false;
+        self.discard(index, is_rejected);
     }
 
     /// Archives a span, after writing it to the dead-letter topic if the group has one.

@@ -61,6 +61,7 @@ impl Window {
         for batch in batches {
             let mut first = batch.first_offset;
             let types = &batch.acknowledge_types;
+            // A single type applies to the whole batch. Otherwise each offset has its own.
             for run in types.chunk_by(i8::eq) {
                 let end =
                     if types.len() == 1 { batch.last_offset + 1 } else { first + run.len() as i64 };
@@ -119,7 +120,8 @@ impl Window {
                 }
                 Acknowledgement::Reject => {
                     self.tally.rejected += width;
-                    self.discard(index, true);
+                    let is_rejected = true;
+                    self.discard(index, is_rejected);
                 }
                 Acknowledgement::Renew => self.lock(index, member, now),
             }

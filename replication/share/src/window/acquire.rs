@@ -111,7 +111,8 @@ impl Window {
         self.settle();
     }
 
-    /// Returns the end of the unit of the next offset. Forms the unit if the offset is new.
+    /// Returns the end of the unit of the next offset. Forms the unit if the offset is new. The
+    /// first of `batches` must contain that offset.
     fn next_unit(&mut self, demand: Demand, batches: &[LogBatch]) -> i64 {
         let limit = match self.spans.get(self.index_of(self.next)) {
             Some(span) if !span.unit.is_empty() => return span.unit.end,
@@ -181,7 +182,8 @@ impl Window {
         delivery.demand.records = if is_failing { 0 } else { delivery.demand.records - taken };
     }
 
-    /// The delivery count from which records are delivered in smaller portions.
+    /// The delivery count from which records are delivered in smaller portions. It is half of the
+    /// delivery limit, rounded up, and at least 2.
     fn failing_threshold(&self) -> i16 {
         ((self.config.delivery_limit + 1) / 2).max(2)
     }
@@ -195,6 +197,7 @@ impl Window {
         if limit > 2 && span.delivery_count >= limit - 1 {
             1
         } else if span.delivery_count >= threshold {
+            // The cap keeps the shift within the width of an offset.
             let halvings = (span.delivery_count - threshold + 1).min(62);
             ((span.unit.end - span.unit.start) >> halvings).max(1)
         } else {

@@ -129,7 +129,8 @@ impl TxnCoordinator {
     }
 
     /// Returns the id and epoch that a requester gets, and the epoch by which its retry is
-    /// recognized.
+    /// recognized. The latter is -1 if there is none. `expected` is the requester's own id and
+    /// epoch, if it is reinitializing.
     fn next_producer(
         &self,
         unused_ids: &mut Range<i64>,

@@ -55,6 +55,8 @@ use state::{AddRequest, Change, EPOCH_LAST, TimeoutTracking, Txn};
 pub const TRANSACTION_TOPIC: &str = "__transaction_state";
 /// The delay before a failed marker or record is retried, in ms.
 const RETRY_MS: u64 = 200;
+/// The only version of a record's key.
+const KEY_VERSION: i16 = 0;
 
 /// The transaction coordinator's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,7 +205,7 @@ impl TxnCoordinator {
             return Ok(());
         }
 
-        let id = TransactionLogKey::decode(&mut reader, 0)?.transactional_id;
+        let id = TransactionLogKey::decode(&mut reader, KEY_VERSION)?.transactional_id;
         let Some(value) = value else {
             self.txns.remove(id.as_str());
             return Ok(());
@@ -493,6 +495,7 @@ impl TxnCoordinator {
             return false;
         }
 
+        // This abort bumps the epoch with either protocol, because that fences the producer.
         let value = txn.prepare_record(Decision::Abort, true, next_id, self.now.wall);
         self.append_change(id, Change { value: Some(value), last_epoch, responses: Vec::new() });
         true
@@ -618,12 +621,13 @@ impl TxnCoordinator {
             return;
         }
 
+        let is_in_flight = false;
         let topics = txn.value.transaction_partitions.iter().flatten();
         let partitions = topics.flat_map(|topic| {
             topic
                 .partition_ids
                 .iter()
-                .map(|index| (TopicPartition::new(topic.topic.clone(), *index), false))
+                .map(|index| (TopicPartition::new(topic.topic.clone(), *index), is_in_flight))
         });
         txn.unmarked = partitions.collect();
         self.send_markers(id);
@@ -841,7 +845,7 @@ fn missing_txn(id: &str) {
 fn key_of(id: &str) -> Vec<u8> {
     let mut key = Writer::new();
     key.i16(TransactionLogKey::TYPE);
-    TransactionLogKey { transactional_id: id.to_owned() }.encode(&mut key, 0);
+    TransactionLogKey { transactional_id: id.to_owned() }.encode(&mut key, KEY_VERSION);
     key.into_vec()
 }
 

@@ -151,6 +151,7 @@ impl Bench {
     fn appended(&mut self) -> Vec<u8> {
         assert_eq!(self.appends.len(), 1);
         let bytes = self.appends[0].1.clone().expect("no tombstone");
+        // The first two bytes hold the value's version, which is 1.
         let value = TransactionLogValue::decode(&mut Reader::new(&bytes[2..]), 1).expect("a value");
 
         let mut writer = Writer::new();

@@ -268,6 +268,7 @@ impl ConfigKey {
         format!("Invalid value {shown} for configuration {name}: {reason}")
     }
 
+    /// Validates an integer against the key's rule, or else against the range of its type.
     fn check_integer(&self, value: &str, type_min: i64, type_max: i64) -> Result<(), Expected> {
         let (min, max, or) = match self.rule {
             Rule::AtLeast(min) => (min, type_max, None),
@@ -285,6 +286,7 @@ impl ConfigKey {
 
         match value.parse::<i64>() {
             Ok(number) if (min..=max).contains(&number) || or == Some(number) => Ok(()),
+            // The message names the type's own maximum only if the value exceeds it.
             Ok(_) | Err(_) => Err(match or {
                 None if max == type_max && is_above(value, max) => Expected::IntegerAtMost { max },
                 None if (min, max) == (type_min, type_max) => Expected::Integer,

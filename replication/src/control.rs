@@ -15,6 +15,8 @@ use crate::types::BrokerId;
 /// The minimum encoded sizes of a voter and an endpoint, used to reject impossible array lengths.
 const VOTER_BYTES_MIN: usize = 27;
 const ENDPOINT_BYTES_MIN: usize = 5;
+/// The schema version with which every key and value begins.
+const SCHEMA_VERSION: i16 = 0;
 
 /// The type of a control record. The discriminants are the type ids in the record's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +46,7 @@ pub struct ControlRecord {
 /// Encodes the key of a control record: version 0, followed by the type.
 fn key(control: ControlType) -> Vec<u8> {
     let mut writer = Writer::new();
-    writer.i16(0);
+    writer.i16(SCHEMA_VERSION);
     writer.i16(control as i16);
     writer.into_vec()
 }
@@ -70,7 +72,7 @@ pub fn control_type(key: &[u8]) -> Result<Option<ControlType>, WireError> {
 /// Unix epoch, or 0 if there is none.
 pub fn snapshot_header(last_log_timestamp_ms: i64) -> ControlRecord {
     let mut value = Writer::new();
-    value.i16(0);
+    value.i16(SCHEMA_VERSION);
     value.i64(last_log_timestamp_ms);
     value.no_tagged_fields();
     ControlRecord { key: key(ControlType::SnapshotHeader), value: value.into_vec() }
@@ -88,7 +90,7 @@ pub fn read_snapshot_header(value: &[u8]) -> Result<i64, WireError> {
 /// Builds the last record of a snapshot. A snapshot file without it is incomplete.
 pub fn snapshot_footer() -> ControlRecord {
     let mut value = Writer::new();
-    value.i16(0);
+    value.i16(SCHEMA_VERSION);
     value.no_tagged_fields();
     ControlRecord { key: key(ControlType::SnapshotFooter), value: value.into_vec() }
 }
@@ -97,7 +99,7 @@ pub fn snapshot_footer() -> ControlRecord {
 /// dynamic voters.
 pub fn kraft_version(version: i16) -> ControlRecord {
     let mut value = Writer::new();
-    value.i16(0);
+    value.i16(SCHEMA_VERSION);
     value.i16(version);
     value.no_tagged_fields();
     ControlRecord { key: key(ControlType::KraftVersion), value: value.into_vec() }
@@ -126,7 +128,7 @@ pub struct Voter {
 /// Builds the record that sets the voter set.
 pub fn kraft_voters(voters: &[Voter]) -> ControlRecord {
     let mut value = Writer::new();
-    value.i16(0);
+    value.i16(SCHEMA_VERSION);
 
     value.compact_array_count(Some(voters.len()));
     for voter in voters {
@@ -141,8 +143,9 @@ pub fn kraft_voters(voters: &[Voter]) -> ControlRecord {
             value.no_tagged_fields();
         }
 
-        value.i16(voter.kraft_versions.0);
-        value.i16(voter.kraft_versions.1);
+        let (version_min, version_max) = voter.kraft_versions;
+        value.i16(version_min);
+        value.i16(version_max);
         value.no_tagged_fields(); // These end the version range.
         value.no_tagged_fields(); // These end the voter.
     }
@@ -192,7 +195,7 @@ pub fn leader_change(
     granting: &[BrokerId],
 ) -> ControlRecord {
     let mut value = Writer::new();
-    value.i16(0);
+    value.i16(SCHEMA_VERSION);
     value.i32(leader.0);
 
     for ids in [voters, granting] {

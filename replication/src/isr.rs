@@ -183,6 +183,7 @@ impl Leading {
         if follower.is_idle {
             follower.caught_up_ms = now_ms;
         } else if follower.fetched_ms > 0 && fetched.offset >= follower.leader_end_at_fetch {
+            // The follower has everything that the leader had at the time of an earlier fetch.
             follower.caught_up_ms = follower.caught_up_ms.max(follower.fetched_ms);
         }
         follower.end = (fetched.offset >= 0).then_some(fetched.offset);
@@ -241,17 +242,17 @@ impl Leading {
         offset: i64,
     ) -> Option<BrokerId> {
         let rack = |id| image.broker(id).and_then(|broker| broker.rack.as_deref());
-        let wanted = rack(near)?;
+        let wanted_rack = rack(near)?;
 
         let is_near = |(id, follower): &(&BrokerId, &Follower)| {
             let has_offset = follower.log_start <= offset && follower.has_reached(offset);
             has_offset
-                && rack(**id) == Some(wanted)
+                && rack(**id) == Some(wanted_rack)
                 && self.isr.contains(id)
                 && is_unfenced(image, **id)
         };
-        let near = self.followers.iter().filter(is_near);
-        near.max_by_key(|(_, follower)| follower.end).map(|(id, _)| *id)
+        let candidates = self.followers.iter().filter(is_near);
+        candidates.max_by_key(|(_, follower)| follower.end).map(|(id, _)| *id)
     }
 
     /// Whether a follower is in the committed ISR.
@@ -284,6 +285,7 @@ impl Leading {
         for (id, follower) in &self.followers {
             let is_joining = || {
                 let is_recent = lag.allows(follower);
+                // A time of 0 means that the follower has not caught up while outside the ISR.
                 is_recent && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
             };
             if self.maximal_isr().any(|member| member == *id) || is_joining() {

@@ -173,7 +173,9 @@ impl Record {
         writer.check()
     }
 
-    /// The version that Kafka writes at a level of `metadata.version`.
+    /// The version that Kafka writes at a level of `metadata.version`. Level 8 added the ZooKeeper
+    /// migration flag, 17 log directories, 23 eligible leader replicas, and 30 cordoned
+    /// directories.
     fn version_at(&self, metadata_version: i16) -> u32 {
         if let Self::RegisterBroker(_) = self {
             return match metadata_version {

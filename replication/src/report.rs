@@ -86,7 +86,9 @@ impl LogSummary {
         let shared = self.shared_end(other);
         let continues = shared >= other.end && self.end > other.end;
         // If both logs have committed records after they diverge, the later epoch wins.
-        let overrules = shared >= other.high_watermark || self.position().0 > other.position().0;
+        let (last_epoch, _) = self.position();
+        let (other_last_epoch, _) = other.position();
+        let overrules = shared >= other.high_watermark || last_epoch > other_last_epoch;
         continues || self.high_watermark > other.end || shared < self.high_watermark && overrules
     }
 

@@ -32,6 +32,7 @@ fn entry(id: u128, text: &str) -> AccessControlEntry {
         principal: principal.to_owned(),
         host: host.to_owned(),
         operation: find(operation),
+        // These are Kafka's ids of Deny and Allow.
         permission_type: if permission == "deny" { 2 } else { 3 },
     }
 }

@@ -130,6 +130,7 @@ fn check(entry: &AccessControlEntry) -> Result<(), Refusal> {
         return refuse("Invalid empty resource name".to_owned());
     }
 
+    // The ranges omit the ids for unknown values and those that only a filter may use.
     for (field, number, valid) in [
         ("resourceType", entry.resource_type, 2..=7),
         ("patternType", entry.pattern_type, LITERAL..=PREFIXED),

@@ -169,6 +169,7 @@ pub(super) fn choose_directories(image: &Image, full: &FullDirs, records: &mut [
                     image.broker(*id).into_iter().flat_map(|broker| disks(image, broker, full)),
                 )
             });
+            // A broker's placer spreads one topic at a time, and starts from its existing replicas.
             if current_topics.insert(*id, topic) != Some(topic) {
                 let existing =
                     image.topic_by_id(topic).into_iter().flat_map(|topic| topic.partitions());

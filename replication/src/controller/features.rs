@@ -265,6 +265,7 @@ fn elr_records(image: &Image, min_isr: &str) -> Vec<Record> {
 
     let mut records = Vec::new();
     if !image.cluster_config().is_some_and(is_set) {
+        // The empty broker name stands for the cluster-wide default.
         records.push(record("", Some(min_isr)));
     }
     for (resource, overrides) in image.configs() {
@@ -285,6 +286,7 @@ fn invalid_update(reason: &str) -> Refusal {
 }
 
 /// Validates a feature update, with Kafka's checks, in Kafka's order and with Kafka's messages.
+/// `metadata_version` is the level after the whole request, and `node` is this controller's id.
 fn check(
     image: &Image,
     node: i32,

@@ -60,6 +60,7 @@ impl ClusterState {
         }
     }
 
+    /// Returns a broker's last report, unless an earlier process of the broker sent it.
     fn health_of(&self, broker: BrokerId) -> Option<&HealthReport> {
         let (epoch, report) = self.health.get(&broker)?;
         (self.image().broker(broker)?.epoch == *epoch).then_some(report)

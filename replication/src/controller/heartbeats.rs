@@ -340,6 +340,7 @@ pub fn heartbeat(
         }
     }
 
+    // A change of the cordoned directories waits for a heartbeat that changes nothing else.
     if records.is_empty() {
         records.extend(cordon(state.image(), broker, request.cordoned_log_dirs.as_ref()));
     }

@@ -49,6 +49,7 @@ impl History {
         })
     }
 
+    /// Counts a change in the term of `controller`, which begins now unless it is the last one.
     fn count_change(&mut self, controller: u64) {
         let changes = self.0.last().map_or(0, |term| term.changes).saturating_add(1);
         self.0.pop_if(|term| term.controller == controller);

@@ -59,7 +59,7 @@ pub fn followed_settings() -> impl Iterator<Item = &'static str> {
     EFFECTIVE_SETTINGS.into_iter().chain(OVERRIDDEN_SETTINGS)
 }
 
-/// Appends the records that grow a mirrored topic to `total` partitions.
+/// Appends the records that grow a mirrored topic to `total` partitions. No mutation quota applies.
 pub fn add_partitions(
     context: &Context<'_>,
     topic: &str,

@@ -132,7 +132,8 @@ pub(super) fn check_manual(
     let refuse =
         |message: String| Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, message));
     for replicas in placement {
-        check_replicas(image, replicas, &[])?;
+        let current_replicas = [];
+        check_replicas(image, replicas, &current_replicas)?;
         if replicas.len() != replication_factor {
             return refuse(format!(
                 "The manual partition assignment includes a partition with {} replica(s), but this \

@@ -28,9 +28,11 @@ pub(super) fn place(
 ) -> Result<Placement, Refusal> {
     // Callers have replaced -1 by the default, and rejected other negative factors.
     let factor = usize::try_from(replication_factor).unwrap_or(0);
+    // Each count includes the nodes with a better availability. A fenced node can be a follower.
     let usable = placer.count(Availability::Down);
 
-    if placer.count(Availability::NearlyFull) == 0 {
+    let running = placer.count(Availability::NearlyFull);
+    if running == 0 {
         let has_cordoned = image.brokers().any(BrokerRegistration::is_cordoned);
         let detail = if has_cordoned { ", or have all their log directories cordoned" } else { "" };
         return Err(too_few_brokers(image, &format!("All brokers are currently fenced{detail}.")));

@@ -145,13 +145,15 @@ fn check_value(keys: &[(&str, ValueKind)], key: &str, value: f64) -> Result<(), 
         return Err(refuse(format!("quota '{key}' is {value}, must be above 0")));
     }
 
-    let (max, size) = match kind {
+    // The limits are `i64::MAX` and `i32::MAX`.
+    let (max, bits) = match kind {
         ValueKind::Double => return Ok(()),
         ValueKind::Long => (9.223_372_036_854_776e18, 64),
         ValueKind::Int => (2_147_483_647.0, 32),
     };
-    if value > max || ((value + EPSILON).floor() - value).abs() > EPSILON {
-        let message = format!("quota '{key}' is {value}, must be a {size}-bit integer");
+    let has_fraction = ((value + EPSILON).floor() - value).abs() > EPSILON;
+    if value > max || has_fraction {
+        let message = format!("quota '{key}' is {value}, must be a {bits}-bit integer");
         return Err(refuse(message));
     }
     Ok(())

@@ -66,6 +66,7 @@ pub fn alter_reassignments(
     decision
 }
 
+/// Starts or cancels one reassignment. There is no record if the partition does not change.
 fn alter(
     state: &ClusterState,
     request: &Reassignment,

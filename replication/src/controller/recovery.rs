@@ -109,9 +109,11 @@ impl ClusterState {
     ) -> Option<BrokerId> {
         let mut logs = self.reported(topic, partition, condition);
         logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
-        let best = logs
-            .into_iter()
-            .reduce(|best, next| if next.1.supersedes(best.1) { next } else { best });
+        let best = logs.into_iter().reduce(
+            |best @ (_, best_log), next @ (_, next_log)| {
+                if next_log.supersedes(best_log) { next } else { best }
+            },
+        );
         best.map(|(id, _)| id)
     }
 }
@@ -187,7 +189,8 @@ fn returned_leader(state: &ClusterState, partition: &Partition) -> Option<Broker
 }
 
 /// Returns the most urgent change that a partition's reports call for: a new leader, or the removal
-/// of an incomplete or unwritable replica from the ISR.
+/// of an incomplete or unwritable replica from the ISR. `is_overdue` means that an election has
+/// waited long enough for missing reports.
 fn plan_partition(
     state: &ClusterState,
     topic: &Topic,

@@ -90,6 +90,7 @@ pub fn register(
     };
     records.extend(disabled.iter().map(|name| level_record(name, 0)));
 
+    // The epoch of a new process is the offset of its registration record.
     let broker_epoch =
         same_process.map_or(next_offset + records.len() as i64, |registration| registration.epoch);
     let level = image.feature_level(METADATA_VERSION);
@@ -141,7 +142,8 @@ fn check_directories(image: &Image, broker: &BrokerRegistrationRequest) -> Resul
     Ok(())
 }
 
-/// Checks that the broker supports every feature level that is enabled in the cluster.
+/// Checks that the broker supports every feature level that is enabled in the cluster. The features
+/// in `disabled` are exempt, because this registration disables them.
 fn check_features(
     image: &Image,
     features: &[FeatureRange],

@@ -124,6 +124,7 @@ fn create_topic(
     Ok((created, records))
 }
 
+/// Checks that a name is valid and free. `taken` has the request's earlier topics by collision key.
 fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
     check_topic_name(name)
         .map_err(|error| Refusal::new(RefusalKind::InvalidTopic, error.to_string()))?;

@@ -114,7 +114,8 @@ impl Placer {
         }
     }
 
-    /// Returns a key that is highest for the replica that a partition can best do without.
+    /// Returns a key that is highest for the replica that a partition can best do without. A
+    /// replica on an unknown node ranks highest.
     pub fn removal_rank(&self, replicas: &[BrokerId], id: BrokerId) -> impl Ord + use<> {
         let mut others = self.indexes_of(replicas);
         let rank = self.index_of(id).map(|index| {
@@ -143,17 +144,17 @@ impl Placer {
         factor: usize,
         random: &mut Random,
     ) -> Vec<Vec<BrokerId>> {
-        let leaders = match self.count(Availability::Open) {
+        let full_round_size = match self.count(Availability::Open) {
             0 => self.count(Availability::NearlyFull),
             open => open,
         };
-        assert!(leaders > 0 && factor <= self.order.len(), "the caller counts the nodes");
+        assert!(full_round_size > 0 && factor <= self.order.len(), "the caller counts the nodes");
 
         let mut partitions = Vec::with_capacity(count);
         while partitions.len() < count {
             shuffle(&mut self.order, random);
-            let size = leaders.min(count - partitions.len());
-            let totals = if size == leaders { Totals::Ignored } else { Totals::Used };
+            let size = full_round_size.min(count - partitions.len());
+            let totals = if size == full_round_size { Totals::Ignored } else { Totals::Used };
             for replicas in self.place_round(size, factor, totals) {
                 let ids = replicas.iter().map(|index| self.candidates[*index].node.id);
                 partitions.push(ids.collect());
@@ -162,6 +163,7 @@ impl Placer {
         partitions
     }
 
+    /// Places `size` partitions, and returns the nodes of each with the leader first.
     fn place_round(&mut self, size: usize, factor: usize, totals: Totals) -> Vec<Vec<usize>> {
         let mut round = Vec::with_capacity(size);
         for _ in 0..size {
@@ -220,6 +222,7 @@ impl Placer {
         })
     }
 
+    /// Returns the best node to add to `replicas`, among those with availability `worst` or better.
     fn best_follower(
         &self,
         replicas: &[usize],

@@ -104,8 +104,8 @@ fn grow(cluster: &mut Cluster, topic: &str, total: i32) {
     cluster.apply(&decision.records);
 }
 
-fn report_full(cluster: &mut Cluster, broker: i32, numbers: &[u128]) {
-    let full_dirs = numbers.iter().map(|number| directory(broker, *number)).collect();
+fn report_full(cluster: &mut Cluster, broker: i32, directory_numbers: &[u128]) {
+    let full_dirs = directory_numbers.iter().map(|number| directory(broker, *number)).collect();
     let report = HealthReport { full_dirs, ..HealthReport::default() };
     cluster.state.set_health(BrokerId(broker), cluster.epoch(broker), report);
 }

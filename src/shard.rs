@@ -156,6 +156,7 @@ impl Shard {
         ops: &mut Vec<Op<MessageBatch>>,
     ) {
         self.cx.now = now;
+        // The context holds the caller's vector during the turn, so that no operation is copied.
         std::mem::swap(&mut self.cx.ops, ops);
         self.network.begin_turn(&mut self.cx);
         let first_op = self.cx.ops.len();
@@ -418,6 +419,7 @@ impl Shard {
         }
     }
 
+    /// Passes on the controller's response. Recipients that are not listed here ignore it.
     fn on_admin_response(&mut self, ticket: Ticket, response: AdminResponse, wait_ms: u64) {
         let recipient = Recipient::of(ticket);
         let key = ticket.request;

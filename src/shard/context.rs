@@ -168,6 +168,9 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(id: ShardId, setup: Arc<Setup>, seed: u64) -> Self {
         let is_member = setup.membership().is_some();
+        // The golden ratio as a 64-bit fraction spreads the shard ids over all bits of the seed.
+        let shard_seed = seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+
         Self {
             id,
             image: Arc::new(Image::empty()),
@@ -180,7 +183,7 @@ impl Context {
             sliced_requests: 0,
             backpressure_log: backpressure::BackpressureLog::default(),
             pool: BufferPool::new(setup.shared.memory.shard.free_per_class),
-            random: Random::new(seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+            random: Random::new(shard_seed),
             counters: Arc::default(),
             topics: Topics::default(),
             sent: sent::SentBytes::default(),

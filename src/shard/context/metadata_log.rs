@@ -173,6 +173,7 @@ impl Identity {
     /// The identity of a starting process. `seed` is the same for all its shards.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
+            // The inverted seed gives a sequence other than that of shard 0.
             process_id: Random::new(!seed).uuid(),
             directory_id: Uuid::ZERO,
             has_voters: false,

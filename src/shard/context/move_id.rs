@@ -10,6 +10,9 @@ pub(crate) const FUTURE: &str = "future";
 pub(crate) const DELETE: &str = "delete";
 
 const MAGIC: u128 = u32::from_be_bytes(*b"mill") as u128;
+/// The bit positions of the constant and of the end of the topic id in a [`MoveId`].
+const MAGIC_SHIFT: u32 = 96;
+const TOPIC_SHIFT: u32 = 32;
 /// The maximum length of a file name.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -19,17 +22,19 @@ pub(crate) struct MoveId(pub u128);
 
 impl MoveId {
     pub(crate) fn new(topic: Uuid, random: u64) -> Self {
-        Self(MAGIC << 96 | (topic.0 & u128::from(u64::MAX)) << 32 | u128::from(random >> 32))
+        let topic_end = topic.0 & u128::from(u64::MAX);
+        let random_part = u128::from(random >> 32);
+        Self(MAGIC << MAGIC_SHIFT | topic_end << TOPIC_SHIFT | random_part)
     }
 
     /// Whether Millrace chose the id.
     pub(crate) const fn is_own(self) -> bool {
-        self.0 >> 96 == MAGIC
+        self.0 >> MAGIC_SHIFT == MAGIC
     }
 
     /// Whether Millrace chose the id for a move of this topic. The random part is ignored.
     pub(crate) fn is_of(self, topic: Uuid) -> bool {
-        self.0 >> 32 == Self::new(topic, 0).0 >> 32
+        self.0 >> TOPIC_SHIFT == Self::new(topic, 0).0 >> TOPIC_SHIFT
     }
 }
 

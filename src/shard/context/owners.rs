@@ -100,9 +100,9 @@ impl Owners {
             kept.update(topic, topic.partitions(), node);
         }
 
-        let is_even = |counts: &[Counts], leaders_max| {
+        let is_even = |counts: &[Counts], leader_spread_max| {
             let spread = spread(counts);
-            spread.replicas <= 1 && spread.leaders <= leaders_max
+            spread.replicas <= 1 && spread.leaders <= leader_spread_max
         };
         let can_keep = is_even(&kept.totals, spread(&fresh.totals).leaders.max(1))
             && kept.topics.keys().all(|topic| is_even(&kept.topic_counts(*topic), 1));
@@ -112,6 +112,7 @@ impl Owners {
     /// Returns a partition's owner, or `None` if it has had no replica on this node.
     #[inline]
     pub(crate) fn get(&self, id: PartitionId) -> Option<ShardId> {
+        // A node with one shard has no table.
         if self.totals.is_empty() {
             return Some(ShardId(0));
         }
@@ -120,6 +121,7 @@ impl Owners {
 
     /// Gives the new replicas of an image their owners.
     pub(crate) fn apply(&mut self, delta: &ImageDelta, node: BrokerId) {
+        // A node with one shard has no table.
         if self.totals.is_empty() {
             return;
         }
@@ -134,7 +136,8 @@ impl Owners {
             for changes in list.chunk_by(|(first, _), (second, _)| first.id == second.id) {
                 let partitions =
                     changes.iter().filter_map(|(topic, index)| topic.partition(*index));
-                self.update(&changes[0].0, partitions, node);
+                let (topic, _) = &changes[0];
+                self.update(topic, partitions, node);
             }
         }
 
@@ -182,6 +185,8 @@ impl Owners {
 
         for (ids, role) in [(leaders, Role::Leader), (followers, Role::Follower)] {
             for id in ids {
+                // Among the shards with quota left, a leader goes to the one with the fewest
+                // leaders. Otherwise the largest remaining quota decides.
                 let shard = self.best_shard(|shard| {
                     let leaders = (of_topic[shard].leaders, self.totals[shard].leaders);
                     (
@@ -200,13 +205,15 @@ impl Owners {
         }
     }
 
-    /// Returns how many of a topic's new replicas each shard gets.
+    /// Returns how many of a topic's new replicas each shard gets. It evens out the replicas of the
+    /// topic first, then those of all topics, and then the leaders.
     fn quotas(&self, of_topic: &[Counts], leaders: usize, followers: usize) -> Vec<isize> {
         let shards = self.totals.len();
         let mut quotas = vec![0; shards];
         for position in 0..leaders + followers {
             // Followers prefer the shards with many leaders, and so leave the others to leaders.
-            let sign = if position % shards < leaders % shards { 1 } else { -1 };
+            let is_for_leader = position % shards < leaders % shards;
+            let sign = if is_for_leader { 1 } else { -1 };
             let shard = self.best_shard(|shard| {
                 let total = self.totals[shard];
                 let quota = quotas[shard];

@@ -262,8 +262,8 @@ impl StartupState {
         let checkpointed = self.checkpointed_shards();
         let is_clean = self.used_dirs().all(|dir| self.clean[dir].is_some());
         let has_v1_checkpoints = !self.v1_checkpoint_dirs.is_empty();
-        !checkpointed.is_empty()
-            && (!is_clean || has_v1_checkpoints || !checkpointed.iter().copied().eq(0..shards))
+        let has_same_shards = checkpointed.iter().copied().eq(0..shards);
+        !checkpointed.is_empty() && (!is_clean || has_v1_checkpoints || !has_same_shards)
     }
 
     /// Returns true if the previous process shut down cleanly with the same number of shards and
@@ -278,6 +278,7 @@ impl StartupState {
     /// must also exist and have at most one checkpoint, so that its recovery can tell whether it has
     /// diverged (`renewal.rs`).
     pub(crate) fn is_process_crash(&self) -> bool {
+        // There are as many names as entries only if every entry is cached and no name repeats.
         let cached = self.checkpoints.iter().filter(|(_, entry)| entry.is_cached);
         let names: BTreeSet<&String> = cached.map(|((_, name), _)| name).collect();
         names.len() == self.entries_read

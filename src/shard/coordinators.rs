@@ -226,7 +226,8 @@ impl CoordinatorsMut<'_> {
         state.requests.len() + appends > REQUESTS_MAX as usize / 2
     }
 
-    /// Creates the coordinator of a partition that this broker now leads, if it has one.
+    /// Creates the coordinator of a partition that this broker now leads, if it has one. `is_new`
+    /// means that its log is new, so there is nothing to load.
     pub(crate) fn on_became_leader(&mut self, id: PartitionId, is_new: bool) {
         // A coordinator of an earlier leader epoch is removed first.
         self.on_resigned(id);

@@ -189,9 +189,9 @@ impl CoordinatorsMut<'_> {
             return;
         }
 
-        let more = names.len().saturating_sub(NAMES_REPORTED_MAX);
-        let listed = names[..names.len() - more].join(", ");
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        let omitted = names.len().saturating_sub(NAMES_REPORTED_MAX);
+        let listed = names[..names.len() - omitted].join(", ");
+        let more = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
         warn!(
             target: target::COORDINATOR,
             "groups of an unknown type are not served, but their records are kept: {listed}{more}"
@@ -219,6 +219,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
+    /// Emits a file operation whose completion goes to [`Self::on_snapshot_load_completion`].
     fn load_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
         let key = self.state.requests.insert(Pending::GroupLoad(hosted.instance(id)));

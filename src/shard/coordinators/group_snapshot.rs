@@ -126,7 +126,7 @@ impl CoordinatorsMut<'_> {
         let snapshots = &hosted.snapshots;
         let config = &partition.log.spec().config;
         let retention_ms = config.delete_retention_ms;
-        let (bytes, is_old) = match snapshots.stored {
+        let (stored_bytes, is_old) = match snapshots.stored {
             Some(StoredSnapshot { bytes, at_ms }) => {
                 let age_ms = u64::try_from(self.cx.now.wall.0.saturating_sub(at_ms)).unwrap_or(0);
                 // A snapshot expires after `delete.retention.ms`, so it is renewed halfway.
@@ -135,8 +135,8 @@ impl CoordinatorsMut<'_> {
             None => (0, false),
         };
 
-        let is_due = snapshots.tail_bytes >= bytes.max(self.cx.setup.storage.group_snapshot_bytes)
-            || (is_old && snapshots.tail_bytes > 0);
+        let due_bytes = stored_bytes.max(self.cx.setup.storage.group_snapshot_bytes);
+        let is_due = snapshots.tail_bytes >= due_bytes || (is_old && snapshots.tail_bytes > 0);
         let is_possible = hosted.coordinator.is_loaded()
             && retention_ms > 0
             && config.cleanup_compact
@@ -182,6 +182,7 @@ impl CoordinatorsMut<'_> {
         self.snapshot_op(id, |token| Op::Open { token, path, mode: OpenMode::Create });
     }
 
+    /// Emits a file operation whose completion goes to [`Self::on_snapshot_completion`].
     fn snapshot_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
         let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
         let key = self.state.requests.insert(Pending::GroupSnapshot(hosted.instance(id)));
@@ -370,6 +371,7 @@ impl CoordinatorsMut<'_> {
     }
 }
 
+/// Returns the path of a file in a partition's directory, or of the directory if `name` is empty.
 fn offsets_file(replicas: &Replicas, id: PartitionId, name: &str) -> Option<PathBuf> {
     replicas.partitions().get(id).map(|partition| partition.log.spec().dir.join(name))
 }

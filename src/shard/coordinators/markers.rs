@@ -50,6 +50,7 @@ impl CoordinatorsMut<'_> {
         self.replicas.request_locally(self.cx, partition, ticket, request);
     }
 
+    /// Ends the transaction in the partition's group coordinator, if the append has succeeded.
     pub(super) fn on_marker_appended(
         &mut self,
         partition: PartitionId,

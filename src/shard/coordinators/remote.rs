@@ -145,6 +145,7 @@ impl CoordinatorsMut<'_> {
     }
 }
 
+/// Decodes a WriteTxnMarkers response, which has no offsets. Returns `None` if it is malformed.
 fn marker_response(remote: &Remote, sent: InFlightRequest, frame: &Bytes) -> Option<OwnerResponse> {
     let response = sent.response::<WriteTxnMarkersRequest>(frame)?;
     let code = response.markers.first()?.topics.first()?.partitions.first()?.error_code;
@@ -157,6 +158,7 @@ fn marker_response(remote: &Remote, sent: InFlightRequest, frame: &Bytes) -> Opt
     Some(OwnerResponse::Appended(Ok(unknown)))
 }
 
+/// Decodes a ListOffsets response. Returns `None` if it is malformed.
 fn offset_response(sent: InFlightRequest, frame: &Bytes) -> Option<OwnerResponse> {
     let partition = sent.response::<ListOffsetsRequest>(frame)?.topics.pop()?.partitions.pop()?;
     let found = ListedOffset {
@@ -184,12 +186,13 @@ fn membership_response(
         topics.flat_map(|topic| std::iter::repeat(&topic.name).zip(&topic.results_by_partition));
     let failed: Vec<_> =
         partitions.filter(|(_, partition)| partition.partition_error_code != 0).collect();
-    let error = ErrorCode::from_code(response.error_code).filter(|error| *error != ErrorCode::None);
-    let first = failed
+    let request_error =
+        ErrorCode::from_code(response.error_code).filter(|error| *error != ErrorCode::None);
+    let partition_error = failed
         .first()
         .and_then(|(.., partition)| ErrorCode::from_code(partition.partition_error_code));
 
-    let response = match (&**request, error.or(first)) {
+    let response = match (&**request, request_error.or(partition_error)) {
         (TxnRequest::Add { .. }, None) => TxnResponse::Added(Ok(())),
         (TxnRequest::Add { .. }, Some(error)) => TxnResponse::Added(Err(error)),
         // A partition that is not in the transaction is a valid result, not a failure.
@@ -205,7 +208,8 @@ fn membership_response(
     Some(OwnerResponse::Transaction(Box::new(response)))
 }
 
-/// Converts a request to its inter-broker API and sends it.
+/// Converts a request to its inter-broker API and sends it. `number` identifies the request when
+/// its response arrives.
 fn send_remote(
     cx: &mut Context,
     network: &mut Network,

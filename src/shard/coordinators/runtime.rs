@@ -35,6 +35,8 @@ const BACKOFF_MS_MIN: u64 = 100;
 const BACKOFF_MS_MAX: u64 = 30_000;
 /// The interval between progress lines of a long load, ms.
 const REPORT_MS: u64 = 5_000;
+/// A load that took at least this long is logged when it ends, ms.
+const SLOW_LOAD_MS: u64 = 1_000;
 
 /// A coordinator, as the runtime sees it.
 pub(super) trait StateMachine {
@@ -212,7 +214,9 @@ impl<M: StateMachine> Runtime<M> {
         let Some(hosted) = self.instance_mut(instance) else { return };
 
         hosted.next_offset = hosted.next_offset.max(partition.log.log_start_offset().0);
-        let request = OwnerRequest::Read(PartitionRead::at(hosted.next_offset, LOAD_BYTES, false));
+        let read_committed = false;
+        let read = PartitionRead::at(hosted.next_offset, LOAD_BYTES, read_committed);
+        let request = OwnerRequest::Read(read);
         let ticket = cx.ticket(self.pending.insert((instance, Pending::Read)), M::RECIPIENT.item());
         replicas.request_locally(cx, instance.partition, ticket, request);
     }
@@ -285,7 +289,7 @@ impl<M: StateMachine> Runtime<M> {
                 };
                 let Progress { records, bytes, since, .. } = progress;
                 let ms = cx.now.mono.since(since) / 1_000_000;
-                if ms >= 1_000 {
+                if ms >= SLOW_LOAD_MS {
                     let name = Self::name(instance.partition);
                     info!(
                         target: target::COORDINATOR,
@@ -386,6 +390,7 @@ impl<M: StateMachine> Runtime<M> {
             return;
         };
 
+        // The exponent is capped so that the shift cannot overflow.
         let backoff_ms = (BACKOFF_MS_MIN << progress.failures.min(20)).min(BACKOFF_MS_MAX);
         progress.failures += 1;
 

@@ -294,6 +294,8 @@ impl CoordinatorsMut<'_> {
         self.drain_transactions(id);
     }
 
+    /// Passes an input and the unused producer ids to a coordinator, unless it has been replaced,
+    /// and executes its effects.
     pub(super) fn with_transactions(
         &mut self,
         instance: Instance,

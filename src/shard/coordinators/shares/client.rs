@@ -90,7 +90,9 @@ struct Call {
 }
 
 type Results = BTreeMap<PartitionId, StateResult>;
+/// Decodes the response to a request. It returns `None` if the response is malformed.
 type Decode = fn(InFlightRequest, &Bytes) -> Option<Results>;
+/// Sends state requests as one numbered request. It returns `None` if that could not be sent.
 type Transmit = fn(&mut Context, &mut Network, Channel, u64, &[&StateRequest]) -> Option<Decode>;
 
 /// The calls of one group and operation that go into one request.
@@ -244,11 +246,9 @@ impl CoordinatorsMut<'_> {
                     requests: Vec::new(),
                 });
             // A response has one result for each partition, so a second call has to wait.
-            if *keys
-                .entry(PartitionId::new(request.key.topic, request.key.partition))
-                .or_insert(key)
-                == key
-            {
+            let partition = PartitionId::new(request.key.topic, request.key.partition);
+            let first_call = *keys.entry(partition).or_insert(key);
+            if first_call == key {
                 requests.push(request);
             } else {
                 peer.queued.push(key);
@@ -324,6 +324,7 @@ fn is_reachable(cx: &Context, broker: BrokerId) -> bool {
         .is_some_and(|broker| !broker.fenced && broker.endpoint(&cx.setup.inter_broker).is_some())
 }
 
+/// Returns the API that carries an operation to another broker, and the function that sends it.
 fn api_of(operation: &StateOperation) -> (ApiKey, Transmit) {
     fn api<R: StateApi>() -> (ApiKey, Transmit) {
         (R::KEY, |cx, network, channel, number, requests| {
@@ -343,7 +344,8 @@ fn api_of(operation: &StateOperation) -> (ApiKey, Transmit) {
     }
 }
 
-/// Sends dead letters in a Produce request. Its one result has the default key.
+/// Sends dead letters in a Produce request, and returns the decoder of its response, or `None` if
+/// nothing was sent. The one result has the default key.
 fn produce(
     cx: &mut Context,
     network: &mut Network,

@@ -114,10 +114,10 @@ impl DeadLetters {
         self.is_busy = true;
         if settings.copies_records {
             // A limit of one byte returns exactly the batch that contains the offset.
-            env.request(
-                Task::Copy,
-                OwnerRequest::Read(PartitionRead::at(dead_letter.offsets.start, 1, false)),
-            );
+            let bytes_max = 1;
+            let read_committed = false;
+            let read = PartitionRead::at(dead_letter.offsets.start, bytes_max, read_committed);
+            env.request(Task::Copy, OwnerRequest::Read(read));
         } else {
             self.write(env, share_key, settings, &[]);
         }
@@ -205,7 +205,7 @@ impl DeadLetters {
         let Some(dead_letter) = self.queue.front_mut() else { return };
 
         let first = std::mem::replace(&mut dead_letter.offsets.start, end);
-        self.queue.pop_front_if(|first| first.offsets.is_empty());
+        self.queue.pop_front_if(|front| front.offsets.is_empty());
         window.archive(first..end);
 
         let counters = &env.cx.counters;

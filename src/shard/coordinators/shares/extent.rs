@@ -92,7 +92,8 @@ impl Extent {
             if is_sparse || self.offsets.end >= wanted.end || self.is_scanned() {
                 break;
             }
-            self.push(offsets.start.0..offsets.end.0, bytes, false);
+            let is_aborted = false;
+            self.push(offsets.start.0..offsets.end.0, bytes, is_aborted);
         }
 
         if self.unscanned != before {
@@ -139,6 +140,7 @@ impl Extent {
         }
     }
 
+    /// Adds the batch of `size` bytes at the start of the unscanned range.
     fn push(&mut self, offsets: Range<i64>, size: u64, is_aborted: bool) {
         let bytes = self.unscanned.start..self.unscanned.start + size;
         if bytes.end > self.unscanned.end {

@@ -68,15 +68,18 @@ pub(super) struct Env<'a> {
 }
 
 impl Env<'_> {
+    /// Registers a task, and returns the ticket for its result.
     pub(super) fn ticket(&mut self, task: Task) -> Ticket {
         self.cx.ticket(self.tasks.insert((self.key, task)), Recipient::Shares.item())
     }
 
+    /// Queues a call to a share coordinator or to the leader of a dead-letter topic.
     pub(super) fn call(&mut self, task: Task, payload: Payload) {
         let ticket = self.ticket(task);
         self.calls.push((ticket, payload));
     }
 
+    /// Sends a request to the log of this share partition.
     pub(super) fn request(&mut self, task: Task, request: OwnerRequest) {
         let ticket = self.ticket(task);
         self.replicas.request_locally(self.cx, self.id, ticket, request);
@@ -172,7 +175,8 @@ impl SharePartition {
                 let is_ready = self.deliveries.watch(env, self.window.as_ref(), ticket, min_bytes);
                 // The partitions of a fetch deliver in turn, but can renew their leases together.
                 if is_ready && self.lease.end(env.cx, env.id) < env.cx.now.mono {
-                    self.store(env, true);
+                    let is_forced = true;
+                    self.store(env, is_forced);
                 }
             }
             ShareAction::Unwatch(waiter) => self.deliveries.unwatch(waiter),
@@ -253,6 +257,7 @@ impl SharePartition {
             return self.request_state(env, Task::Rewind, operation);
         }
 
+        // The group has no start offset yet, so `share.auto.offset.reset` chooses one.
         if state.start_offset < 0 {
             self.is_start_volatile = self.settings.reset != OffsetReset::Earliest;
             state.start_offset = if self.is_start_volatile {

@@ -78,7 +78,7 @@ impl CoordinatorsMut<'_> {
         self.cx.counters.transactions_late.set(late.len() as u64);
         if coordinated.len() == usize::from(self.cx.setup.shards) && !self.cx.has_peers {
             for ((id, _), end) in late {
-                if !coordinated.values().any(|coordinated| coordinated.contains(&end.producer.id)) {
+                if !coordinated.values().any(|producers| producers.contains(&end.producer.id)) {
                     self.abort_hanging(id, end);
                 }
             }
@@ -88,7 +88,8 @@ impl CoordinatorsMut<'_> {
     }
 
     /// Returns the transactions that have been idle for `transaction.max.timeout.ms`, each with the
-    /// marker that would abort it.
+    /// marker that would abort it. It also forgets the partitions that no longer need to be
+    /// checked.
     fn late_transactions(&mut self, now: Now) -> BTreeMap<Suspect, EndTransaction> {
         let timeout_ms = i64::from(txn_config(self.cx).timeout_ms_max);
         let partitions = self.replicas.partitions();

@@ -94,6 +94,7 @@ impl Deliveries {
         self.shortfall = None;
     }
 
+    /// The offset below which the group may read.
     fn limit(&self, log: &Log) -> i64 {
         if self.read_committed { log.last_stable_offset().0 } else { log.high_watermark().0 }
     }
@@ -155,6 +156,7 @@ impl Deliveries {
         self.waiters.insert(*env.waiters, (ticket, min_bytes));
         ShareResponse::Waiting {
             waiter: *env.waiters,
+            // A window has no next offset while it is full and has no available record.
             is_at_end: window.and_then(Window::next_offset).is_some(),
         }
     }
@@ -276,10 +278,10 @@ impl Deliveries {
         }
 
         let batches = extent.batches_from(wanted.start);
-        let count = batches
+        let fitting_count = batches
             .partition_point(|batch| batch.bytes.end - batches[0].bytes.start <= max_bytes.into());
         // The first batch of a response is delivered even if it exceeds the limit.
-        let batches = &batches[..count.max(is_first.into())];
+        let batches = &batches[..fitting_count.max(is_first.into())];
         match batches.last() {
             None => return Step::Respond(ShareResponse::Ended(None)),
             // No checksum covers a base offset, and a corrupt one must not move the start offset.
@@ -300,6 +302,7 @@ impl Deliveries {
         Step::Respond(ShareResponse::Acquired(acquired, records))
     }
 
+    /// Asks the log for the file range of `offsets`, which replaces the cached extent.
     fn locate(&mut self, env: &mut Env<'_>, fetch: &mut Fetch, offsets: Range<i64>) -> Step {
         if fetch.reads == READS_MAX {
             return Step::Respond(ShareResponse::Ended(None));

@@ -306,6 +306,7 @@ impl Supervisor<'_> {
 
         if self.lifecycle.held.first().is_some_and(|message| !self.must_hold(message)) {
             for message in std::mem::take(&mut self.lifecycle.held) {
+                // Only images and requests for offsets are held, and shard 0 sends both.
                 self.on_lifecycle_message(ShardId(0), message);
             }
             return true;

@@ -18,6 +18,9 @@ use crate::setup::{METADATA_DIRECTORY, Setup};
 use crate::shard::context::checkpointed_shard;
 use crate::shard::metadata::BOOTSTRAP_FILE;
 
+/// The number of digits of the base offset in a segment's file name.
+const SEGMENT_NAME_DIGITS: usize = 20;
+
 /// The result of scanning one of the node's directories.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirScan {
@@ -245,6 +248,8 @@ fn new_metadata_dir(setup: &Setup, scans: &[DirScan]) -> Result<usize, LayoutErr
     Ok(planned_metadata_dir(setup, scans))
 }
 
+/// Returns the directory for a metadata log that does not exist yet: the configured one, else the
+/// formatted one, else the first.
 fn planned_metadata_dir(setup: &Setup, scans: &[DirScan]) -> usize {
     // `kafka-storage format` writes this file to the metadata directory.
     let formatted = scans.iter().position(|dir| dir.names.contains(BOOTSTRAP_FILE));
@@ -255,7 +260,9 @@ fn planned_metadata_dir(setup: &Setup, scans: &[DirScan]) -> usize {
 pub(super) fn is_partition<'a>(names: impl IntoIterator<Item = &'a str>) -> bool {
     let is_segment = |name: &str| {
         let base = name.strip_suffix(".log");
-        base.is_some_and(|base| base.len() == 20 && base.bytes().all(|byte| byte.is_ascii_digit()))
+        base.is_some_and(|base| {
+            base.len() == SEGMENT_NAME_DIGITS && base.bytes().all(|byte| byte.is_ascii_digit())
+        })
     };
     names.into_iter().any(|name| name == PARTITION_METADATA_FILE || is_segment(name))
 }

@@ -18,6 +18,8 @@ use crate::shard::lifecycle::offsets::OFFSET_FILES;
 
 /// The number of jobs per log directory: the shard's checkpoint, then Kafka's checkpoint files.
 const JOBS: usize = 1 + OFFSET_FILES.len();
+/// The file number of the shard's checkpoint.
+const SHARD_CHECKPOINT: usize = 0;
 
 /// Returns the job number for a file in a log directory. File 0 is the shard's checkpoint.
 pub(super) fn job(log_dir: usize, file: usize) -> u32 {
@@ -77,7 +79,7 @@ impl Supervisor<'_> {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
             self.lifecycle.checkpoint_bytes += content.len() as u64;
-            self.begin_checkpoint_write(job(dir, 0), path, content);
+            self.begin_checkpoint_write(job(dir, SHARD_CHECKPOINT), path, content);
         }
         self.replicas.forget_former_dirs();
     }
@@ -87,13 +89,17 @@ impl Supervisor<'_> {
         for dir in self.cx.online_log_dirs() {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
-            self.spawn_write(job(dir, 0), |io| async move { io.write_whole(path, content).await });
+            self.spawn_write(job(dir, SHARD_CHECKPOINT), |io| async move {
+                io.write_whole(path, content).await
+            });
         }
     }
 
     /// Whether a write of this shard's checkpoints is in flight.
     pub(super) fn is_writing_checkpoints(&self) -> bool {
-        self.cx.online_log_dirs().any(|dir| self.lifecycle.writes.jobs.contains(&job(dir, 0)))
+        self.cx
+            .online_log_dirs()
+            .any(|dir| self.lifecycle.writes.jobs.contains(&job(dir, SHARD_CHECKPOINT)))
     }
 
     /// Starts writing a temporary file that is then renamed to `path`. If the job is already in

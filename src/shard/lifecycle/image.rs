@@ -99,6 +99,7 @@ impl Supervisor<'_> {
         self.replicas.apply_delta(self.cx, self.network, delta);
     }
 
+    /// Applies the quotas of the `changed` entities, and in any case the replication throttles.
     fn update_quotas(&mut self, changed: &[QuotaEntity]) {
         self.network.apply_quotas(self.cx, changed);
         self.replicas.update_throttles(self.cx);

@@ -118,6 +118,7 @@ pub(super) fn find(
             }
             [] if is_assigned && let Some(dir) = index_of(expected) => Location::New(dir),
             [] if was_never_created || can_be_copied() => {
+                // Before a topic's first new replica, the placer learns where its others are.
                 if placed_topic.replace(topic.id) != Some(topic.id) {
                     let of_topic =
                         PartitionId { index: 0, ..id }..=PartitionId { index: i32::MAX, ..id };

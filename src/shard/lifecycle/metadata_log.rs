@@ -163,6 +163,7 @@ impl Supervisor<'_> {
         self.on_metadata_plan(outcome);
     }
 
+    /// Reads the file range in which the log has located the next batches to replay.
     fn on_metadata_plan(&mut self, outcome: ReadOutcome) {
         match outcome {
             ReadOutcome::Ready(plan) => self.cx.ops.push(Op::Read {
@@ -181,7 +182,7 @@ impl Supervisor<'_> {
     /// Continues startup with the replayed image, or with the quorum if the node belongs to one.
     fn end_replay(&mut self) {
         let Some(draft) = self.lifecycle.start.draft.take() else { return };
-        let image = draft.finish().0;
+        let (image, _) = draft.finish();
         let stored = self.stored_state(&image);
         if self.cx.setup.membership().is_some() && !stored.is_joined(&self.cx.setup) {
             // The node was standalone so far. The controllers confirm that the cluster matches.

@@ -182,7 +182,8 @@ impl Supervisor<'_> {
                 .partition(id.index)
                 .map(|partition| partition.directory(BrokerId(self.cx.setup.node_id)));
             if let Some(kept) = dirs.iter().position(|dir| ids[*dir] == assigned) {
-                start.strays.push((dirs.remove(1 - kept), format!("{}-{}", topic.name, id.index)));
+                let other_dir = dirs.remove(1 - kept);
+                start.strays.push((other_dir, format!("{}-{}", topic.name, id.index)));
             }
         }
     }

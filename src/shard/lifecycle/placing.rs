@@ -154,24 +154,24 @@ impl Supervisor<'_> {
             let name = format!("{}-{}", topic.name, partition.index);
             let usable =
                 || (0..start.on_disk.names.len()).filter(|dir| start.scans[*dir].failure.is_none());
-            let blocked = usable().find(|dir| {
+            let dir_with_file = usable().find(|dir| {
                 start.on_disk.names[*dir].contains(&name)
                     && !start.strays.iter().any(|(other, stray)| other == dir && *stray == name)
             });
-            let former = usable().find(|dir| {
+            let dir_with_records = usable().find(|dir| {
                 start.on_disk.opening(*dir, &name, &topic.name, id).expected_end() > Offset(0)
             });
-            let Some(dir) = blocked.or(former) else { continue };
+            let Some(dir) = dir_with_file.or(dir_with_records) else { continue };
 
             has_missing = true;
             let is_copied = other_replicas(partition, node) == OtherReplicas::Complete;
-            if blocked.is_some() || !is_copied {
+            if dir_with_file.is_some() || !is_copied {
                 start.partition_dirs.insert(id, vec![dir]);
             }
 
             let path = self.cx.setup.log_dirs[dir].path.join(&name);
             let path = path.display();
-            if blocked.is_some() {
+            if dir_with_file.is_some() {
                 error!(
                     target: target::STORAGE,
                     "{path} is a broken link or a file, not a directory; the partition is \
@@ -242,10 +242,12 @@ impl Supervisor<'_> {
         let Some((dir, directory)) = start.strays.first() else { return Ok(()) };
         let node = BrokerId(self.cx.setup.node_id);
         let registered = start.image.as_ref().and_then(|image| image.broker(node));
-        let is_newer = |epoch: i64| registered.is_none_or(|broker| broker.epoch < epoch);
+        let is_after_registration =
+            |epoch: i64| registered.is_none_or(|broker| broker.epoch < epoch);
         let newest =
             start.strays.iter().filter_map(|(dir, _)| start.on_disk.newest_epoch(*dir)).max();
-        if registered.is_some() && !newest.is_some_and(is_newer) {
+        // The metadata is recent enough if it has the last registration that the directories show.
+        if registered.is_some() && !newest.is_some_and(is_after_registration) {
             return Ok(());
         }
 

@@ -71,6 +71,8 @@ impl Supervisor<'_> {
         let extra = extra.map(|(dir, shard)| setup.log_dirs[dir].path.join(checkpoint_name(shard)));
         self.lifecycle.renewal.extra = extra.collect();
 
+        // Every shard derives the same new names for the retired checkpoints, so shard 0 knows
+        // which files to remove.
         let taken = on_disk.checkpointed_shards();
         let unused = (setup.shards..MARKER_SHARD).filter(|number| !taken.contains(number));
         for (&(dir, shard), number) in on_disk.reassigned.iter().zip(unused) {
@@ -151,6 +153,7 @@ impl Supervisor<'_> {
 
         let Renewal { steps, failed, .. } = &mut self.lifecycle.renewal;
         let Some((step, path)) = steps.front_mut() else { return true };
+        // `next` is the following step for the same file, or `None` if the file is finished.
         let next = match (&*step, result) {
             (_, Err(error)) if error.kind == IoErrorKind::Exhausted => {
                 // The logs that were just opened may hold all file descriptors.

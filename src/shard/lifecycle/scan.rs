@@ -183,7 +183,8 @@ impl Scan {
         operation: &str,
         error: IoError,
     ) -> Result<(), StartError> {
-        if advice_for(error).is_some() {
+        let is_shortage = advice_for(error).is_some();
+        if is_shortage {
             return Err(StartError::io(self.setup.dir(dir), operation, error));
         }
 

@@ -99,7 +99,8 @@ impl Supervisor<'_> {
             let content = self.shard_checkpoint(dir);
             self.write_at_stop(dir, &checkpoint_name(self.cx.id.0), content);
 
-            // Only a node with a second shard has a choice of owners.
+            // Only a node with a second shard has a choice of owners, and needs the marker that
+            // `MARKER_SHARD` describes.
             if self.cx.id == ShardId(1) {
                 let marker =
                     ShardCheckpoint { broker_epoch: Some(-1), ..ShardCheckpoint::default() };
@@ -205,6 +206,7 @@ impl Supervisor<'_> {
         self.maybe_end_stop();
     }
 
+    /// Starts writing a file in log directory `dir`, and makes the shutdown wait for it.
     fn write_at_stop(&mut self, dir: usize, file: &str, content: Bytes) {
         let path = self.cx.setup.log_dirs[dir].path.join(file);
         self.lifecycle.stop.pending += 1;

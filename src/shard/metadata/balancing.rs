@@ -68,6 +68,7 @@ impl MetadataMut<'_> {
         }
 
         let mut settings = cx.settings.balancer;
+        // The logs are tallied once per checkpoint interval, so no shorter interval is possible.
         settings.interval_ms = settings.interval_ms.max(cx.setup.storage.checkpoint_ms);
         let balancing = &mut self.state.balancing;
         let began_at = balancing.began_at.get_or_insert(cx.now.mono);

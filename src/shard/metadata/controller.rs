@@ -228,6 +228,7 @@ impl Controller {
             change: Change::None,
             uncommitted: History::default(),
             random: Random::new(seed),
+            // The inverted seed keeps the id apart from the values of `random`.
             history_id: Random::new(!seed).u64(),
             actions: Vec::new(),
             directory: Uuid::ZERO,
@@ -371,15 +372,15 @@ impl Controller {
             rack: self.setup.rack.clone(),
             log_dirs: own.log_dirs,
         };
-        let assigned = own.assigned;
-        let assigned = controller::assign_directories(&self.image, request.id, assigned);
+        let assignment_records =
+            controller::assign_directories(&self.image, request.id, own.assigned);
 
         let registration = if self.has_brokers() {
             self.own_registration(now, request, own.previous_epoch, next_offset)
         } else {
             let mut records = controller::register_broker(&self.image, &request, next_offset);
-            if let Some(Record::RegisterBroker(own)) = records.first_mut() {
-                own.features.extend(self.setup.own_features());
+            if let Some(Record::RegisterBroker(record)) = records.first_mut() {
+                record.features.extend(self.setup.own_features());
             }
             Ok(records)
         };
@@ -387,7 +388,7 @@ impl Controller {
             Ok(records) => entries.records.extend(records),
             Err(refusal) => return self.actions.push(ControllerAction::End(refusal.message)),
         }
-        entries.records.extend(assigned);
+        entries.records.extend(assignment_records);
 
         let cause = Cause::of_registration(&self.image, self.own_id(), own.previous_epoch);
         self.explain(&entries.records, cause);
@@ -644,7 +645,9 @@ impl Controller {
         }
 
         let Some(log) = &mut self.log else { return };
-        if log.append(now, &batch, 0).is_err() {
+        // Only one append is in flight, so its ticket need not identify it.
+        let ticket = 0;
+        if log.append(now, &batch, ticket).is_err() {
             self.fail(requester);
             return;
         }

@@ -152,13 +152,13 @@ impl MetadataMut<'_> {
                 Some(envelope) if envelope.error_code == 0 => {
                     (Reply::Client(envelope.response_data), false)
                 }
-                Some(envelope) => (Reply::Client(None), is_elsewhere(envelope.error_code)),
+                Some(envelope) => (Reply::Client(None), is_not_controller(envelope.error_code)),
                 None => (Reply::Client(None), false),
             },
             RemoteRequest::Topics(..) => {
                 let response = sent.response::<CreateTopicsRequest>(frame).unwrap_or_default();
                 let is_elsewhere =
-                    response.topics.iter().any(|topic| is_elsewhere(topic.error_code));
+                    response.topics.iter().any(|topic| is_not_controller(topic.error_code));
                 (Reply::Created(created(response)), is_elsewhere)
             }
             RemoteRequest::ProducerIds => {
@@ -170,13 +170,13 @@ impl MetadataMut<'_> {
                 };
                 let refused = AdminResponse::Refused(refusal(response.error_code, String::new()));
                 let own = if block.len > 0 { AdminResponse::ProducerIds(block) } else { refused };
-                (Reply::Own(own), is_elsewhere(response.error_code))
+                (Reply::Own(own), is_not_controller(response.error_code))
             }
             RemoteRequest::MirrorReport(_) => {
                 let response = sent.response::<AlterConfigsRequest>(frame).unwrap_or_default();
                 let response = Response::decode(&response);
                 let is_elsewhere =
-                    matches!(response, Response::Failed(error, _) if is_elsewhere(error));
+                    matches!(response, Response::Failed(error, _) if is_not_controller(error));
                 (Reply::Own(AdminResponse::Mirror(Box::new(response))), is_elsewhere)
             }
             RemoteRequest::Created(_) => return,
@@ -251,7 +251,7 @@ enum Reply {
 }
 
 /// Whether the request must be retried on another controller.
-fn is_elsewhere(error: i16) -> bool {
+fn is_not_controller(error: i16) -> bool {
     error == ErrorCode::NotController.code()
 }
 

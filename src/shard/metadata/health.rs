@@ -139,6 +139,7 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Brings the next heartbeat forward if it is due in more than `ms`.
     fn heartbeat_within(&mut self, ms: u64) {
         let due = self.state.member.as_ref().and_then(|member| member.heartbeat);
         if due.is_none_or(|due| due > self.cx.now.mono.plus_ms(ms)) {
@@ -153,6 +154,7 @@ impl MetadataMut<'_> {
         let has_follower =
             fetched_at.is_some_and(|time| time.plus_ms(timeout.unresponsive_ms()) > now);
         let witnessed_at = self.state.health.witnessed_at;
+        // A witness whose large checks fail still gets a small one through after each redial.
         let is_responding = witnessed_at.is_some_and(|time| time.plus_ms(REDIAL_MS * 3 / 2) > now);
 
         // A broker that serves a follower may only be slow to accept or to respond. If it does
@@ -162,10 +164,11 @@ impl MetadataMut<'_> {
         let progress = if is_failing { Progress::None } else { Progress::Completed };
 
         let tracker = &mut self.state.health.reachability;
-        if tracker.observe(timeout, now, progress) {
-            let is_unreachable = tracker.status().is_stalled;
-            self.cx.counters.broker_unreachable.set(is_unreachable.into());
-            if is_unreachable {
+        let has_changed = tracker.observe(timeout, now, progress);
+        if has_changed {
+            let is_confirmed = tracker.status().is_stalled;
+            self.cx.counters.broker_unreachable.set(is_confirmed.into());
+            if is_confirmed {
                 error!(
                     target: target::CLUSTER,
                     "the other brokers cannot reach listener {}; check advertised.listeners, its \

@@ -126,6 +126,7 @@ impl History {
                 self.add(&topic.name, transition, cause.for_partition(transition));
             } else if let Record::BrokerRegistrationChange(change) = record {
                 let id = change.broker_id;
+                // The record has 1 to fence the broker, -1 to unfence it, and 0 for no change.
                 match change.fenced {
                     0 => {}
                     1 => self.brokers.push(format!("fenced broker {id} because {cause}")),

@@ -181,7 +181,10 @@ impl MetadataMut<'_> {
             (Voter(_) | Server(_), Lost) => self.on_node_lost(channel),
             (Controller, Ready) => self.notify_controller(),
             (Controller, Response(sent, frame)) => self.on_controller_response(sent, &frame),
-            (Controller, Lost) => self.on_directories_assigned(false),
+            (Controller, Lost) => {
+                let has_succeeded = false;
+                self.on_directories_assigned(has_succeeded);
+            }
             (Forwarding, Ready) => {
                 let apis: Arc<[ApiVersion]> = self.network.peers().versions(channel).into();
                 self.cx.send_all(|| MetadataMessage::Controls(Arc::clone(&apis)));

@@ -362,9 +362,10 @@ impl MetadataMut<'_> {
 
     /// Lets startup continue once the metadata has caught up.
     pub(super) fn maybe_report_caught_up(&mut self) {
-        let is_caught_up = self.state.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
+        let is_quorum_caught_up =
+            self.state.quorum_log().is_some_and(|log| log.quorum().is_caught_up());
         let Some(member) = &mut self.state.member else { return };
-        member.observer.is_caught_up |= is_caught_up;
+        member.observer.is_caught_up |= is_quorum_caught_up;
 
         // A new quorum elects a leader before the bootstrap records are written.
         let is_founded = member.observer.image().feature_level(METADATA_VERSION) > 0;

@@ -80,7 +80,9 @@ impl Metadata {
     pub(super) fn is_vote_due(&self, cx: &Context) -> bool {
         self.quorum_log().filter(|log| log.quorum().wants_vote()).is_some_and(|log| {
             let voters = log.quorum().voters();
-            voters.by_id(BrokerId(cx.setup.node_id)).is_some() || adds_voter(voters.all.len(), 1)
+            let candidates = 1;
+            voters.by_id(BrokerId(cx.setup.node_id)).is_some()
+                || adds_voter(voters.all.len(), candidates)
         })
     }
 }
@@ -129,6 +131,7 @@ impl MetadataMut<'_> {
     /// Whether a fetch shows that this node is the first controller of a cluster with Kafka's
     /// settings. A quorum at the controller listener would exclude nodes that have used `--join`.
     fn needs_controller_quorum(&self, fetch: &MetadataFetch) -> bool {
+        // No node may have fetched before. Fetches with a negative id do not come from nodes.
         fetch.is_on_controller_listener
             && fetch.node.id.0 >= 0
             && self.cx.setup.controller_quorum.membership.is_ok()
@@ -395,7 +398,8 @@ impl MetadataMut<'_> {
         let Some(log) = controller.log() else { return Err(ErrorCode::BrokerNotAvailable) };
 
         if let Some(cached) = &mut self.state.observers.snapshot
-            && cached.id.0 >= log.log_start_offset().0
+            && let (end_offset, _) = cached.id
+            && end_offset >= log.log_start_offset().0
         {
             cached.used_at = now;
             return Ok(cached.id);

@@ -44,6 +44,10 @@ const START_WAIT_AFTER_REPLY_MS: u64 = 1_000;
 const CALLER_MS: u64 = 10_000;
 /// The request number of a probe. The greeting of a channel has number 0.
 const REQUEST: u64 = 1;
+/// The first version of ApiVersions that has tagged fields.
+const TAGGED_VERSION: i16 = 3;
+/// The interval between checks of whether the metadata log is open, ms.
+const LOG_POLL_MS: u64 = 10;
 
 #[derive(Debug)]
 struct Probe {
@@ -127,7 +131,7 @@ impl MetadataMut<'_> {
         }
         if self.state.quorum_log().is_none() {
             // The voters are not known before the metadata log is open.
-            return self.schedule_probes(self.cx.now.mono.plus_ms(10));
+            return self.schedule_probes(self.cx.now.mono.plus_ms(LOG_POLL_MS));
         }
 
         let now = self.cx.now.mono;
@@ -167,7 +171,7 @@ impl MetadataMut<'_> {
         }
     }
 
-    /// The addresses to probe, each with the node that the metadata has there.
+    /// The addresses to probe, each with the id of the node that the metadata has there, or -1.
     fn probe_targets(&self) -> BTreeMap<Route, i32> {
         let own_listener = self.cx.setup.quorum_listener();
         let route = |listener: &str, host: &str, port| Route {
@@ -236,7 +240,14 @@ impl MetadataMut<'_> {
         };
         let request = ApiVersionsRequest { caller, ..greeting() };
         if self.network.peers().is_ready(channel) {
-            self.network.send_request(self.cx, channel, &request, 3, REQUEST, TIMEOUT_MS);
+            self.network.send_request(
+                self.cx,
+                channel,
+                &request,
+                TAGGED_VERSION,
+                REQUEST,
+                TIMEOUT_MS,
+            );
         }
     }
 
@@ -252,6 +263,8 @@ impl MetadataMut<'_> {
         self.set_probe_outcome(number, is_peer.then_some(responder));
     }
 
+    /// Records a probe's result. `reply` is `None` unless another process of this cluster
+    /// responded.
     pub(super) fn set_probe_outcome(&mut self, number: u32, reply: Option<Responder>) {
         if let Some(probe) = self.state.probes.all.get_mut(&number) {
             probe.reply = reply;

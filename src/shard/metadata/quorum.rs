@@ -117,12 +117,15 @@ pub(crate) fn has_quorum(setup: &Setup, image: &Image) -> bool {
 
 /// Like [`has_quorum`], for a given voter set.
 pub(super) fn is_joined_quorum(setup: &Setup, voters: &[Voter]) -> bool {
-    let mut controllers = View::of(&setup.statics).list(setting!("controller.listener.names"));
-    controllers.push(KAFKAS_LISTENER.to_owned());
-    let is_controllers =
-        |name: &str| controllers.iter().any(|listener| listener.eq_ignore_ascii_case(name));
-    let is_node = |voter: &Voter| voter.endpoints.iter().any(|(name, ..)| !is_controllers(name));
-    voters.iter().any(is_node)
+    let mut controller_listeners =
+        View::of(&setup.statics).list(setting!("controller.listener.names"));
+    controller_listeners.push(KAFKAS_LISTENER.to_owned());
+    let is_controller_listener = |name: &str| {
+        controller_listeners.iter().any(|listener| listener.eq_ignore_ascii_case(name))
+    };
+    let has_broker_listener =
+        |voter: &Voter| voter.endpoints.iter().any(|(name, ..)| !is_controller_listener(name));
+    voters.iter().any(has_broker_listener)
 }
 
 impl Metadata {
@@ -173,7 +176,8 @@ impl MetadataMut<'_> {
         let stored = Arc::new(stored.clone());
         self.cx.send_all(|| MetadataNotice::StoredImage(Arc::clone(&stored)));
         self.report_control(Control::Elsewhere);
-        self.start_probes(true);
+        let checks_duplicates = true;
+        self.start_probes(checks_duplicates);
     }
 
     /// Sends the Raft requests that were held back during the check for a duplicate node.
@@ -212,7 +216,8 @@ impl MetadataMut<'_> {
 
         self.open_quorum_log(directory, voters, Vec::new(), Some(log));
         self.report_control(Control::Elected);
-        self.start_probes(false);
+        let checks_duplicates = false;
+        self.start_probes(checks_duplicates);
         self.open_controller_channels();
         self.execute_actions();
         true
@@ -225,6 +230,8 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Starts opening the quorum's log, or adopts `log` if it is open. The `configured` voters
+    /// apply until the log has a voter set, and `servers` precede the configured bootstrap servers.
     fn open_quorum_log(
         &mut self,
         directory: Uuid,
@@ -369,7 +376,8 @@ impl MetadataMut<'_> {
         }
     }
 
-    /// Takes the next Raft event, and updates the controller's view of the log's end.
+    /// Takes the next Raft event, and updates the controller's view of the log's end. It also sets
+    /// `is_settling`, which [`Self::settle_quorum`] clears.
     fn next_quorum_event(&mut self) -> Option<Event> {
         let quorum = self.state.quorum.as_mut()?;
         quorum.is_settling = true;
@@ -514,7 +522,8 @@ impl MetadataMut<'_> {
         }
     }
 
-    /// Appends the controller's batch to the Raft log.
+    /// Appends the controller's batch to the Raft log. `expected` is the base offset with which the
+    /// controller has planned it.
     pub(super) fn append_to_quorum(&mut self, batch: &ValidatedBatch, expected: i64) {
         let Some(quorum) = &mut self.state.quorum else { return };
         let epoch = quorum.leads.map_or(-1, |(epoch, _)| epoch);

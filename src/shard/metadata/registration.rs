@@ -289,7 +289,7 @@ impl MetadataMut<'_> {
 
     fn on_controller_refusal(&mut self, key: ApiKey, error: ErrorCode) {
         let Some(member) = &mut self.state.member else { return };
-        let is_first = member.last_error.replace(error) != Some(error);
+        let is_new_error = member.last_error.replace(error) != Some(error);
         let retry_ms = heartbeat_ms(self.cx);
 
         #[expect(clippy::wildcard_enum_match_arm, reason = "other errors are handled alike")]
@@ -300,7 +300,7 @@ impl MetadataMut<'_> {
             }
             // The session of this broker's previous incarnation has not expired yet.
             ErrorCode::DuplicateBrokerRegistration => {
-                if is_first {
+                if is_new_error {
                     warn!(
                         target: target::CLUSTER,
                         "broker {} is already registered, possibly by an earlier process of this \

@@ -60,6 +60,7 @@ impl Metadata {
         match self.probes.directory_of(voter.id) {
             Some(directory) => voter.directory_id == Uuid::ZERO || voter.directory_id == directory,
             // Apache Kafka and older versions do not identify themselves.
+            // A voter that is no registered broker counts as running in a quorum of controllers.
             None => is_unfenced.unwrap_or_else(|| cx.setup.controller_role().is_some()),
         }
     }

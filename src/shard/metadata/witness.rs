@@ -14,6 +14,9 @@ use crate::health::StallTimeout;
 use crate::shard::context::Context;
 use crate::shard::network::{Channel, Network, PeerEvent, greeting};
 
+/// The first version of ApiVersions that has tagged fields, such as the padding.
+const TAGGED_VERSION: i16 = 3;
+
 /// A connection that is silent for this long is replaced, because TCP may take much longer to notice
 /// that the network works again.
 pub(super) const REDIAL_MS: u64 = 4_000;
@@ -35,7 +38,8 @@ impl Check {
             Self::Large => 1_500,
         };
         let request = ApiVersionsRequest { padding: " ".repeat(padding_bytes), ..greeting() };
-        network.send_request(cx, Channel::Witness(broker), &request, 3, self as u64, REDIAL_MS);
+        let channel = Channel::Witness(broker);
+        network.send_request(cx, channel, &request, TAGGED_VERSION, self as u64, REDIAL_MS);
     }
 }
 

@@ -110,6 +110,8 @@ impl BalancerHost {
     /// Returns the records of the last round's actions, as far as they still apply.
     pub(super) fn take_records(&mut self, state: &ClusterState) -> Option<Vec<Record>> {
         let PendingActions { actions, image, counters } = self.pending.take()?;
+        // The whole plan is dropped if the brokers or the balancer's instructions have changed
+        // since.
         let is_unchanged = |name: &str| {
             let value = |image: &Image| image.cluster_config()?.get(name).cloned();
             value(&image) == value(state.image())
@@ -172,6 +174,7 @@ fn report_action(action: &Action, counters: &Counters) {
     let list = |ids: &[BrokerId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
 
     match &action.change {
+        // A move that adds no broker counts as a change of the preferred leader.
         Change::Move { to, reason, .. } if to.iter().all(|id| from.contains(id)) => {
             counters.balancer_leader_moves.add(1);
             info!(

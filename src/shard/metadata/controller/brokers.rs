@@ -53,6 +53,10 @@ pub(super) struct Brokers {
 const TICK_MS: u64 = 500;
 /// The same interval during this broker's controlled shutdown.
 const LEAVING_TICK_MS: u64 = 50;
+/// The shortest interval, which applies when a session is about to expire.
+const TICK_MS_MIN: u64 = 10;
+/// The shortest interval between the checks for preferred or unclean elections, ms.
+const ELECTION_CHECK_MS_MIN: u64 = 1_000;
 /// The interval between checks of the internal topics, ms.
 const INTERNAL_TOPICS_MS: u64 = 1_000;
 
@@ -121,11 +125,11 @@ fn record_health(state: &mut ClusterState, request: &HeartbeatRequest, health: H
 fn balance_wait_ms(view: &View<'_>) -> u64 {
     view.unsigned(setting!("leader.imbalance.check.interval.seconds"))
         .saturating_mul(1000)
-        .max(1000)
+        .max(ELECTION_CHECK_MS_MIN)
 }
 
 fn unclean_wait_ms(view: &View<'_>) -> u64 {
-    view.unsigned(setting!("unclean.leader.election.interval.ms")).max(1000)
+    view.unsigned(setting!("unclean.leader.election.interval.ms")).max(ELECTION_CHECK_MS_MIN)
 }
 
 impl Controller {
@@ -205,7 +209,9 @@ impl Controller {
 
     /// Returns the records that unfence this node's broker, or none if it is already unfenced.
     pub(super) fn unfence_own_broker(&mut self, now: Now) -> Vec<Record> {
-        self.own_heartbeat(now, false).1
+        let want_shut_down = false;
+        let (_, records) = self.own_heartbeat(now, want_shut_down);
+        records
     }
 
     /// Takes the health report of this node's broker, which sends no heartbeats. Returns whether the
@@ -264,7 +270,7 @@ impl Controller {
             .heartbeats
             .next_deadline()
             .map(|deadline_ms| deadline_ms.saturating_sub(ms(now)));
-        due_ms.map_or(tick_ms, |due_ms| due_ms.clamp(10, tick_ms))
+        due_ms.map_or(tick_ms, |due_ms| due_ms.clamp(TICK_MS_MIN, tick_ms))
     }
 
     /// Starts at most one change of the controller's own: fencing an expired broker, an election or
@@ -313,8 +319,12 @@ impl Controller {
             others.partition(|broker| broker.in_controlled_shutdown);
         let has_leaving = !leaving.is_empty();
 
-        let (is_done, records) =
-            if staying.is_empty() { (true, Vec::new()) } else { self.own_heartbeat(now, true) };
+        let (is_done, records) = if staying.is_empty() {
+            (true, Vec::new())
+        } else {
+            let want_shut_down = true;
+            self.own_heartbeat(now, want_shut_down)
+        };
         if is_done && records.is_empty() && !has_leaving {
             self.actions.push(ControllerAction::Leave);
         }

@@ -57,12 +57,9 @@ pub(super) fn plan(state: &ClusterState, view: &View<'_>) -> Vec<Record> {
         if let Some(min_isr_setting) = min_isr_setting
             && requests.len() > earlier_requests
         {
-            records.extend(raise_min_isr(
-                image,
-                name,
-                view.int(min_isr_setting),
-                factor.min(placer.count(Availability::NearlyFull)),
-            ));
+            let usable_brokers = placer.count(Availability::NearlyFull);
+            let replicas = factor.min(usable_brokers);
+            records.extend(raise_min_isr(image, name, view.int(min_isr_setting), replicas));
         }
     }
 

@@ -101,6 +101,7 @@ impl Controller {
 
         let batch = encode(now, &records, self.image.feature_level(METADATA_VERSION));
         self.actions.push(ControllerAction::Append(Box::new(batch), base_offset));
+        // The records are already applied, so the commit has none to replay.
         self.change = Change::Appending {
             requester: Requester::Clients(responses),
             entries: Entries::default(),

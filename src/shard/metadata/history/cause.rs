@@ -95,6 +95,7 @@ impl Cause {
                     Self::WantsFencing(id)
                 }
             }
+            // `for_partition` corrects this for a proposal that does not only add followers.
             BrokerRequest::AlterPartitions { .. } => Self::CaughtUp,
             BrokerRequest::AssignReplicas { broker, .. } => Self::DirectoryFailed(*broker),
             BrokerRequest::Unregister(id) => Self::Unregistered(*id),
@@ -104,7 +105,8 @@ impl Cause {
         }
     }
 
-    /// Only a broker that has shut down cleanly knows the epoch of its previous registration.
+    /// Returns whether a registering broker has restarted or crashed. Only one that has shut down
+    /// cleanly knows the epoch of its previous registration.
     pub(crate) fn of_registration(image: &Image, id: BrokerId, previous_epoch: i64) -> Self {
         let is_clean = image.broker(id).is_none_or(|broker| broker.epoch == previous_epoch);
         if is_clean { Self::Restarted(id) } else { Self::Crashed(id) }

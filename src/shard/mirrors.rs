@@ -98,8 +98,9 @@ impl MirrorsMut<'_> {
 
         for mirror in mirrors {
             let running = self.state.tasks.iter().find(|(_, task)| task.runs(&mirror));
+            let is_new = running.is_none();
             let number = running.map_or(self.state.last_number + 1, |(number, _)| *number);
-            if number > self.state.last_number {
+            if is_new {
                 self.state.last_number = number;
                 self.state.tasks.insert(number, Task::new(self.cx, mirror.clone(), &mut ended));
             }

@@ -171,9 +171,9 @@ impl Fetcher {
             return env.call(self.channel, &list_offsets(partitions, &self.seeking), i16::MAX);
         }
 
-        let earliest = self.not_before.max(now.plus_ms(throttled_ms));
-        if earliest > now {
-            self.wake_at = Some(earliest);
+        let earliest_request = self.not_before.max(now.plus_ms(throttled_ms));
+        if earliest_request > now {
+            self.wake_at = Some(earliest_request);
             return;
         }
 
@@ -220,19 +220,22 @@ impl Fetcher {
             (session_id(partition), partition.id.index, self.requested.get(&partition.id))
         });
         let request = self.session.request(changes);
+        // The partitions that are not ready stay active, so that the next fetch examines them
+        // again.
         self.active.retain(|id| !self.requested.contains_key(id));
 
         if is_full {
             // Without a session, the source would always fill the response from the same partitions.
             self.full_fetches += 1;
-            let count = request.topics.len();
-            request.topics.rotate_left(self.full_fetches % count);
+            let topic_count = request.topics.len();
+            request.topics.rotate_left(self.full_fetches % topic_count);
             for topic in &mut request.topics {
-                let first = self.full_fetches / count % topic.partitions.len();
+                let first = self.full_fetches / topic_count % topic.partitions.len();
                 topic.partitions.rotate_left(first);
             }
         }
 
+        // The session knows only topic ids, and older versions of Fetch need the names.
         let named = request.topics.iter_mut().map(|topic| (topic.topic_id, &mut topic.topic));
         let forgotten = request.forgotten_topics_data.iter_mut();
         for (id, name) in named.chain(forgotten.map(|topic| (topic.topic_id, &mut topic.topic))) {
@@ -332,6 +335,8 @@ impl Fetcher {
         Some(ReplicaResponse::from_named(sent.response::<FetchRequest>(frame)?, id_of))
     }
 
+    /// Passes the results of a ListOffsets request to its partitions. A refresh only updates their
+    /// source ends, and ignores errors.
     fn on_offsets(
         &self,
         env: &mut Env<'_>,
@@ -383,9 +388,12 @@ fn list_offsets(partitions: &Partitions, ids: &[(PartitionId, OffsetSpec)]) -> L
         timestamp: spec.to_wire(),
     };
 
-    let topics = ids.chunk_by(|a, b| a.0.topic == b.0.topic).map(|ids| ListOffsetsTopic {
-        name: partitions[&ids[0].0].topic.to_string(),
-        partitions: ids.iter().map(partition).collect(),
+    let topics = ids.chunk_by(|(a, _), (b, _)| a.topic == b.topic).map(|of_topic| {
+        let (first_id, _) = &of_topic[0];
+        ListOffsetsTopic {
+            name: partitions[first_id].topic.to_string(),
+            partitions: of_topic.iter().map(partition).collect(),
+        }
     });
     ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() }
 }

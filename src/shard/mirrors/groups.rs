@@ -333,6 +333,7 @@ impl Round {
             self.on_metadata(&sent.response::<MetadataRequest>(frame).unwrap_or_default().topics);
         } else if sent.key == ApiKey::ListGroups {
             let response = sent.response::<ListGroupsRequest>(frame);
+            // A malformed response counts as UNKNOWN_SERVER_ERROR, which is -1.
             let (code, groups) =
                 response.map_or((-1, Vec::new()), |list| (list.error_code, list.groups));
             self.check(code, format_args!("broker {node} of the source cannot list its groups"));
@@ -403,6 +404,7 @@ impl Round {
         }
     }
 
+    /// Commits a group's offsets on this broker, limited to the high watermarks of the copies.
     fn commit(&mut self, env: &mut Env<'_>, group: String, mut topics: GroupOffsets) {
         // While the offsets were held, a partition may have stopped, a topic may have been
         // recreated, and the group may have moved to another coordinator.

@@ -34,8 +34,11 @@ use crate::shard::mirrors::seal::Seal;
 use crate::shard::mirrors::source::Source;
 use crate::shard::replicas::valid_batches;
 
-/// The first pause after an error. It doubles up to 32 times this.
+/// The first pause after an error, and how often it doubles.
 const BACKOFF_MS: u64 = 100;
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
+/// The shortest time over which the rate is averaged, so that an early report does not inflate it.
+const RATE_WINDOW_MS_MIN: u64 = 100;
 /// A partition that either cluster holds up for so long reports an error.
 const BLOCKED_MS_MAX: u64 = 5_000;
 /// The source's end is outdated when its confirmation is overdue by this long.
@@ -191,7 +194,7 @@ impl Mirrored {
 
     pub(super) fn retry_later(&mut self, now: Mono, error: String) {
         self.disconnect();
-        self.retry_at = now.plus_ms(BACKOFF_MS << self.errors.min(5));
+        self.retry_at = now.plus_ms(BACKOFF_MS << self.errors.min(BACKOFF_DOUBLINGS_MAX));
         self.errors = self.errors.saturating_add(1);
         self.error = Some(error);
     }
@@ -226,6 +229,7 @@ impl Mirrored {
     }
 
     /// Looks up the partition's leader in the source's latest metadata, which may list all topics.
+    /// If there is none, the reason becomes the partition's error, as far as it is known.
     pub(super) fn find_leader(&mut self, source: &Source, lists_all: bool) -> Option<Leader> {
         const GONE: &str = "the source no longer has it, or hides it from the mirror's user";
         if lists_all && !source.topics.contains_key(&*self.topic) {
@@ -279,12 +283,17 @@ impl Mirrored {
             self.state = State::Copying;
         }
 
+        // This is also true while the source's end is unknown.
         let has_all = self.source_end <= Some(end.max(self.gap_end));
         let (fetch_offset, last_fetched_epoch) = match self.state {
             State::Unverified if high_watermark == end => {
                 let ticket = env.ticket(Pending::Tail(self.id));
                 self.state = State::Reading(ticket.request);
-                let read = OwnerRequest::Read(PartitionRead::at(end - 1, 1, false));
+                // A limit of one byte returns exactly the batch that contains the offset.
+                let bytes_max = 1;
+                let read_committed = false;
+                let read =
+                    OwnerRequest::Read(PartitionRead::at(end - 1, bytes_max, read_committed));
                 env.replicas.request_locally(env.cx, self.id, ticket, read);
                 return Want::Nothing;
             }
@@ -557,6 +566,7 @@ impl Mirrored {
         let State::Seeking(offset) = self.state else { return };
         let Some(log) = env.replicas.mirrored_log(self.id) else { return self.disconnect() };
         let end = log.log_end_offset().0;
+        // An offset that is out of range but not below the source's start is beyond its end.
         if start <= offset {
             return self.on_diverged(
                 env.now(),
@@ -649,7 +659,7 @@ impl Mirrored {
             end,
             lag,
             gap: reached.abs_diff(end),
-            rate: std::mem::take(&mut self.bytes) * 1_000 / elapsed_ms.max(100),
+            rate: std::mem::take(&mut self.bytes) * 1_000 / elapsed_ms.max(RATE_WINDOW_MS_MIN),
             in_transaction: log
                 .is_some_and(|log| log.producers().first_undecided_offset().is_some()),
             awaited_epoch: self.awaited_epoch,
@@ -684,6 +694,7 @@ fn replaced(offset: i64) -> String {
     format!("the source has truncated its log, and has other records at offset {offset} now")
 }
 
+/// Whether a batch has the current record format and plausible offsets.
 fn is_current_format(batch: &ValidatedBatch) -> bool {
     let BatchHeader { base_offset, last_offset_delta, .. } = batch.header;
     batch.bytes[MAGIC_AT] as i8 == MAGIC

@@ -45,7 +45,8 @@ impl EndsQuery {
     pub(super) fn begin(&mut self, env: &mut Env<'_>) {
         if let Some(&node) = self.connected.first() {
             self.awaited.insert(node);
-            env.call(SourceChannel::Groups(node), &metadata_request(None::<[&str; 0]>), i16::MAX);
+            let all_topics = None::<[&str; 0]>;
+            env.call(SourceChannel::Groups(node), &metadata_request(all_topics), i16::MAX);
         }
     }
 

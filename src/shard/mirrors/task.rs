@@ -248,7 +248,7 @@ impl Task {
         }
     }
 
-    /// Does each partition's periodic work, and returns its progress.
+    /// Does each partition's periodic work, and returns its topic id, its index and its progress.
     fn measure(&mut self, env: &mut Env<'_>) -> Vec<(u128, i32, Progress)> {
         let Gauges { topic_errors, group_errors, .. } = self.gauges;
         let mut gauges = Gauges { topic_errors, group_errors, ..Gauges::default() };
@@ -358,6 +358,7 @@ impl Task {
                 env.cx.request_from_controller(ticket, request, None);
             }
             Some(ends) => {
+                // The wait is slightly short, so that the tick after one interval is not too early.
                 self.round_at = env.now().plus_ms(self.interval_ms() * 9 / 10);
                 self.round = Some(Round::begin(env, &self.source, &self.mirror, ends));
                 self.advance_round(env);
@@ -433,6 +434,7 @@ impl Task {
         if let Some(request) = self.comparison.as_mut().and_then(Comparison::next_request) {
             env.call(SourceChannel::Metadata, &request, i16::MAX);
         } else if let Some(discovery) = self.comparison.take().map(Comparison::finish) {
+            // The wait is slightly short, so that the tick after one interval is not too early.
             self.compare_at = now.plus_ms(self.interval_ms() * 9 / 10);
             if !discovery.topics.is_empty() {
                 self.tick_at = now;

@@ -38,6 +38,8 @@ const MAP_BYTES_MIN: usize = 1 << 20;
 /// about a millisecond.
 const READ_BYTES_MIN: u32 = 4 << 10;
 const READ_BYTES_MAX: u32 = 1 << 20;
+/// The highest load factor of the key map.
+const LOAD_PERCENT_MAX: u8 = 95;
 
 /// The compaction in progress.
 #[derive(Debug)]
@@ -132,7 +134,9 @@ impl Compactions {
         let map_bytes =
             bytes(setting!("log.cleaner.dedupe.buffer.size")) / usize::from(cx.setup.shards);
         let map_bytes = map_bytes.min(cx.setup.shared.memory.shard.compaction);
-        let percent = view.scaled(setting!("log.cleaner.io.buffer.load.factor"), 100).clamp(1, 95);
+        let percent = view
+            .scaled(setting!("log.cleaner.io.buffer.load.factor"), 100)
+            .clamp(1, u64::from(LOAD_PERCENT_MAX));
         let read_bytes = view.number(setting!("log.cleaner.io.buffer.size"));
         let rate = view.scaled(setting!("log.cleaner.io.max.bytes.per.second"), 1);
 
@@ -145,7 +149,7 @@ impl Compactions {
             limits: CompactionLimits {
                 map: MapRules {
                     bytes_max: map_bytes.max(MAP_BYTES_MIN),
-                    load_percent: u8::try_from(percent).unwrap_or(95),
+                    load_percent: u8::try_from(percent).unwrap_or(LOAD_PERCENT_MAX),
                     secret: self.secret,
                 },
                 read_bytes: u32::try_from(read_bytes)
@@ -282,6 +286,7 @@ impl CompactionsMut<'_> {
     }
 
     /// Returns the log with the highest dirty ratio among those that are dirty enough or overdue.
+    /// The result has its id and its slot. The search also updates the gauges of dirty data.
     fn dirtiest(&mut self, cx: &Context) -> Option<(PartitionId, u32)> {
         let mut best: Option<(u64, PartitionId, u32)> = None;
         let mut ppm_max = 0;

@@ -10,8 +10,9 @@ use millrace_io::Mono;
 
 use crate::shard::context::PartitionId;
 
-/// The pause after the first failed repair, ms. It doubles up to 16 times this.
+/// The pause after the first failed repair, ms, and how often it doubles.
 const RETRY_MS: u64 = 1_000;
+const RETRY_DOUBLINGS_MAX: u32 = 4;
 /// A replica whose repair in place takes longer leaves the ISR meanwhile, ms.
 const BRIEF_REPAIR_MS: u64 = 5_000;
 /// A replica is rebuilt after fetched batches fail to fit its segment this many times in a row.
@@ -94,7 +95,7 @@ impl DamagedSegments {
         if segment.last_attempt.replace(attempt) != Some(attempt) {
             segment.repeats = 0;
         }
-        segment.retry_at = now.plus_ms(RETRY_MS << segment.repeats.min(4));
+        segment.retry_at = now.plus_ms(RETRY_MS << segment.repeats.min(RETRY_DOUBLINGS_MAX));
         segment.repeats = segment.repeats.saturating_add(1);
     }
 

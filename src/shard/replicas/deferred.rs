@@ -58,12 +58,14 @@ impl Deferred {
         self.diverged.insert(id);
     }
 
+    /// Returns true once, when no log is left to open. The renewal then counts as begun.
     fn take_all_opened(&mut self) -> bool {
         let is_done = self.unopened.is_empty() && self.wanted.is_empty() && self.opening.is_empty();
         is_done && !std::mem::replace(&mut self.is_renewing, true)
     }
 
     /// Returns the waiting requests of a log, and moves it ahead of the logs without requests.
+    /// Returns `None` if its requests need not wait.
     fn queue_for(&mut self, id: PartitionId) -> Option<&mut Vec<(Ticket, OwnerRequest)>> {
         if self.unopened.remove(&id) {
             self.wanted.push_back(id);

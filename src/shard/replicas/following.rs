@@ -48,6 +48,10 @@ use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 const SOON_MS: u64 = 20;
 /// How often the pause after a corrupt batch doubles, starting from `replica.fetch.backoff.ms`.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+/// The pause between the fetches of a replica that is skipping to the end of the tier.
+const TIER_SKIP_BACKOFF_MS: u64 = 100;
+/// The pause after ListOffsets has failed for a partition.
+const SEEK_BACKOFF_MS: u64 = 1_000;
 
 /// The fetch state of a followed partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -393,7 +397,7 @@ impl Replicas {
         }
 
         if is_skipping {
-            *state = State::BackingOff(cx.now.mono.plus_ms(5 * SOON_MS));
+            *state = State::BackingOff(cx.now.mono.plus_ms(TIER_SKIP_BACKOFF_MS));
             return;
         }
         let out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
@@ -406,8 +410,8 @@ impl Replicas {
             };
             return;
         }
-        if let Some((epoch, end)) = data.diverging {
-            let offset = shared_end(&partition.log, epoch, end);
+        if let Some((epoch, epoch_end)) = data.diverging {
+            let offset = shared_end(&partition.log, epoch, epoch_end);
             let leader_high_watermark = data.high_watermark;
             return self.truncate(cx, id, Divergence { offset, leader_high_watermark });
         }
@@ -566,7 +570,7 @@ impl Replicas {
                 let end = partition.log.log_end_offset();
                 let offset = Offset(listed.offset);
                 if listed.error_code != 0 || listed.offset < 0 {
-                    *state = State::BackingOff(cx.now.mono.plus_ms(1_000));
+                    *state = State::BackingOff(cx.now.mono.plus_ms(SEEK_BACKOFF_MS));
                 } else if *state == State::Trimming {
                     // Records that were deleted on the leader free space here, too.
                     *state = State::BackingOff(backoff_deadline(cx));
@@ -747,7 +751,7 @@ pub(crate) fn valid_batches(records: &Bytes) -> impl Iterator<Item = ValidatedBa
     })
 }
 
-/// Sends ListOffsets for the start or end offsets of partitions.
+/// Sends ListOffsets for the start or end offsets of partitions. Returns true if it was sent.
 fn seek(
     cx: &mut Context,
     network: &mut Network,

@@ -129,7 +129,8 @@ impl Replica {
         }
     }
 
-    /// Returns the error if this replica must not serve a request other than a read or a lookup.
+    /// Returns the error if this replica must not serve a request. One that does not lead admits
+    /// only the requests that leave the records unchanged.
     pub(super) fn refusal(&self, request: &OwnerRequest) -> Option<ErrorCode> {
         let needs_isr = matches!(
             request,
@@ -339,8 +340,9 @@ impl Replicas {
         let mut proposal = None;
         match &mut replica.role {
             Role::Leading(leading) => {
-                leading
-                    .on_idle_fetches(committed, |id| self.fetched_ms.get(&id).map_or(0, |ms| *ms));
+                leading.on_idle_fetches(committed, |follower| {
+                    self.fetched_ms.get(&follower).map_or(0, |ms| *ms)
+                });
                 let high_watermark =
                     leading.high_watermark(&cx.image, committed, replica.min_isr, lag);
                 if let Some(high_watermark) = high_watermark {
@@ -423,6 +425,7 @@ impl Replicas {
             self.count_replicas(cx);
             self.reports.send(cx, &self.partitions, &self.rebuilds, self.opener.has_new_disks());
         } else {
+            // A replica outside its ISR would have caused a full check.
             self.events.push_back(ReplicaEvent::OutOfSync(0));
         }
         self.schedule_replica_check(cx);
@@ -536,9 +539,15 @@ impl Replicas {
                 ErrorCode::IneligibleReplica
                 | ErrorCode::OperationNotAttempted
                 | ErrorCode::NotController,
-            ) => leading.on_refused(requested, false),
+            ) => {
+                let is_final = false;
+                leading.on_refused(requested, is_final);
+            }
             // The partition's state may have changed, so the leader waits for new metadata.
-            None | Some(_) => leading.on_refused(requested, true),
+            None | Some(_) => {
+                let is_final = true;
+                leading.on_refused(requested, is_final);
+            }
         }
         self.advance_replica(cx, id);
     }
@@ -546,6 +555,7 @@ impl Replicas {
 
 /// Returns the current time and the limit by which followers are evaluated.
 pub(super) fn lag_check(cx: &Context) -> LagCheck {
+    // The time starts at 1, because 0 stands for a follower that has never fetched.
     LagCheck { now_ms: cx.now.mono.0 / 1_000_000 + 1, lag_ms_max: cx.setup.replicas.lag_ms_max }
 }
 

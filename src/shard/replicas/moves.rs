@@ -276,16 +276,16 @@ impl Moves {
             let recorded = cx
                 .partition_metadata(id)
                 .map(|metadata| metadata.directory(BrokerId(cx.setup.node_id)));
-            let unassigned =
+            let unrecorded_dir =
                 actual.filter(|actual| recorded.is_some_and(|recorded| recorded != *actual));
 
-            let is_due = |_: &mut _| unassigned.is_none() || until <= cx.now.mono;
+            let is_due = |_: &mut _| unrecorded_dir.is_none() || until <= cx.now.mono;
             let Some(replaced) = self.replaced.pop_front_if(is_due) else { return };
             self.chores.push_back((Chore::Remove, replaced.dir, replaced.name.clone()));
             // A single node's metadata log may need the space that the removal frees. A member of a
             // cluster repeats its assignments by itself.
             if !cx.is_member()
-                && let Some(directory) = unassigned
+                && let Some(directory) = unrecorded_dir
             {
                 cx.send(ShardId(0), ReplicaNotice::DirectoryChosen(id, directory));
                 let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);

@@ -67,6 +67,7 @@ impl OpenFiles {
         let before = self.counted.len();
         self.counted.retain(|(_, file)| file.is_open());
         budget.remove_files(before - self.counted.len());
+        // Waiting until the list has grown by an eighth keeps the average cost of an open constant.
         self.recount_at = self.counted.len() + self.counted.len() / 8;
     }
 
@@ -166,11 +167,12 @@ impl OpenFiles {
             }
             Err(error) => {
                 cx.setup.shared.descriptors.remove_files(1);
-                let retries = error.kind == IoErrorKind::Exhausted && open.attempts < ATTEMPTS_MAX;
-                if retries {
+                let is_retried =
+                    error.kind == IoErrorKind::Exhausted && open.attempts < ATTEMPTS_MAX;
+                if is_retried {
                     self.delay_open(cx, deadlines, open);
                 }
-                !retries
+                !is_retried
             }
         }
     }
@@ -221,12 +223,12 @@ impl OpenFiles {
 /// the work that lets a log close a file.
 fn has_room(budget: &Descriptors, purpose: Option<OpenPurpose>) -> bool {
     let files_max = budget.files_max();
-    let step = files_max.div_ceil(16);
+    let headroom = files_max.div_ceil(16);
     match purpose {
         None => true,
         Some(OpenPurpose::Maintenance) => budget.files() < files_max,
-        Some(OpenPurpose::Append) => budget.files() + step < files_max,
-        Some(OpenPurpose::Read) => budget.files() + 2 * step < files_max,
+        Some(OpenPurpose::Append) => budget.files() + headroom < files_max,
+        Some(OpenPurpose::Read) => budget.files() + 2 * headroom < files_max,
     }
 }
 

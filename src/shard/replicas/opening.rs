@@ -261,6 +261,7 @@ impl Replicas {
             self.suspect_loss(cx, id);
         }
 
+        // From here on, `on_disk` is set only for a log that exists and must be recovered.
         let (log_dir, on_disk) = match location {
             // The disk may have failed since startup.
             Location::Found(dir) if cx.directory_ids[dir].is_some() => (dir, on_disk),
@@ -337,10 +338,10 @@ impl Replicas {
     ) -> Location {
         let node = BrokerId(cx.setup.node_id);
         let assigned = partition.directory(node);
-        let chosen = cx.directory_ids.iter().position(|id| *id == Some(assigned));
+        let assigned_dir = cx.directory_ids.iter().position(|id| *id == Some(assigned));
         // Until a wiped node registers again, new partitions are assigned to its former disks.
-        let is_free = is_unassigned(partition, node) || self.opener.has_new_disks;
-        if chosen.is_none() && !is_free {
+        let may_choose = is_unassigned(partition, node) || self.opener.has_new_disks;
+        if assigned_dir.is_none() && !may_choose {
             return Location::Offline;
         }
 
@@ -350,7 +351,7 @@ impl Replicas {
             open.retain(|dir| !cordoned.contains(dir));
         }
 
-        let named = preferred.into_iter().chain(chosen).find(|dir| open.contains(dir));
+        let named = preferred.into_iter().chain(assigned_dir).find(|dir| open.contains(dir));
         named.or_else(|| self.new_dirs.choice(cx, id)).map_or(Location::Offline, Location::New)
     }
 }

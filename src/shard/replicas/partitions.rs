@@ -639,7 +639,8 @@ impl Replicas {
     }
 
     /// Checks that a partition of this shard exists, works, and has the role that a request needs.
-    /// If it does not, this responds to the request and returns `None`.
+    /// If it does not, this responds to the request and returns `None`. Otherwise it returns the
+    /// partition's key in the slab.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "every produce and fetch passes it")]
     pub(crate) fn admit_request(
@@ -717,6 +718,7 @@ impl Replicas {
             self.events.push_back(ReplicaEvent::InTransaction(id));
         }
 
+        // `None` means that the response follows later.
         let response = match request {
             OwnerRequest::Append { batch, acks } => partition.append(cx.now, &batch, acks, ticket),
             OwnerRequest::AppendInTransaction { batch, verified } => {

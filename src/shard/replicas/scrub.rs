@@ -94,6 +94,13 @@ enum Step {
     Syncing(BrokerId, usize),
 }
 
+/// What a log line about a segment reports, which determines its level.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    Corruption,
+    Repair,
+}
+
 impl Job {
     const fn new(id: PartitionId, scrub: Scrub) -> Self {
         Self {
@@ -381,7 +388,7 @@ impl ScrubberMut<'_> {
     fn on_segment_intact(&mut self, cx: &mut Context, job: &Job) {
         let SegmentExtent { base, bytes, .. } = job.scrub.segment();
         if self.forget_damage(cx, job) {
-            self.log_segment(job, false, "is intact again");
+            self.log_segment(job, Finding::Repair, "is intact again");
             self.compactions.retry(cx, job.id);
         }
 
@@ -391,11 +398,11 @@ impl ScrubberMut<'_> {
         self.wake_in(cx, 0);
     }
 
-    fn log_segment(&self, job: &Job, is_corrupt: bool, text: &str) {
+    fn log_segment(&self, job: &Job, finding: Finding, text: &str) {
         if let Some(partition) = self.partitions.get(job.id) {
             let file = log_name(job.scrub.segment().base);
             let name = partition.name();
-            if is_corrupt {
+            if finding == Finding::Corruption {
                 error!(target: target::STORAGE, partition = name, "segment {file} {text}");
             } else {
                 info!(target: target::STORAGE, partition = name, "segment {file} {text}");
@@ -522,7 +529,7 @@ impl ScrubberMut<'_> {
             let position = from.position;
             let text =
                 format!("is corrupt at offset {offset}, byte {position} ({reason}); {remedy}");
-            self.log_segment(&job, true, &text);
+            self.log_segment(&job, Finding::Corruption, &text);
         }
         self.try_next_source(cx, network, job);
     }
@@ -640,7 +647,7 @@ impl ScrubberMut<'_> {
                     "was repaired at offset {}: {bytes} bytes from broker {source}",
                     from.offset
                 );
-                self.log_segment(&job, false, &text);
+                self.log_segment(&job, Finding::Repair, &text);
                 return self.throttle(cx, job, u32::try_from(bytes).unwrap_or(u32::MAX));
             }
             (Step::Syncing(..), Completion::Done { result: Err(error), .. }) => {

@@ -10,7 +10,8 @@ use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 
 impl Replicas {
-    /// If a reader holds a lock right now, the next call publishes that list.
+    /// Publishes the moves and the faults. If a reader holds the lock of a list right now, the next
+    /// call publishes that list.
     pub(super) fn publish_status(&self, cx: &Context) {
         let moves = self.moves.requested().filter_map(|id| self.describe_move(cx, id));
         cx.counters.dir_moves.publish(Arc::new(moves.collect()));

@@ -190,9 +190,13 @@ impl Backlog {
 
     /// Returns the part of a response's `bytes` that has reduced the lag.
     fn reduce(&mut self, end: i64, high_watermark: i64, bytes: usize) -> usize {
-        let copied = (end - std::mem::replace(&mut self.end, end)).max(1);
+        let previous_end = std::mem::replace(&mut self.end, end);
+        let copied = (end - previous_end).max(1);
+
         let lag = high_watermark.saturating_sub(end).clamp(0, self.lag);
-        let gained = (std::mem::replace(&mut self.lag, lag) - lag).min(copied);
+        let previous_lag = std::mem::replace(&mut self.lag, lag);
+        let gained = (previous_lag - lag).min(copied);
+
         usize::try_from(bytes as u128 * gained as u128 / copied as u128).expect("it is a part")
     }
 }

@@ -40,11 +40,12 @@ impl Tallied {
     ) {
         let sent = cx.sent.take();
         let tier_bytes = cx.counters.tier_bytes.get();
+        let is_refresh_due = self.at.0 / REFRESH_NS != cx.now.mono.0 / REFRESH_NS;
         let is_changed = partitions.is_changed()
             || self.is_outdated
             || self.tier_bytes != tier_bytes
             || self.partitions != partitions.len()
-            || self.at.0 / REFRESH_NS != cx.now.mono.0 / REFRESH_NS;
+            || is_refresh_due;
         let tally = if is_changed || self.tally.has_traffic || !sent.is_empty() {
             Arc::new(self.next_tally(cx, partitions, tiering, &sent))
         } else {
@@ -62,6 +63,8 @@ impl Tallied {
         };
     }
 
+    /// Measures the logs, with their rates since the last tally. `sent` has the bytes that
+    /// consumers were sent in that time.
     fn next_tally(
         &self,
         cx: &Context,

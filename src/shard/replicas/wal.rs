@@ -286,6 +286,7 @@ impl Wals {
         let mut has_touched = false;
         for (wal, idle_at) in self.by_dir.values_mut() {
             // The WAL can reuse the space of a log's entries once the log has synced them itself.
+            // The closure returns whether that has happened or the log is gone.
             wal.request_log_syncs(|id, end| {
                 let unsynced =
                     partitions.get_mut(id).filter(|partition| !partition.log.has_synced(end));
@@ -335,6 +336,7 @@ impl Wals {
     /// Continues to write the `partition.metadata` of new logs.
     fn store_topic_ids(&mut self, cx: &mut Context, partitions: &mut Partitions) {
         let now = cx.now.mono;
+        // Asking a log also starts its write.
         let mut is_stored = |id: &mut PartitionId| {
             partitions
                 .get_mut(*id)

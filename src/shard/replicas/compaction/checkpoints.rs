@@ -71,7 +71,8 @@ impl CleanerCheckpoints {
     pub(crate) fn remove_topic(&mut self, cx: &mut Context, topic: &Arc<str>) {
         for log_dir in 0..cx.setup.log_dirs.len() {
             let key = |index| CleanerKey { log_dir, topic: Arc::clone(topic), index };
-            if self.cleaned.extract_if(key(0)..=key(i32::MAX), |_, _| true).count() > 0 {
+            let removed = self.cleaned.extract_if(key(0)..=key(i32::MAX), |_, _| true).count();
+            if removed > 0 {
                 self.unwritten.insert(log_dir);
                 self.write_next(cx);
             }

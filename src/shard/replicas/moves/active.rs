@@ -147,6 +147,8 @@ impl Active {
         }
     }
 
+    /// Submits the operations that were held while the log was frozen, adapted to the move's
+    /// result.
     pub(super) fn release_ops(&mut self, cx: &mut Context, end: &End) {
         let Some(mut held) = self.held.take() else { return };
         match end {
@@ -188,7 +190,8 @@ impl Active {
             Stage::Resume => {
                 self.release_ops(cx, &End::Interrupted);
                 log.begin_move(cx.now, &mut cx.ops);
-                self.copy.begin_pass(false);
+                let is_last = false;
+                self.copy.begin_pass(is_last);
                 self.since = cx.now.mono;
                 return self.enter(Stage::Copy);
             }
@@ -256,7 +259,8 @@ impl Active {
         let until = self.since.plus_ms(PAUSE_MS_MAX);
         if log.try_freeze() {
             self.held = Some(HeldOps::default());
-            self.copy.begin_pass(true);
+            let is_last = true;
+            self.copy.begin_pass(is_last);
             self.enter(Stage::LastPass)
         } else if cx.now.mono < until {
             Progress::Wait(Some(until))
@@ -297,6 +301,7 @@ impl Active {
         self.stage = next.unwrap_or_else(|error| self.after_error(cx, error));
     }
 
+    /// Returns the stage that follows a successful operation on a directory.
     fn after_success(&mut self) -> Stage {
         match self.stage {
             Stage::Create => Stage::CheckName,
@@ -363,8 +368,9 @@ pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoS
     if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }
 }
 
-/// Returns how many of the `wanted` bytes the broker's throttle allows, and from when. A piece takes
-/// a tenth of a second at most, so that a new rate soon applies.
+/// Returns how many of the `wanted` bytes the broker's throttle allows, and from when. A piece
+/// takes a tenth of a second at most, so that a new rate soon applies. At a rate of 0, it returns
+/// `None` and the time at which to ask again.
 fn reserve(cx: &Context, wanted: u64) -> (Option<u32>, Mono) {
     let rate = cx.settings.move_bytes_per_second;
     if rate == 0 {

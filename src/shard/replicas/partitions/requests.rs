@@ -86,7 +86,8 @@ impl Partition {
         }
     }
 
-    /// Checks that this replica may serve a query of ListOffsets.
+    /// Checks that this replica may serve a query of ListOffsets. With `is_debugging`, a follower
+    /// may serve it too.
     pub(super) fn check_lookup(
         &self,
         spec: OffsetSpec,
@@ -153,13 +154,15 @@ impl Partition {
 
     /// Returns the query of ListOffsets, if its result depends on the tier.
     pub(super) fn tier_lookup(&self, spec: OffsetSpec) -> Option<Lookup> {
+        // A log that is not tiered answers every query itself.
         self.log.spec().config.tier?;
-        let is_searched = self.log.log_start_offset() < self.log.local_start_offset();
+
+        let has_offloaded = self.log.log_start_offset() < self.log.local_start_offset();
         match spec {
             OffsetSpec::LastTiered => Some(Lookup::LastTiered),
             OffsetSpec::PendingUpload => Some(Lookup::FirstPending),
-            OffsetSpec::MaxTimestamp if is_searched => Some(Lookup::MaxTimestamp),
-            OffsetSpec::Timestamp(timestamp) if is_searched => Some(Lookup::Timestamp(timestamp)),
+            OffsetSpec::MaxTimestamp if has_offloaded => Some(Lookup::MaxTimestamp),
+            OffsetSpec::Timestamp(timestamp) if has_offloaded => Some(Lookup::Timestamp(timestamp)),
             OffsetSpec::Timestamp(_)
             | OffsetSpec::MaxTimestamp
             | OffsetSpec::LogEnd
@@ -204,8 +207,9 @@ impl Partition {
                 self.timestamp_response(outcome, read_committed, ticket)
             }
             OffsetSpec::Timestamp(timestamp) => {
-                let number = ticket.pack();
-                let outcome = self.log.offset_for_timestamp(cx.now, timestamp, number, &mut cx.ops);
+                let packed_ticket = ticket.pack();
+                let outcome =
+                    self.log.offset_for_timestamp(cx.now, timestamp, packed_ticket, &mut cx.ops);
                 self.timestamp_response(outcome, read_committed, ticket)
             }
         }
@@ -248,6 +252,7 @@ impl Partition {
         }
     }
 
+    /// Deletes the local records below `offset`, and returns the new log start offset.
     pub(super) fn delete_records(
         &mut self,
         cx: &mut Context,

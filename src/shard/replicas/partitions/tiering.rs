@@ -256,6 +256,7 @@ impl Replicas {
         let is_leader = metadata.is_some_and(|metadata| metadata.leader == own_id);
         let is_in_sync = metadata
             .is_some_and(|metadata| metadata.isr.len() > 1 && metadata.isr.contains(&own_id));
+        // A log that leads, or is in sync with another replica, no longer needs the store's check.
         if is_leader || (is_in_sync && cx.phase >= Phase::Serving) {
             tiering.unchecked.remove(&id);
         }
@@ -329,7 +330,8 @@ impl Replicas {
 
         if tiering.check_at <= Some(cx.now.mono) {
             tiering.check_at = Some(cx.now.mono.plus_ms(settings.check_interval_ms()));
-            tiering.tier.check(cx.now, view, self.partitions.full > 0);
+            let has_full_disk = self.partitions.full > 0;
+            tiering.tier.check(cx.now, view, has_full_disk);
             tiering.publish(cx);
         }
         tiering.tier.run(cx.now, view, &mut cx.ops);

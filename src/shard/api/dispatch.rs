@@ -86,6 +86,7 @@ impl Handler<'_> {
         if row.is_some_and(|row| row.listeners == Listeners::Controller)
             && !self.network.admit_node_request(self.cx, self.cx.now.mono, client, request.to.api)
         {
+            // The connection is closed if the API has no response for a refusal.
             if self.refuse_unauthorized(&request).is_err() {
                 self.refuse_frame(client, &request.frame);
             }

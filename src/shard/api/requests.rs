@@ -139,6 +139,8 @@ impl Handler<'_> {
         self.expire_share_fetch(key);
     }
 
+    /// Stores a request until its result arrives, and returns the key for its tickets and
+    /// deadlines.
     pub(super) fn park(&mut self, reply_to: &ReplyTo, pending: Pending) -> Key {
         let key = self.api.requests.insert(pending);
         self.network.attach_request(reply_to.client, key);

@@ -42,6 +42,7 @@ impl Handler<'_> {
     }
 
     /// Lets a parked request continue in a later turn.
+    /// Only the first request of the queue has a deadline.
     pub(super) fn queue_slice(&mut self, key: Key) {
         if self.api.slices.is_empty() {
             self.set_deadline(self.cx.now.mono.next_turn(), key);
@@ -77,10 +78,12 @@ impl Handler<'_> {
         items: Vec<T>,
         describe: impl Fn(&Handler<'_>, &ReplyTo, T) -> M + Send + 'static,
     ) {
-        // These are the throttle time, the count of one entry, and the empty tagged fields.
+        // An entry is cut out of a response that has no other. The throttle time and the array's
+        // length precede it, and the empty tagged fields follow it.
         let (head_bytes, tail_bytes) = if is_flexible { (4 + 1, 1) } else { (4 + 4, 0) };
         let mut body = Writer::new();
-        body.i32(0);
+        let throttle_time_ms = 0;
+        body.i32(throttle_time_ms);
         if is_flexible {
             body.compact_array_count(Some(items.len()));
         } else {

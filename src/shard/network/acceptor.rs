@@ -140,6 +140,7 @@ impl Acceptor {
     }
 
     /// Exempts a connection that was recognized as a node's.
+    /// If too many are exempt already, it keeps its status.
     pub(super) fn on_node(&mut self, cx: &mut Context, id: ConnectionId) {
         let for_cluster = CONNECTIONS_PER_NODE_MAX * cx.image.brokers().count().max(1);
         if self.nodes < for_cluster.min(cx.setup.shared.descriptors.nodes_max()) {
@@ -202,9 +203,10 @@ impl Acceptor {
 
         // The newest connection always gets a place, so silent clients cannot lock a node out.
         if self.rejected.len() >= cx.setup.shared.descriptors.rejected_max() {
-            let oldest =
+            let oldest_unclaimed =
                 self.rejected.iter().position(|id| !self.connections[id].claims_to_be_node);
-            let evicted = self.rejected.remove(oldest.unwrap_or(0)).expect("the queue is full");
+            let evicted =
+                self.rejected.remove(oldest_unclaimed.unwrap_or(0)).expect("the queue is full");
             self.assign(cx, evicted, Status::Restricted(Restriction::Evicted));
         }
 
@@ -256,6 +258,7 @@ impl Acceptor {
         self.limiter.count() as usize >= cx.setup.shared.descriptors.clients_max()
     }
 
+    /// Reports that a connection was held back, for lack of descriptors or by a configured limit.
     fn report_limit(&self, cx: &mut Context) {
         if self.lacks_descriptors(cx) {
             cx.counters.exhausted.add(1);
@@ -299,6 +302,7 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
     let of_listener = |listener: &BoundListener| {
         read_limit(|name| view.of_listener(&listener.name, name.name())?.parse().ok())
     };
+    // Listeners with the same name share the queue of the first of them.
     let queue_of =
         |name: &str| setup.listeners.iter().position(|listener| listener.name == name).unwrap_or(0);
     let queues = setup.listeners.iter().map(|listener| queue_of(&listener.name));
@@ -324,6 +328,7 @@ fn connection_limits(setup: &Setup, image: &Image) -> Limits {
 fn read_limit(read: impl Fn(NumberKey) -> Option<i32>) -> Limit {
     Limit {
         count_max: read(setting!("max.connections")).map_or(u32::MAX, unsigned),
+        // The largest value means that the rate is unlimited.
         rate_max: read(setting!("max.connection.creation.rate"))
             .filter(|rate| *rate < i32::MAX)
             .map(unsigned),

@@ -76,6 +76,7 @@ impl Network {
         self.run_acceptor(cx);
     }
 
+    /// Updates the gauge of open connections, which omits those that are being screened.
     pub(super) fn count_connections(&self, cx: &Context) {
         cx.counters.connections.set((self.clients.len() - self.screenings.len()) as u64);
     }
@@ -84,6 +85,8 @@ impl Network {
         self.acceptor.as_mut().expect("only shard 0 admits connections")
     }
 
+    /// Admits the waiting connections that the limits allow, takes those that were assigned to
+    /// shard 0, and schedules the next attempt.
     fn run_acceptor(&mut self, cx: &mut Context) {
         self.acceptor().admit_waiting(cx);
         while let Some(arrival) = self.acceptor().next_own() {

@@ -27,6 +27,10 @@ use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::audit::AuditKind;
 
+/// The result of a check on a node that has no authorizer.
+const ALLOW_WITHOUT_AUTHORIZER: bool = true;
+const DENY_WITHOUT_AUTHORIZER: bool = false;
+
 /// The most denials that are buffered until they are logged.
 const DENIALS_MAX: usize = 4;
 
@@ -143,7 +147,7 @@ impl Network {
         operation: Operation,
         resource: Resource<'_>,
     ) -> bool {
-        self.with_requester(client, true, |authorizer, requester| {
+        self.with_requester(client, ALLOW_WITHOUT_AUTHORIZER, |authorizer, requester| {
             authorizer.allows(requester, operation, resource)
         })
     }
@@ -213,7 +217,7 @@ impl Network {
         let cluster = ResourceKind::Cluster.named(CLUSTER_NAME);
         // The last check repeats the first, only to record the denial for the audit log.
         self.may_quietly(client, Operation::IdempotentWrite, cluster)
-            || self.with_requester(client, true, |authorizer, requester| {
+            || self.with_requester(client, ALLOW_WITHOUT_AUTHORIZER, |authorizer, requester| {
                 authorizer.allows_some(requester, Operation::Write, ResourceKind::Topic)
             })
             || self.may(client, Operation::IdempotentWrite, cluster)

@@ -133,8 +133,8 @@ pub(crate) fn desired_tls(
 impl Network {
     /// Starts the periodic check of the certificate files (shard 0 only).
     pub(crate) fn watch_certificates(&mut self, cx: &mut Context) {
-        let controllers = cx.setup.shared.controller_tls.is_some();
-        if controllers || cx.setup.shared.tls.iter().any(Option::is_some) {
+        let has_controller_tls = cx.setup.shared.controller_tls.is_some();
+        if has_controller_tls || cx.setup.shared.tls.iter().any(Option::is_some) {
             self.on_certificates_due(cx);
         }
     }
@@ -218,6 +218,7 @@ impl Network {
     }
 
     /// Installs the new configurations if all are valid, and reports the result.
+    /// `results` is `None` if the background task has failed.
     fn finish_reload(&mut self, requested: Option<ReloadRequest>, results: Option<Vec<Reloaded>>) {
         let mut changed = Vec::new();
         let mut error = None;

@@ -66,7 +66,7 @@ impl Channel {
     /// a bootstrap list soon leaves an address that hangs, and waits longer after each failure.
     fn setup_ms(self, failures: u32) -> u64 {
         if matches!(self, Self::Metadata | Self::Source(_, SourceChannel::Metadata)) {
-            (BOOTSTRAP_MS << failures.min(8)).min(GREETING_MS)
+            (BOOTSTRAP_MS << failures.min(DOUBLINGS_MAX)).min(GREETING_MS)
         } else {
             GREETING_MS
         }
@@ -96,6 +96,10 @@ pub(crate) enum SourceChannel {
 /// `reconnect.backoff.ms` and `reconnect.backoff.max.ms`.
 const BACKOFF_MS_MIN: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 1_000;
+/// A backoff or a timeout is doubled at most this often, so that the shift cannot overflow.
+const DOUBLINGS_MAX: u32 = 8;
+/// The stored cause of a failure is shortened to this length.
+const CAUSE_CHARS_MAX: usize = 300;
 /// The pause before a probe is dialed again, ms. It must be well below `millrace.discovery.ms`.
 const PROBE_BACKOFF_MS: u64 = 100;
 /// The connect timeout of a probe, in ms. The kernel backs off its SYN retransmissions, so a new
@@ -323,7 +327,7 @@ impl Network {
     /// redialed.
     pub(crate) fn log_failure(&mut self, channel: Channel, cause: &str) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
-        link.cause = Some(cause.chars().take(300).collect());
+        link.cause = Some(cause.chars().take(CAUSE_CHARS_MAX).collect());
 
         let route = link.route.clone();
         let address = host_and_port(&route.host, route.port);
@@ -400,7 +404,7 @@ impl Network {
         match (joining, self.peers.links.get(&channel)) {
             (Some(joining), Some(link)) if channel == Channel::Metadata => {
                 let rounds = link.failures as usize / joining.controllers.len().max(1);
-                (FIRST_GREETING_MS << rounds.min(8)).min(GREETING_MS)
+                (FIRST_GREETING_MS << rounds.min(DOUBLINGS_MAX as usize)).min(GREETING_MS)
             }
             (_, link) => channel.setup_ms(link.map_or(0, |link| link.failures)),
         }
@@ -449,6 +453,7 @@ impl Network {
             return;
         }
 
+        // The mask keeps the id from becoming negative when it wraps around.
         link.correlation_id = link.correlation_id.wrapping_add(1) & i32::MAX;
         let due = cx.now.mono.plus_ms(wait_ms);
         let correlation_id = link.correlation_id;
@@ -460,6 +465,7 @@ impl Network {
 
         let mut encoded = Ok(());
         link.drive(&mut cx.ops, |connection, ops| {
+            // `Connection` is written for servers, so it calls every outgoing frame a reply.
             let slot = connection.expect_reply();
             connection.reply_with(slot, |writer| {
                 append_request(writer, &header, request);
@@ -506,7 +512,7 @@ impl Network {
         link.versions.clear();
 
         link.failures = if was_ready { 0 } else { link.failures.saturating_add(1) };
-        let backoff_ms = (BACKOFF_MS_MIN << link.failures.min(8)).min(BACKOFF_MS_MAX);
+        let backoff_ms = (BACKOFF_MS_MIN << link.failures.min(DOUBLINGS_MAX)).min(BACKOFF_MS_MAX);
         let is_probe = matches!(channel, Channel::Probe(_));
         let delay_ms = if is_probe { PROBE_BACKOFF_MS } else { backoff_ms };
 
@@ -632,6 +638,7 @@ impl Network {
         }
     }
 
+    /// Stores the peer's API versions, and then logs in or opens the channel.
     fn on_greeted(&mut self, cx: &mut Context, channel: Channel, frame: &[u8]) {
         let response = read_response::<ApiVersionsRequest>(frame, API_VERSIONS);
         let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
@@ -641,7 +648,8 @@ impl Network {
 
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.versions = response.api_keys;
-        if !self.log_in_to_peer(cx, channel) {
+        let is_logging_in = self.log_in_to_peer(cx, channel);
+        if !is_logging_in {
             self.on_channel_open(channel);
         }
     }

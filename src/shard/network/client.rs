@@ -252,6 +252,7 @@ impl Client {
         self.waiting.iter().map(|(_, frame)| frame.len()).sum()
     }
 
+    /// Whether no further request may start, whatever is running.
     #[inline]
     fn is_blocked(&self) -> bool {
         self.closing
@@ -308,6 +309,7 @@ impl Client {
             self.held_until = Some(self.began);
             return Held::Started;
         };
+        // The signed difference counts the awaited requests, even after a counter has wrapped.
         if until.wrapping_sub(self.ended).cast_signed() > 0 {
             return Held::Continuing;
         }
@@ -352,14 +354,19 @@ fn runs_concurrently(frame: &[u8]) -> bool {
 /// the first field after the API key, version, correlation id and client id.
 fn is_transactional(frame: &[u8]) -> Option<bool> {
     const FLEXIBLE_FROM: u8 = 9;
-    let client_id_bytes = i16::from_be_bytes(*frame.get(8..10)?.first_chunk()?);
+    const VERSION_LOW_BYTE_AT: usize = 3;
+    const CLIENT_ID_LENGTH_AT: usize = 8;
+    const CLIENT_ID_AT: usize = 10;
+    let client_id_bytes =
+        i16::from_be_bytes(*frame.get(CLIENT_ID_LENGTH_AT..CLIENT_ID_AT)?.first_chunk()?);
     // A null client id has the length -1.
-    let body = frame.get(10 + usize::try_from(client_id_bytes).unwrap_or(0)..)?;
+    let body = frame.get(CLIENT_ID_AT + usize::try_from(client_id_bytes).unwrap_or(0)..)?;
 
-    Some(if *frame.get(3)? >= FLEXIBLE_FROM {
+    Some(if *frame.get(VERSION_LOW_BYTE_AT)? >= FLEXIBLE_FROM {
         // Match empty header tags and a null transactional id. Any other request runs alone.
         !body.starts_with(&[0, 0])
     } else {
+        // A null transactional id has the length -1.
         !body.starts_with(&[0xff, 0xff])
     })
 }

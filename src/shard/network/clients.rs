@@ -44,6 +44,7 @@ impl Network {
         };
 
         let sasl = self.logins.config(listener.0);
+        // The SASL limit on the size of a frame applies until the client has logged in.
         let frame_bytes_max =
             sasl.map_or(cx.setup.limits.request_bytes_max, |config| config.frame_bytes_max);
         let login = sasl.map(|_| Box::<Login>::default());
@@ -305,10 +306,13 @@ impl Network {
                 }
             }
 
-            if client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::flush) {
+            let has_begun_send =
+                client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::flush);
+            if has_begun_send {
                 client.send_began = cx.now.mono;
             }
             let drained = !client.connection.is_sending() && client.connection.in_flight() == 0;
+            // A connection whose peer has closed its end was kept only for its Produce requests.
             if client.closing && drained || client.is_at_eof && !client.has_unstarted_produce() {
                 self.close_client(cx, key);
                 continue;
@@ -317,7 +321,8 @@ impl Network {
             let is_paused = client.connection.is_paused();
             // Responses to other nodes do not count against the memory budget.
             let unsent_bytes = if client.is_node { 0 } else { client.connection.unsent_bytes() };
-            if client.unsent.update(&cx.setup.shared.memory, unsent_bytes) {
+            let holds_memory = client.unsent.update(&cx.setup.shared.memory, unsent_bytes);
+            if holds_memory {
                 self.watch_for_stalls(cx);
             }
             if is_paused {
@@ -338,6 +343,7 @@ impl Network {
         }
     }
 
+    /// Handles a completed send: to a client, of a TLS close notification, or to another node.
     pub(crate) fn on_sent(&mut self, cx: &mut Context, socket: SocketId) {
         let Some(key) = self.client_of(socket) else {
             if !self.end_tls_shutdown(cx, socket) {

@@ -184,10 +184,10 @@ impl ConnectionLimiter {
     /// Returns the decision on the next connection that may proceed, if there is one.
     pub(crate) fn next(&mut self, now: Mono) -> Option<Verdict> {
         let first = self.first;
-        let count = self.queues.len();
-        let mut queues = (0..count).map(|step| (first + step) % count);
+        let queue_count = self.queues.len();
+        let mut queues = (0..queue_count).map(|step| (first + step) % queue_count);
         let (index, arrival) = queues.find_map(|index| Some((index, self.next_of(index, now)?)))?;
-        self.first = (index + 1) % count;
+        self.first = (index + 1) % queue_count;
 
         let ip = arrival.peer.ip();
         let limit = self.limits.per_ip_overrides.get(&ip).copied();
@@ -220,8 +220,9 @@ impl ConnectionLimiter {
             None => {
                 let limits = &self.limits;
                 let own = limits.listeners.get(index).unwrap_or(&Limit::UNLIMITED);
-                let wait_ms = self.creations.record(now, limits.broker.rate_max, limits);
-                now.plus_ms(wait_ms.max(queue.creations.record(now, own.rate_max, limits)))
+                let broker_wait_ms = self.creations.record(now, limits.broker.rate_max, limits);
+                let listener_wait_ms = queue.creations.record(now, own.rate_max, limits);
+                now.plus_ms(broker_wait_ms.max(listener_wait_ms))
             }
         };
         queue.head_admitted_at = Some(admitted_at);
@@ -305,6 +306,7 @@ impl Samples {
         let oldest = self.0.front().map_or(sample, |(number, _)| *number);
         let elapsed_ms = (now_ms - oldest * sample_ms).max((samples_max - 1) * sample_ms);
         let count: u64 = self.0.iter().map(|(_, count)| count).sum();
+        // At the limit, this many connections would have taken `due_ms`.
         match (count * 1000).checked_div(u64::from(rate_max)) {
             Some(due_ms) => due_ms.saturating_sub(elapsed_ms),
             None => NEVER_MS,

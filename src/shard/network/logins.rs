@@ -30,6 +30,9 @@ use crate::shard::network::token_logins::token_holder;
 use crate::shard::network::{Network, PendingLogin, Timer};
 use crate::token_keys::TokenKeys;
 
+/// The session lifetime in a message that does not complete a login.
+pub(super) const NO_LIFETIME: u64 = 0;
+
 /// The SASL configuration and nonce counter of one shard.
 #[derive(Debug)]
 pub(crate) struct Logins {
@@ -308,7 +311,7 @@ impl Network {
     /// Handles a raw token or the token of a SaslAuthenticate request.
     pub(crate) fn on_sasl_token(&mut self, cx: &mut Context, to: &ReplyTo, token: &[u8]) {
         match self.read_token(cx, cx.now, to.client, token) {
-            Step::More(message) => self.reply_token(cx, to, message, 0),
+            Step::More(message) => self.reply_token(cx, to, message, NO_LIFETIME),
             Step::Authenticated(login) => match self.accept_login(cx, to.client, &login) {
                 Ok(lifetime_ms) => self.reply_token(cx, to, login.message, lifetime_ms),
                 Err(error) => self.delay_refusal(cx, *to, error.to_string()),

@@ -22,6 +22,9 @@ use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::network::Network;
 use crate::shard::network::channels::{Channel, GREETING_MS, InFlightRequest, Link};
 
+/// The number of a SASL request. Its response is recognized by the API key instead.
+const UNNUMBERED: u64 = 0;
+
 /// The SaslHandshake and SaslAuthenticate versions. Every broker with KIP-152 supports them.
 const HANDSHAKE: i16 = 1;
 const AUTHENTICATE: i16 = 1;
@@ -116,6 +119,7 @@ impl Link {
 
 impl Network {
     /// Returns the settings for the listener that a channel dialed.
+    /// Those for other brokers apply if that listener has none.
     fn peer_config<'a>(
         &self,
         cx: &'a Context,
@@ -233,7 +237,7 @@ impl Network {
         };
 
         let handshake = SaslHandshakeRequest { mechanism };
-        self.send_request(cx, channel, &handshake, HANDSHAKE, 0, GREETING_MS);
+        self.send_request(cx, channel, &handshake, HANDSHAKE, UNNUMBERED, GREETING_MS);
         true
     }
 
@@ -256,6 +260,7 @@ impl Network {
         }
     }
 
+    /// Sends the first message of the login, if the peer has accepted the mechanism.
     fn on_handshake_response(
         &mut self,
         cx: &mut Context,
@@ -287,9 +292,10 @@ impl Network {
             link.security.login = Some(login);
         }
         let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-        self.send_request(cx, channel, &request, AUTHENTICATE, 0, GREETING_MS);
+        self.send_request(cx, channel, &request, AUTHENTICATE, UNNUMBERED, GREETING_MS);
     }
 
+    /// Starts computing the next step of the login, which continues in [`Self::on_login_step`].
     fn on_authenticate_response(
         &mut self,
         cx: &mut Context,

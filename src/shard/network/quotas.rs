@@ -94,6 +94,7 @@ impl Quotas {
         self.config.sample_ms
     }
 
+    /// Gives the `changed` entities the quotas that they have in `image`.
     fn set_limits(&mut self, image: &Image, changed: &[QuotaEntity]) {
         self.is_active = false;
         for kind in QuotaKind::ALL {
@@ -109,6 +110,7 @@ impl Quotas {
             let value =
                 image.quota(entity).and_then(|limits| limits.get("connection_creation_rate"));
             match (name.as_deref().map(str::parse), value.copied().and_then(Limit::per_second)) {
+                // The entity without a name is the default for all addresses.
                 (None, limit) => connections.default = limit,
                 (Some(Ok(address)), Some(limit)) => {
                     connections.limits.insert(address, limit);
@@ -310,7 +312,8 @@ impl Network {
         if !self.quotas.is_active {
             return None;
         }
-        let wait_ms = self.charge_fetch(cx, to, bytes(), true);
+        let is_withheld = true;
+        let wait_ms = self.charge_fetch(cx, to, bytes(), is_withheld);
         (wait_ms > 0).then_some(wait_ms)
     }
 
@@ -322,7 +325,12 @@ impl Network {
         to: &ReplyTo,
         bytes: usize,
     ) -> i32 {
-        if self.quotas.is_active { self.charge_fetch(cx, to, bytes, false) } else { to.throttle_ms }
+        let is_withheld = false;
+        if self.quotas.is_active {
+            self.charge_fetch(cx, to, bytes, is_withheld)
+        } else {
+            to.throttle_ms
+        }
     }
 
     /// Returns the throttle time in ms. If there is one, `is_withheld` takes the charge back.
@@ -503,7 +511,7 @@ impl Network {
 /// the number of bytes before the body.
 pub(super) fn write_throttle_time(frame: &mut [u8], to: &ReplyTo, header: usize) {
     let has_field = throttle_time_leads_from(to.api).is_some_and(|from| to.version >= from);
-    if let Some(field) = frame.get_mut(header..header + 4)
+    if let Some(field) = frame.get_mut(header..header + size_of::<i32>())
         && has_field
     {
         field.copy_from_slice(&to.throttle_ms.to_be_bytes());

@@ -166,6 +166,7 @@ impl Network {
         self.watch_for_stalls(cx);
         self.size_receive_buffer(cx, key);
         let Some(client) = self.clients.get_mut(key) else { return false };
+        // Another node needs no reservation, so it never waits.
         let sender = &mut client.sender;
 
         let was_waiting = sender.is_waiting();

@@ -196,6 +196,7 @@ impl Network {
         self.end_request(cx, to);
     }
 
+    /// Records the latency of a completed request, and releases it from its connection.
     fn end_request(&mut self, cx: &mut Context, to: &ReplyTo) {
         let took_ns = cx.now.mono.since(to.began);
         cx.counters.api(to.api).observe(took_ns);
@@ -226,6 +227,8 @@ impl Network {
         }
     }
 
+    /// Records a request that is slow even without its deliberate waits, and updates the threshold
+    /// for further ones.
     #[cold]
     fn record_slow(&mut self, cx: &Context, to: &ReplyTo, took_ns: u64) {
         let Some(client) = self.clients.get_mut(to.client) else { return };

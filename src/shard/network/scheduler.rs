@@ -97,6 +97,14 @@ impl Class {
         }
     }
 
+    /// Classifies a request as if its connection's previous requests were cheap.
+    #[inline]
+    fn of_frame_alone(frame: &[u8]) -> Self {
+        let was_expensive = false;
+        Self::of_frame(frame, was_expensive)
+    }
+
+    /// Classifies a request. `was_expensive` means that its connection filled its latest slice.
     fn of_frame(frame: &[u8], was_expensive: bool) -> Self {
         let api = frame.first_chunk().and_then(|code| ApiKey::from_code(i16::from_be_bytes(*code)));
         if frame.len() > SHORT_LIST_BYTES_MAX
@@ -142,7 +150,7 @@ fn reserve_decoded(cx: &Context, client: &mut Client) -> bool {
         return true;
     }
 
-    let class = Class::of_frame(frame, false);
+    let class = Class::of_frame_alone(frame);
     let budget = match class {
         Class::LongList => &cx.setup.shared.memory.decoded_requests,
         Class::LargeFetch => &cx.setup.shared.memory.fetches,
@@ -168,14 +176,19 @@ pub(super) fn is_administrative(api: ApiKey) -> bool {
 /// Estimates the work of a request, without its response and without decompression.
 #[inline]
 pub(crate) const fn request_work_ns(api: ApiKey, frame_bytes: usize) -> usize {
+    const PRODUCE_FIXED_NS: usize = 2_000;
+    const PRODUCE_BYTES_PER_NS: usize = 2;
+    const OTHER_FIXED_NS: usize = 4_000;
+    const OTHER_NS_PER_BYTE: usize = 32;
+
     if matches!(api, ApiKey::Produce) {
-        return 2_000 + frame_bytes / 2;
+        return PRODUCE_FIXED_NS + frame_bytes / PRODUCE_BYTES_PER_NS;
     }
     match Class::of_api(api) {
         // A filter may visit everything and return nothing, so a turn runs only one of these.
         Class::Admin => TURN_NS,
         Class::Light | Class::Bulk | Class::LargeFetch | Class::Lookup | Class::LongList => {
-            4_000 + frame_bytes * 32
+            OTHER_FIXED_NS + frame_bytes * OTHER_NS_PER_BYTE
         }
     }
 }
@@ -251,8 +264,10 @@ impl Network {
     pub(crate) fn next_frame(&mut self, cx: &mut Context, key: Key) -> Option<(Bytes, Mono)> {
         loop {
             let client = self.clients.get_mut(key)?;
-            let lacks_memory = |frame: &Bytes| Class::of_frame(frame, false).lacks_memory(cx);
-            let must_wait = cx.work_ns >= self.scheduler.slice_end_ns
+            let lacks_memory = |frame: &Bytes| Class::of_frame_alone(frame).lacks_memory(cx);
+            let is_slice_over = cx.work_ns >= self.scheduler.slice_end_ns;
+            // The last condition reserves memory, so it runs only if nothing else forces a wait.
+            let must_wait = is_slice_over
                 || self.scheduler.is_congested && client.next_unstarted().is_some_and(lacks_memory)
                 || client.bytes_in_flight() > SHORT_LIST_BYTES_MAX && !reserve_decoded(cx, client);
             if must_wait && !client.is_node {
@@ -333,7 +348,8 @@ impl Network {
             if let Some(client) = self.clients.get_mut(key) {
                 client.is_deferred = false;
             }
-            if now.since(since.max(queue.blocked_at)) > REPORTED_WAIT_NS {
+            let cpu_wait_ns = now.since(since.max(queue.blocked_at));
+            if cpu_wait_ns > REPORTED_WAIT_NS {
                 cx.report_backpressure(Resource::Cpu);
             }
             self.scheduler.running = Some((key, class));

@@ -76,6 +76,7 @@ pub(super) fn limit_unsent(cx: &mut Context, client: &mut Client, bytes: usize) 
     }
 }
 
+/// Returns what one connection may take: an eighth of the rest of the budget.
 fn share_of(budget: &Budget) -> usize {
     budget.limit().saturating_sub(budget.used()) / 8
 }

@@ -89,7 +89,7 @@ impl Network {
         let login = client.and_then(|client| client.login.as_mut());
         if let Some(exchange) = login.and_then(|login| login.exchange()) {
             exchange.challenge = Some(challenge);
-            self.reply_token(cx, &to, message, 0);
+            self.reply_token(cx, &to, message, super::logins::NO_LIFETIME);
         } else {
             // The client has disconnected, but its request still counts as in flight.
             self.finish_request(to.client, to.frame_bytes);

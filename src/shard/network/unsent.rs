@@ -53,6 +53,8 @@ impl Unsent {
         is_large
     }
 
+    /// Replaces the reservation, in the same budget. A shared response has a reservation of its
+    /// own.
     #[cold]
     fn charge(&mut self, memory: &Memory, unsent_bytes: usize) {
         let budget = match &self.reservation {
@@ -146,6 +148,7 @@ impl Network {
         self.reply_with_shared(cx, to, body);
     }
 
+    /// Sends a shared `body` without copying it, after this request's own length prefix and header.
     fn reply_with_shared(&mut self, cx: &mut Context, to: &ReplyTo, body: Bytes) {
         if let Some(client) = self.clients.get_mut(to.client) {
             client.unsent.shared_bytes = body.len();

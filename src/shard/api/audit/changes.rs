@@ -128,6 +128,7 @@ impl Lines {
 
         let text = text.to_string();
         self.bytes += text.len();
+        // The first `BURST_LINES_MAX` lines have one change each. A later line takes more.
         if let Some(last) = self.listed.iter_mut().skip(BURST_LINES_MAX).next_back()
             && last.outcome == outcome
             && last.text.len() + text.len() < SHARED_LINE_BYTES_MAX

@@ -24,7 +24,8 @@ pub(super) fn elect_leaders(
     request: ElectLeadersRequest,
     response: Option<ElectLeadersResponse>,
 ) {
-    let kind = if request.election_type == 0 { "a preferred" } else { "an unclean" };
+    const PREFERRED: i8 = 0;
+    let kind = if request.election_type == PREFERRED { "a preferred" } else { "an unclean" };
     let outcome = Outcome::of(response.as_ref().map(|response| response.error_code));
     if outcome != Outcome::Done {
         return changes.add(outcome, Subject::Other, format_args!("run {kind} leader election"));

@@ -86,6 +86,7 @@ impl Handler<'_> {
             let info = self.cx.image.topic(&topic.name);
             let is_internal = is_internal_topic(&topic.name);
             let code = |index: i32| match info {
+                // The transaction is refused later, when the ACLs of its id are checked.
                 _ if hides_topics => ErrorCode::None,
                 _ if !is_granted => ErrorCode::TopicAuthorizationFailed,
                 Some(_) if is_internal && version < BATCH_FROM => {

@@ -145,6 +145,8 @@ impl Handler<'_> {
     }
 
     fn implicit_topic(&self, name: &str) -> NewTopic {
+        const CONTROLLER_DEFAULT: i16 = -1;
+
         let setup = &self.cx.setup;
         // As in Kafka, the controller's defaults apply only where this broker has none of its own.
         let is_set = |name| setup.statics.get(name).is_some();
@@ -158,12 +160,12 @@ impl Handler<'_> {
                 partitions: if is_set("num.partitions") {
                     setup.topics.partitions_default
                 } else {
-                    -1
+                    i32::from(CONTROLLER_DEFAULT)
                 },
                 replication_factor: if is_set("default.replication.factor") {
                     setup.topics.replication_factor_default
                 } else {
-                    -1
+                    CONTROLLER_DEFAULT
                 },
                 assignments: Vec::new(),
                 configs: Vec::new(),

@@ -18,6 +18,7 @@ impl Handler<'_> {
             // As in Kafka, only the last name that is given for each entity type counts.
             let names: BTreeMap<_, _> =
                 entry.entity.drain(..).map(|part| (part.entity_type, part.entity_name)).collect();
+            // The entity is written back, because the response repeats it.
             let part = |(entity_type, entity_name)| EntityData { entity_type, entity_name };
             entry.entity.extend(names.clone().into_iter().map(part));
             let changes = entry.ops.drain(..).map(|op| (op.key, (!op.remove).then_some(op.value)));
@@ -31,6 +32,7 @@ impl Handler<'_> {
     }
 }
 
+/// Builds the response. `outcome` is called once for each entry of the request, in order.
 pub(super) fn quotas_response(
     body: AlterClientQuotasRequest,
     mut outcome: impl FnMut() -> Outcome,

@@ -187,10 +187,10 @@ impl Handler<'_> {
             // The request is forwarded unchanged, so the controller would also apply a broker
             // resource whose outcome this broker has already decided.
             let broker_kinds = [ResourceType::Broker.id(), ResourceType::BrokerLogger.id()];
-            if !plans
+            let has_decided_resource = plans
                 .iter()
-                .any(|(resource, plan)| broker_kinds.contains(&resource.kind) && plan.is_err())
-            {
+                .any(|(resource, plan)| broker_kinds.contains(&resource.kind) && plan.is_err());
+            if !has_decided_resource {
                 return self.forward(&request);
             }
             let reason =

@@ -11,6 +11,9 @@ use crate::shard::api::Handler;
 use crate::shard::context::{AdminResponse, BrokerRequest};
 use crate::shard::network::ReplyTo;
 
+/// The broker epoch of an ISR member in a version that has none.
+const NO_BROKER_EPOCH: i64 = -1;
+
 /// The first version that includes the broker epoch of each ISR member.
 const EPOCHS_FROM: i16 = 3;
 
@@ -29,7 +32,11 @@ impl Handler<'_> {
                         .map(|member| (BrokerId(member.broker_id), member.broker_epoch))
                         .collect()
                 } else {
-                    partition.new_isr.into_iter().map(|id| (BrokerId(id), -1)).collect()
+                    partition
+                        .new_isr
+                        .into_iter()
+                        .map(|id| (BrokerId(id), NO_BROKER_EPOCH))
+                        .collect()
                 },
                 leader_recovery_state: partition.leader_recovery_state,
             }));

@@ -18,6 +18,9 @@ use crate::shard::api::table::{self, HANDLED, Handled};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
 
+/// The first version that has the name and the version of the client's software.
+const SOFTWARE_FROM: i16 = 3;
+
 /// The node id that a client sends when it does not know the node's id.
 const ANY_NODE: i32 = -1;
 
@@ -54,7 +57,7 @@ impl Handler<'_> {
         let name = body.client_software_name;
         let software_version = body.client_software_version;
         let is_named = is_software_name(&name) && is_software_name(&software_version);
-        let checked = if version >= 3 && !is_named {
+        let checked = if version >= SOFTWARE_FROM && !is_named {
             Err(ErrorCode::InvalidRequest)
         } else {
             self.check_destination(body.cluster_id.as_deref(), body.node_id)

@@ -108,7 +108,8 @@ impl Handler<'_> {
 
         self.change_metadata(&request.to, query, |handler, to, result| {
             let AdminResponse::ChangedToken(token) = result else {
-                return then(handler, to, Err(result.outcome().0));
+                let (error_code, _) = result.outcome();
+                return then(handler, to, Err(error_code));
             };
             then(handler, to, token.map_err(|refused| refused as i16));
         });
@@ -131,6 +132,7 @@ impl Handler<'_> {
             Some(name) => principal(&kind, name),
             None => Some(requester.clone()),
         };
+        // The list is `None` if any renewer is not a user.
         let renewers: Option<Vec<Principal>> = body
             .renewers
             .iter()
@@ -256,9 +258,10 @@ impl Handler<'_> {
         let is_allowed =
             |operation, resource| self.network.may_quietly(to.client, operation, resource);
         let tokens = self.cx.image.delegation_tokens().filter(|token| {
-            owners
+            let is_requested = owners
                 .as_ref()
-                .is_none_or(|owners| owners.iter().any(|owner| is_token_of(token, owner)))
+                .is_none_or(|owners| owners.iter().any(|owner| is_token_of(token, owner)));
+            is_requested
                 && (is_token_of(token, &requester)
                     || is_allowed(
                         Operation::Describe,

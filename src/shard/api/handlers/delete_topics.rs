@@ -17,6 +17,9 @@ use crate::shard::api::handlers::admin::{Outcome, failure, log_failed, outcome_o
 use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::network::ReplyTo;
 
+/// The first version that supports TOPIC_DELETION_DISABLED.
+const DISABLED_ERROR_FROM: i16 = 3;
+
 impl Handler<'_> {
     /// Sends the valid, authorized topics to the controller and rejects the others.
     pub(crate) fn delete_topics(&mut self, to: &ReplyTo, body: DeleteTopicsRequest) {
@@ -24,7 +27,7 @@ impl Handler<'_> {
         let topics: Vec<DeleteTopicState> =
             body.topic_names.into_iter().map(by_name).chain(body.topics).collect();
         if !self.cx.setup.topics.delete_topics {
-            let error = if to.version < 3 {
+            let error = if to.version < DISABLED_ERROR_FROM {
                 ErrorCode::InvalidRequest
             } else {
                 ErrorCode::TopicDeletionDisabled

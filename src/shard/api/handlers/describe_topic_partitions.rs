@@ -42,7 +42,7 @@ impl Handler<'_> {
         let limit = self.cx.settings.describe_partitions_max;
         let limit = body.response_partition_limit.min(limit).max(1);
         let mut remaining = usize::try_from(limit).unwrap_or(1);
-        let (first_topic, first) = body
+        let (first_topic, cursor_index) = body
             .cursor
             .as_ref()
             .map_or(("", 0), |cursor| (cursor.topic_name.as_str(), cursor.partition_index));
@@ -82,8 +82,8 @@ impl Handler<'_> {
                 continue;
             };
 
-            let first = if name == first_topic { first } else { 0 };
-            let mut rest = topic.partitions().filter(|partition| partition.index >= first);
+            let first_index = if name == first_topic { cursor_index } else { 0 };
+            let mut rest = topic.partitions().filter(|partition| partition.index >= first_index);
             let taken = rest.by_ref().take(remaining);
             entry.partitions.extend(
                 taken.map(|partition| describe_partition(&listener_view, topic, partition)),

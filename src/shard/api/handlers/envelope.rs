@@ -65,6 +65,7 @@ impl Handler<'_> {
         let client =
             self.network.add_forwarded_client(self.cx, outer, principal, ip, header.client_id);
         let Some(client) = client else { return invalid };
+        // The envelope has the response slot, and counts the memory of the frame.
         let to = ReplyTo {
             client,
             slot: None,

@@ -36,6 +36,14 @@ use crate::shard::api::requests::Pending;
 use crate::shard::context::{Context, FetchMessage, OwnerResponse, PartitionId};
 use crate::shard::network::Request;
 
+/// The isolation levels of Fetch and ListOffsets.
+pub(super) const READ_UNCOMMITTED: i8 = 0;
+pub(super) const READ_COMMITTED: i8 = 1;
+
+/// Whether the results of a fetch that ends were sent to its client.
+const DELIVERED: bool = true;
+const NOT_DELIVERED: bool = false;
+
 /// The most partitions for which unused subscriptions keep memory, in total.
 const SPARE_PARTITIONS_MAX: usize = 8192;
 /// While memory is short, a session that holds some is closed after this time without a fetch.
@@ -70,7 +78,7 @@ impl Handler<'_> {
         if body.partition_count >= ITEMS_MAX as usize {
             return Err(WireError::Invalid("the request has too many partitions"));
         }
-        if !(0..=1).contains(&body.isolation_level) {
+        if !(READ_UNCOMMITTED..=READ_COMMITTED).contains(&body.isolation_level) {
             self.refuse_isolation(&request.to, &body);
             return Ok(());
         }
@@ -86,6 +94,7 @@ impl Handler<'_> {
     }
 
     /// Creates the subscription of a full fetch, or updates that of a session.
+    /// Returns its key among the parked requests. `by_id` means that the request has topic ids.
     fn subscribe(
         &mut self,
         body: &FetchRequestView<'_>,
@@ -111,6 +120,7 @@ impl Handler<'_> {
             {
                 subscription
             }
+            // A session that could grow beyond the limit on partitions is closed.
             _ => {
                 self.close_session(id);
                 return Err(ErrorCode::FetchSessionIdNotFound);
@@ -165,7 +175,7 @@ impl Handler<'_> {
                 replica,
                 replica_epoch: body.replica.replica_epoch,
                 nearby_broker,
-                read_committed: body.isolation_level == 1,
+                read_committed: body.isolation_level == READ_COMMITTED,
                 access_version: self.cx.access_version,
             },
             is_follower: replica.0 >= 0 && may_replicate(),
@@ -325,7 +335,8 @@ impl Handler<'_> {
 
         // An unused session is closed only while memory is short, and else checked again later.
         let budget = &self.cx.setup.shared.memory.fetches;
-        if budget.used() > budget.limit() / 4 {
+        let is_memory_short = budget.used() > budget.limit() / 4;
+        if is_memory_short {
             self.close_session(id);
         } else {
             subscription.unused_at = Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
@@ -349,7 +360,7 @@ impl Handler<'_> {
             && let Some(fetch) = &subscription.fetch
         {
             self.network.finish_request(fetch.to.client, fetch.to.frame_bytes);
-            self.end_fetch(key, false);
+            self.end_fetch(key, NOT_DELIVERED);
         }
     }
 
@@ -364,7 +375,7 @@ impl Handler<'_> {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
         subscription.session_id = None;
         if subscription.fetch.is_none() {
-            self.end_fetch(key, false);
+            self.end_fetch(key, NOT_DELIVERED);
         }
     }
 

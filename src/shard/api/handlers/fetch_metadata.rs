@@ -157,6 +157,7 @@ impl Handler<'_> {
             data.snapshot_id = SnapshotId { end_offset, epoch };
         }
 
+        // The response has one topic with one partition.
         let head = FetchResponseHead::default();
         let mut writer = FetchResponseWriter::new(to.correlation_id, to.version, head, 1);
         let name = if to.version < TOPIC_IDS_FROM { CLUSTER_METADATA_TOPIC } else { "" };
@@ -183,7 +184,8 @@ impl Handler<'_> {
         remote: Option<(String, u16)>,
     ) -> Option<(String, u16)> {
         remote.or_else(|| {
-            let nodes = self.nodes_for(to.client, true);
+            let with_fenced = true;
+            let nodes = self.nodes_for(to.client, with_fenced);
             let node = nodes.into_iter().find(|node| node.broker_id == leader)?;
             Some((node.host, u16::try_from(node.port).ok()?))
         })

@@ -50,7 +50,7 @@ impl Handler<'_> {
     }
 
     fn reply_coordinators(&mut self, to: &ReplyTo, body: FindCoordinatorRequest) {
-        let nodes = self.nodes_for(to.client, false);
+        let nodes = self.unfenced_nodes_for(to.client);
         let mut response = FindCoordinatorResponse::default();
         for key in body.coordinator_keys {
             let node = self.coordinator_id(to, body.key_type, &key).and_then(|id| {

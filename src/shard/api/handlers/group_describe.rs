@@ -181,6 +181,7 @@ impl Handler<'_> {
     }
 
     /// Describes groups of one type. A group is hidden if the client may not describe all its topics.
+    /// `is_served` means that the type is enabled. `respond` builds the response from the groups.
     fn describe_each<G: GroupDescription + Send + 'static, R: Message>(
         &mut self,
         to: &ReplyTo,

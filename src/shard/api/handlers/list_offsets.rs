@@ -15,6 +15,7 @@ use millrace_net::messages::offset_for_leader_epoch::{
 };
 use millrace_replication::BrokerId;
 
+use super::fetch::{READ_COMMITTED, READ_UNCOMMITTED};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{ListedOffset, OffsetSpec, OwnerRequest, OwnerResponse};
@@ -27,12 +28,12 @@ const DEBUGGING_REPLICA_ID: i32 = -2;
 
 impl Handler<'_> {
     pub(crate) fn list_offsets(&mut self, to: &ReplyTo, body: ListOffsetsRequest) {
-        if !(0..=1).contains(&body.isolation_level) {
+        if !(READ_UNCOMMITTED..=READ_COMMITTED).contains(&body.isolation_level) {
             return self.reply(to, &failed(body));
         }
 
         let is_debugging = body.replica_id == DEBUGGING_REPLICA_ID;
-        let read_committed = body.isolation_level == 1 && !is_debugging;
+        let read_committed = body.isolation_level == READ_COMMITTED && !is_debugging;
         let repeated = repeated_partitions(&body.topics);
         let image = Arc::clone(&self.cx.image);
         let sender = BrokerId(body.replica_id);

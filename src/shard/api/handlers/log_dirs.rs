@@ -144,11 +144,13 @@ impl Handler<'_> {
         });
 
         self.gather(to, gather, move |handler, to, results| {
+            // Only the partitions without an error have results, in the same order.
             let partitions = response.results.iter_mut().flat_map(|topic| &mut topic.partitions);
             let mut absent = Vec::new();
             for ((partition, result), request) in
                 partitions.filter(|partition| partition.error_code == 0).zip(results).zip(requested)
             {
+                // The result of a move has the type of a size, of which only the error matters.
                 let OwnerResponse::Size(Err(error)) = result else { continue };
                 let is_elsewhere = error == ErrorCode::NotLeaderOrFollower;
                 partition.error_code =

@@ -24,6 +24,9 @@ use crate::shard::api::Handler;
 use crate::shard::api::table::Handled;
 use crate::shard::network::{ListenerView, ReplyTo, Request};
 
+/// The authorized operations in the response to a client that has not requested them.
+const OPERATIONS_OMITTED: i32 = i32::MIN;
+
 /// The estimated work of authorizing one topic.
 const AUTHORIZATION_NS: usize = 200;
 
@@ -119,7 +122,7 @@ impl Handler<'_> {
             if body.include_topic_authorized_operations {
                 self.network.operations(client, ResourceKind::Topic.named(topic))
             } else {
-                i32::MIN
+                OPERATIONS_OMITTED
             }
         };
         let is_visible = |topic: &str| self.network.can_see_topic(client, topic);
@@ -137,9 +140,9 @@ impl Handler<'_> {
                 let mut seen = BTreeSet::new();
                 let mut requested: Vec<&MetadataRequestTopic> = topics.iter().collect();
                 requested.retain(|topic| seen.insert((topic.topic_id, topic.name.as_deref())));
-                let creates = self.creates_topics(body, to.version);
+                let auto_creates = self.creates_topics(body, to.version);
                 let describe = |topic| {
-                    let denied = self.denied_topic(client, topic, creates);
+                    let denied = self.denied_topic(client, topic, auto_creates);
                     denied.unwrap_or_else(|| {
                         self.describe_requested(&listener_view, topic, &operations, missing)
                     })
@@ -163,7 +166,7 @@ impl Handler<'_> {
             cluster_authorized_operations: if body.include_cluster_authorized_operations {
                 self.network.cluster_operations(client)
             } else {
-                i32::MIN
+                OPERATIONS_OMITTED
             },
             ..Default::default()
         }
@@ -177,7 +180,13 @@ impl Handler<'_> {
             port,
             rack,
         };
-        self.nodes_for(client, false).into_iter().map(broker).collect()
+        self.unfenced_nodes_for(client).into_iter().map(broker).collect()
+    }
+
+    /// Like [`Self::nodes_for`], without the fenced brokers.
+    pub(super) fn unfenced_nodes_for(&self, client: Key) -> Vec<Node> {
+        let with_fenced = false;
+        self.nodes_for(client, with_fenced)
     }
 
     /// Returns the brokers with their addresses on the listener that the client connected to.
@@ -260,7 +269,7 @@ impl Handler<'_> {
         &self,
         client: Key,
         requested: &MetadataRequestTopic,
-        creates: bool,
+        auto_creates: bool,
     ) -> Option<MetadataResponseTopic> {
         if !self.network.has_authorizer() {
             return None;
@@ -272,7 +281,7 @@ impl Handler<'_> {
             (_, topic) => &topic?.name,
         };
 
-        let is_new = self.cx.image.topic(name).is_none() && creates;
+        let is_new = self.cx.image.topic(name).is_none() && auto_creates;
         let is_granted = self.network.may_topic(client, Operation::Describe, name)
             && (!is_new || check_topic_name(name).is_err() || self.may_create(client, name));
         if is_granted {

@@ -38,6 +38,9 @@ use crate::shard::context::{AdminResponse, BrokerRequest, Control};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::ReplyTo;
 
+/// The broker epoch in the response to a failed registration.
+const NO_EPOCH: i64 = -1;
+
 /// Converts a replica's state from the wire. A condition of a later version is skipped.
 fn report(state: &ReplicaState) -> Option<ReplicaReport> {
     let epochs = &state.epochs[state.epochs.len().saturating_sub(EPOCHS_MAX)..];
@@ -62,7 +65,7 @@ impl Handler<'_> {
             ..Default::default()
         };
         if let Some(error) = self.network.refusal_of_node(self.cx, to, Some(&body.cluster_id)) {
-            return self.reply(to, &response(error.code(), -1));
+            return self.reply(to, &response(error.code(), NO_EPOCH));
         }
         if let Err(missing) = &self.cx.setup.to_brokers {
             warn!(
@@ -70,7 +73,7 @@ impl Handler<'_> {
                 "rejected a broker's registration because this node could not connect to it: \
                  {missing}"
             );
-            return self.reply(to, &response(ErrorCode::InvalidRegistration.code(), -1));
+            return self.reply(to, &response(ErrorCode::InvalidRegistration.code(), NO_EPOCH));
         }
 
         let endpoints = body.listeners.into_iter().map(|listener| Endpoint {
@@ -107,7 +110,8 @@ impl Handler<'_> {
                 warn!(target: target::CONTROLLER, "rejected a broker's registration: {message}");
             }
 
-            let epoch = if let AdminResponse::Registered(epoch) = result { epoch } else { -1 };
+            let epoch =
+                if let AdminResponse::Registered(epoch) = result { epoch } else { NO_EPOCH };
             let (error_code, _) = result.outcome();
             handler.reply(to, &response(error_code, epoch));
         });

@@ -43,6 +43,7 @@ impl Handler<'_> {
 
     /// Removes the partitions that do not exist or that the client may not read from a commit, and
     /// returns a response that has their errors.
+    /// The remaining topics get both their name and their id.
     pub(super) fn check_commit(
         &self,
         to: &ReplyTo,
@@ -105,6 +106,7 @@ impl Handler<'_> {
 
         self.request_from_group(to, GroupRequest::DeleteOffsets(body), move |result| {
             let GroupResponse::DeletedOffsets(deleted) = result else { return None };
+            // Only the partitions without an error were sent, and the results match them.
             let results = deleted.topics.iter().flat_map(|topic| &topic.partitions);
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             for (partition, result) in

@@ -37,6 +37,12 @@ use crate::shard::context::{
 };
 use crate::shard::network::{ReplyTo, Request, TURN_NS};
 
+/// The first version whose response has the log start offset.
+const LOG_START_FROM: i16 = 5;
+
+/// The first version with compact strings.
+const FLEXIBLE_FROM: i16 = 9;
+
 /// The first version that returns the current leader to a client that used the wrong broker.
 const HINT_FROM: i16 = 10;
 /// The first version that identifies topics by id instead of by name.
@@ -116,8 +122,11 @@ impl Spares {
 /// for a malformed body, because the handler closes the connection.
 #[inline]
 pub(crate) fn owes_reply(reader: &mut Reader<'_>, version: i16) -> bool {
-    let transactional_id =
-        if version >= 9 { reader.compact_nullable_string() } else { reader.nullable_string() };
+    let transactional_id = if version >= FLEXIBLE_FROM {
+        reader.compact_nullable_string()
+    } else {
+        reader.nullable_string()
+    };
     transactional_id.and_then(|_| reader.i16()).is_ok_and(|acks| acks != 0)
 }
 
@@ -290,7 +299,7 @@ impl Handler<'_> {
             Ok(batch) => batch,
             Err(error) => {
                 // Kafka's response to this error has the log start offset, which the owner knows.
-                if version >= 5 && includes_log_start_offset(&error, version) {
+                if version >= LOG_START_FROM && includes_log_start_offset(&error, version) {
                     waiting.outstanding += 1;
                     self.request(id, ticket, LOG_START_LOOKUP);
                 }
@@ -408,6 +417,7 @@ impl Handler<'_> {
 
         let mut failures = BTreeMap::from_iter(waiting.failures);
         let mut has_failed = false;
+        // Only a successful append sets the base offset. An item is a position in the response.
         let results =
             response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
         for (result, item) in results.zip(0..).filter(|(result, _)| result.base_offset < 0) {
@@ -482,6 +492,7 @@ const fn failure(error: ErrorCode) -> AppendFailure {
 
 fn refuse(response: &mut PartitionProduceResponse, failure: AppendFailure) {
     response.error_code = failure.error.code();
+    // The offset comes from a separate look-up or from the failure, and is -1 where it is unknown.
     response.log_start_offset = response.log_start_offset.max(failure.log_start_offset);
     response.error_message = failure.message;
     response.record_errors = failure

@@ -112,6 +112,8 @@ impl Handler<'_> {
     }
 }
 
+/// Builds the response. Unless `error_code` fails the whole request, `outcome` is called once for
+/// each of its partitions, in order.
 fn response(
     body: AlterPartitionReassignmentsRequest,
     error_code: i16,

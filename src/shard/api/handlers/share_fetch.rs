@@ -27,6 +27,10 @@ use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::network::{ReplyTo, Request};
 
+/// The acquire modes of a request.
+const BATCH_OPTIMIZED: i8 = 0;
+const RECORD_LIMIT: i8 = 1;
+
 /// The limit on a response's records, which keeps the frame's length within 31 bits.
 const RESPONSE_BYTES_MAX: u32 = 1 << 30;
 /// Debug builds check a request with up to this many partitions after each input. For a larger one,
@@ -223,7 +227,8 @@ impl ShareFetch {
             return false;
         }
 
-        if self.deadline.is_some() && self.waiting > 0 && self.ready.is_empty() {
+        let awaits_records = self.deadline.is_some() && self.waiting > 0 && self.ready.is_empty();
+        if awaits_records {
             return false;
         }
 
@@ -287,7 +292,7 @@ impl Handler<'_> {
         let demand = Demand {
             records: if body.max_bytes > 0 { body.max_records.into() } else { 0 },
             unit_size: body.batch_size.into(),
-            is_strict: body.share_acquire_mode == 1,
+            is_strict: body.share_acquire_mode == RECORD_LIMIT,
         };
         let min_bytes = u32::try_from(body.min_bytes).unwrap_or(0).min(max_bytes).max(1).into();
 
@@ -295,6 +300,7 @@ impl Handler<'_> {
             to: *to,
             member,
             closes_session: body.share_session_epoch == CLOSING_EPOCH,
+            // The epoch grows with each request, so the partitions take turns at being first.
             first: body.share_session_epoch.unsigned_abs()
                 % u32::try_from(parts.len().max(1)).unwrap_or(1),
             parts,
@@ -322,6 +328,7 @@ impl Handler<'_> {
     }
 
     /// Ends the wait of a share fetch, if `key` belongs to one.
+    /// A request that found no room for its session gets its delayed refusal.
     pub(crate) fn expire_share_fetch(&mut self, key: Key) {
         if let Some(Pending::ShareLimit(refused)) = self.api.requests.get(key) {
             let (to, deadline) = **refused;

@@ -36,6 +36,7 @@ impl Handler<'_> {
         });
     }
 
+    /// Authorizes a heartbeat for its group and the topics of its topology, and checks their names.
     fn admit_streams_member(&self, to: &ReplyTo, body: &Request) -> Result<(), Outcome> {
         let mut topics = BTreeSet::new();
         for subtopology in body.topology.iter().flat_map(|topology| &topology.subtopologies) {

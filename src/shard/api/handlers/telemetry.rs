@@ -125,6 +125,7 @@ impl Handler<'_> {
         self.reply(to, &PushTelemetryResponse { error_code: error.code(), ..Default::default() });
     }
 
+    /// Describes a client for the patterns of subscriptions, in the order of `CLIENT_FIELDS`.
     fn client_identity(&self, to: &ReplyTo, instance: Uuid) -> Identity {
         let Some(client) = self.network.client(to.client) else {
             return Identity { instance, ..Identity::default() };

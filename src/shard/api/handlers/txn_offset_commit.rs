@@ -211,6 +211,7 @@ impl Handler<'_> {
         }
     }
 
+    /// Responds. `codes` has the results of the partitions that have no error yet, in order.
     fn finish_txn_commit(&mut self, key: Key, codes: impl Iterator<Item = i16>) {
         let Some(Pending::TxnCommit(waiting)) = self.api.requests.remove(key) else {
             debug_assert!(false, "the caller holds the key of a parked commit");

@@ -31,6 +31,7 @@ impl Handler<'_> {
         });
 
         self.gather(to, gather, move |handler, to, results| {
+            // Only the partitions without an error were written to, and the results match them.
             let topics = response.markers.iter_mut().flat_map(|marker| &mut marker.topics);
             let partitions = topics.flat_map(|topic| &mut topic.partitions);
             for (partition, result) in

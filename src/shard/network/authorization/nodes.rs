@@ -48,6 +48,7 @@ impl Network {
         if self.is_on_controller_listener(cx, key) {
             return NodeAccess::Granted;
         }
+        // A node with the controller role serves other nodes only on its controller listeners.
         if cx.setup.controller_role().is_some() || !is_node_listener(cx, &listener.name) {
             return NodeAccess::WrongListener;
         }
@@ -140,7 +141,7 @@ impl Network {
         let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
         let cluster = ResourceKind::Cluster.named(CLUSTER_NAME);
         listed.split(';').any(|principal| principal.trim() == client.principal.as_str())
-            || self.with_requester(key, false, |authorizer, requester| {
+            || self.with_requester(key, super::DENY_WITHOUT_AUTHORIZER, |authorizer, requester| {
                 authorizer.allows_explicitly(requester, Operation::ClusterAction, cluster)
             })
     }
@@ -194,6 +195,7 @@ impl Network {
         }
     }
 
+    /// Whether the connection has completed its SASL login, or its listener needs none.
     pub(crate) fn has_logged_in(&self, client: Key) -> bool {
         let Some(client) = self.clients.get(client) else { return false };
         client.login.as_ref().is_none_or(|login| login.is_authenticated())
@@ -247,6 +249,7 @@ fn names_other_node(cx: &Context, certificate: &Certificate, listener: &str) -> 
         .map(|endpoint| &endpoint.host);
     let hosts = cx.image.brokers().filter_map(|broker| Some(&broker.endpoint(listener)?.host));
     hosts.filter(|host| Some(*host) != own).any(|host| {
+        // An alternative name has the form `TYPE:name`.
         let names = certificate.alternative_names.iter().filter_map(|name| name.split_once(':'));
         let mut names = names.map(|(_, name)| name).chain(certificate.common_name.as_deref());
         names.any(|name| name.eq_ignore_ascii_case(host))

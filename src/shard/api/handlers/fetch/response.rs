@@ -23,6 +23,9 @@ use crate::shard::api::requests::Pending;
 use crate::shard::context::{Context, ReadDone, ReadRedirect};
 use crate::shard::network::{Network, ReplyTo};
 
+/// The session id of a fetch that has requested no session, or has found no room for one.
+const NO_SESSION: i32 = 0;
+
 /// The first version that returns the current leader to a client that used the wrong broker.
 const HINT_FROM: i16 = 16;
 /// The most bytes of records that are copied into the buffer of a response.
@@ -47,7 +50,8 @@ impl Handler<'_> {
         let sent =
             sent.filter_map(|entry| Some((entry.state.id?, plan_of(entry)?.length as usize)));
 
-        let mut session_id = if let FetchKind::Incremental(id) = fetch.kind { id } else { 0 };
+        let mut session_id =
+            if let FetchKind::Incremental(id) = fetch.kind { id } else { NO_SESSION };
         if fetch.requester.replica != BrokerId::NONE {
             self.replicas.charge_sent(self.cx, sent);
         } else if let Some(throttle_time_ms) =
@@ -57,7 +61,7 @@ impl Handler<'_> {
             // full fetch.
             let response = FetchResponse { throttle_time_ms, session_id, ..Default::default() };
             self.network.reply(self.cx, to, &response);
-            return self.end_fetch(key, false);
+            return self.end_fetch(key, super::NOT_DELIVERED);
         }
 
         let mut evicted = None;
@@ -65,7 +69,7 @@ impl Handler<'_> {
             let rank = SessionRank { is_follower: fetch.is_follower, partitions: parts.count() };
             let by_id = to.version >= TOPIC_IDS_FROM;
             (session_id, evicted) = fetches.sessions.create(self.cx.now.mono, key, rank, by_id);
-            subscription.session_id = (session_id != 0).then_some(session_id);
+            subscription.session_id = (session_id != NO_SESSION).then_some(session_id);
         }
 
         let head = FetchResponseHead { session_id, ..FetchResponseHead::default() };
@@ -91,7 +95,7 @@ impl Handler<'_> {
             }
         }
 
-        self.end_fetch(key, true);
+        self.end_fetch(key, super::DELIVERED);
         if let Some(evicted) = evicted {
             self.release_session(evicted);
         }

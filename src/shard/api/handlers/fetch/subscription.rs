@@ -155,6 +155,7 @@ impl Fetch {
             watch: match self.deadline {
                 _ if entry.state.waiter.is_some() => Watch::No,
                 None if self.kind == FetchKind::Sessionless => Watch::No,
+                // The read may find records, but too few to end the wait.
                 Some(_) if self.min_bytes > 1 => Watch::Always,
                 _ => Watch::IfEmpty,
             },

@@ -119,6 +119,7 @@ impl Balancer {
         }
     }
 
+    /// Returns the recent work of a shard.
     fn load_ns(&self, shard: ShardId) -> u64 {
         self.loads.total_ns(shard).wrapping_sub(self.shards[usize::from(shard.0)].expired_ns)
     }

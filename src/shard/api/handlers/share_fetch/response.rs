@@ -16,6 +16,7 @@ use crate::shard::api::Handler;
 use crate::shard::network::ReplyTo;
 
 impl Part {
+    /// Whether the response has an entry for this partition.
     fn is_listed(&self) -> bool {
         self.must_list == Some(true) && !self.is_blocked
             || self.records.is_some()
@@ -34,6 +35,7 @@ impl Handler<'_> {
         let mut chunks = Vec::new();
         let mut leaders = BTreeSet::new();
         for Part { id, mut data, records, .. } in fetch.parts.into_iter().filter(Part::is_listed) {
+            // A client that used the wrong broker gets the current leader and its address.
             if [data.error_code, data.acknowledge_error_code]
                 .contains(&ErrorCode::NotLeaderOrFollower.code())
                 && let Some(topic) = self.cx.image.topic_by_id(id.topic)
@@ -64,7 +66,7 @@ impl Handler<'_> {
 
         if !leaders.is_empty() {
             let nodes = self
-                .nodes_for(to.client, false)
+                .unfenced_nodes_for(to.client)
                 .into_iter()
                 .filter(|node| leaders.contains(&node.broker_id));
             let nodes = nodes.map(|node| NodeEndpoint {

@@ -77,6 +77,7 @@ fn update(session: &mut Session, body: &ShareFetchRequest) -> Result<(), ShareEr
 }
 
 /// Moves a request's acknowledgements into `parts`, which stay sorted.
+/// A partition that is not fetched gets a part only for its acknowledgements.
 fn add_acknowledgements(parts: &mut Vec<Part>, body: &mut ShareFetchRequest) {
     let fetched = parts.len();
     for topic in body.topics.drain(..) {
@@ -136,7 +137,8 @@ impl Handler<'_> {
             Err(ErrorCode::InvalidShareSessionEpoch.into())
         } else if is_opening && has_acknowledgements(body) {
             Err(invalid("The request that opens a share session cannot acknowledge records."))
-        } else if !(0..=1).contains(&body.share_acquire_mode) {
+        } else if !(super::BATCH_OPTIMIZED..=super::RECORD_LIMIT).contains(&body.share_acquire_mode)
+        {
             Err(invalid("The acquire mode is unknown."))
         } else if body.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>()
             > PARTITIONS_MAX

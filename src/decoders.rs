@@ -41,7 +41,8 @@ pub fn group_snapshot(bytes: &[u8]) -> bool {
     let trailer_start = bytes.len().saturating_sub(offsets_snapshot::TRAILER_BYTES as usize);
     let (batches, trailer) = bytes.split_at(trailer_start);
     let decode_record = |key: &[u8], value: &[u8]| GroupRecord::decode(key, Some(value)).map(drop);
-    let piece = offsets_snapshot::read_batches(batches, 0, decode_record);
+    let first_record = 0;
+    let piece = offsets_snapshot::read_batches(batches, first_record, decode_record);
     if let Ok(read) = &piece {
         assert!(read.consumed_bytes <= batches.len(), "{read:?}");
     }
@@ -80,6 +81,7 @@ pub fn pattern(expression: &str) -> bool {
 /// Parses the file name and the contents of a metadata snapshot, and checks that the image survives
 /// a round trip.
 pub fn metadata_snapshot(name: &str, bytes: &Bytes) -> bool {
+    // The contents are parsed even if the name has no valid end offset.
     let end = metadata_snapshot::parse_name(name).unwrap_or(1);
     let Ok(image) = metadata_snapshot::read(end, bytes) else { return false };
 

@@ -100,6 +100,7 @@ impl Tracker {
             if self.status.is_unresponsive { 0 } else { self.working_ms + elapsed_ms };
 
         let was_stalled = self.status.is_stalled;
+        // `recent_stalls` includes the current stall. Each earlier one doubles the recovery time.
         if was_stalled {
             let recovery_ms = timeout.0 << (self.recent_stalls - 1).min(RECOVERY_DOUBLINGS_MAX);
             self.status.is_stalled = self.working_ms < recovery_ms;

@@ -125,12 +125,18 @@ fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
 fn exit_on_signals_as_init() {
     if std::process::id() == 1 {
         for signal in [SIGTERM, SIGINT] {
+            // Shells report this status for a process that a signal has ended.
+            let exit_status = 128 + signal;
+            let always = Arc::new(true.into());
+
             // This fails only for a signal that cannot be caught.
-            let _ = register_conditional_shutdown(signal, 128 + signal, Arc::new(true.into()));
+            let _ = register_conditional_shutdown(signal, exit_status, always);
         }
     }
 }
 
+/// Loads the configuration. If it is invalid, the log is installed here, so that the caller can
+/// report the error in the configured format.
 fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     let file = match &serve.config {
         Some(path) => {

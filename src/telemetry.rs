@@ -87,7 +87,8 @@ impl Telemetry {
         identity: Identity,
     ) -> Result<Subscription, ErrorCode> {
         let mut state = self.state();
-        let session = &mut state.touch(now, identity, false).session;
+        let is_last = false;
+        let session = &mut state.touch(now, identity, is_last).session;
         if now >= session.next_get {
             session.next_get = now.plus_ms(session.subscription.interval_ms);
             // The first push may come early, because clients add jitter to it.
@@ -210,6 +211,7 @@ impl State {
         instance
     }
 
+    /// Removes the instance that expires first.
     fn evict(&mut self) {
         let instance = self.expiries.pop_first().and_then(|(_, id)| self.instances.remove(&id));
         self.series -= instance.map_or(0, |instance| instance.series.len());

@@ -200,7 +200,8 @@ impl Reply {
     /// Encodes the response.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let Self { status, content_type, body, is_head } = self;
-        let hint = match &status[..3] {
+        let status_code = &status[..3];
+        let extra_header = match status_code {
             "401" => "WWW-Authenticate: Basic realm=\"millrace\", charset=\"UTF-8\"\r\n",
             "405" => "Allow: GET, HEAD\r\n",
             _ => "",
@@ -209,7 +210,7 @@ impl Reply {
         format!(
             "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
-             {hint}Connection: close\r\n\r\n{}",
+             {extra_header}Connection: close\r\n\r\n{}",
             body.len(),
             if *is_head { "" } else { body }
         )

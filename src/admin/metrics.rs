@@ -151,6 +151,7 @@ fn write_broker_metrics(out: &mut String, shards: &[&Counters], omits_deprecated
     for (family, total) in broker_families().iter().zip(aggregate(shards)) {
         let replacement = DEPRECATED.iter().find(|(deprecated, ..)| *deprecated == family.name);
         if let Some((_, name, help)) = replacement {
+            // The deprecated counters are in milliseconds.
             let total_us = total.saturating_mul(1000);
             write_sample(out, &Family::new(name, COUNTER, help), "", &seconds(total_us));
             if omits_deprecated {
@@ -260,6 +261,7 @@ fn write_histogram<'a, const PRECISION_BITS: u32, const BUCKETS: usize>(
         sum_ns = sum_ns.wrapping_add(latency.sum_ns());
     }
 
+    // A bucket ends at `2^power` µs, and the last one has no bound.
     let mut cumulative = 0;
     for (power, count) in counts.iter().enumerate() {
         cumulative += count;

@@ -78,6 +78,7 @@ pub(super) fn write(out: &mut String, shards: &[&Counters]) {
     write_family(out, &bytes, &sums, |kind, totals| {
         matches!(kind, QuotaKind::Produce | QuotaKind::Fetch).then(|| totals.used.to_string())
     });
+    // The request quota is measured in nanoseconds, and `seconds` takes microseconds.
     write_family(out, &request_time, &sums, |kind, totals| {
         (kind == QuotaKind::Request).then(|| seconds(totals.used / 1000))
     });

@@ -27,6 +27,7 @@ pub(super) fn missing_security_settings(view: &View<'_>, config: &BrokerConfig) 
     warnings
 }
 
+/// Warns about each store of a listener that has no configured type and is not named `*.jks`.
 fn missing_store_types(view: &View<'_>, listener: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     for (kind, location) in [
@@ -46,6 +47,8 @@ fn missing_store_types(view: &View<'_>, listener: &str) -> Vec<String> {
     warnings
 }
 
+/// Warns if the configured inter-broker listener cannot be dialed, or if a secured one was chosen
+/// by default among several.
 fn missing_inter_broker_setting(view: &View<'_>, config: &BrokerConfig) -> Option<String> {
     const LISTENER: &str = "inter.broker.listener.name";
     const PROTOCOL: &str = "security.inter.broker.protocol";

@@ -126,6 +126,7 @@ impl ListenerSettings<'_> {
         format!("listener.name.{}.oauthbearer.{name}", self.listener.to_ascii_lowercase())
     }
 
+    /// Reads where the signing keys are and how they are refreshed. `url` is the JWKS endpoint.
     fn keys(&self, url: &str) -> Result<KeySource, ConfigError> {
         let location = match url.split_once(':') {
             Some(("file", path)) => {

@@ -332,6 +332,7 @@ fn socket_buffer(view: &View<'_>, key: NumberKey) -> Result<Option<i32>, ConfigE
     }
 }
 
+/// Validates the limits on the size of requests and on memory.
 fn check_requests(view: &View<'_>) -> Result<(), ConfigError> {
     const FRAME: NumberKey = setting!("socket.request.max.bytes");
     /// No client's requests fit in a smaller frame.

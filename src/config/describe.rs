@@ -13,6 +13,13 @@ use super::tables::{
 use super::view::{LayerValue, Source, View};
 use crate::logging::LogLevels;
 
+/// Whether a setting is described as read-only.
+const READ_ONLY: bool = true;
+const WRITABLE: bool = false;
+
+/// The protocol's code for the type of a setting that has no definition.
+const UNKNOWN_KIND: i8 = 0;
+
 /// A value that would take effect if the values of higher precedence were removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synonym {
@@ -92,7 +99,7 @@ fn describe_topic_setting(
         None => layers.retain(|layer| layer.source != Source::Default),
     }
 
-    SettingDescription { value, ..describe_known(key, &layers, false) }
+    SettingDescription { value, ..describe_known(key, &layers, WRITABLE) }
 }
 
 /// Describes the requested settings of this broker, sorted by name. Unknown names that are set are
@@ -139,7 +146,7 @@ fn describe_listener_setting<'a>(
     };
 
     layers.extend(view.all(key.name));
-    let description = describe_known(key, &layers, true);
+    let description = describe_known(key, &layers, READ_ONLY);
     let written = layers.first().map(|layer| layer.written.to_owned());
     // A sensitive setting has no value, and must not get one here.
     SettingDescription {
@@ -176,7 +183,7 @@ pub fn describe_loggers(levels: &LogLevels, wanted: NameFilter<'_>) -> Vec<Setti
         read_only: false,
         sensitive: false,
         synonyms: Vec::new(),
-        kind: 0,
+        kind: UNKNOWN_KIND,
         documentation: None,
     });
     descriptions.collect()
@@ -202,7 +209,7 @@ pub fn describe_group(
             for layer in &mut layers {
                 layer.value = key.normalize(&layer.value);
             }
-            describe_known(key, &layers, false)
+            describe_known(key, &layers, WRITABLE)
         })
         .collect()
 }
@@ -217,7 +224,7 @@ pub fn describe_client_metrics(
         .filter(|key| is_wanted(wanted, key.name))
         .map(|key| {
             let layers: Vec<_> = override_of(overrides, key.name, Source::ClientMetrics).collect();
-            let mut description = describe_known(key, &layers, false);
+            let mut description = describe_known(key, &layers, WRITABLE);
             description.value = description.value.or_else(|| key.default.map(str::to_owned));
             description
         })
@@ -256,6 +263,7 @@ fn describe_overrides(
             // The value is reported as written, because nothing has parsed it.
             let layers = [LayerValue { name, written: value, value: value.clone(), source }];
             match key(name) {
+                // A name with a listener prefix differs from its key's, and is shown as read-only.
                 Some(key) => SettingDescription {
                     name: name.clone(),
                     ..describe_known(key, &layers, key.name != name.as_str())
@@ -287,14 +295,15 @@ fn describe_known(
 
 /// Describes an unknown setting. It may hold a secret, so its value is hidden.
 fn describe_unknown(name: &str, layers: &[LayerValue<'_>]) -> SettingDescription {
+    let hidden = true;
     SettingDescription {
         name: name.to_owned(),
         value: None,
         source: layers.first().map_or(Source::Default, |layer| layer.source),
         read_only: true,
-        sensitive: true,
-        synonyms: synonyms(layers, true),
-        kind: 0,
+        sensitive: hidden,
+        synonyms: synonyms(layers, hidden),
+        kind: UNKNOWN_KIND,
         documentation: None,
     }
 }

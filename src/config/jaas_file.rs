@@ -85,6 +85,7 @@ impl JaasFile {
     }
 
     /// Replaces each `${NAME}`. Taken literally, the placeholder would be a guessable password.
+    /// Returns `None` if a property is not set.
     fn expand(&self, mut text: &str) -> Option<Secret> {
         let mut expanded = String::new();
         while let Some((before, rest)) = text.split_once("${")

@@ -299,6 +299,7 @@ fn split_endpoint(text: &str) -> Option<(&str, &str, u16)> {
     Some((name, host, port.parse().ok()?))
 }
 
+/// Parses a setting that lists `NAME://host:port` entries.
 fn endpoints<const TYPE: u8>(
     view: &View<'_>,
     setting: SettingKey<TYPE>,
@@ -352,6 +353,7 @@ fn distinct_ports(listeners: &[Listener]) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Returns the advertised broker listeners. Without the setting, they follow from the `bound` ones.
 fn resolve_advertised(
     view: &View<'_>,
     map: &ProtocolMap,

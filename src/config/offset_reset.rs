@@ -46,6 +46,7 @@ fn duration_ms(text: &str) -> Option<i64> {
     if !time.is_empty() {
         let seconds = time.strip_suffix('S')?;
         let (whole, fraction) = seconds.split_once(['.', ',']).unwrap_or((seconds, ""));
+        // Each part may be negative, and the fraction has the sign of the whole seconds.
         let sign = if whole.starts_with('-') { -1 } else { 1 };
         total_ms = total_ms.checked_add(whole_units_ms(whole, 1000)?)?;
         total_ms = total_ms.checked_add(sign * fraction_ms(fraction)?)?;

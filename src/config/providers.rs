@@ -226,7 +226,7 @@ fn replace<E>(
     while let Some(start) = rest.find("${") {
         let (before, reference) = rest.split_at(start);
         out.push_str(before);
-        let Some((inner, after)) = reference[2..].split_once('}') else {
+        let Some((inner, after)) = reference["${".len()..].split_once('}') else {
             rest = reference;
             break;
         };

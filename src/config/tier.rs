@@ -36,6 +36,7 @@ pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
 pub fn settings(view: &View<'_>, shards: u16, memory: &Memory) -> Option<Settings> {
     view.text_not_empty(setting!(URL))?;
 
+    // The shards together run about one upload for every two copier threads.
     let uploads = view
         .unsigned(setting!("remote.log.manager.copier.thread.pool.size"))
         .div_ceil(2 * u64::from(shards));
@@ -75,6 +76,7 @@ pub(crate) fn is_secret(name: &str) -> bool {
         return key.is_sensitive();
     }
 
+    // The cluster keeps some of its own state as settings, which are in no table.
     let is_internal = name.starts_with(MANAGED)
         || name.starts_with(millrace_replication::loss::SETTING)
         || millrace_mirror::is_definition(name);
@@ -95,6 +97,7 @@ pub(crate) fn topic_defaults(setup: &Setup, image: &Image) -> Vec<(&'static str,
 }
 
 /// Returns the settings that a restore needs besides the metadata, once the broker is registered.
+/// They are those set for this broker alone, and all topic defaults that decide what is deleted.
 pub(crate) fn broker_defaults(setup: &Setup, image: &Image) -> Option<Defaults> {
     const BROKER_SETTINGS: [&str; 3] =
         ["log.cleaner.enable", "offsets.retention.minutes", "producer.id.expiration.ms"];

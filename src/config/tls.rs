@@ -349,6 +349,7 @@ fn earliest_expiry(
     chain_expiries.chain(root_expiry).fold(leaf.not_after, Ord::min)
 }
 
+/// Returns the contents of a store. For a file, the caller has read them into `file`.
 fn bytes_of<'a>(store: &'a Store, file: Option<&'a [u8]>) -> &'a [u8] {
     match store {
         Store::File(_) => file.unwrap_or_default(),

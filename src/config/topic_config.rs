@@ -111,6 +111,7 @@ fn tier_config(id: u64, config: &TopicConfig) -> TierConfig {
         id,
         local_retention_ms,
         local_retention_bytes,
+        // A lag of -1 means the local retention.
         copy_lag_ms: limit(config.copy_lag_ms).or(local_retention_ms),
         copy_lag_bytes: limit(config.copy_lag_bytes).or(local_retention_bytes),
     }

@@ -108,6 +108,7 @@ impl<'a> View<'a> {
     /// Returns the effective value of `listener.name.LISTENER.NAME`.
     pub fn of_listener(&self, listener: &str, name: &str) -> Option<String> {
         let name = format!("listener.name.{}.{name}", listener.to_ascii_lowercase());
+        // The copy has a shorter lifetime, so that it accepts the local name.
         let view: View<'_> = *self;
         view.text_by_name(&name)
     }

@@ -78,6 +78,7 @@ impl Bursts {
     /// Counts a line and returns whether to write it, or `None` if it belongs to no burst.
     pub(super) fn admit(&mut self, record: &Record) -> Option<bool> {
         let event = record.text("event")?.to_owned();
+        // A partition, which is logged as `TOPIC-INDEX`, counts for its topic.
         let (list, name) = match &record.partition {
             Some(partition) => ("topics", partition.rsplit_once('-')?.0),
             None => ("groups", record.text("group")?),

@@ -34,7 +34,8 @@ impl LogLevel {
 
     /// The upper-case name of the level.
     pub const fn name(self) -> &'static str {
-        LEVELS[self.0 as usize].0
+        let (name, _) = LEVELS[self.0 as usize];
+        name
     }
 
     /// Parses a level of a filter: a name in any case, or a number as in `RUST_LOG`.
@@ -76,6 +77,7 @@ impl LogLevels {
     pub fn parse(filter: &str) -> Option<Self> {
         let directives = filter.split(',').map(str::trim).filter(|text| !text.is_empty());
         let mut directives = directives.map(Self::parse_directive).collect::<Option<Vec<_>>>()?;
+        // Longer prefixes are applied later, so they overwrite the shorter ones.
         directives.sort_by_key(|(prefix, _)| prefix.len());
 
         let levels = Self::default();

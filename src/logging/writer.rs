@@ -90,7 +90,8 @@ impl Writer {
 
         if record.target == target::FATAL {
             // Pending summaries go first, so that the reason for the exit is the last line.
-            let _ = queue.send(Message::Flush(mpsc::channel().0));
+            let (unawaited_reply, _) = mpsc::channel();
+            let _ = queue.send(Message::Flush(unawaited_reply));
         }
         self.queued_bytes.fetch_add(record.size(), Ordering::Relaxed);
         let _ = queue.send(Message::Line(record, timestamp()));
@@ -115,6 +116,8 @@ impl Writer {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner).newest_first()
     }
 
+    /// Writes the queued lines. A window of the rate limit opens when a line is counted or dropped.
+    /// It ends with its summaries, after [`WINDOW`] or at a flush.
     fn run(&self, messages: &Receiver<Message>) {
         let mut repeats = Repeats::new(self.repeats_max);
         let mut window_end: Option<Instant> = None;
@@ -171,6 +174,7 @@ impl Writer {
         }
     }
 
+    /// Keeps a record for the admin page and writes it. It starts a new line after a partial write.
     fn write(&self, record: &Record, timestamp: &str) {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner).push(record, timestamp);
 

@@ -59,6 +59,7 @@ impl<const PRECISION_BITS: u32, const BUCKETS: usize> Latency<PRECISION_BITS, BU
 
     /// Returns the upper bound of a bucket. Only that of the last exceeds [`TRACKED_US_MAX`].
     pub const fn upper_bound_us(index: usize) -> u64 {
+        // This inverts `bucket_index`.
         let dropped_bits = (index >> PRECISION_BITS).saturating_sub(1);
         let leading_bits = (index - (dropped_bits << PRECISION_BITS)) as u64;
         (leading_bits + 1) << dropped_bits

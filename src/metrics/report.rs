@@ -85,6 +85,7 @@ fn figures(setup: &Setup, shards: &[&Counters]) -> NodeReport {
     }
 }
 
+/// Merges the shards' tallies. A replica's outgoing rate is summed over all shards.
 fn topics(shards: &[&Counters]) -> Vec<TopicReport> {
     let tallies: Vec<_> = shards.iter().map(|shard| shard.topics.read()).collect();
     let mut by_id: BTreeMap<_, TopicShare> = BTreeMap::new();

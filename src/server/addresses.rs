@@ -87,7 +87,10 @@ pub(super) fn check(requested: &[BindAddress]) -> Result<(), AddressError> {
         }
 
         tracing::info!(target: target::NETWORK, "{address} is in use; waiting briefly in case a killed broker still holds it");
-        match sys::listen(address, 1, None, None) {
+
+        // This call does the waiting: it retries while the address is in use.
+        let backlog = 1;
+        match sys::listen(address, backlog, None, None) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 return Err(cannot_bind(listener, address, error));
             }
@@ -133,6 +136,7 @@ fn cannot_bind(listener: &Listener, address: SocketAddr, error: io::Error) -> Ad
         return AddressError::Bind { listener, address, error: Arc::new(error) };
     }
 
+    // This port is only an example for the message, and may be in use too.
     let other_port = address.port().checked_add(100).unwrap_or(9192);
     AddressError::InUse { listener, address, suggestion: SocketAddr::new(address.ip(), other_port) }
 }

@@ -202,6 +202,7 @@ fn is_transient(kind: ErrorKind) -> bool {
 /// first.
 fn sync_if_copied(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 {
     let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
+    // A directory without this file is new, so it is only marked.
     if !path.join(META_PROPERTIES_FILE).exists() {
         // If the disk is full this fails, and the next start does an unnecessary sync.
         let _ = lock.mark_synced(id);
@@ -222,5 +223,8 @@ fn log_dir(name: &str) -> LogDir {
     let device = |path: &Path| std::fs::metadata(path).map(|info: Metadata| info.dev()).ok();
     let parent = path.parent().and_then(device);
     let is_mount = device(&path).zip(parent).is_some_and(|(own, parent)| own != parent);
-    LogDir { is_mount, ..LogDir::at(path, 0) }
+
+    // The real id is set once the directory is locked.
+    let cache_id = 0;
+    LogDir { is_mount, ..LogDir::at(path, cache_id) }
 }

@@ -25,6 +25,8 @@ impl CpuMeter {
         Self { setup: Arc::clone(setup), shards, window_start: now }
     }
 
+    /// Publishes each shard's CPU time and, at the end of a window, its share of a CPU in that
+    /// window.
     pub(super) fn sample(&mut self, now: Mono) {
         let elapsed_ns = now.since(self.window_start);
         let ends_window = elapsed_ns >= WINDOW_NS;

@@ -10,6 +10,9 @@ use super::ServerError;
 use super::watchdog::Observations;
 use crate::shard::{MessageBatch, Shard};
 
+/// A deadline that has passed, so that the driver does not sleep.
+const AT_ONCE: Option<Mono> = Some(Mono(0));
+
 /// Holds all shards. The locks are never contended, because the drivers let only one thread at a
 /// time run a shard's turn.
 #[derive(Clone)]
@@ -51,7 +54,7 @@ impl ShardSlots {
         let mut accept_pauses = 0;
         let mut completions = Vec::new();
         let mut ops = Vec::new();
-        let mut deadline = Some(Mono(0));
+        let mut deadline = AT_ONCE;
 
         let finished = loop {
             let now = driver.turn(&mut ops, deadline, &mut completions);
@@ -79,9 +82,9 @@ impl ShardSlots {
 
         // The operations and messages of the last turn must still reach the kernel and the other
         // shards.
-        driver.turn(&mut ops, Some(Mono(0)), &mut completions);
+        driver.turn(&mut ops, AT_ONCE, &mut completions);
         while driver.has_unsent_messages() {
-            driver.turn(&mut ops, Some(Mono(0)), &mut completions);
+            driver.turn(&mut ops, AT_ONCE, &mut completions);
         }
 
         match finished.failure() {
@@ -132,7 +135,7 @@ impl ShardSlot {
         completions.release_spare();
 
         // A finished shard wakes its own thread at once, which then leaves its loop.
-        if shard.is_finished() { Some(Mono(0)) } else { shard.next_deadline() }
+        if shard.is_finished() { AT_ONCE } else { shard.next_deadline() }
     }
 }
 

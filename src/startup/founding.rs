@@ -32,6 +32,8 @@ use crate::shard::network::channels::greeting;
 const CLUSTER_FILE: &str = "join-cluster";
 /// The pause between two calls to the founder.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The pause between two invitations of the founder by a restored node.
+const INVITATION_PAUSE: Duration = Duration::from_millis(500);
 
 /// How a node enters its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +83,8 @@ pub fn plan(
 
     if has_metadata_log(config) {
         // The node is still the only controller, unless its disk is a copy from before there were voters.
-        let is_first = is_founder || !caller.cluster_id.is_empty();
+        let is_restored = !caller.cluster_id.is_empty();
+        let is_first = is_founder || is_restored;
         if !is_first || any_node(&others, &security, &caller, |node| node.has_voters) {
             return Ok(StartPlan::Join);
         }
@@ -224,13 +227,15 @@ fn invite_founder(address: &str, security: &Security, caller: &Caller) {
         match call(address, security, caller) {
             Ok(founder) if founder.cluster_id == caller.cluster_id => return,
             Ok(founder) if founder.is_starting => {
+                // A waiting founder joins the cluster of a caller that expects a node at its
+                // address.
                 let invitation = Caller { expected_id: founder.node_id, ..caller.clone() };
                 // The founder may restart before it responds.
                 let _ = call(address, security, &invitation);
             }
             Ok(_) | Err(_) => {}
         }
-        std::thread::sleep(PAUSE * 5);
+        std::thread::sleep(INVITATION_PAUSE);
     }
 }
 

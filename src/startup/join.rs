@@ -24,6 +24,8 @@ use crate::setup::METADATA_DIRECTORY;
 /// names may not resolve yet.
 pub(super) const WAIT_MAX: Duration = Duration::from_mins(5);
 const PAUSE: Duration = Duration::from_millis(500);
+/// A closed connection is retried only for this long after the first attempt.
+const RESTART_WAIT: Duration = Duration::from_secs(2);
 /// At most this many ids are tried while other nodes join at the same time.
 const IDS_MAX: i32 = 1_000;
 
@@ -68,7 +70,7 @@ pub fn claim_id(
 
         // A founder closes its connections when it restarts to join a restored node.
         let is_restarting =
-            matches!(error.kind, ErrorKind::Closed(_)) && started.elapsed() < PAUSE * 4;
+            matches!(error.kind, ErrorKind::Closed(_)) && started.elapsed() < RESTART_WAIT;
         let is_transient = matches!(error.kind, ErrorKind::Connect(_)) || is_restarting;
         if !is_transient || started.elapsed() > WAIT_MAX {
             return Err(StartupError::Join { seeds, error });
@@ -122,6 +124,7 @@ fn claim_at(
         return Ok(first_free_id);
     }
 
+    // A registration reserves its id. It is a duplicate if another joining node was faster.
     for broker_id in first_free_id..first_free_id.saturating_add(IDS_MAX) {
         let features = supported_features().into_iter().map(|feature| Feature {
             name: feature.name,

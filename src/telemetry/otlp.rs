@@ -111,6 +111,7 @@ pub(super) fn read(data: &[u8], mut visit: impl FnMut(Option<Point<'_>>)) -> Res
     })
 }
 
+/// Visits the values of one `Metric` message. Its type is the number of the field with its data.
 fn read_metric(
     metric: &[u8],
     resource: &[Attribute<'_>],
@@ -323,6 +324,8 @@ fn for_each_field<'a>(
     Ok(())
 }
 
+/// Consumes a varint of at most ten bytes. Each has seven bits of the value, lowest first, and all
+/// but the last have their high bit set.
 fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
     let last = rest.iter().take(10).position(|byte| *byte < 0x80).ok_or(Malformed)?;
     let bytes = rest.split_off(..=last).ok_or(Malformed)?;

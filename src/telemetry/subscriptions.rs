@@ -118,6 +118,7 @@ impl Resource {
 }
 
 /// Compiles `FIELD=PATTERN`. The pattern must match the whole value.
+/// Returns the field's index in [`CLIENT_FIELDS`] with the pattern.
 fn compile(selector: &str) -> Option<(usize, Regex)> {
     let (field, pattern) = selector.split_once('=')?;
     let whole = format!(r"\A(?:{})\z", pattern.trim());
@@ -127,8 +128,10 @@ fn compile(selector: &str) -> Option<(usize, Regex)> {
 
 /// Sorts strings into the order in which a `java.util.HashSet` iterates over them.
 fn sort_as_java_hash_set(items: &mut [Arc<str>]) {
+    // The set has at least 16 buckets, and doubles them when it is more than three quarters full.
     let buckets = (items.len() * 4).div_ceil(3).next_power_of_two().max(16);
     items.sort_by_cached_key(|item| {
+        // This is `String.hashCode`, whose upper half the set then mixes into the lower one.
         let hash = item
             .encode_utf16()
             .fold(0_u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));

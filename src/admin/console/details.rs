@@ -106,8 +106,10 @@ pub(super) fn events(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
     Ok(with_missing(page, snapshot, query))
 }
 
+/// Whether a log line is about the query's topic and group, and has its search text anywhere.
 fn is_selected(query: &Query, event: &Value) -> bool {
     let fields = &event["fields"];
+    // A partition is logged as `TOPIC-INDEX`.
     let partition = event["partition"].as_str().and_then(|name| name.rsplit_once('-'));
     let topic = partition.map(|(topic, _)| topic).or(fields["topic"].as_str());
 

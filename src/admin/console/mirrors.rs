@@ -20,6 +20,7 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
+    /// Returns the lag, if it is known. A report has -1 for an unknown lag.
     fn lag(&self) -> Option<i64> {
         self.report.map(|report| report.lag).filter(|lag| *lag >= 0)
     }
@@ -45,6 +46,7 @@ fn reports<'a>(snapshot: &'a Snapshot, mirror: &str) -> Vec<(BrokerId, &'a Mirro
     all.filter(|(_, part)| part.name == mirror).collect()
 }
 
+/// Returns a row for each partition of a mirror. Only the report of its current leader counts.
 fn rows<'a>(snapshot: &'a Snapshot, mirror: &'a str) -> Vec<Row<'a>> {
     let mut reported = BTreeMap::new();
     for (id, part) in reports(snapshot, mirror) {

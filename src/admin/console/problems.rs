@@ -72,6 +72,7 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
+    /// Adds a problem. Those of one node and check are numbered, which makes their ids unique.
     fn add(&mut self, check: Check, node: Option<BrokerId>, message: String, partitions: Affected) {
         let similar =
             self.problems.iter().filter(|other| other.check == check && other.node == node);
@@ -203,8 +204,12 @@ impl Finder<'_> {
         let commits = groups.iter().flat_map(|group| &group.commits);
         let partitions: BTreeSet<_> =
             commits.filter_map(|commit| self.id_of(&commit.topic, commit.index)).collect();
-        let names: Vec<_> =
-            groups.iter().take(GROUPS_MAX).map(|group| format!("{:.100}", group.name)).collect();
+        const NAME_CHARS_MAX: usize = 100;
+        let names: Vec<_> = groups
+            .iter()
+            .take(GROUPS_MAX)
+            .map(|group| format!("{:.NAME_CHARS_MAX$}", group.name))
+            .collect();
         let message = format!("Groups are rebalancing ({}): {}", groups.len(), names.join(", "));
         self.add(Check::GroupRebalancing, None, message, partitions.into_iter().collect());
     }

@@ -89,6 +89,7 @@ impl Figures {
 }
 
 impl Snapshot {
+    /// Gets the reports of all known nodes, which may block, and sums them by topic and by node.
     pub(super) fn take(
         setup: &Arc<Setup>,
         view: Arc<ClusterView>,

@@ -10,7 +10,9 @@ use millrace_net::messages::list_offsets::{
 
 use super::Nodes;
 use crate::support::replicas::{TOPIC, await_state, create, produce};
-use crate::support::{Broker, Connection, MILLRACE, Resource, batch, wait_for, wait_until};
+use crate::support::{
+    Broker, Connection, MILLRACE, Resource, batch, fetch_request, wait_for, wait_until,
+};
 
 const CONSUMER: i32 = -1;
 const DEBUGGER: i32 = -2;
@@ -103,4 +105,30 @@ fn joined_nodes_share_min_isr_and_uncordon_each_other() {
     assert_eq!(run("config set --broker 2 cordoned.log.dirs=*"), "");
     assert_eq!(run("config delete --broker 2 cordoned.log.dirs"), "");
     assert!(run("config set --broker 2 cordoned.log.dirs=*").contains("INVALID_CONFIG"));
+}
+
+#[test]
+fn negative_replica_ids_read_only_committed_records() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let leader = Broker::start(dirs[0].path(), &["--set", "min.insync.replicas=2"]);
+    let address = leader.address.to_string();
+    let follower = Broker::start(dirs[1].path(), &["--join", &address]);
+    wait_until("both serve", || leader.connect().metadata().unwrap().brokers.len() == 2);
+    create(leader.address, &[1, 2]);
+    assert!(follower.stop());
+    await_state(leader.address, 1, 1);
+
+    // The high watermark does not advance while the ISR is too small.
+    let mut producer = Command::new(MILLRACE);
+    producer.args(["produce", TOPIC, "--acks", "1", "-b", &address, "-f"]);
+    assert!(producer.arg(dirs[0].path().join("meta.properties")).status().unwrap().success());
+
+    for replica_id in [CONSUMER, DEBUGGER, i32::MIN] {
+        let mut request = fetch_request(TOPIC, &[0], 0, 0);
+        request.replica_id = replica_id;
+        let response = leader.connect().request(&request, 12).unwrap();
+        let partition = &response.responses[0].partitions[0];
+        assert_eq!(partition.error_code, 0, "{replica_id}");
+        assert!(partition.records.clone().unwrap_or_default().is_empty(), "{replica_id}");
+    }
 }

@@ -151,7 +151,8 @@ impl Handler<'_> {
 
     fn fetch_of(&self, request: &Request, body: &FetchRequestView<'_>, kind: FetchKind) -> Fetch {
         let client = request.to.client;
-        let replica = BrokerId(body.replica.replica_id);
+        // Every negative id is authorized as a consumer, so it must be served as one.
+        let replica = BrokerId(body.replica.replica_id.max(BrokerId::NONE.0));
         // Quotas and reading from a nearby replica apply only to consumers.
         let (bytes_max, nearby_broker) = if replica.0 < 0 {
             (self.network.fetch_bytes_max(self.cx, request), self.broker_in(body.rack_id))

@@ -41,7 +41,7 @@ pub use brokers::{
 };
 pub use cluster_state::{ClusterState, ReplicaRules};
 pub use configs::{
-    AlterConfig, AlterOp, AlterResource, alter_configs, incremental_alter_configs,
+    AlterConfig, AlterOp, AlterResource, alter_configs, edit_list, incremental_alter_configs,
     replaceable_settings,
 };
 pub use controllers::{CONTROLLERS_SINCE, register_controller, unregister_controller};

@@ -350,7 +350,8 @@ fn new_value(
     Ok(Some(value))
 }
 
-fn edit_list(op: AlterOp, before: &str, value: &str) -> String {
+/// Appends the items of `value` to the comma-separated list `before`, or subtracts them.
+pub fn edit_list(op: AlterOp, before: &str, value: &str) -> String {
     let mut list: Vec<&str> = split_list(before);
     for item in split_list(value) {
         if op == AlterOp::Append {

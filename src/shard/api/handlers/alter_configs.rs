@@ -15,8 +15,10 @@ use millrace_net::messages::incremental_alter_configs::{
     self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_replication::config_key::split_list;
-use millrace_replication::controller::{AlterConfig, AlterOp, AlterResource, Mode, can_cordon};
+use millrace_replication::config_key::{ConfigKind, split_list};
+use millrace_replication::controller::{
+    AlterConfig, AlterOp, AlterResource, Mode, can_cordon, edit_list,
+};
 use millrace_replication::image::Overrides;
 use millrace_replication::{BrokerId, ConfigResource, ResourceType};
 use tracing::info;
@@ -26,6 +28,7 @@ use crate::config::resources::{
     check_broker_value, check_client_match, check_cluster_value, check_group_times,
     check_group_value,
 };
+use crate::config::tables::broker_key;
 use crate::config::{ListenerSecurity, View, base_name, connections};
 use crate::logging::{LogLevel, LogLevels, target};
 use crate::shard::api::Handler;
@@ -576,9 +579,17 @@ fn altered(to: &ReplyTo, before: Option<&Overrides>, resource: &Resource) -> Ove
     };
 
     for Change { name, op, value } in &resource.changes {
-        match value {
-            Some(value) if *op == AlterOp::SET_ID => after.insert(name.clone(), value.clone()),
-            Some(_) | None => after.remove(name),
+        match (AlterOp::from_id(*op), value) {
+            (Some(AlterOp::Set), Some(value)) => after.insert(name.clone(), value.clone()),
+            (Some(op @ (AlterOp::Append | AlterOp::Subtract)), Some(value)) => {
+                // The controller refuses these operations for other types.
+                let Some(key) = broker_key(name).filter(|key| key.kind == ConfigKind::List) else {
+                    continue;
+                };
+                let list = after.get(name).map_or(key.default.unwrap_or(""), String::as_str);
+                after.insert(name.clone(), edit_list(op, list, value))
+            }
+            (Some(AlterOp::Delete) | None, _) | (_, None) => after.remove(name),
         };
     }
     after

@@ -28,6 +28,7 @@ impl Replicas {
             && self.partitions.slab.get(key).is_some_and(|partition| {
                 partition.is_ready() && !partition.has_failed() && !partition.waits_for_tier
             })
+            && !cx.is_handed_over(id)
         {
             return self.read_locally(cx, key.slot, ticket, read);
         }

@@ -203,6 +203,9 @@ impl MetadataMut<'_> {
                     ..request
                 };
                 member.requests.insert(sent.number, request);
+
+                let deadline = Some(member.requests_due.map_or(until, |due| due.min(until)));
+                self.state.deadlines.reset(&mut member.requests_due, deadline, Timer::Forwarding);
                 self.settle_controller_requests();
             }
         }

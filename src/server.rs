@@ -306,8 +306,10 @@ fn driver_config(
         None => defaults.backlog,
     };
 
+    let receive_buffer_bytes = u32::try_from(view.number(setting!("millrace.io.buffer.bytes")))
+        .unwrap_or(defaults.receive_buffer_bytes);
     // A buffer ring has a power of two of entries, and at most 32,768.
-    let affordable_buffers = memory.shard.received / defaults.receive_buffer_bytes as usize;
+    let affordable_buffers = memory.shard.received / receive_buffer_bytes as usize;
     let buffer_count_max = 1 << affordable_buffers.max(4).ilog2().min(15);
 
     DriverConfig {
@@ -326,10 +328,7 @@ fn driver_config(
             .number(setting!("millrace.io.batch.wait.us"))
             .try_into()
             .unwrap_or(defaults.batch_wait_us),
-        receive_buffer_bytes: view
-            .number(setting!("millrace.io.buffer.bytes"))
-            .try_into()
-            .unwrap_or(defaults.receive_buffer_bytes),
+        receive_buffer_bytes,
         receive_buffer_count: defaults.receive_buffer_count.min(buffer_count_max),
         receive_memory_bytes: memory.shard.received,
         read_pool_class_bytes: defaults

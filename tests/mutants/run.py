@@ -204,4 +204,5 @@ def main(arguments: list[str]) -> bool:
     return all(results)
 
 
-sys.exit(0 if main(sys.argv[1:]) else 1)
+if __name__ == "__main__":
+    sys.exit(0 if main(sys.argv[1:]) else 1)

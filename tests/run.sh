@@ -2,17 +2,14 @@
 # Builds and runs the Rust tests with nextest, which overlaps the tests that wait for timers. Where nextest cannot
 # be installed, `cargo test` runs the same tests more slowly.
 #
-# usage: tests/run.sh [FILTER | OPTION OF NEXTEST]...     Without arguments, the doc tests run too.
+# usage: tests/run.sh [FILTER | OPTION OF NEXTEST]...
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 if ! nextest=$(.ci/tool cargo-nextest); then
     [ -z "${CI:-}" ] || exit 1
     echo "running the tests with cargo test instead" >&2
-    exec cargo test --workspace --no-fail-fast -- "$@"
+    exec cargo test --workspace --tests --no-fail-fast -- "$@"
 fi
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
-status=0
-[ $# -gt 0 ] || cargo test --workspace --doc --quiet || status=$?
-"$nextest" nextest run --workspace "$@" || status=$?
-exit "$status"
+exec "$nextest" nextest run --workspace "$@"

@@ -252,7 +252,9 @@ fn configure_node_id(
     let config = &loaded.config;
     let Some(membership) = config.membership.as_ref().filter(|member| member.is_joining) else {
         // A node that has joined before has stored its id and the addresses of the other nodes.
-        return match config.log_dirs.iter().find_map(|dir| startup::join::id_of_joined(dir)) {
+        let joined_id =
+            startup::founding::directories(config).find_map(|dir| startup::join::id_of_joined(dir));
+        return match joined_id {
             Some(id) => read_config_with_id(flags, id),
             None => Ok(loaded),
         };
@@ -274,7 +276,7 @@ fn configure_node_id(
 }
 
 fn stored_node_id(config: &BrokerConfig) -> Option<i32> {
-    config.log_dirs.iter().find_map(|dir| startup::join::id_of_directory(dir))
+    startup::founding::directories(config).find_map(|dir| startup::join::id_of_directory(dir))
 }
 
 fn read_config_with_id(mut flags: Serve, node_id: i32) -> Result<Loaded, Box<dyn Error>> {

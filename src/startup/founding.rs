@@ -96,7 +96,7 @@ pub fn plan(
         return Ok(StartPlan::CreateCluster { peers: others.len() });
     }
 
-    if config.log_dirs.iter().any(|dir| id_of_directory(dir).is_some() && !is_formatted(dir)) {
+    if directories(config).any(|dir| id_of_directory(dir).is_some() && !is_formatted(dir)) {
         // The node's first start as a member was interrupted.
         return Ok(StartPlan::Join);
     }
@@ -292,7 +292,8 @@ fn listens_at(listener: &Listener, address: &SocketAddr) -> bool {
     }
 }
 
-pub(super) fn directories(config: &BrokerConfig) -> impl Iterator<Item = &String> {
+/// Returns the log directories and the metadata directory, which may be one of them.
+pub fn directories(config: &BrokerConfig) -> impl Iterator<Item = &String> {
     config.log_dirs.iter().chain([&config.metadata_log_dir])
 }
 

@@ -179,7 +179,9 @@ fn a_reassigned_replica_stops_counting_as_offline_but_its_failed_log_dir_does_no
     let second = dirs.start_with(&["a", "b"], &arguments);
     replicas::create(first.address, &[1, 2]);
     replicas::produce(first.address, &batch(ProducerStamp::default(), ["value"]));
+    replicas::await_state(first.address, 1, 2);
     assert!(second.stop());
+    assert!(dirs.path("metadata/__cluster_metadata-0").is_dir());
 
     let failed = if dirs.partitions_in("a", replicas::TOPIC).is_empty() { "b" } else { "a" };
     std::fs::remove_dir_all(dirs.path(failed)).unwrap();

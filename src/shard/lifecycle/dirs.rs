@@ -139,6 +139,10 @@ pub(super) fn validate(setup: &Setup, scans: &[DirScan]) -> Result<DirLayout, La
         (0..scans.len()).filter(|index| scans[*index].has_metadata_log).collect();
     let metadata_dir = match with_log[..] {
         [only] => only,
+        // A node that uses `--join` is about to copy the log.
+        [] if setup.membership().is_some_and(|member| member.is_joining) => {
+            setup.metadata_dir_index.unwrap_or(0)
+        }
         // The controllers hold the log. Any local one is a copy that Apache Kafka left.
         _ if setup.membership().is_some() && !is_controller => {
             with_log.first().copied().unwrap_or(0)

@@ -316,7 +316,7 @@ impl Supervisor<'_> {
 
         let metadata_dir = layout.metadata_dir;
         self.cx.metadata_dir = metadata_dir;
-        if !is_member
+        if self.has_own_log()
             && self.cx.setup.metadata_dir_index.is_some_and(|configured| configured != metadata_dir)
         {
             warn!(

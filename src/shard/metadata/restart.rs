@@ -65,8 +65,9 @@ impl Metadata {
         }
     }
 
-    /// Whether this node has regained what its restart cost the cluster. A partition without a
-    /// leader may never get one, and a replica that is being added was not in sync before.
+    /// Whether this node is in the ISRs of its partitions, and no longer waits to become a voter.
+    /// It ignores partitions without a leader, which may never get one, and replicas that are being
+    /// added, which were not in sync before the restart.
     fn is_caught_up(&self, cx: &Context) -> bool {
         let own_id = BrokerId(cx.setup.node_id);
         let wants_vote = self.quorum_log().is_some_and(|log| log.quorum().wants_vote());

@@ -174,6 +174,8 @@ impl Owners {
         }
 
         if !leaders.is_empty() || !followers.is_empty() {
+            stagger(&mut leaders, self.totals.len());
+            stagger(&mut followers, self.totals.len());
             self.assign(topic.id, &leaders, &followers);
         }
     }
@@ -250,6 +252,14 @@ impl Owners {
             replaced.add_to(&mut self.totals, -1);
         }
         entry.add_to(&mut self.totals, 1);
+    }
+}
+
+/// Rotates each round of the assignment by one more position. Plain round robin would give one of
+/// two shards all even partitions, which a skewed partitioner may use alone.
+fn stagger(ids: &mut [PartitionId], shards: usize) {
+    for (round, ids) in ids.chunks_mut(shards).enumerate() {
+        ids.rotate_left(round % ids.len());
     }
 }
 

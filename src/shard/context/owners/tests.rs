@@ -155,3 +155,12 @@ fn a_replica_that_leaves_frees_its_shard_and_returns_to_it() {
     node.apply([partition(1, 1, FOLLOWS)]);
     assert_eq!(owner(&node, 1), former);
 }
+
+#[test]
+fn even_partitions_are_spread_over_all_shards() {
+    for shards in [2, 4, 8] {
+        let mut node = Node::new(shards);
+        node.create(1, &[LEADS; 16]);
+        assert_eq!(node.spread(|_, partition| partition.index % 2 == 0), 0, "{shards} shards");
+    }
+}

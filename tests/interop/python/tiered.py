@@ -13,13 +13,15 @@ import subprocess
 import threading
 import time
 import urllib.request
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from broker import INTEROP, START_SECONDS, Process, java, run
-from confluent_kafka import KafkaError, Producer, TopicPartition
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import ConfigResource
 from nodes import MILLRACE, Cluster, Node, numbers, play
 from ports import free_port
@@ -144,22 +146,48 @@ def check_secrecy(cluster: Cluster, store: Minio, *more: str) -> None:
             cluster.checks.fail(f"{path} contains a secret")
 
 
+def describe_log(cluster: Cluster, partition: int, count: int) -> str:
+    """Lists the runs of consecutive records in a partition, which shows what is repeated or missing."""
+    number_of = {value(partition, number): number for number in range(count)}
+    try:
+        stored = [(it.offset(), number_of.get(it.value(), -1)) for it in cluster.messages(partition=partition)]
+    except KafkaException as error:
+        return f"the log cannot be read: {error}"
+
+    runs = [list(run) for _, run in itertools.groupby(stored, lambda it: it[0] - it[1])]
+    return "the log has " + ", ".join(f"records {run[0][1]}-{run[-1][1]} from offset {run[0][0]}" for run in runs)
+
+
 def produce(cluster: Cluster, partitions: int, stop: threading.Event) -> int:
     """Writes the backlog, and then slowly until `stop`. Returns the number of records in each partition."""
-    producer, wrong = Producer(cluster.config(enable_idempotence=True)), []
+    wrong_reports = defaultdict(list)
+    epochs = set()
 
-    def report(error: KafkaError | None, message: Any) -> None:
+    def record_epoch(statistics: str) -> None:
+        epochs.add(json.loads(statistics)["eos"]["producer_epoch"])
+
+    def report(number: int, error: KafkaError | None, message: Any) -> None:
         # The offset of a batch that was sent twice may be unknown.
-        if error or message.offset() is not None and message.value() != value(message.partition(), message.offset()):
-            wrong.append((error, message.offset()))
+        if error or message.offset() not in (None, number):
+            wrong_reports[message.partition()].append(f"offset {message.offset()} for record {number} (error: {error})")
 
+    # With more requests in flight, librdkafka may repeat stored records in a new epoch (docs/CLIENTS.md).
+    config = cluster.config(enable_idempotence=True, max_in_flight=1, statistics_interval_ms=200)
+    producer = Producer(config, stats_cb=record_epoch)
     count = 0
     while count < BACKLOG or not stop.wait(0.02):
         for partition in range(partitions):
-            producer.produce("t", value(partition, count), partition=partition, on_delivery=report)
+            producer.produce("t", value(partition, count), partition=partition, on_delivery=partial(report, count))
         producer.poll(0)
         count += 1
-    cluster.checks.equal("unsent and misplaced records", (producer.flush(60), wrong), (0, []))
+    unsent = producer.flush(60)
+
+    problems = [
+        f"t-{partition} has {len(reports)} wrong reports, first {reports[0]}; {describe_log(cluster, partition, count)}"
+        for partition, reports in wrong_reports.items()
+    ]
+    summary = f"{count} records per partition, {unsent} unsent, producer epochs {sorted(epochs)}"
+    cluster.checks.true("\n".join([summary, *problems]), not unsent and not problems)
     return count
 
 

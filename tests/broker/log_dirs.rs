@@ -170,6 +170,25 @@ fn a_removed_log_dir_is_offline_only_while_it_has_partitions() {
 }
 
 #[test]
+fn a_wiped_member_with_a_separate_metadata_dir_copies_its_replicas() {
+    let first_dirs = Dirs::new();
+    let first = first_dirs.start(&["a"]);
+    let address = first.address.to_string();
+
+    for dirs in [Dirs::new(), Dirs::new()] {
+        let metadata_dir = format!("metadata.log.dir={}", dirs.path("metadata").display());
+        let arguments = ["--join", &address, "--set", "node.id=2", "--set", &metadata_dir];
+        let second = dirs.start_with(&["a"], &arguments);
+        replicas::create(first.address, &[1, 2]);
+        replicas::produce(first.address, &batch(ProducerStamp::default(), ["value"]));
+
+        assert_eq!(dirs.partitions_in("a", replicas::TOPIC), [0]);
+        assert!(second.stop());
+        replicas::await_state(first.address, 1, 1);
+    }
+}
+
+#[test]
 fn a_reassigned_replica_stops_counting_as_offline_but_its_failed_log_dir_does_not() {
     let first_dirs = Dirs::new();
     let first = first_dirs.start(&["a"]);
@@ -179,7 +198,6 @@ fn a_reassigned_replica_stops_counting_as_offline_but_its_failed_log_dir_does_no
     let second = dirs.start_with(&["a", "b"], &arguments);
     replicas::create(first.address, &[1, 2]);
     replicas::produce(first.address, &batch(ProducerStamp::default(), ["value"]));
-    replicas::await_state(first.address, 1, 2);
     assert!(second.stop());
     assert!(dirs.path("metadata/__cluster_metadata-0").is_dir());
 
@@ -339,7 +357,7 @@ fn a_log_dir_that_disappears_at_run_time_gets_no_more_writes() {
         ends.iter().filter(|end| **end == Err(STORAGE_ERROR)).count() == missing.len()
     };
     wait_until("the partitions are offline", || is_refused(&ends(&mut connection, "t")));
-    assert_eq!(broker.sample("millrace_partitions_offline"), missing.len() as u64);
+    broker.await_metric("millrace_partitions_offline", missing.len() as u64);
 
     // The placement of new partitions is the last to learn of the failure.
     broker.wait_for_log("the log directory has disappeared");

@@ -106,10 +106,16 @@ impl Supervisor<'_> {
         let mut ids = Vec::with_capacity(stored_ids.len());
         let mut unused = Vec::new();
 
+        // A new or wiped node needs a log directory even if its metadata log is not in one.
+        let needs_first_dir = self.cx.metadata_dir >= stored_ids.len()
+            && !start.scans[self.cx.metadata_dir].has_metadata_log
+            && stored_ids.iter().all(Option::is_none);
+
         for (dir, stored_id) in stored_ids.iter().enumerate() {
             let is_metadata_dir = self.cx.metadata_dir == dir;
             let is_ours = start.scans[dir].properties.is_some()
                 || is_metadata_dir
+                || (dir == 0 && needs_first_dir)
                 || start.partition_dirs.values().any(|dirs| dirs.contains(&dir));
             let is_usable = start.scans[dir].failure.is_none();
             let is_used = is_usable && (is_ours || self.cx.setup.log_dirs[dir].is_mount);

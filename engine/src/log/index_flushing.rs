@@ -58,6 +58,7 @@ impl Log {
         if let Some(segment) = self.segments.find_mut(base) {
             segment.is_flushing = true;
             segment.is_index_unsynced = is_sealed;
+            // The flush truncates each file once it is open, and continues with the offset index.
             IndexFlush { base, kind: IndexKind::Time }.open(self, ops);
         }
     }

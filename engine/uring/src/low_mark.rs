@@ -23,7 +23,8 @@ pub(crate) struct LowMark {
 }
 
 impl LowMark {
-    /// Returns the mark of a new socket.
+    /// Returns the mark of a new socket. The kernel's default of 1 lets any byte wake the reader,
+    /// so a maximum of 1 disables the mark.
     pub(crate) fn new(config: &DriverConfig) -> Self {
         // Bytes below the mark reduce the TCP window, and a buffer of fixed size cannot grow to
         // compensate.

@@ -140,6 +140,9 @@ pub struct Balancer {
 
 impl Balancer {
     /// Runs a round. Its cost is about linear in the number of replicas.
+    ///
+    /// Repairs come first, and discard the balancing plan. Any pause stops balancing, but only an
+    /// outage or a restart stops the planning of repairs. Only [`Mode::On`] starts moves.
     pub fn run(&mut self, round: &Round) -> Outcome {
         let mode = round.settings.mode;
         let mut survey = Survey::take(round, &mut self.history);

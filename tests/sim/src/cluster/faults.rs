@@ -35,7 +35,7 @@ impl Cluster {
             let mut pause = self.rng.below(self.terms.troubled / 3);
             match self.terms.scenario {
                 Scenario::Mixed if self.rng.chance_per_mille(300) => {
-                    self.inject_operational_fault(until)?
+                    self.inject_operational_fault(until)?;
                 }
                 Scenario::Mixed if self.rng.chance_per_mille(150) => self.stall_any_node(until),
                 Scenario::Sickness => return self.play_sickness(),

@@ -341,7 +341,16 @@ impl Shared {
         self.job_queued(active).notify_one();
 
         let queue = self.lock();
-        if queue.is_closing || queue.lane() == lane { queue } else { self.wait(lane, queue) }
+        if queue.is_closing || queue.lane() == lane {
+            return queue;
+        }
+
+        // The other thread may have passed the jobs back while this one was preempted, and may be
+        // the active one again by now. Without a timeout, both would then wait.
+        let timeout = std::time::Duration::from_nanos(STARVED_FOR_NS);
+        let result = self.job_queued(lane).wait_timeout(queue, timeout);
+        let (queue, _) = result.unwrap_or_else(PoisonError::into_inner);
+        queue
     }
 
     const fn job_queued(&self, lane: Lane) -> &Condvar {

@@ -72,7 +72,7 @@ pub fn claim(loaded: &Loaded, machine: &Machine) -> io::Result<()> {
 
     // The shards derive their ids from the same seed, so it is inverted to get a different one.
     let directory_id = Random::new(!machine.seed).uuid();
-    // The metadata is written anew, with the chosen broker ids and for this node's kind of quorum.
+    // The metadata is rewritten, with the chosen broker ids and for this node's kind of quorum.
     if layout.contents != Contents::Partitions {
         let now = millrace_uring::sys::now().wall;
         let role = config.membership.as_ref().and_then(|member| member.controller_role.as_ref());

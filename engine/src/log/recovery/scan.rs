@@ -490,7 +490,7 @@ impl Scanner {
         // The invalid batch at the start of the search is no candidate.
         let mut skip = usize::from(self.position == search.from);
         let mut used = 0;
-        // A valid batch is passed over if the data before it lacks the CRC that is expected.
+        // A valid batch is skipped if the data before it lacks the CRC that is expected.
         let hit = loop {
             let hit = find_batch(bytes, skip, self.expected..self.limit, reaches_end);
             let to = match hit {

@@ -114,8 +114,7 @@ def build(chosen: list[Mutant]) -> dict[str, str]:
                 selection.add("--lib" if target["kind"] == ["lib"] else f"--test={target['name']}")
 
     command = ["cargo", "test", "--no-run", "--target-dir=target", "--message-format=json-render-diagnostics"]
-    environment = {"CARGO_INCREMENTAL": "0", "CARGO_PROFILE_DEV_DEBUG": "0", **os.environ}
-    told = subprocess.check_output([*command, *sorted(selection)], cwd=COPY, env=environment, text=True)
+    told = subprocess.check_output([*command, *sorted(selection)], cwd=COPY, text=True)
     built = [it for it in map(json.loads, told.splitlines()) if it.get("executable")]
     return {it["target"]["name"]: it["executable"] for it in built if not it["executable"].endswith("/millrace")}
 

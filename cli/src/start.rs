@@ -44,10 +44,8 @@ impl Start {
 
         let mut resolved = BTreeMap::new();
         for (&index, &end) in ends {
-            let missing = || {
-                CliError::refused(format!("the broker returned no offset for partition {index}"))
-            };
-            let listed = *listed.get(&index).ok_or_else(missing)?;
+            // `offsets` fails unless it has every wanted partition.
+            let listed = listed[&index];
             let offset = match self {
                 Self::Offset(offset) => offset,
                 Self::Last(count) => listed.max(end - count),

@@ -8,6 +8,7 @@
 
 mod conformance;
 mod limits;
+mod pipelining;
 mod replicas;
 mod stalls;
 

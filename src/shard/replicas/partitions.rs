@@ -5,6 +5,7 @@
 pub(crate) mod events;
 mod reads;
 mod recent_appends;
+mod rejections;
 mod requests;
 pub(super) mod tiering;
 
@@ -32,6 +33,7 @@ use crate::shard::context::{
 use crate::shard::replicas::damage::RepeatedRead;
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::mirrored::read_only_response;
+use crate::shard::replicas::partitions::rejections::Rejections;
 use crate::shard::replicas::waiters::WaiterList;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
@@ -183,6 +185,7 @@ pub(crate) struct Partitions {
     /// An empty vector, kept for the events of logs.
     events: Vec<LogEvent>,
     recent_appends: recent_appends::RecentAppends,
+    rejections: Rejections,
 }
 
 impl Partitions {
@@ -202,6 +205,7 @@ impl Partitions {
             full: 0,
             events: Vec::new(),
             recent_appends: recent_appends::RecentAppends::default(),
+            rejections: Rejections::default(),
         }
     }
 
@@ -686,6 +690,9 @@ impl Replicas {
         {
             // If this is a producer's first batch, a later one must not be accepted in its place.
             partition.log.record_rejected(&batch.header);
+            if let Some(error) = refusal {
+                self.partitions.rejections.record(id, &batch.header, error);
+            }
         }
         cx.respond(ticket, response);
         None
@@ -718,9 +725,12 @@ impl Replicas {
             self.events.push_back(ReplicaEvent::InTransaction(id));
         }
 
+        let rejections = &mut self.partitions.rejections;
         // `None` means that the response follows later.
         let response = match request {
-            OwnerRequest::Append { batch, acks } => partition.append(cx.now, &batch, acks, ticket),
+            OwnerRequest::Append { batch, acks } => {
+                partition.append(cx.now, &batch, acks, ticket, rejections)
+            }
             OwnerRequest::AppendInTransaction { batch, verified } => {
                 let header = &batch.header;
                 let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
@@ -730,7 +740,7 @@ impl Replicas {
                         partition.log.record_rejected(header);
                         Some(refusal)
                     }
-                    None => partition.append(cx.now, &batch, Acks::All, ticket),
+                    None => partition.append(cx.now, &batch, Acks::All, ticket, rejections),
                 }
             }
             OwnerRequest::EndTransaction(_)

@@ -171,8 +171,7 @@ def produce(cluster: Cluster, partitions: int, stop: threading.Event) -> int:
         if error or message.offset() not in (None, number):
             wrong_reports[message.partition()].append(f"offset {message.offset()} for record {number} (error: {error})")
 
-    # With more requests in flight, librdkafka may repeat stored records in a new epoch (docs/CLIENTS.md).
-    config = cluster.config(enable_idempotence=True, max_in_flight=1, statistics_interval_ms=200)
+    config = cluster.config(enable_idempotence=True, statistics_interval_ms=200)
     producer = Producer(config, stats_cb=record_epoch)
     count = 0
     while count < BACKLOG or not stop.wait(0.02):

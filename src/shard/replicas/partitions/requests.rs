@@ -1,8 +1,8 @@
 //! Serves requests from the log of one partition.
 
 use millrace_engine::{
-    AppendError, AppendOutcome, EpochEnd, LeaderEpoch, LogStartError, NO_TIMESTAMP, Offset,
-    TimestampOutcome, ValidatedBatch,
+    AppendError, AppendOutcome, BatchHeader, EpochEnd, LeaderEpoch, LogStartError, NO_TIMESTAMP,
+    Offset, TimestampOutcome, ValidatedBatch,
 };
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
@@ -11,6 +11,7 @@ use millrace_net::messages::describe_producers::ProducerState;
 use millrace_tier::Lookup;
 
 use super::Partition;
+use super::rejections::Rejections;
 use crate::error_map;
 use crate::shard::context::{
     Acks, AppendFailure, Appended, Context, ListedOffset, OffsetSpec, OwnerResponse, PartitionRead,
@@ -30,6 +31,7 @@ impl Partition {
         batch: &ValidatedBatch,
         acks: Acks,
         ticket: Ticket,
+        rejections: &mut Rejections,
     ) -> Option<OwnerResponse> {
         // Only an `acks=all` append waits for the other replicas.
         let replica = if acks == Acks::All { self.replica.as_mut() } else { None };
@@ -58,8 +60,28 @@ impl Partition {
                 }
                 Some(OwnerResponse::Appended(Ok(appended)))
             }
-            Err(error) => Some(OwnerResponse::Appended(Err(append_failure(self, error)))),
+            Err(error) => Some(self.reject(&batch.header, error, rejections)),
         }
+    }
+
+    /// Returns the response to a batch that the log did not accept.
+    #[cold]
+    fn reject(
+        &self,
+        header: &BatchHeader,
+        error: AppendError,
+        rejections: &mut Rejections,
+    ) -> OwnerResponse {
+        let mut failure = append_failure(self, error);
+        if failure.error == ErrorCode::OutOfOrderSequenceNumber
+            && let Some(earlier) = rejections.error_before(self.id, header)
+        {
+            let message = Some("the producer must retry its previous batch first".to_owned());
+            failure = AppendFailure { message, ..AppendFailure::from(earlier) };
+        }
+
+        rejections.record(self.id, header, failure.error);
+        OwnerResponse::Appended(Err(failure))
     }
 
     /// Rejects a request whose leader epoch differs from this replica's. Source: KIP-320.

@@ -98,6 +98,10 @@ fn measure(
     let (mut brokers, mut traffic) = start(spec, case, placement, certificates.path())?;
     let requests = if matches!(case, Case::Produce1 | Case::ProduceTls) { PIPELINED } else { 1 };
 
+    for broker in &brokers {
+        broker.start_counting()?;
+    }
+
     let mut steps = vec![Vec::new(); brokers.len()];
     for _ in 0..STEPS {
         match case {

@@ -18,7 +18,8 @@ use crate::suites::trio::wait_for;
 /// shard is about to wait.
 const LAUNCHER: &str = r#"#!/bin/sh
 exec chrt --batch 0 valgrind --quiet --tool=callgrind --collect-systime=yes --compress-strings=no \
-    --dump-before='*epoll_wait*' --vgdb=no --callgrind-out-file="${0%/*}/profile" "${0%/*}/millrace" "$@"
+    --instr-atstart=no --vgdb-prefix="${0%/*}/vgdb" --dump-before='*epoll_wait*' \
+    --callgrind-out-file="${0%/*}/profile" "${0%/*}/millrace" "$@"
 "#;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -77,6 +78,24 @@ impl Profiled {
         Ok(())
     }
 
+    /// Turns the instrumentation on.
+    ///
+    /// To write a profile, callgrind visits all code that it has ever instrumented. With the code of
+    /// the startup, a step could take so long that a timer would expire in every one.
+    pub(super) fn start_counting(&self) -> Result<()> {
+        let output = Command::new("vgdb")
+            .arg(format!("--vgdb-prefix={}/vgdb", self.dir.path().display()))
+            .args(["instrumentation", "on"])
+            .output()
+            .context("cannot run Valgrind's vgdb")?;
+        ensure!(
+            output.status.success(),
+            "vgdb failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
+    }
+
     /// Returns what all threads did since the previous call. The broker must be idle.
     pub(super) fn take(&mut self) -> Result<StepProfile> {
         let is_first = self.dumps == 0;
@@ -94,7 +113,7 @@ impl Profiled {
             profiles.push(profile);
         }
 
-        // The first profiles include the startup, which always allocates.
+        // The first step of every case allocates.
         ensure!(
             !is_first || totals.allocations > 0,
             "callgrind saw no allocation; the broker needs symbols"

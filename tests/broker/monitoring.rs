@@ -127,3 +127,20 @@ fn a_request_behind_a_long_poll_has_no_queue_time() {
         "{slowest}"
     );
 }
+
+#[test]
+fn a_working_store_is_not_reported_as_failing_during_startup() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("--set=millrace.tier.url=file://{}", store.path().display());
+
+    for start in ["the first start", "a restart"] {
+        let broker = Broker::start(dir.path(), &[&url]);
+        wait_until("the store has been read", || {
+            let is_read = broker.metric("millrace_tier_downloaded_bytes_total") > 0;
+            assert_eq!(broker.metric("millrace_tier_failing"), 0, "{start}");
+            is_read
+        });
+        assert!(broker.stop());
+    }
+}

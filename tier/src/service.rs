@@ -136,7 +136,7 @@ pub struct Gauges {
     pub traffic: Traffic,
     /// The number of times that data failed a checksum.
     pub corruptions: u64,
-    /// The partitions whose last task failed, plus one if the store is unverified or failing.
+    /// The partitions whose last task failed, plus one if the store is failing.
     pub failing: u64,
     /// Whether another cluster was restored from the store.
     pub is_replaced: bool,
@@ -457,7 +457,6 @@ impl Tier {
     /// Returns the current metrics.
     pub fn gauges(&self) -> Gauges {
         let is_store_failing = self.control.failures > 0
-            || self.control.identity.is_none()
             || self.control.cleanup.is_failing()
             || self.progress.failures > 0;
         let mut gauges = Gauges {

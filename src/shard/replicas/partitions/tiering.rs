@@ -31,7 +31,7 @@ use crate::shard::replicas::following::valid_batches;
 use crate::shard::replicas::mirrored::NO_REQUEST;
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer, leading};
 
-/// After this many checks, a broker logs that the controller has not initialized the store.
+/// After this many checks, a broker reports that the controller has not initialized the store.
 const UNINITIALIZED_CHECKS: u32 = 60;
 
 pub(crate) struct Tiering {
@@ -530,10 +530,9 @@ impl Tiering {
     /// Updates the tier's gauges, and warns once if the store stays uninitialized.
     fn publish(&mut self, cx: &Context) {
         self.checks = self.checks.saturating_add(1);
-        if self.checks == UNINITIALIZED_CHECKS
-            && cx.id == ShardId(0)
-            && store_id(&cx.image).is_none()
-        {
+        let stays_uninitialized =
+            self.checks >= UNINITIALIZED_CHECKS && store_id(&cx.image).is_none();
+        if stays_uninitialized && self.checks == UNINITIALIZED_CHECKS && cx.id == ShardId(0) {
             warn!(
                 target: target::STORAGE,
                 "tiered storage: nothing is uploaded until the active controller has initialized \
@@ -548,7 +547,7 @@ impl Tiering {
         counters.tier_uploaded_bytes.set(gauges.traffic.bytes_written);
         counters.tier_downloaded_bytes.set(gauges.traffic.bytes_read);
         counters.tier_corruptions.set(gauges.corruptions);
-        counters.tier_failing.set(gauges.failing);
+        counters.tier_failing.set(gauges.failing.max(stays_uninitialized.into()));
         counters.tier_replaced.set(gauges.is_replaced.into());
         counters.tier_unreadable_partitions.set(gauges.unreadable);
         counters.tier_segments.set(gauges.segments);

@@ -11,6 +11,8 @@ root=$2/image/${architectures[$1]}
 mkdir -p "$root/etc/ssl/certs" "$2/volume/data"
 install_stripped "$1" millrace "$root/bin"
 install -D -m 644 deploy/container.properties "$root/etc/millrace/server.properties"
+# The broker recognizes the image, and a mounted configuration, by this copy.
+install -D -m 644 -t "$root/usr/share/millrace" deploy/container.properties
 install -m 644 LICENSE "$root"
 components licenses "$1" >"$root/THIRD-PARTY-LICENSES"
 certificates >"$root/etc/ssl/certs/ca-certificates.crt"

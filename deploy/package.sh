@@ -23,8 +23,10 @@ common_files() {
     "$broker" completion zsh >"$share/zsh/site-functions/_millrace"
     "$broker" completion fish >"$share/fish/vendor_completions.d/millrace.fish"
 
-    install -D -m 644 -t "$share/doc/millrace" docs/*.md docs/seccomp.json "$out/image/$architecture/THIRD-PARTY-LICENSES"
-    install -D -m 644 -t "$share/doc/millrace/monitoring" deploy/monitoring/{alerts.yml,grafana.json}
+    install -D -m 644 -t "$share/doc/millrace" "$out/image/$architecture/THIRD-PARTY-LICENSES"
+    cp -rL --no-preserve=mode docs/{*.md,seccomp.json,benchmarks,decisions,monitoring} "$share/doc/millrace"
+    cp -rL --no-preserve=mode --parents deploy/{chart,testcontainers,compose.yaml,millrace.service,*.properties} \
+        "$share/doc/millrace"
     mkdir -p "$1/lib/systemd/system"
     sed "s|/usr/|$2/|g" deploy/millrace.service >"$1/lib/systemd/system/millrace.service"
 }
@@ -33,6 +35,7 @@ tarball() {
     local name=millrace-$version-linux-$machine
     common_files "$work/$name" /usr/local
     install -D -m 644 -t "$work/$name/etc/millrace" deploy/server.properties
+    sed -i 's|/usr/|/usr/local/|' "$work/$name/etc/millrace/server.properties"
     install -m 644 -t "$work/$name/share/doc/millrace" LICENSE
 
     # The archive lists no directories, so that those in /usr/local keep their owners and modes.

@@ -3,6 +3,8 @@
 
 #![forbid(unsafe_code)]
 
+mod container;
+
 use std::error::Error;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::process::CommandExt;
@@ -61,11 +63,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn serve(flags: Serve) -> ExitCode {
+fn serve(mut flags: Serve) -> ExitCode {
+    flags.config = flags.config.or_else(container::mounted_config);
     let loaded = match read_config(flags.clone()) {
         Ok(loaded) => loaded,
         Err(error) => return refuse_config(&error),
     };
+    if let Some(volume) = container::default_data_dir(&loaded) {
+        return serve(Serve { data_dir: Some(volume), ..flags });
+    }
 
     logging::init(&loaded.config.logging);
     if flags.check_config {

@@ -65,6 +65,15 @@ def image() -> None:
         podman("stop", "--time=120", driver)
         assert podman("wait", driver).strip() == "0"
 
+    step("a mounted file applies beside flags, and the data goes to the volume although the file does not name it")
+    mounted = WORK / "mounted.properties"
+    mounted.write_text("listeners=PLAINTEXT://127.0.0.1:9092\nnum.partitions=7\n")
+    volumes = ["--volume=mounted:/data", f"--volume={mounted}:/etc/millrace/server.properties"]
+    podman("run", "--detach", "--name=mounted", *volumes, *limits, "millrace", "--shards=1")
+    millrace("mounted", "health --wait=180")
+    settings = millrace("mounted", "config describe --broker 1")
+    assert re.search(r"num.partitions\W+7\b", settings) and re.search(r"log.dirs\s+/data\b", settings), settings
+
     podman("cp", "epoll:/etc/ssl/certs/ca-certificates.crt", WORK / "bundle.crt")
     assert "BEGIN CERTIFICATE" in (WORK / "bundle.crt").read_text()
     podman("cp", "epoll:/THIRD-PARTY-LICENSES", WORK / "licenses")

@@ -146,7 +146,9 @@ fn refusal(error: &io::Error) -> String {
         Some(libc::EPERM | libc::EACCES) => {
             "EPERM: forbidden by a seccomp profile (containers) or by kernel.io_uring_disabled"
         }
-        Some(libc::ENOSYS) => "ENOSYS: this kernel has no io_uring",
+        Some(libc::ENOSYS) => {
+            "ENOSYS: hidden by a seccomp profile (containers), or this kernel has no io_uring"
+        }
         Some(libc::ENOMEM) => "ENOMEM: the locked-memory limit is too low",
         _ => return error.to_string(),
     };

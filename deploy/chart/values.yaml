@@ -26,7 +26,7 @@ restore:
 config: {}
 
 # A node has one shard for each CPU of its limit, or else of its request, unless config sets millrace.shards.
-# A memory limit also limits the page cache.
+# A memory limit also limits the page cache. No limit may be below its request.
 resources:
   requests:
     cpu: 1
@@ -76,6 +76,7 @@ external:
   firstNodePort: 31090
   # In a value, {pod} and {host} stand for the pod's name and its advertised host.
   annotations: {}
+  # Only with LoadBalancer.
   loadBalancerSourceRanges: []
   # Allows external access without SASL or client certificates.
   allowAnonymous: false

@@ -6,6 +6,10 @@ from pathlib import Path
 from control import CHART, ZONE, helm
 from host import refused
 
+SASL = {"sasl": {"secretName": "a", "users": ["a"]}}
+TLS = {"secretName": "a", "clientAuth": "required"}
+HANDLER = "listener.name.client.oauthbearer.sasl.server.callback.handler.class"
+DIGEST = "sha256:" + "0" * 64
 MISTAKES = [
     ({"image": {}}, "image.repository is required"),
     ({"image": {"repository": "a", "tag": 1.10}}, "tag"),
@@ -38,12 +42,43 @@ MISTAKES = [
     ({"config": {"num": {"partitions": 6}}}, "escape the dots"),
     ({"config": {"min.insync.replicas": 4}}, "must not exceed replicas"),
     ({"config": {"log.retention.ms": 2**63 - 1}}, "quote the value"),
+    (SASL | {"config": {"authorizer.class.name": ""}}, "turn off the ACLs"),
+    ({"tls": TLS | {"nodeSubject": "CN=a"}, "config": {"authorizer.class.name": []}}, "turn off the ACLs"),
+    ({"tls": TLS, "config": {"authorizer.class.name": " "}}, "would be an administrator"),
+    (SASL | {"config": {"allow.everyone.if.no.acl.found": True}}, "to all users"),
+    (SASL | {"config": {"controller.listener.names": "CLIENT"}}, "clients as nodes"),
+    (SASL | {"config": {HANDLER: "OAuthBearerUnsecuredValidatorCallbackHandler"}}, "unsigned token"),
+    ({"tls": {"secretName": "a"}, "config": {"ssl.endpoint.identification.algorithm": ""}}, "host names"),
+    ({"tls": {"secretName": "a"}, "config": {"ssl.client.auth": "required"}}, "set tls.clientAuth"),
+    ({"resources": {"limits": {"memory": "512Mi"}}}, "below resources.requests.memory=1Gi"),
+    ({"resources": {"limits": {"memory": "1G"}}}, "below resources.requests.memory=1Gi"),
+    ({"resources": {"limits": {"memory": "512m"}}}, "suffix Mi or Gi"),
+    ({"resources": {"limits": {"memory": "2GB"}}}, "2GB"),
+    ({"resources": {"limits": {"cpu": "500m"}}}, "below resources.requests.cpu=1"),
+    ({"resources": {"limits": {"cpus": 2}}}, "'cpus'"),
+    ({"resources": {"limit": {"cpu": 2}}}, "'limit'"),
+    ({"networkPolicy": {"admin": [{"namespaceSelector": {"matchLabel": {"a": "b"}}}]}}, "'matchLabel'"),
+    ({"networkPolicy": {"clients": [{"podSelector": {"matchLabels": None}}]}}, "matchLabels"),
+    ({"networkPolicy": {"clients": [{"podselector": {}}]}}, "'podselector'"),
+    ({"image": {"repository": "r/m:0.2.0"}}, "belongs in image.tag"),
+    ({"image": {"repository": f"r/m@{DIGEST}"}}, "belongs in image.tag"),
+    ({"external": {"type": "NodePort", "loadBalancerSourceRanges": ["10.0.0.0/8"]}}, "cannot restrict a node port"),
 ]
 # These values accept a risk explicitly, or have their own authorizer.
 EXCEPTIONS = [
     {"tls": {"secretName": "a", "clientAuth": "required", "allowAllAsAdmins": True}},
     {"tls": {"secretName": "a", "clientAuth": "required"}, "config": {"authorizer.class.name": "a"}},
     {"sasl": {"secretName": "a"}, "external": {"type": "NodePort", "allowPlaintextPasswords": True}},
+]
+# These values resemble mistakes, but are valid.
+UNUSUAL = [
+    SASL | {"config": {"authorizer.class.name": None, "allow.everyone.if.no.acl.found": False}},
+    {"resources": {"limits": {"cpu": "1000m", "memory": 2**30, "example.com/device": 1}}},
+    {"resources": {"requests": None, "limits": {"cpu": None, "memory": "512Mi"}}},
+    {"networkPolicy": {"clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}, {"namespaceSelector": {}}]}},
+    {"image": {"repository": "r:5000/m", "tag": f"1@{DIGEST}"}},
+    {"image": {"repository": "r/m:0.2.0", "digest": DIGEST}},
+    {"external": {"type": "NodePort", "firstNodePort": 9000, "allowAnonymous": True}},
 ]
 
 
@@ -75,7 +110,7 @@ def check() -> None:
     assert re.findall(r"(?m)^ +(\w=.*)", rendered) == settings, rendered
     assert f"localhost/millrace:{version}" in rendered and "runAsUser" not in rendered
     assert rendered == helm(*template, **everything), "an upgrade without changes would restart the pods"
-    for values in EXCEPTIONS:
+    for values in [*EXCEPTIONS, *UNUSUAL]:
         helm(*template, **values)
     for values, part in MISTAKES:
         refused(part, helm, *template, **values)

@@ -5,6 +5,10 @@
 {{- if not .Values.image.repository }}
   {{- fail "image.repository is required: no image is published, so build and push one as docs/KUBERNETES.md describes" }}
 {{- end }}
+{{- $image := (include "millrace.image" . | fromYaml).image }}
+{{- if not (regexMatch `^([^/@\s]+/)?([a-z0-9._-]+/)*[a-z0-9._-]+(:\w[\w.-]*)?(@sha\d+:[0-9a-f]+)?$` $image) }}
+  {{- fail (printf "%q is not an image: image.repository takes HOST[:PORT]/NAME, and the rest belongs in image.tag or image.digest" $image) }}
+{{- end }}
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,48}[a-z0-9])?$" $name) }}
   {{- fail (printf "%q cannot name pods and Services: set fullnameOverride to at most 50 of a-z, 0-9 and -, beginning with a-z" $name) }}
 {{- end }}
@@ -31,6 +35,18 @@
   {{- end }}
 {{- end }}
 
+{{- range $resource, $limit := (.Values.resources).limits }}
+  {{- if not (kindIs "invalid" $limit) }}
+    {{- $request := get ($.Values.resources.requests | default dict) $resource | default 0 }}
+    {{- $amount := include "millrace.quantity" $limit | float64 }}
+    {{- if and (eq $resource "memory") (gt $amount 0.0) (lt $amount 1e6) }}
+      {{- fail (printf "resources.limits.memory=%v is less than a megabyte: use the suffix Mi or Gi" $limit) }}
+    {{- else if lt $amount (include "millrace.quantity" $request | float64) }}
+      {{- fail (printf "resources.limits.%s=%v is below resources.requests.%s=%v: raise the limit or lower the request" $resource $limit $resource $request) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- if and (ne .Values.tls.clientAuth "none") (not .Values.tls.secretName) }}
   {{- fail "tls.clientAuth needs tls.secretName" }}
 {{- end }}
@@ -41,7 +57,7 @@
   {{- if and .nodeSubject (or $.Values.sasl.secretName (eq .clientAuth "none")) }}
     {{- fail "tls.nodeSubject applies only with tls.clientAuth and without sasl.secretName" }}
   {{- end }}
-  {{- $hasAuthorizer := or .nodeSubject $.Values.sasl.secretName (get $.Values.config "authorizer.class.name") }}
+  {{- $hasAuthorizer := or .nodeSubject $.Values.sasl.secretName (get $.Values.config "authorizer.class.name" | join "," | trim) }}
   {{- if and (ne .clientAuth "none") (not $hasAuthorizer) (not .allowAllAsAdmins) }}
     {{- fail "every client with a certificate would be an administrator: set tls.nodeSubject, which turns on ACLs, or tls.allowAllAsAdmins=true" }}
   {{- end }}
@@ -66,6 +82,9 @@
   {{- end }}
   {{- if and (eq .type "LoadBalancer") (ne (len .hosts) (len (uniq .hosts))) }}
     {{- fail "external.hosts must differ, because each pod has its own load balancer" }}
+  {{- end }}
+  {{- if and (eq .type "NodePort") .loadBalancerSourceRanges }}
+    {{- fail "external.loadBalancerSourceRanges cannot restrict a node port: remove it, or set external.type=LoadBalancer" }}
   {{- end }}
   {{- if and .type (not (or .allowAnonymous $.Values.sasl.secretName (eq $.Values.tls.clientAuth "required"))) }}
     {{- fail "every external client would be an administrator: set sasl.secretName, tls.clientAuth=required or external.allowAnonymous=true" }}
@@ -117,6 +136,39 @@
     {{- fail (printf "config: %s must not exceed replicas, which is %d" $key $replicas) }}
   {{- else if and (kindIs "float64" $value) (gt (float64 $value) 9007199254740991.0) }}
     {{- fail (printf "config: quote the value of %s, because Helm rounds such large numbers" $key) }}
+  {{- else if not (kindIs "invalid" $value) }}
+    {{- with include "millrace.securityConflict" (list $.Values $key $value) }}
+      {{- fail (printf "config: this value of %s %s" $key .) }}
+    {{- end }}
   {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* How a setting conflicts with the values `tls` and `sasl`, if it does. The argument is (list .Values KEY VALUE). */}}
+{{- define "millrace.securityConflict" }}
+{{- $values := first . }}
+{{- $key := index . 1 }}
+{{- $text := include "millrace.value" (last .) | trim | lower }}
+{{- $hasAcls := or $values.sasl.secretName $values.tls.nodeSubject }}
+{{- if and $hasAcls (eq $key "authorizer.class.name") (not $text) -}}
+  would turn off the ACLs: remove it
+{{- else if and $hasAcls (eq $key "allow.everyone.if.no.acl.found") (eq $text "true") -}}
+  would open every resource without an ACL to all users: create ACLs, or list the users in sasl.admins or tls.admins
+{{- else if and $hasAcls (eq $key "controller.listener.names") (regexMatch `\b(client|external)\b` $text) -}}
+  would accept clients as nodes: remove it
+{{- else if and $values.sasl.secretName (hasSuffix "sasl.server.callback.handler.class" $key) (contains "unsecured" $text) -}}
+  would let any client log in as a super user with an unsigned token: remove it
+{{- else if and $values.tls.secretName (hasSuffix "ssl.endpoint.identification.algorithm" $key) (not $text) -}}
+  would turn off the verification of host names: remove it, and issue the certificate for the pods' names
+{{- else if and (eq $key "ssl.client.auth") (ne $text $values.tls.clientAuth) -}}
+  would have no effect: set tls.clientAuth instead
+{{- end }}
+{{- end }}
+
+{{/* A Kubernetes quantity, such as 500m or 1Gi, as a plain number. */}}
+{{- define "millrace.quantity" }}
+{{- $factors := dict "" 1 "n" 1e-9 "u" 1e-6 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 }}
+{{- $_ := merge $factors (dict "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 "Ei" 0x1p60) }}
+{{- $suffix := regexFind "[A-Za-z]+$" (toString .) }}
+{{- mulf (toString . | trimSuffix $suffix) (get $factors $suffix) }}
 {{- end }}

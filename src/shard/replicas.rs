@@ -11,6 +11,7 @@ mod deletions;
 mod following;
 mod history;
 mod image_changes;
+mod inherited;
 mod leading;
 mod losses;
 mod mirrored;

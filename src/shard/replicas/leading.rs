@@ -25,6 +25,7 @@ use crate::shard::context::{
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletions;
+use crate::shard::replicas::inherited::InheritedBatches;
 use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
@@ -71,6 +72,8 @@ pub(crate) struct Replica {
     /// Whether the high watermark has reached `epoch_start`. A coordinator may load only then.
     pub(crate) is_settled: bool,
     epoch_start: i64,
+    /// This is set when the broker takes over the leadership.
+    pub(super) inherited: Option<InheritedBatches>,
     pub(super) deletions: Deletions,
     pub(super) throttled_sides: ThrottledSides,
     /// This is set while the balancer adds the replica.
@@ -89,6 +92,7 @@ impl Replica {
             min_isr,
             is_settled: false,
             epoch_start: 0,
+            inherited: None,
             deletions: Deletions::default(),
             throttled_sides: ThrottledSides::default(),
             backlog: None,
@@ -270,6 +274,9 @@ impl Replicas {
 
             let end = partition.log.log_end_offset().0;
             partition.log.begin_epoch(LeaderEpoch(metadata.leader_epoch), &mut cx.ops);
+            if !replica.is_leading() {
+                replica.inherited = Some(InheritedBatches::of(&partition.log));
+            }
             replica.lead(Leading::new(own_id, metadata, end, now_ms), end);
             cx.counters.leader_elections.add(1);
             cx.counters
@@ -305,6 +312,7 @@ impl Replicas {
         }
 
         if was_leading {
+            replica.inherited = None;
             self.events.push_back(ReplicaEvent::Resigned(id));
         }
         replica.fail_waiting_requests(cx);

@@ -1,4 +1,4 @@
-//! An idempotent producer has several batches in flight when the cause of a retriable error ends.
+//! An idempotent producer has several batches in flight while the leader or the ISR changes.
 
 use std::net::SocketAddr;
 
@@ -15,10 +15,25 @@ const PIPELINING: i64 = 1;
 /// A producer that repeats one batch to learn the partition's state.
 const PROBE: i64 = 2;
 
-fn send(node: SocketAddr, producer: i64, base_sequence: i32) -> i16 {
+/// Sends a batch of one record, and returns the response's error code and offset.
+fn produce(node: SocketAddr, producer: i64, base_sequence: i32) -> (i16, i64) {
     let stamp = ProducerStamp { id: ProducerId(producer), epoch: 0, base_sequence };
     let response = Connection::open(node).unwrap().produce(TOPIC, 0, batch(stamp, ["record"]));
-    response.unwrap().error_code
+    let response = response.unwrap();
+    (response.error_code, response.base_offset)
+}
+
+fn send(node: SocketAddr, producer: i64, base_sequence: i32) -> i16 {
+    produce(node, producer, base_sequence).0
+}
+
+/// Kills the leader, and returns its successor.
+fn fail_over(nodes: &mut Nodes, leader: usize) -> SocketAddr {
+    nodes.take(leader).kill();
+    wait_for("a new leader", || {
+        let mut survivors = nodes.up.iter().flatten().map(|broker| broker.address);
+        survivors.find(|node| send(*node, PROBE, 0) == 0)
+    })
 }
 
 fn await_response(node: SocketAddr, error: ErrorCode) {
@@ -61,10 +76,7 @@ fn batches_in_flight_are_retried_when_a_follower_becomes_the_leader() {
         assert_eq!(send(*follower, PIPELINING, 1), NotLeaderOrFollower.code());
     }
 
-    nodes.take(leader).kill();
-    let successor = wait_for("a new leader", || {
-        followers.iter().copied().find(|follower| send(*follower, PROBE, 0) == 0)
-    });
+    let successor = fail_over(&mut nodes, leader);
 
     assert_later_batches_are_retried(successor, NotLeaderOrFollower);
 }
@@ -85,4 +97,23 @@ fn batches_in_flight_are_retried_when_the_isr_is_large_enough_again() {
     await_response(leader, ErrorCode::None);
 
     assert_later_batches_are_retried(leader, NotEnoughReplicas);
+}
+
+#[test]
+fn a_new_leader_recognizes_the_last_batches_of_the_old_one_after_many_others() {
+    let (mut nodes, leader) = start();
+    let send_five = |node| [1, 2, 3, 4, 5].map(|sequence| produce(node, PIPELINING, sequence));
+    let originals = send_five(nodes.addresses[leader]);
+    assert_eq!(originals, [2, 3, 4, 5, 6].map(|offset| (0, offset)));
+
+    let successor = fail_over(&mut nodes, leader);
+    for sequence in 6..20 {
+        assert_eq!(send(successor, PIPELINING, sequence), 0);
+    }
+
+    assert_eq!(send_five(successor), originals);
+    for untracked in [0, 6] {
+        assert_eq!(send(successor, PIPELINING, untracked), OutOfOrderSequenceNumber.code());
+    }
+    assert_eq!(produce(successor, PIPELINING, 20), (0, 21), "no retry was appended");
 }

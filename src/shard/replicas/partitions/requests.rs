@@ -2,7 +2,7 @@
 
 use millrace_engine::{
     AppendError, AppendOutcome, BatchHeader, EpochEnd, LeaderEpoch, LogStartError, NO_TIMESTAMP,
-    Offset, TimestampOutcome, ValidatedBatch,
+    Offset, ProducerError, TimestampOutcome, ValidatedBatch,
 };
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
@@ -33,9 +33,13 @@ impl Partition {
         ticket: Ticket,
         rejections: &mut Rejections,
     ) -> Option<OwnerResponse> {
+        let outcome = self.log.append(now, batch, ticket.pack());
+        let outcome =
+            outcome.or_else(|error| self.inherited_duplicate(&batch.header, &error).ok_or(error));
+
         // Only an `acks=all` append waits for the other replicas.
         let replica = if acks == Acks::All { self.replica.as_mut() } else { None };
-        match self.log.append(now, batch, ticket.pack()) {
+        match outcome {
             Ok(AppendOutcome::Queued { last_offset, .. }) => {
                 *self.bytes_in.get_mut() += batch.bytes.len() as u64;
                 if let Some(replica) = replica {
@@ -62,6 +66,29 @@ impl Partition {
             }
             Err(error) => Some(self.reject(&batch.header, error, rejections)),
         }
+    }
+
+    /// Checks whether the log rejected a batch only because it no longer tracks the original, which
+    /// a previous leader appended.
+    #[cold]
+    fn inherited_duplicate(
+        &self,
+        header: &BatchHeader,
+        error: &AppendError,
+    ) -> Option<AppendOutcome> {
+        let AppendError::Producer(ProducerError::OutOfOrder { last_sequence, .. }) = error else {
+            return None;
+        };
+        if header.base_sequence > *last_sequence {
+            return None;
+        }
+
+        let inherited = self.replica.as_ref()?.inherited.as_ref()?;
+        let original = inherited.original_of(header, &self.log)?;
+        Some(AppendOutcome::Duplicate {
+            base_offset: original.base_offset(),
+            log_append_time_ms: original.timestamp,
+        })
     }
 
     /// Returns the response to a batch that the log did not accept.

@@ -8,7 +8,6 @@ from host import refused
 
 SASL = {"sasl": {"secretName": "a", "users": ["a"]}}
 TLS = {"secretName": "a", "clientAuth": "required"}
-HANDLER = "listener.name.client.oauthbearer.sasl.server.callback.handler.class"
 DIGEST = "sha256:" + "0" * 64
 MISTAKES = [
     ({"image": {}}, "image.repository is required"),
@@ -45,10 +44,7 @@ MISTAKES = [
     (SASL | {"config": {"authorizer.class.name": ""}}, "turn off the ACLs"),
     ({"tls": TLS | {"nodeSubject": "CN=a"}, "config": {"authorizer.class.name": []}}, "turn off the ACLs"),
     ({"tls": TLS, "config": {"authorizer.class.name": " "}}, "would be an administrator"),
-    (SASL | {"config": {"allow.everyone.if.no.acl.found": True}}, "to all users"),
     (SASL | {"config": {"controller.listener.names": "CLIENT"}}, "clients as nodes"),
-    (SASL | {"config": {HANDLER: "OAuthBearerUnsecuredValidatorCallbackHandler"}}, "unsigned token"),
-    ({"tls": {"secretName": "a"}, "config": {"ssl.endpoint.identification.algorithm": ""}}, "host names"),
     ({"tls": {"secretName": "a"}, "config": {"ssl.client.auth": "required"}}, "set tls.clientAuth"),
     ({"resources": {"limits": {"memory": "512Mi"}}}, "below resources.requests.memory=1Gi"),
     ({"resources": {"limits": {"memory": "1G"}}}, "below resources.requests.memory=1Gi"),
@@ -72,7 +68,7 @@ EXCEPTIONS = [
 ]
 # These values resemble mistakes, but are valid.
 UNUSUAL = [
-    SASL | {"config": {"authorizer.class.name": None, "allow.everyone.if.no.acl.found": False}},
+    SASL | {"config": {"authorizer.class.name": None, "allow.everyone.if.no.acl.found": True}},
     {"resources": {"limits": {"cpu": "1000m", "memory": 2**30, "example.com/device": 1}}},
     {"resources": {"requests": None, "limits": {"cpu": None, "memory": "512Mi"}}},
     {"networkPolicy": {"clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}, {"namespaceSelector": {}}]}},

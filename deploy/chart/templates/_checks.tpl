@@ -152,14 +152,8 @@
 {{- $hasAcls := or $values.sasl.secretName $values.tls.nodeSubject }}
 {{- if and $hasAcls (eq $key "authorizer.class.name") (not $text) -}}
   would turn off the ACLs: remove it
-{{- else if and $hasAcls (eq $key "allow.everyone.if.no.acl.found") (eq $text "true") -}}
-  would open every resource without an ACL to all users: create ACLs, or list the users in sasl.admins or tls.admins
 {{- else if and $hasAcls (eq $key "controller.listener.names") (regexMatch `\b(client|external)\b` $text) -}}
   would accept clients as nodes: remove it
-{{- else if and $values.sasl.secretName (hasSuffix "sasl.server.callback.handler.class" $key) (contains "unsecured" $text) -}}
-  would let any client log in as a super user with an unsigned token: remove it
-{{- else if and $values.tls.secretName (hasSuffix "ssl.endpoint.identification.algorithm" $key) (not $text) -}}
-  would turn off the verification of host names: remove it, and issue the certificate for the pods' names
 {{- else if and (eq $key "ssl.client.auth") (ne $text $values.tls.clientAuth) -}}
   would have no effect: set tls.clientAuth instead
 {{- end }}

@@ -140,6 +140,11 @@ fn run_once(
     let (result, integrity) = outcome?;
     let topic = topic_of(plan, started.run());
     let mut result = started.evaluate(result, target, integrity, stop);
+    if result.plan.replicas != plan.replicas || result.plan.topic_configs != plan.topic_configs {
+        let explanation =
+            format!("{topic} existed before this run, and kept its replicas and settings");
+        result.verdicts.push(verdict::verdict("topic", State::Unchecked, explanation));
+    }
     if let Err(error) = deleted {
         let explanation = format!("cannot delete the temporary topic {topic}: {error:#}");
         result.verdicts.push(verdict::verdict("cleanup", State::Unchecked, explanation));
@@ -283,8 +288,14 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
     });
 
     let name = topic_of(plan, run);
+    let mut applied = plan.clone();
     let topic = if plan.topic.is_some() && broker.topic(&name)?.is_some() {
-        broker.await_topic(&name)?
+        // The topic keeps its settings, so the report must not name the plan's.
+        let topic = broker.await_topic(&name)?;
+        applied.partitions = topic.leaders.len().try_into()?;
+        applied.replicas = Plan::default().replicas;
+        applied.topic_configs.clear();
+        topic
     } else {
         ensure!(plan.producers > 0, "topic {name} does not exist");
         broker.create_topic(&name, plan.partitions, plan.replicas, &plan.topic_configs)?;
@@ -311,7 +322,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
         producing: AtomicU64::new(0),
         acknowledged: AtomicU64::new(0),
         groups,
-        plan: plan.clone(),
+        plan: applied,
     })
 }
 

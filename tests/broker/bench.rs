@@ -347,6 +347,23 @@ fn a_named_group_resumes_at_its_committed_offsets() {
     }
 }
 
+#[test]
+fn a_run_on_an_existing_topic_does_not_report_settings_that_it_could_not_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&broker(&[]), &placement(dir.path())).unwrap();
+    let topic = Some("t".to_owned());
+    let plan =
+        Plan { topic, partitions: 3, warmup_s: 0.0, records_max: Some(10), ..Plan::default() };
+    load(&server, &plan, |_| {});
+
+    let topic_configs = vec![("retention.ms".to_owned(), "99999".to_owned())];
+    let report =
+        text::report(&load(&server, &Plan { partitions: 2, topic_configs, ..plan }, |_| {}));
+
+    assert!(report.contains("3 partitions") && !report.contains("retention.ms"), "{report}");
+    assert!(report.contains("kept its replicas and settings"), "{report}");
+}
+
 fn event_kinds(result: &RunResult) -> Vec<EventKind> {
     result.events.iter().map(|event| event.kind).collect()
 }

@@ -1,5 +1,6 @@
 //! The `compare --target` command, which runs workloads on several local or remote brokers.
 
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -197,6 +198,7 @@ fn compare_all(
             break;
         }
 
+        bar.suspend(|| announce(load, targets.len() * (rounds.warmup + rounds.measured)));
         let mut comparison = run_rounds(targets, load, rounds, stop, |running| {
             let name =
                 format!("{} {} {}/{}", running.load, running.target, running.round, running.rounds);
@@ -222,6 +224,14 @@ fn compare_all(
 
     bar.finish_and_clear();
     Ok(())
+}
+
+/// Says how long a workload will take, because redirected output has no progress bar.
+fn announce(load: &Load, runs: usize) {
+    let Load { name, plan: Plan { warmup_s, duration_s, .. }, .. } = load;
+    let line = format!("{name}: {runs} runs of {duration_s} s, each after {warmup_s} s of warm-up");
+    // The files receive the results even if the terminal is gone.
+    drop(writeln!(std::io::stderr(), "{line}"));
 }
 
 fn has_runs(comparisons: &[Comparison]) -> bool {

@@ -33,8 +33,10 @@ impl WorkloadFile {
     /// Reads a file, to which the caller will apply `overrides`.
     pub(super) fn read(path: &Path, overrides: &PlanArgs) -> Result<Self> {
         let text = decode(&std::fs::read(path)?).map_err(Error::msg)?;
-        let settings: Mapping =
-            serde_norway::from_str(&text).context("expected lines of `KEY: VALUE`")?;
+        let expected = "expected lines of `KEY: VALUE`; a log file belongs in --payload-file";
+        // The parser's own error for another type would quote the whole file.
+        let document: Value = serde_norway::from_str(&text).context(expected)?;
+        let settings: Mapping = serde_norway::from_value(document).ok().context(expected)?;
         ensure!(!settings.is_empty(), "it has no settings");
         ensure!(
             !settings.contains_key("driverClass"),

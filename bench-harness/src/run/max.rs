@@ -138,8 +138,13 @@ pub fn find(
         }
         result.add_warmup(warmup.clone());
 
-        // A narrow miss may be noise. It is not recorded, so the search repeats the rate once.
         let limit = options.bound.limit_of(&result);
+        ensure!(
+            limit.is_some() || !is_burst(&plan, rate, options.bound),
+            "--records ends a run at {rate:.0} records/s too soon to test that rate; raise or omit it"
+        );
+
+        // A narrow miss may be noise. It is not recorded, so the search repeats the rate once.
         let is_close =
             result.publish.p99 < RETRY_FACTOR * options.bound.p99_us && !result.is_interrupted;
         let is_retry = tried.last().is_some_and(|last| last.rate.to_bits() == rate.to_bits());
@@ -160,6 +165,15 @@ pub fn find(
     };
     let is_interrupted = !matches!(search.next(), Next::Done(_));
     Ok(Maximum { options, rate, tried, generator_limit, is_interrupted })
+}
+
+/// Returns whether the record limit ends a run so soon that a broker could be a tenth slower than
+/// `rate` and still meet the latency bound.
+fn is_burst(plan: &Plan, rate: f64, bound: Bound) -> bool {
+    plan.records_max.is_some_and(|records| {
+        let scheduled_us = records as f64 / rate * 1e6;
+        scheduled_us / 10.0 < bound.p99_us
+    })
 }
 
 /// Runs `plan` once, and stops early if its rate is clearly too high.

@@ -136,9 +136,12 @@ pub fn report(result: &RunResult) -> String {
         );
     }
 
-    if let Some(process) = &result.process {
+    let records = result.totals.acknowledged.max(result.totals.received);
+    if let Some(process) = &result.process
+        && records > 0
+    {
         let gb = result.totals.acknowledged_bytes.max(result.totals.received_bytes) as f64 / 1e9;
-        let million = result.totals.acknowledged.max(result.totals.received) as f64 / 1e6;
+        let million = records as f64 / 1e6;
         let _written = writeln!(
             out,
             "{:>16}  {:.2} CPU-s ({:.2} CPUs), {:.2} CPU-s/GB, {:.2} CPU-s per million \

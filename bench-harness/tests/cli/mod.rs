@@ -57,6 +57,15 @@ fn specialized_commands_appear_only_in_the_long_help() {
 }
 
 #[test]
+fn a_log_that_is_given_as_a_workload_is_not_quoted() {
+    let workspace = Workspace::new();
+    workspace.write("app.log", "a line of the log\n".repeat(100));
+
+    let error = workspace.bench("workloads app.log").unwrap_err();
+    assert!(error.contains("--payload-file") && !error.contains("a line of the log"), "{error}");
+}
+
+#[test]
 fn a_bad_output_path_fails_before_a_broker_is_started() {
     let workspace = Workspace::new();
     for command in [
@@ -151,6 +160,12 @@ fn an_openmessaging_workload_is_translated() {
     ] {
         assert!(text.contains(part), "{text}");
     }
+}
+
+#[test]
+fn max_does_not_take_a_short_burst_for_a_sustained_rate() {
+    let load = "--rate 1000 --records 10 --partitions 2 --consumers 0 --warmup 0";
+    Workspace::new().fails(&format!("max --profile mock {load} --p99 60000"), "too soon to test");
 }
 
 #[test]

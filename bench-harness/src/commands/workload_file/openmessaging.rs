@@ -75,6 +75,9 @@ pub(super) fn flags(text: &str, directory: &Path, overrides: &PlanArgs) -> Resul
         flags.push(format!("--rate={}", workload.producer_rate));
     }
 
+    if workload.backlog_gb > 0.0 && (overrides.duration.is_some() || overrides.rate.is_some()) {
+        warn("--duration and --rate change the backlog, so it differs from consumerBacklogSizeGB");
+    }
     flags.extend(workload.timing()?);
     Ok(flags)
 }

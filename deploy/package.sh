@@ -24,8 +24,8 @@ common_files() {
     "$broker" completion fish >"$share/fish/vendor_completions.d/millrace.fish"
 
     install -D -m 644 -t "$share/doc/millrace" "$out/image/$architecture/THIRD-PARTY-LICENSES"
-    cp -rL --no-preserve=mode docs/{*.md,seccomp.json,benchmarks,decisions,monitoring} "$share/doc/millrace"
-    cp -rL --no-preserve=mode --parents deploy/{chart,testcontainers,compose.yaml,millrace.service,*.properties} \
+    cp -rL docs/{*.md,seccomp.json,benchmarks,decisions,monitoring} "$share/doc/millrace"
+    cp -rL --parents deploy/{chart,testcontainers,compose.yaml,millrace.service,*.properties} \
         "$share/doc/millrace"
     mkdir -p "$1/lib/systemd/system"
     sed "s|/usr/|$2/|g" deploy/millrace.service >"$1/lib/systemd/system/millrace.service"

@@ -414,7 +414,7 @@ fn an_interrupted_warmup_has_no_figures() {
 #[test]
 fn an_interrupted_search_reports_its_unconfirmed_rate() {
     let target = Target { bootstrap: mock::start(Fault::None).to_string(), ..Target::default() };
-    let plan = Plan { records_max: Some(10), consumers: 0, ..plan() };
+    let plan = Plan { records_max: None, duration_s: 2.0, consumers: 0, ..plan() };
     let options =
         MaxOptions { bound: Bound { p99_us: 1e9 }, start: 500.0, precision: 0.5, confirm_s: 1.0 };
     let stop = AtomicBool::new(false);

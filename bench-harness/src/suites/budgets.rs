@@ -3,7 +3,7 @@
 //!
 //! The broker runs under callgrind with one shard and the epoll driver, because Valgrind does not
 //! fully support io_uring. The client waits until the broker sleeps before each step, so every step
-//! takes the same turns whatever the machine's load. Timers and occasional work, such as writing an
+//! takes the same turns unless the CPU is saturated. Timers and occasional work, such as writing an
 //! index, add to some steps, so each count is the third lowest of all steps.
 
 mod callgrind;

@@ -31,7 +31,7 @@ use crate::batch::BatchHeader;
 use crate::ids::{Offset, ProducerId};
 
 /// The number of batches tracked per producer. Clients have at most five requests in flight
-/// (KIP-98), so they never retry an older batch.
+/// (KIP-98), so they retry an older batch only after a change of leader.
 pub const BATCHES_PER_PRODUCER: usize = 5;
 
 /// The epoch of an unknown producer. Kafka: `NO_PRODUCER_EPOCH`.

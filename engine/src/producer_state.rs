@@ -639,8 +639,11 @@ pub struct RestoredProducer {
     pub last_batch: Option<BatchMetadata>,
 }
 
-/// Finds the tracked batch with exactly the same sequence numbers.
-fn find_duplicate<'a>(entry: &'a ProducerEntry, header: &BatchHeader) -> Option<&'a BatchMetadata> {
+/// Returns the tracked batch of `entry` of which `header` is a retry.
+pub fn find_duplicate<'a>(
+    entry: &'a ProducerEntry,
+    header: &BatchHeader,
+) -> Option<&'a BatchMetadata> {
     if entry.epoch != header.producer_epoch {
         return None;
     }

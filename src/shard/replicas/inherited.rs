@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 
+use millrace_engine::producer_state::find_duplicate;
 use millrace_engine::{BatchHeader, BatchMetadata, LeaderEpoch, Log, ProducerEntry, ProducerId};
 
 /// The most producers whose batches are kept. Those that wrote last are preferred.
@@ -35,13 +36,8 @@ impl InheritedBatches {
 
     /// Returns the batch of which `header` is a retry, if `log` has committed it.
     pub(super) fn original_of(&self, header: &BatchHeader, log: &Log) -> Option<BatchMetadata> {
-        let (_, entry) = self.producers.iter().find(|(id, entry)| {
-            *id == header.producer_id && entry.epoch == header.producer_epoch
-        })?;
-        let original = entry.batches().iter().find(|batch| {
-            batch.base_sequence() == header.base_sequence
-                && batch.last_sequence == header.last_sequence()
-        })?;
+        let (_, entry) = self.producers.iter().find(|(id, _)| *id == header.producer_id)?;
+        let original = find_duplicate(entry, header)?;
 
         // A full disk rolls back batches that were still queued, and with them the epoch's end.
         let inherited_end = log.epoch_end(self.previous_epoch)?.end_offset;

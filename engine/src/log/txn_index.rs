@@ -130,6 +130,8 @@ struct Loading {
     unread: Vec<Offset>,
     /// The number of consecutive loads that failed before this one.
     failures: u8,
+    /// Whether the next write to the log waits for this load. No other write is in flight then.
+    blocks_write: bool,
     /// The file contents, kept if they must be compared with the expected entries.
     read: BTreeMap<Offset, Bytes>,
     rebuild: Option<Rebuild>,

@@ -5,9 +5,9 @@
 //! producers. Some are committed, some are aborted, and one is still open at offset 56.
 
 use millrace_engine::{
-    BatchBuilder, BatchFlags, BatchIter, BatchSpec, Durability, EndTxn, LogConfig, LogEvent,
-    Offset, Opening, Origin, ProducerId, ProducerStamp, ReadOutcome, TxnOutcome, ValidatedBatch,
-    ValidationRules, end_txn_batch, validate,
+    AppendError, BatchBuilder, BatchFlags, BatchIter, BatchSpec, Durability, EndTxn, LogConfig,
+    LogEvent, Offset, Opening, Origin, ProducerId, ProducerStamp, ReadOutcome, TxnOutcome,
+    ValidatedBatch, ValidationRules, end_txn_batch, validate,
 };
 use millrace_io::WallMs;
 use millrace_world::Faults;
@@ -175,6 +175,29 @@ pub(crate) fn marker(producer: i64, epoch: i16, outcome: TxnOutcome) -> Validate
     let bytes =
         end_txn_batch(stamp, EndTxn { outcome, coordinator_epoch: 0, timestamp: TIMESTAMP });
     validate(&bytes, Origin::Coordinator, &ValidationRules::default(), WallMs(TIMESTAMP)).unwrap()
+}
+
+#[test]
+fn abort_fails_while_the_index_cannot_be_loaded_for_lack_of_descriptors() {
+    let mut rig = open_kafka_log(clean(), |_| true);
+    let checkpoint = rig.close();
+    rig.kill();
+    rig.reopen(Opening { checkpoint: Some(checkpoint), ..clean() });
+    // This append opens the segment, but does not load the index.
+    assert_eq!(rig.append(&in_transaction(99, 0)), Ok(Offset(60)));
+    let abort = marker(99, 0, TxnOutcome::Aborted);
+
+    rig.world.set_faults(Faults { open_exhausted: 1000, ..Faults::none() });
+    assert_eq!(rig.append(&abort), Err(AppendError::NoSpace));
+    assert!(rig.has_event(|event| {
+        matches!(event, LogEvent::Exhausted { action: "reading a .txnindex", .. })
+    }));
+
+    rig.world.set_faults(Faults::none());
+    rig.run_for_ms(2_000);
+    assert_eq!(rig.append(&abort), Ok(Offset(61)));
+    assert_eq!(rig.file("00000000000000000056.txnindex").len(), 34, "the index has one entry");
+    assert_eq!(committed_from(&mut rig, 0, 1 << 20), read_by_kafka());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Reading and writing the transaction indexes of a log's segments.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::ops::Range;
 use std::path::Path;
 
@@ -73,6 +74,9 @@ impl AbortedTxns {
         };
         // The file may hold older entries, which must be loaded first.
         if !self.load(dir, in_flight_ops, ops) {
+            if let LoadState::Loading(loading) = &mut self.load_state {
+                loading.blocks_write = true;
+            }
             return false;
         }
 
@@ -300,13 +304,13 @@ impl Log {
         }
 
         let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
-        let read = std::mem::take(&mut loading.read);
+        let read = mem::take(&mut loading.read);
         self.aborted.load_state = LoadState::Loaded;
         if let Some(first) = self.segments.first() {
             self.aborted.drop_below(first.base_offset);
         }
 
-        if std::mem::take(&mut self.aborted.needs_repair) {
+        if mem::take(&mut self.aborted.needs_repair) {
             self.aborted.unstored_from = None;
             let bases = self.segments.base_offsets();
             self.aborted.rewrite_stale_files(
@@ -336,8 +340,7 @@ impl Log {
         error: IoError,
         ops: &mut Vec<Op<M>>,
     ) {
-        // A lack of file descriptors or memory never fails a log.
-        let failures = earlier_failures + u8::from(!is_exhausted(error));
+        let failures = earlier_failures + 1;
         if failures >= LOAD_FAILURES_MAX {
             let dir = self.spec.dir.display();
             self.fail(format!("reading a .txnindex in {dir} failed: {error}"));
@@ -353,12 +356,18 @@ impl Log {
     /// Fails the work that waits for the index, which cannot be read. The next use retries the
     /// load.
     fn on_txn_index_unreadable<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
-        let earlier_failures = match &self.aborted.load_state {
-            LoadState::Loading(loading) => loading.failures,
-            LoadState::Loaded | LoadState::Unloaded => 0,
+        let failed_load = match mem::replace(&mut self.aborted.load_state, LoadState::Unloaded) {
+            LoadState::Loading(loading) => loading,
+            LoadState::Loaded | LoadState::Unloaded => Box::default(),
         };
-        self.aborted.load_state = LoadState::Unloaded;
-        self.report_exhausted("reading a .txnindex", error);
+
+        // A lack of file descriptors or memory never fails a log, and an immediate retry would spin.
+        // The waiting appends fail instead, and the log accepts new ones after a delay.
+        if is_exhausted(error) && failed_load.blocks_write && self.accepts_writes() {
+            self.on_storage_error(now, error, "reading a .txnindex", ops);
+        } else {
+            self.report_exhausted("reading a .txnindex", error);
+        }
 
         match &mut self.phase {
             Phase::Opening(recovery) if is_exhausted(error) => recovery.restart_later(),
@@ -369,9 +378,9 @@ impl Log {
             Phase::Running => {
                 self.fail_committed_reads(error);
                 self.on_aborted_loaded(now, Err(error), ops);
-                // A write is waiting for the index, so the load is retried at once.
-                if self.aborted.unstored_from.is_some() {
-                    self.retry_txn_index_load(earlier_failures, error, ops);
+                // The next write needs the index, so the load is retried at once.
+                if !is_exhausted(error) && self.aborted.unstored_from.is_some() {
+                    self.retry_txn_index_load(failed_load.failures, error, ops);
                 }
             }
             Phase::Closing { .. }

@@ -20,7 +20,10 @@ use super::tables::{AUTHORIZER, broker_key};
 
 pub use flags::Flags;
 use flags::{advertise, apply_flags};
-use warnings::{is_quoted, quoted, surprising_defaults, unknown, unknown_listeners, without_tls};
+use warnings::{
+    has_trailing_comment, is_quoted, quoted, surprising_defaults, trailing_comments, unknown,
+    unknown_listeners, without_tls,
+};
 
 /// The place where a static setting was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -280,6 +283,8 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     set_local_defaults(&mut statics, inputs);
     apply_flags(&mut statics, &inputs.flags)?;
     warnings.extend(super::logging::apply_rust_log(&mut statics, inputs.environment));
+    // This precedes the providers, whose values are not lines of the file.
+    warnings.extend(trailing_comments(&statics));
     warnings.extend(providers::resolve(&mut statics, inputs)?);
     advertise(&mut statics, &inputs.flags);
 
@@ -449,12 +454,18 @@ fn check_values(statics: &Statics) -> Result<(), ConfigError> {
     for (name, setting) in statics.iter() {
         if let Some(key) = any_key(name) {
             key.check_form(&setting.value).map_err(|expected| {
-                let quotes = if is_quoted(&setting.value) { ", without the quotes" } else { "" };
+                let hint = if is_quoted(&setting.value) {
+                    ", without the quotes"
+                } else if has_trailing_comment(setting) {
+                    ", without a comment on the same line"
+                } else {
+                    ""
+                };
                 let units = match setting_number(key.name, &setting.value) {
-                    Some(Err(error)) if quotes.is_empty() => format!("; {error}"),
+                    Some(Err(error)) if hint.is_empty() => format!("; {error}"),
                     _ => String::new(),
                 };
-                statics.refuse(name, &format!("{expected}{quotes}{units}"))
+                statics.refuse(name, &format!("{expected}{hint}{units}"))
             })?;
         }
     }

@@ -316,6 +316,19 @@ fn error_names_the_setting_its_origin_and_the_valid_values() {
 }
 
 #[test]
+fn comment_after_a_value_is_reported() {
+    let refused = file("num.partitions=3 # per topic").unwrap_err().to_string();
+    assert!(refused.ends_with("at least 1, without a comment on the same line"), "{refused}");
+
+    let loaded = file("broker.rack=a\t#east").unwrap();
+    assert!(loaded.warnings[0].contains("a line of its own"), "{:?}", loaded.warnings);
+    assert_eq!(loaded.config.rack.as_deref(), Some("a\t#east"), "as in Kafka");
+
+    let without_space = file("broker.rack=#a#1").unwrap();
+    assert_eq!(without_space.warnings, file("broker.rack=a").unwrap().warnings);
+}
+
+#[test]
 fn quoted_values_are_reported() {
     let refused = file("num.partitions=\"3\"").unwrap_err().to_string();
     assert!(refused.ends_with("at least 1, without the quotes"), "{refused}");

@@ -2,7 +2,7 @@
 
 use millrace_replication::config_key::{Status, split_list};
 
-use super::{Inputs, LISTENER_PREFIX, Origin, Statics, any_key, base_name};
+use super::{Inputs, LISTENER_PREFIX, Origin, Setting, Statics, any_key, base_name};
 use crate::config::listeners::Listeners;
 use crate::config::tables::{BROKER, group_synonym, topic_synonym};
 use millrace_text::nearest;
@@ -135,6 +135,26 @@ pub(super) fn quoted(statics: &Statics) -> Vec<String> {
     settings
         .map(|(name, setting)| {
             format!("{name} ({}): the quotes are part of the value; remove them", setting.origin)
+        })
+        .collect()
+}
+
+/// Whether a line of a file seems to end in a comment. Only whole lines can be comments there.
+pub(super) fn has_trailing_comment(setting: &Setting) -> bool {
+    let mut later_words = setting.value.split_whitespace().skip(1);
+    matches!(setting.origin, Origin::File { .. }) && later_words.any(|word| word.starts_with('#'))
+}
+
+/// Warns about comments after values, which could end up in a directory name or a password.
+pub(super) fn trailing_comments(statics: &Statics) -> Vec<String> {
+    let settings = statics.iter().filter(|(_, setting)| has_trailing_comment(setting));
+    settings
+        .map(|(name, setting)| {
+            format!(
+                "{name} ({}): the '#' and the text after it are part of the value; a comment needs \
+                 a line of its own",
+                setting.origin
+            )
         })
         .collect()
 }

@@ -127,7 +127,9 @@ impl Bundle {
         if is_stdout {
             output::raw(&archive)?;
         } else {
-            files::write_private(&path, &archive)?;
+            files::write_private(&path, &archive).map_err(|error| {
+                error.hint("choose another path with --output, or standard output with --output -")
+            })?;
             let names: Vec<_> = contents.files.keys().collect();
             let value = json!({ "path": path.to_string_lossy(), "files": names, "missing": contents.missing });
             self.common.output().json_or_text(

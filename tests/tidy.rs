@@ -84,12 +84,15 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net/sasl", &[]),
     ("net/tcp", &[]),
     ("net/text", &[]),
-    ("net/tls", &["millrace-io"]),
+    ("net/tls", &["millrace-io", "millrace-text"]),
     ("replication", &["millrace-io", "millrace-properties", "millrace-wire"]),
     ("replication/authorizer", &["millrace-replication"]),
     ("replication/balance", &["millrace-replication", "millrace-wire"]),
     ("replication/checks", &[]),
-    ("replication/mirror", &["millrace-net", "millrace-replication", "millrace-wire"]),
+    (
+        "replication/mirror",
+        &["millrace-net", "millrace-replication", "millrace-text", "millrace-wire"],
+    ),
     (
         "replication/quorum",
         &[
@@ -112,6 +115,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-io",
             "millrace-net",
             "millrace-replication",
+            "millrace-text",
             "millrace-wire",
         ],
     ),

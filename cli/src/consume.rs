@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};
 use millrace_uring::sys::{block_stop_signals, wait_stop_signal};
-use regex::RegexSet;
+use regex::Regex;
 
 use super::Common;
 use super::error::CliError;
@@ -112,7 +113,7 @@ impl Consume {
                 cluster.metadata(None)?.topics.into_iter().filter(|topic| !topic.is_internal);
             self.topics = topics
                 .filter_map(|topic| topic.name)
-                .filter(|name| patterns.is_match(name))
+                .filter(|name| patterns.iter().any(|pattern| pattern.is_match(name)))
                 .collect();
             if self.topics.is_empty() {
                 return Err(CliError::refused("no topic matches")
@@ -145,13 +146,12 @@ impl Consume {
 }
 
 /// Compiles regular expressions so that they match only whole names.
-fn whole_name_patterns(patterns: &[String]) -> Result<RegexSet, CliError> {
-    RegexSet::new(patterns.iter().map(|pattern| format!("^(?:{pattern})$"))).map_err(|error| {
-        // The other lines of the message draw the pattern.
-        let message = error.to_string();
-        let reason = message.rsplit("error: ").next().unwrap_or_default();
-        CliError::usage(format!("--regex: {reason}"))
-    })
+fn whole_name_patterns(patterns: &[String]) -> Result<Vec<Regex>, CliError> {
+    patterns
+        .iter()
+        .map(|pattern| compile_anchored(pattern, DEFAULT_COMPILED_BYTES_MAX))
+        .collect::<Result<_, _>>()
+        .map_err(|reason| CliError::usage(format!("--regex: {reason}")))
 }
 
 /// Returns a flag that the first stop signal sets. A later one ends the process.

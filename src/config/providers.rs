@@ -9,6 +9,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use millrace_replication::config_key::split_list;
+use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};
 use regex::Regex;
 
 use super::decode::{DecodeError, decode};
@@ -133,7 +134,7 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
     match class.strip_prefix(PACKAGE) {
         Some("EnvVarConfigProvider") => {
             let param = format!("{NAMES}.{name}.param.allowlist.pattern");
-            let compile = |text| Regex::new(&format!("^(?:{text})$"));
+            let compile = |text| compile_anchored(text, DEFAULT_COMPILED_BYTES_MAX);
             match statics.get(&param).map(compile).transpose() {
                 Ok(allowed) => Ok(Provider::Environment { allowed }),
                 Err(_) => Err(statics.refuse(&param, "a regular expression")),

@@ -7,8 +7,9 @@ use millrace_engine::crc::crc32c;
 use millrace_replication::config_key::split_list;
 use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
+use millrace_text::pattern::compile_anchored;
 use millrace_wire::Uuid;
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use tracing::warn;
 
 use crate::config::resources::CLIENT_FIELDS;
@@ -121,8 +122,7 @@ impl Resource {
 /// Returns the field's index in [`CLIENT_FIELDS`] with the pattern.
 fn compile(selector: &str) -> Option<(usize, Regex)> {
     let (field, pattern) = selector.split_once('=')?;
-    let whole = format!(r"\A(?:{})\z", pattern.trim());
-    let pattern = RegexBuilder::new(&whole).size_limit(PATTERN_BYTES_MAX).build().ok()?;
+    let pattern = compile_anchored(pattern.trim(), PATTERN_BYTES_MAX).ok()?;
     Some((CLIENT_FIELDS.iter().position(|name| *name == field.trim())?, pattern))
 }
 

@@ -4,6 +4,7 @@
 
 pub mod escapes;
 mod nearest;
+pub mod pattern;
 pub mod redact;
 mod timestamp;
 pub mod units;

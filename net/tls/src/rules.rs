@@ -10,6 +10,7 @@
 //! subject itself. In patterns and replacements, a backslash escapes the next character, including
 //! `/` and `,`.
 
+use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, PatternError, compile_anchored};
 use regex::Regex;
 
 /// An ordered list of principal mapping rules.
@@ -53,7 +54,7 @@ enum SyntaxError {
     #[error("the replacement is not followed by /")]
     UnterminatedReplacement,
     #[error("the pattern is invalid: {0}")]
-    InvalidPattern(String),
+    InvalidPattern(PatternError),
     #[error("only L or U may follow the replacement")]
     TrailingText,
 }
@@ -139,12 +140,8 @@ fn parse_replace_rule(text: &str) -> Result<(Rule, &str), SyntaxError> {
         _ => (Case::Kept, rest),
     };
 
-    let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
-        // The lines before the last one only quote the pattern.
-        let message = error.to_string();
-        let reason = message.lines().last().unwrap_or_default();
-        SyntaxError::InvalidPattern(reason.trim_start_matches("error: ").to_owned())
-    })?;
+    let pattern = compile_anchored(pattern, DEFAULT_COMPILED_BYTES_MAX)
+        .map_err(SyntaxError::InvalidPattern)?;
     let replacement = parse_replacement(replacement, pattern.captures_len());
     Ok((Rule::Replace { pattern, replacement, case }, rest))
 }

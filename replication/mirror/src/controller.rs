@@ -138,8 +138,7 @@ fn create(
 }
 
 fn check_settings(image: &Image, settings: &Settings) -> Result<(), MirrorError> {
-    // The patterns are compiled only to validate the settings.
-    settings.compile()?;
+    settings.validate()?;
 
     let brokers = image.brokers().count();
     match settings.replication_factor {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use millrace_replication::controller::mirror::MANAGED;
 use millrace_replication::record::ConfigRecord;
 use millrace_replication::{ConfigResource, Image, Record};
+use millrace_text::pattern::{PatternError, check_syntax};
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,17 @@ impl Settings {
     /// Whether the topic pattern selects topics that only a listing of the source can find.
     pub fn has_unnamed_topics(&self) -> bool {
         literal_names(&self.topics).count() < alternatives(&self.topics).count()
+    }
+
+    /// Checks settings that are about to be stored. It is stricter than [`Self::compile`].
+    pub(crate) fn validate(&self) -> Result<(), MirrorError> {
+        self.compile()?;
+
+        for pattern in [&self.topics, &self.exclude, &self.groups] {
+            check_syntax(&alternation(pattern))
+                .map_err(|error| invalid_pattern(pattern, &error))?;
+        }
+        Ok(())
     }
 
     /// Validates the settings and compiles their patterns.
@@ -136,17 +148,21 @@ pub fn literal_names(pattern: &str) -> impl Iterator<Item = String> {
     parts.filter(move |part| part.chars().all(is_plain))
 }
 
+/// Converts a comma-separated list of regular expressions into a single one.
+fn alternation(pattern: &str) -> String {
+    alternatives(pattern).collect::<Vec<_>>().join("|")
+}
+
 /// Compiles a comma-separated list of regular expressions, each of which must match a whole name.
 fn compile(pattern: &str) -> Result<Regex, MirrorError> {
-    let alternatives = alternatives(pattern).collect::<Vec<_>>().join("|");
-    let regex =
-        RegexBuilder::new(&format!("^(?:{alternatives})$")).size_limit(COMPILED_BYTES_MAX).build();
-    regex.map_err(|error| {
-        let error = error.to_string();
-        // A syntax error quotes the pattern first, and has the reason in its last line.
-        let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        MirrorError::InvalidPattern { pattern: pattern.to_owned(), reason: reason.to_owned() }
-    })
+    // Earlier versions stored patterns such as `a)|(b`, which `compile_anchored` would refuse.
+    let anchored = format!("^(?:{})$", alternation(pattern));
+    let regex = RegexBuilder::new(&anchored).size_limit(COMPILED_BYTES_MAX).build();
+    regex.map_err(|error| invalid_pattern(pattern, &error.into()))
+}
+
+fn invalid_pattern(pattern: &str, error: &PatternError) -> MirrorError {
+    MirrorError::InvalidPattern { pattern: pattern.to_owned(), reason: error.to_string() }
 }
 
 /// The stage of a mirror's lifecycle.
@@ -236,4 +252,18 @@ pub(crate) fn setting(resource: ConfigResource, name: String, value: Option<Stri
     let resource_type = resource.kind.id();
     let resource_name = resource.name;
     Record::Config(ConfigRecord { resource_type, resource_name, name, value })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MirrorError, Settings};
+
+    #[test]
+    fn unbalanced_pattern_is_refused_but_a_stored_one_still_compiles() {
+        let settings = Settings::new(vec!["source:9092".to_owned()], "a)|(b".to_owned());
+
+        assert!(matches!(settings.validate(), Err(MirrorError::InvalidPattern { .. })));
+        let topics = settings.compile().unwrap().topics;
+        assert!(topics.is_match("a-suffix") && topics.is_match("prefix-b"));
+    }
 }

@@ -10,7 +10,8 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use millrace_replication::Image;
-use regex::{Regex, RegexBuilder};
+use millrace_text::pattern::compile_anchored;
+use regex::Regex;
 
 /// The maximum size of a compiled expression in bytes. It exists only during matching, but a client
 /// must not be able to make the broker build a huge one.
@@ -83,11 +84,7 @@ fn topics(expression: &str, image: &Image) -> BTreeSet<String> {
 /// Compiles an expression, anchored so that it matches whole names only.
 fn compile(expression: &str) -> Option<Regex> {
     let expression = translate(expression)?;
-    let build = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().ok();
-
-    // Check it alone first: an invalid expression such as `a)|(b` becomes valid in parentheses.
-    build(&expression)?;
-    build(&format!("\\A(?:{expression})\\z"))
+    compile_anchored(&expression, COMPILED_BYTES_MAX).ok()
 }
 
 /// The maximum repetition count that RE2 allows.

@@ -106,6 +106,7 @@ const CIRCLE_BYTES: u64 = 256 << 20;
 /// The bytes that precede each file range in `source` mode.
 const RESPONSE_HEADER_BYTES: usize = 64;
 
+/// Serves a client in a child process until it disconnects, and prints the cost per message.
 fn serve(mode: &str, config: &DriverConfig, options: &Options) {
     let mut mesh = Mesh::new(config).expect("a mesh");
     println!("{}", mesh.report().reason);
@@ -288,6 +289,7 @@ impl Server<'_> {
         self.ops.push(Op::Receive { socket });
     }
 
+    /// Acknowledges a frame, after writing it to the circular file if there is one.
     fn on_frame(&mut self, socket: SocketId, frame: Bytes) {
         self.messages += 1;
         let Some(file) = &self.file else {
@@ -409,6 +411,7 @@ fn client(mode: &str, addr: SocketAddr, options: &Options) {
     }
 }
 
+/// Passes one message back and forth between two shards, and prints the cost per hop.
 fn exchange_messages(config: DriverConfig, rounds: u64) {
     let config = DriverConfig { shards: 2, ..config };
     let start = sys::mono();

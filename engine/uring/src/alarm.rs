@@ -43,11 +43,13 @@ impl Alarm {
         now: Mono,
         counters: &Counters,
     ) -> Option<u64> {
+        // An imminent alarm may already have expired, because `now` can lag behind the kernel.
         if self.at <= deadline && self.at.since(now) > MARGIN_NS {
             return None;
         }
 
         let wait_ns = deadline.since(now);
+        // Setting the alarm costs a system call, which a short wait does not justify.
         if wait_ns < WAIT_NS_MIN || self.fd().is_none_or(|fd| sys::set_timer(fd, wait_ns).is_err())
         {
             return Some(wait_ns);

@@ -117,6 +117,7 @@ const LARGE_WRITES: u8 = 9;
 const LARGE_LEAD: u8 = 2;
 const LARGE_BYTES: usize = 1024 * 1024;
 
+/// Times small appends on both paths, and also large ones if the ring passes writes to a worker.
 fn measure(file: &File) -> io::Result<AppendReport> {
     let fs = sys::fs_info(file.as_fd())?.kind;
     let chunk = [Bytes::from(vec![0; SMALL_BYTES])];

@@ -367,6 +367,7 @@ impl Shared {
         match job {
             Job::Evict { file, position, length } => {
                 let handle = handle(&file);
+                // A file that was cached before the background reads began stays cached.
                 if !handle.was_cached() {
                     // The kernel evicts only whole pages, so the range includes the page shared
                     // with the previous range.

@@ -50,6 +50,7 @@ pub(crate) fn install() {
                 process::abort();
             }
 
+            // The panic is contained. Returning from the hook would unwind or abort.
             loop {
                 thread::park();
             }

@@ -304,6 +304,8 @@ impl<M: Send> Driver<M> {
         }
     }
 
+    /// Collects the results of helper threads and the messages of other shards, and registers new
+    /// connections with the backend.
     #[inline(never)]
     fn collect_pending(&mut self, completions: &mut Vec<Completion<M>>) {
         self.shared.inbox.drain(completions, &mut self.connected);
@@ -366,6 +368,7 @@ impl<M: Send> Driver<M> {
             }
         }
 
+        // While this shard sleeps, other threads may run its turns inline.
         let hands_off = self.inline_turn.is_some() && timeout_ns != Some(0);
         if hands_off {
             self.release_handoff(deadline);

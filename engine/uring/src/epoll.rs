@@ -183,6 +183,8 @@ impl Epoll {
                 return;
             }
 
+            // The low-water mark must not exceed the awaited bytes, or the socket may never be
+            // ready.
             let missing = if let Receive::Into(target) = &receive { target.missing() } else { 1 };
             socket.low_mark.limit(socket.fd.as_fd(), missing, counters);
             socket.receive = receive;
@@ -315,6 +317,7 @@ impl Epoll {
             };
             socket.queued = false;
 
+            // A socket delivers once per turn, because the shard may then change the receive mode.
             if socket.delivered_in_turn != self.turn {
                 let has_delivered = socket.advance_receive(
                     socket_id(key),

@@ -119,6 +119,7 @@ impl<M> SlotState<M> {
 
         debug_assert!(self.pending.is_empty(), "an inline turn has overtaken pending work");
         mem::swap(work, &mut self.pending);
+        // An expired deadline prevents further inline turns, which would overtake this work.
         self.deadline = Some(Mono(0));
         false
     }

@@ -114,6 +114,8 @@ impl SizeClass {
         for index in (0..self.delivered.len()).rev() {
             let (buffer, checks) = &mut self.delivered[index];
             *checks += 1;
+            // A buffer is free once all its slices are dropped. One that stays in use for too many
+            // checks is forgotten, and its last user frees it.
             let is_free = buffer.try_reclaim(self.bytes);
             if is_free || *checks == CHECKS_MAX {
                 let (buffer, _) = self.delivered.swap_remove(index);

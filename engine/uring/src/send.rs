@@ -113,6 +113,8 @@ impl Sending {
                 }
                 Chunk::Bytes(_) => self.send_bytes(socket, counters),
                 Chunk::File { file, .. } => {
+                    // Sending from disk may block, so other requests get to run between smaller
+                    // pieces.
                     if handle(file).is_cold() {
                         share = share.min(COLD_SHARE_BYTES);
                     }
@@ -239,6 +241,7 @@ impl Sending {
         send(socket, &parts[..count], more, counters)
     }
 
+    /// Installs a key or sends a record with kernel TLS. Returns how much of the chunk is consumed.
     fn send_tls_step(
         &self,
         socket: BorrowedFd<'_>,

@@ -659,6 +659,7 @@ impl Uring {
         debug_assert!(socket.armed.is_none(), "armed twice");
         let flight = flight(key, Rc::clone(&socket.fd));
 
+        // The low-water mark must not exceed the awaited bytes, or the receive may never complete.
         let missing =
             if let Flight::ReceiveInto { target, .. } = &flight { target.missing() } else { 1 };
         socket.low_mark.limit(socket.fd.as_fd(), missing, &self.counters);

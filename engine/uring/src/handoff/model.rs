@@ -116,6 +116,7 @@ impl Model {
         })
     }
 
+    /// Sends a light message, and then runs or wakes its target as `handle_light_messages` does.
     fn send(&self, mesh: &mut MeshEnd<Request>, request: Request) {
         mesh.send_without_wakeup(TARGET, Envelope::MessageBatch(request), &self.counters);
         mesh.publish(|_| panic!("publishing a light message wakes its target"));
@@ -158,6 +159,7 @@ fn check(requests: &[Request], preemptions_max: usize) {
     }
 }
 
+/// Runs one execution of the model, in which each request comes from a thread of its own.
 fn run(requests: &[Request], is_oversubscribed: bool) {
     let inboxes: Vec<_> = (0..=requests.len()).map(|_| Arc::new(Inbox::new().unwrap())).collect();
     let mut meshes = MeshEnd::connect(&inboxes, 1);

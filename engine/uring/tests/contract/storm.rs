@@ -146,6 +146,7 @@ pub(crate) fn connection_storm_leaks_no_socket(backend: Backend) {
     }
 }
 
+/// Serves concurrent clients while both sides close connections, and receives pause, at random.
 fn storm(backend: Backend, seed: u64) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut rig = Rig::with(&DriverConfig {

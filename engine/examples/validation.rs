@@ -103,10 +103,12 @@ fn seconds(work: impl FnOnce()) -> f64 {
     start.elapsed().as_secs_f64()
 }
 
+/// Builds a batch of pseudo-random log lines, whose lengths vary by up to `shape.spread` bytes.
 fn batch(codec: Codec, shape: Shape, seed: u32) -> Bytes {
     let Shape { records, bytes, spread } = shape;
     let mut state = u64::from(seed);
     let mut field = || {
+        // This is a linear congruential generator, whose high bits are the most random.
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let names = ["host=web-", "GET /orders/", "status=ok ms=", "user agent=client/"];
         format!("{}{} ", names[(state >> 62) as usize], (state >> 32) % 1000).into_bytes()
@@ -138,13 +140,14 @@ fn blocks(codec: Codec, body: &[u8]) -> Vec<Vec<u8>> {
 /// Returns a function that decompresses one block and reports whether it succeeded.
 fn bare_decoder(codec: Codec) -> impl FnMut(&[u8]) -> bool {
     let mut output = vec![0; ROUND_BYTES as usize];
-    let mut inflate = flate2::Decompress::new(false);
+    let has_zlib_header = false;
+    let mut inflate = flate2::Decompress::new(has_zlib_header);
     let mut zstd = zstd::zstd_safe::DCtx::create();
 
     move |block| match codec {
         Codec::None => true,
         Codec::Gzip => {
-            inflate.reset(false);
+            inflate.reset(has_zlib_header);
             inflate.decompress(block, &mut output, flate2::FlushDecompress::Finish).is_ok()
         }
         Codec::Snappy => snap::raw::Decoder::new().decompress(block, &mut output).is_ok(),

@@ -115,6 +115,7 @@ impl Prefetcher {
         let rest = segment_bytes.saturating_sub(position);
         let bytes = rest.min(WINDOW_BYTES.into()).max(plan.length.into());
         let in_flight = self.prefetching_bytes;
+        // A prefetch that exceeds the limit by itself must still be able to run.
         if in_flight > 0 && in_flight + bytes > COLD_IN_FLIGHT_BYTES_MAX {
             return false;
         }

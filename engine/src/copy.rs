@@ -295,6 +295,7 @@ impl DirectoryCopy {
             return None;
         }
 
+        // A recently modified file may change again and keep its time, so that time is not stored.
         let is_settled = entry.modified_ms.saturating_add(TIMESTAMP_RESOLUTION_MS) < self.listed_ms;
         let modified_ms = is_settled.then_some(entry.modified_ms);
         let name = entry.name.clone();

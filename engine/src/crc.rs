@@ -62,6 +62,7 @@ const ONE: u32 = 1 << 31;
 /// `POWERS[k][d]` is x^(8 * d * 256^k) modulo P.
 static POWERS: [[u32; 256]; 8] = powers();
 
+/// Builds the tables whose entry `[k][d]` advances a CRC by `d * 256^k` zero bytes.
 const fn powers() -> [[u32; 256]; 8] {
     let mut tables = [[0; 256]; 8];
     // Multiplying by x^8 advances by one byte.

@@ -208,6 +208,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
+    /// Splits the completion of a file operation or a computation. Returns `None` for any other.
     pub(crate) fn of<M>(completion: Completion<M>) -> Option<(Token, Self)> {
         match completion {
             Completion::Opened { token, result } => Some((token, Self::Opened(result))),

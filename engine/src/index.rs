@@ -125,6 +125,7 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
 
         let flushed: Vec<u8> = self.tail.drain(..bytes as usize).collect();
         if self.tail.is_empty() {
+            // This frees the capacity that `drain` keeps.
             self.tail = Vec::new();
         }
 

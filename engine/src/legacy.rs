@@ -71,6 +71,7 @@ pub(crate) fn later_format(bytes: &[u8]) -> Option<i8> {
     (magic > MAGIC && magic <= FORMAT_MAX).then_some(magic)
 }
 
+/// Describes a message of format 0 or 1 as the header of a batch with one record.
 fn message_header(bytes: &[u8], magic: u8) -> Result<BatchHeader, BatchError> {
     let bytes_min = MESSAGE_BYTES_MIN[usize::from(magic)];
     let short = BatchError::Short { bytes: bytes.len() };

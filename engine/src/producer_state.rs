@@ -326,6 +326,7 @@ impl ProducerState {
             return Ok(Admission::Append);
         }
         let Some(entry) = self.producers.get(&producer_id) else {
+            // An unknown producer may start at any sequence, but must not skip a rejected batch.
             return self.check_refused(header).map(|()| Admission::Append);
         };
 
@@ -455,6 +456,7 @@ impl ProducerState {
         if !producer_id.is_some() {
             return None;
         }
+        // This special marker makes the log forget all producers without an open transaction.
         if producer_id == ProducerId::RESET {
             self.producers.retain(|_, entry| entry.txn_first_offset.is_some());
             return None;

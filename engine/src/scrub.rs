@@ -104,6 +104,8 @@ impl Scrub {
                 && header.base_offset < self.segment.end
                 && header.next_offset() <= self.segment.end;
             if !is_in_order && !is_message(view.bytes) {
+                // No CRC covers a base offset, so a previous batch that skipped offsets is suspect
+                // too.
                 let from = self.gap.unwrap_or(self.next);
                 return Err(Damage { from, reason: "an invalid offset" });
             }
@@ -182,6 +184,8 @@ impl Repair {
             offset = header.next_offset();
 
             let next_base = batches.peek().map_or(offset, |next| next.header.base_offset);
+            // The patch may end here if the segment ends, or continues with the replica's next
+            // batch.
             let is_aligned = if length as u64 == room {
                 next_base >= self.segment.end
             } else {

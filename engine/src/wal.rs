@@ -223,6 +223,7 @@ impl Wal {
     ) -> bool {
         let bytes = bytes_of(chunks);
         let is_open = self.phase == Phase::Open;
+        // The other half is free once the header no longer names an older generation.
         let is_other_free = self.generation == self.header.oldest;
         if is_open && is_other_free && self.used_bytes > 0 && !self.has_room_for(bytes) {
             self.switch_halves();

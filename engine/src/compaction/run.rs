@@ -517,6 +517,7 @@ impl Compaction {
         if consumed.end == ChunkEnd::Full {
             // The map is full, so the rest of the segment is left for the next round.
             if let (Some(source), Some(keys)) = (&mut self.source, &self.keys) {
+                // This makes `continue_mapping` treat the segment as fully read.
                 source.bytes = source.position;
                 self.end = keys.end_offset();
             }

@@ -49,6 +49,7 @@ pub(super) fn decompress(
 pub(super) fn compress(plain: &[u8]) -> Result<Vec<u8>, CompressionError> {
     let mut compressed = Vec::with_capacity(STREAM_HEADER_BYTES + plain.len() / 2);
     compressed.extend_from_slice(&MAGIC);
+    // The header has the version and then the oldest compatible version.
     compressed.extend_from_slice(&VERSION);
     compressed.extend_from_slice(&VERSION);
 

@@ -38,6 +38,7 @@ impl Log {
         };
 
         let is_busy = segment.is_loading || segment.is_flushing;
+        // The time index goes first, so that after a crash the offset index is never ahead of it.
         let kind = if segment.time_index.unflushed_bytes() > 0 || segment.is_index_unsynced {
             IndexKind::Time
         } else if segment.offset_index.unflushed_bytes() > 0 {
@@ -195,6 +196,7 @@ impl IndexFlush {
         ops.push(Op::Write { token, file, position: u64::from(position), chunks });
     }
 
+    /// Continues after the write of an index. After an error, its entries wait for a later flush.
     pub(crate) fn on_written<M>(
         self,
         log: &mut Log,

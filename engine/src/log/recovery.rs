@@ -489,13 +489,16 @@ impl Recovery {
         self.begin_scan(log, ops)
     }
 
-    /// Replaces the first segment's producer snapshot, which could not be written, with what a
-    /// later state knows about the deleted segments. The later snapshots are about to be removed.
+    /// Derives the producer state at the first segment's base offset, which has no snapshot, from
+    /// the state before the log was truncated. The result is stored as that snapshot, because the
+    /// earlier records are deleted and the later snapshots are about to be removed.
     fn salvage_producers<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
         let first = log.segments[0].base_offset;
-        let keeps_start = first.max(log.offsets.log_start()) <= self.producers_limit;
+        // The limit is the log's new end. A log that now ends below its start no longer continues
+        // the earlier batches, so its producers are forgotten.
+        let end_reaches_start = first.max(log.offsets.log_start()) <= self.producers_limit;
         log.producers = match &self.previous.producers {
-            Some(later) if keeps_start => later.before(first),
+            Some(later) if end_reaches_start => later.before(first),
             Some(_) | None => ProducerState::default(),
         };
 

@@ -391,6 +391,7 @@ impl Log {
         self.spec.dir.with_file_name(format!("{kept}{suffix}"))
     }
 
+    /// Fails all pending work, and starts renaming the directory to a name that ends in `suffix`.
     fn begin_deletion<M>(&mut self, suffix: &str, ops: &mut Vec<Op<M>>) {
         if matches!(self.phase, Phase::Deleting | Phase::Deleted) {
             return;

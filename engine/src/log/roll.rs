@@ -152,6 +152,7 @@ impl Log {
         self.maybe_reserve(now, ops);
 
         let relies_on_wal = !self.has_synced(self.offsets.log_end());
+        // The write-ahead log's next sync queues behind each writeback, which must then be small.
         let window_max = if relies_on_wal { WAL_WRITEBACK_BYTES } else { u32::MAX };
         let window = u64::from(self.spec.config.writeback_bytes.min(window_max));
         self.pacing.maybe_write_back(self.segments.active(), window, ops);
@@ -185,6 +186,7 @@ impl Log {
             0 => reserve_window(active.bytes),
             bytes => bytes,
         };
+        // By default, a small segment preallocates only in order to hold writes in memory.
         let is_due = (!is_small || wants_to_hold || fixed_window > 0)
             && active.reservation.end() < limit
             && active.reservation.end() < active.bytes + window / 2;

@@ -101,6 +101,7 @@ impl Log {
         match (end_txn(header, Some(&batch.bytes)), batch.producer_rules) {
             (Some(marker), rules) => {
                 self.producers.check_marker(header, marker)?;
+                // A retry of an epoch-bumping marker must not end a newer transaction.
                 if rules == ProducerRules::EpochBump {
                     self.producers.check_raised(header)?;
                 }

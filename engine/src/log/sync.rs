@@ -43,6 +43,7 @@ impl Log {
         if self.sync_marker.has_deferred() && self.ensure_sync_marker(ops) {
             self.sync_deferred(ops);
         }
+        // The kernel may report a failure to only one of two concurrent syncs of a file.
         if self.is_syncing_truncation() {
             return;
         }

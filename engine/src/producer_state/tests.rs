@@ -63,8 +63,9 @@ impl Log {
         epoch: i16,
         outcome: TxnOutcome,
     ) -> Option<CompletedTxn> {
+        let control_and_transactional = 0b11_0000;
         let header = BatchHeader {
-            attributes: 0b11_0000,
+            attributes: control_and_transactional,
             base_offset: Offset(self.end),
             ..batch(producer_id, epoch, -1, 1)
         };

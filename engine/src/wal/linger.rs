@@ -106,6 +106,7 @@ impl Linger {
         // are too many for a wait to collect.
         let was_productive =
             self.sent.has_grown.map(|has_grown| has_grown && self.bytes <= self.sent.bytes / 3);
+        // After each useless wait, exponentially more groups are sent without waiting.
         match was_productive {
             Some(true) => self.backoff /= 2,
             Some(false) => {

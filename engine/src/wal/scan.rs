@@ -163,6 +163,7 @@ impl Scanner {
             return;
         };
 
+        // Every group of this generation has these bytes in its header.
         self.mark = (u128::from(self.header.salt) << 64 | u128::from(generation)).to_be_bytes();
         self.position = self.header.start_of(generation).min(self.file_bytes);
         self.end = self.position.saturating_add(self.header.half_bytes).min(self.file_bytes);

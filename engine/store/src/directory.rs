@@ -37,6 +37,7 @@ impl Directory {
         })
     }
 
+    /// Performs a request on the files. An unfinished object is named `<key>~<upload id>`.
     fn perform(&self, key: &str, action: StoreAction) -> io::Result<StoreResponse> {
         let path = self.root.join(key);
         let upload_path = |upload: &str| self.root.join(format!("{key}~{upload}"));

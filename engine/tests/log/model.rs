@@ -75,6 +75,7 @@ impl Model {
     }
 }
 
+/// Runs random appends, reads, faults and restarts, and checks that no acknowledged batch is lost.
 fn run_workload(seed: u64) {
     let mut rng = Rng::new(seed);
     let config = random_config(&mut rng);

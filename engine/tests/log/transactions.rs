@@ -113,6 +113,8 @@ fn committed_from(rig: &mut Rig, start: i64, bytes_max: u32) -> Vec<(i64, String
     entries.map(|entry| (entry.offset, entry.key)).collect()
 }
 
+/// Checks that committed reads of Kafka's log return what Kafka did, from every start offset. The
+/// log has 60 offsets and 24 visible records, and a transaction is open at offset 56.
 fn check_against_kafka(rig: &mut Rig) {
     assert_eq!(rig.log.last_stable_offset(), Offset(56));
     assert_eq!(rig.log.high_watermark(), Offset(60));

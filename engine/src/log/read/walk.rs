@@ -116,6 +116,8 @@ impl Job {
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         let segment = &log.segments[index];
+        // The read has its first batch and has not met its limit, so it extends to the segment's
+        // end.
         if let (Goal::Read(request), Some(first_batch)) = (self.goal, walk.first_batch) {
             let end = segment.readable_end(first_batch.position);
             return self.plan_read(log, request, index, first_batch, end, ops);

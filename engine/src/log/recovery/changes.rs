@@ -67,6 +67,7 @@ impl Recovery {
 
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let last = checkpoint.segments.last().map(|last| (Offset(last.base_offset), last.bytes));
+        // The checkpoint's end offset is still valid if the last segment is unchanged.
         if logs(entries).next_back() == last {
             self.recovery_point = Offset(checkpoint.written);
         } else {
@@ -81,6 +82,7 @@ impl Recovery {
     pub(super) fn detect_shortened_log(&mut self, entries: &[DirEntry]) {
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let Some(last) = checkpoint.segments.last().filter(|last| last.bytes > 0) else { return };
+        // Unsynced bytes are guaranteed only within one boot, and only if no fsync may have failed.
         let expected_bytes = if self.opening.is_same_boot && !self.is_sync_pending {
             last.bytes
         } else if checkpoint.recovery_point > last.base_offset {

@@ -70,6 +70,7 @@ impl Recovery {
     fn start_rule(&self, log: &Log) -> StartRule {
         // A tiered log removes its first segments before their indexes when it skips ahead.
         let is_ambiguous = self.is_tiered && !self.previous.inventory.is_exact;
+        // With this delay, a checkpoint records a deletion before the `.deleted` files are gone.
         let keeps_deleted = log.spec.config.file_delete_delay_ms >= DELETE_DELAY_MS_MIN;
         if !self.opening.guards_start || is_ambiguous {
             StartRule::Removable

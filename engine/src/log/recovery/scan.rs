@@ -243,6 +243,7 @@ impl Scanner {
         }
 
         let holes = if scope == Scope::All { None } else { Some(Holes::from(from)) };
+        // A seemingly torn batch really ends where a running CRC, from 0, matches its stored one.
         let crcs = match (scope, self.torn) {
             (Scope::WholeBatch, Some(torn)) if reason == TruncationReason::Torn => {
                 Some((torn.crc, 0))
@@ -434,6 +435,7 @@ impl Scanner {
         let next = header.base_offset;
         self.report_crc_mismatches(next, on_batch);
 
+        // Skipped offsets may mean a corrupt base offset, which only the next batch can reveal.
         let is_jump = self.knows_next_offset && next > self.next_offset;
         self.jump = is_jump.then_some((position, self.next_offset));
         self.knows_next_offset = true;

@@ -41,6 +41,7 @@ impl Holes {
                 usize::try_from(SECTOR_BYTES - self.at % SECTOR_BYTES).expect("a sector is small");
             let (part, tail) = rest.split_at(left.min(rest.len()));
             let zeros = part.iter().rev().take_while(|byte| **byte == 0).count();
+            // The earlier run of trailing zeros continues only if this part has nothing else.
             let before = if zeros == part.len() { self.zeros } else { 0 };
             self.zeros = before + zeros as u64;
             self.at += part.len() as u64;

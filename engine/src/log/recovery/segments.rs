@@ -165,6 +165,8 @@ impl Recovery {
         }
     }
 
+    /// Handles the next part of the segment being scanned. After a failed fsync, its pages may be
+    /// clean in the cache but absent from the disk.
     pub(super) fn on_bytes<M>(
         &mut self,
         log: &mut Log,

@@ -35,6 +35,7 @@ impl Recovery {
             let files = entries.iter().filter(|entry| !entry.is_dir);
             files.filter_map(|entry| Some((entry, parse_file_name(&entry.name)?)))
         };
+        // A `.swap` file at or after the first `.cleaned` file is incomplete, and is removed.
         let cleaned = parsed().filter(|(_, (_, suffix))| suffix.ends_with(CLEANED_SUFFIX));
         let unfinished_from = cleaned.map(|(_, (base, _))| base).min().unwrap_or(Offset(i64::MAX));
 
@@ -122,6 +123,7 @@ impl Recovery {
         self.scan_swap(log, ops)
     }
 
+    /// Scans the next part of a `.swap` file, and collects its markers for `on_swap_txn_index`.
     pub(super) fn on_swap_bytes<M>(
         &mut self,
         log: &mut Log,

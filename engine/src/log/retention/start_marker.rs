@@ -67,6 +67,7 @@ impl StartMarker {
         result.ok()?;
 
         let previous = std::mem::replace(&mut self.stored, base);
+        // Offset 0 means that no marker was stored.
         (previous != base && previous > Offset(0)).then_some(previous)
     }
 }

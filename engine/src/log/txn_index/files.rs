@@ -361,8 +361,8 @@ impl Log {
             LoadState::Loaded | LoadState::Unloaded => Box::default(),
         };
 
-        // A lack of file descriptors or memory never fails a log, and an immediate retry would spin.
-        // The waiting appends fail instead, and the log accepts new ones after a delay.
+        // A lack of file descriptors or memory never fails a log, and an immediate retry would
+        // spin. The waiting appends fail instead, and the log accepts new ones after a delay.
         if is_exhausted(error) && failed_load.blocks_write && self.accepts_writes() {
             self.on_storage_error(now, error, "reading a .txnindex", ops);
         } else {

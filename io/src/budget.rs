@@ -146,6 +146,7 @@ impl Budget {
             }
 
             queue.remove(number);
+            // Grants alternate between the oldest waiter and the latest new one.
             queue.prefers_new = !queue.prefers_new;
             queue.wakeups.extend(waiter);
             self.0.used.fetch_add(bytes, Ordering::Relaxed);

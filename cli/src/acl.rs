@@ -301,6 +301,7 @@ impl Remove {
 
         let mut cluster = self.common.connect()?;
         if self.all {
+            // This warns of each entry that is about to be removed.
             crate::irreversible::list_acls(&cluster, &self.user, self.deny);
         }
 

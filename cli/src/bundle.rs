@@ -209,6 +209,7 @@ fn acls(cluster: &mut Cluster) -> Outcome<Value> {
     }
 }
 
+/// Returns the settings that each topic overrides, by topic name.
 fn topic_settings(cluster: &mut Cluster) -> Outcome<Value> {
     let metadata = cluster.metadata(None)?;
     let topics = config::of_topics(cluster, &metadata, None)?.into_iter();
@@ -272,6 +273,7 @@ impl Contents {
         for (name, page) in pages {
             self.add(
                 &name,
+                // A page that is not valid JSON is stored as text.
                 page.wait().as_deref().map(|text| text.parse().unwrap_or_else(|_| text.into())),
             );
         }

@@ -182,6 +182,7 @@ impl Config {
                 known.prepare(&mut set.pairs);
 
                 let mut cluster = set.common.connect()?;
+                // This warns if the change can delete records.
                 crate::irreversible::list_settings(&cluster, &resource, &set.pairs, &[]);
                 change(&mut cluster, &resource, &set.pairs, &[])?;
 

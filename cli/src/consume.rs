@@ -165,6 +165,7 @@ fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
         let mut first_signal_at = None;
         while wait_stop_signal().is_ok() {
             flag.store(true, Ordering::Relaxed);
+            // Signals in quick succession count as one, because `timeout` sends two.
             if first_signal_at.get_or_insert_with(Instant::now).elapsed() > SAME_SIGNAL {
                 std::process::exit(1);
             }

@@ -176,8 +176,8 @@ fn batch_row(position: u64, view: &BatchView<'_>) -> Vec<Value> {
     };
     let codec =
         header.codec().map_or_else(|id| format!("codec {id}"), |codec| codec.name().to_owned());
-    let is_stamped = header.producer_id.is_some();
-    let stamp = |value: i64| if is_stamped { json!(value) } else { Value::Null };
+    let has_producer = header.producer_id.is_some();
+    let producer_cell = |value: i64| if has_producer { json!(value) } else { Value::Null };
 
     vec![
         json!(position),
@@ -187,8 +187,8 @@ fn batch_row(position: u64, view: &BatchView<'_>) -> Vec<Value> {
         json!(view.bytes.len()),
         json!(codec),
         json!(header.max_timestamp),
-        stamp(header.producer_id.0),
-        stamp(header.base_sequence.into()),
+        producer_cell(header.producer_id.0),
+        producer_cell(header.base_sequence.into()),
         json!(kind),
         json!(if view.has_valid_crc() { "right" } else { "WRONG" }),
     ]

@@ -183,6 +183,7 @@ impl Mirror {
                     let partitions = describe(&mut cluster, &name)?.partitions;
                     let topics: BTreeSet<_> =
                         partitions.into_iter().map(|(topic, ..)| topic).collect();
+                    // This warns of the records that the deletion loses.
                     irreversible::list_topics(&cluster, &Vec::from_iter(topics));
                 }
 
@@ -326,10 +327,10 @@ impl Promote {
         if !self.force {
             check_promotable(&before)?;
         }
-        let listed = self.list_losses(&mut cluster, before.clone())?;
+        let listed_losses = self.list_losses(&mut cluster, before.clone())?;
 
         call(&mut cluster, name, if self.force { Action::ForcePromote } else { Action::Promote })?;
-        let Err(error) = self.wait(&mut cluster, name, listed) else {
+        let Err(error) = self.wait(&mut cluster, name, listed_losses) else {
             return confirm(&self.selection.common, name, "promoted");
         };
 

@@ -82,6 +82,8 @@ impl KnownSettings {
         base_names(name).find_map(|base| find_key(self.keys, base))
     }
 
+    /// Returns the known setting that an unknown `name` probably means, with any listener prefix
+    /// kept.
     fn suggestion(self, name: &str) -> Option<String> {
         // Many topic settings differ from their broker-wide defaults only in this prefix.
         let counterpart =

@@ -182,6 +182,7 @@ impl Create {
         let mut cluster = self.common.connect()?;
         let response = cluster.bootstrap.call(&request)?;
 
+        // A replication factor of -1 means that the broker chose it.
         // The topics exist now, so a failure to list the brokers only omits the warning.
         if self.replication_factor == -1 && cluster.running().is_ok() {
             for created in response.topics.iter().filter(|topic| topic.replication_factor == 1) {
@@ -426,6 +427,7 @@ impl Alter {
         }
         if !(self.set.is_empty() && self.unset.is_empty()) {
             let resource = Resource::topic(name);
+            // This warns if the change can delete records.
             crate::irreversible::list_settings(&cluster, &resource, &self.set, &self.unset);
             config::change(&mut cluster, &resource, &self.set, &self.unset)?;
             changed.extend(self.set.iter().map(|(key, value)| format!("{key}={value}")));
@@ -471,14 +473,18 @@ impl Delete {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let version = cluster.bootstrap.versions().of::<DeleteTopicsRequest>(i16::MAX)?;
-        let by_state = version >= DELETE_STATES_FROM;
+        let uses_topic_structs = version >= DELETE_STATES_FROM;
         let state = |name: &String| DeleteTopicState {
             name: Some(name.clone()),
             ..DeleteTopicState::default()
         };
         let request = DeleteTopicsRequest {
-            topics: if by_state { self.names.iter().map(state).collect() } else { Vec::new() },
-            topic_names: if by_state { Vec::new() } else { self.names.clone() },
+            topics: if uses_topic_structs {
+                self.names.iter().map(state).collect()
+            } else {
+                Vec::new()
+            },
+            topic_names: if uses_topic_structs { Vec::new() } else { self.names.clone() },
             timeout_ms: TIMEOUT_MS,
         };
 

@@ -205,6 +205,8 @@ fn run_apply(target: &Target, journal: &Path, is_confirmed: bool) -> Result<(), 
     ))
 }
 
+/// Measures the recommended changes and the kernel parameters in `tries`, each with `pairs` pairs
+/// of runs. It leaves out settings of the systemd unit, which cannot change at run time.
 fn run_verify(
     target: &Target,
     journal: &Path,

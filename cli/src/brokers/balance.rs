@@ -48,6 +48,7 @@ pub(super) fn balance(
     let were_drained = drained::update(&mut cluster, |ids| ids.retain(|id| !is_up(id)));
     were_drained.into_iter().filter(is_up).try_for_each(|id| votes::restore(&mut cluster, id))?;
 
+    // A quorum of two voters tolerates no failure, so it gets a third if one is available.
     if let Some(third) = votes::plan_third(&mut cluster, None) {
         votes::add_third(output, &mut cluster, &third)?;
     }
@@ -140,7 +141,8 @@ pub(super) fn drain(common: &Common, broker: i32, execution: Execution) -> Resul
         ));
     }
 
-    // This comes first, because a new controller does not know the observers at once.
+    // If only two voters would remain, a third is added. It is chosen before the removal, which may
+    // elect a new controller that does not know the observers yet.
     let third = votes::plan_third(&mut cluster, Some(broker));
     if let Some(voter_change) = voter_change {
         voter_change.show_or_apply(common, &mut cluster, execution.execute)?;

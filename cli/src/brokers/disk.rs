@@ -242,6 +242,7 @@ impl Disks {
     }
 }
 
+/// Asks the broker to start the moves, and does not wait for them.
 fn request(client: &mut Client, moves: &[Move]) -> Result<(), CliError> {
     let mut dirs: BTreeMap<String, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
     for Move { replica: TopicPartition { topic, index }, to, .. } in moves {

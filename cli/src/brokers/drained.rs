@@ -42,6 +42,7 @@ pub(crate) fn exclude(cluster: &mut Cluster, hosts: &mut [Host]) {
     }
 }
 
+/// Returns the ids of the brokers that the cluster-wide setting marks as drained.
 pub(super) fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
     let resource = DescribeConfigsResource {
         resource_type: ResourceType::Broker.id(),

@@ -59,6 +59,7 @@ impl Measurements {
         {
             measurements.dirs.insert(broker, dirs);
             for TopicReport { topic_id, replicas, .. } in topics {
+                // The traffic of a partition is taken only from its leader.
                 let led = replicas.iter().filter_map(|replica| {
                     let name = *leaders.get(&(broker, topic_id, replica.index))?;
                     let rate = replica.bytes_in_rate.saturating_add(replica.bytes_out_rate);
@@ -71,6 +72,8 @@ impl Measurements {
     }
 }
 
+/// Returns a broker's online log directories and its traffic report, or `None` if it cannot
+/// describe the directories.
 fn query(broker: i32, mut client: Client) -> Option<Response> {
     let mut dirs = log_dirs(&mut client, None).ok()?;
     dirs.retain(|dir| dir.error_code == 0);

@@ -142,6 +142,8 @@ struct Model<'a> {
 }
 
 impl<'a> Model<'a> {
+    /// Builds the planner's view of the cluster. Its partitions have the same indexes as the sorted
+    /// assignments, and its topics are numbered in that order.
     fn new(hosts: &[Host], assignments: &'a [Assignment], measurements: &Measurements) -> Self {
         let mut assignments: Vec<_> = assignments.iter().collect();
         assignments.sort_by_key(|assignment| (&assignment.topic, assignment.partition));
@@ -219,6 +221,7 @@ impl<'a> Model<'a> {
         stored
     }
 
+    /// Runs the planner, and returns its moves with each broker's load before and after them.
     fn propose(mut self, scope: Scope, replicas_min: usize) -> Proposal {
         let goal = Goal { scope, replicas_min, is_manual: true };
         let plan = millrace_balance::plan(&self.cluster, goal);

@@ -54,6 +54,8 @@ impl Throttle {
                 throttle.replace(cluster, Resource::topic(topic), name, |before| {
                     list.extend(before.split_terminator(',').map(|entry| entry.trim().to_owned()));
                     let text = Vec::from_iter(list).join(",");
+                    // `*` throttles all replicas. It also replaces a list that is too long for a
+                    // setting.
                     if text.contains('*') || text.len() > LIST_BYTES_MAX {
                         "*".to_owned()
                     } else {

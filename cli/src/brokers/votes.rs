@@ -38,6 +38,7 @@ pub(super) fn plan_removal(cluster: &mut Cluster, voter: i32) -> Result<Option<R
     };
 
     let brokers = cluster.bootstrap.describe_cluster()?.brokers;
+    // This returns `None` for a node that is not a registered broker.
     let is_fenced =
         |id| brokers.iter().find(|broker| broker.broker_id == id).map(|broker| broker.is_fenced);
     let others: Vec<_> = quorum
@@ -158,10 +159,11 @@ fn choose_third(
     let mut voters = quorum.current_voters;
     voters.retain(|voter| Some(voter.replica_id) != leaving);
 
-    // No broker joins dedicated controllers, or voters that controller.quorum.voters fixes.
-    let is_open =
+    // A broker may be added only if a voter is an eligible broker too, and has a directory id. The
+    // voters that controller.quorum.voters fixes have none.
+    let accepts_brokers =
         voters.iter().any(|voter| stays(voter) && voter.replica_directory_id != Uuid::ZERO);
-    if voters.len() != 2 || !is_open {
+    if voters.len() != 2 || !accepts_brokers {
         return None;
     }
     let candidates = quorum.observers.into_iter().filter(|observer| {

@@ -82,7 +82,8 @@ impl Membership {
             for count in (0..HEARTBEATS_PER_REFRESH).cycle() {
                 std::thread::sleep(INTERVAL);
                 let Some(session) = weak.upgrade() else { break };
-                Self(session).lock().tick(count == 0);
+                let is_refresh = count == 0;
+                Self(session).lock().tick(is_refresh);
             }
         });
         Self(session)
@@ -167,6 +168,7 @@ impl Session {
 
     /// Commits and sends a heartbeat. With `is_refresh`, it also checks for new partitions.
     fn tick(&mut self, is_refresh: bool) {
+        // There is nothing to send until the coordinator has assigned a member id.
         if !self.member.is_known() {
             return;
         }
@@ -183,6 +185,7 @@ impl Session {
                 self.must_join = true;
             } else if !error.is_retriable() {
                 self.must_join = true;
+                // The next call of `Membership::join` returns this error to the reader.
                 self.failure = Some(error);
             }
         }

@@ -59,6 +59,7 @@ pub(super) struct Range {
 }
 
 impl Range {
+    /// Resolves `--from` and `--until` to offsets in the `wanted` partitions that are available.
     pub(super) fn find(
         options: &Consume,
         cluster: &mut Cluster,

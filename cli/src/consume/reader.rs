@@ -123,6 +123,7 @@ impl<'a> Reader<'a> {
                 options.partition.clone()
             };
             if options.follow {
+                // `run` finds these positions, and retries those that are unavailable.
                 self.unpositioned.push(((*name).to_owned(), wanted));
                 continue;
             }
@@ -147,6 +148,7 @@ impl<'a> Reader<'a> {
         Self { group: Some(group), is_stopped, ..self }.run()
     }
 
+    /// Reads and prints until the reader is done. With `--follow`, it retries without a time limit.
     fn run(mut self) -> Result<(), CliError> {
         let mut outage = Outage::default();
         while !self.is_done() {
@@ -161,6 +163,7 @@ impl<'a> Reader<'a> {
                 }
                 Err(error) => {
                     outage.pause(&error);
+                    // The leaders may have changed, so the next round refreshes them.
                     self.refreshed_at = None;
                 }
             }
@@ -484,6 +487,7 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
+    /// Formats a record into the buffer, and flushes it if it is full or `--max` is reached.
     fn print(&mut self, key: Key<'a>, record: &LogRecord<'_>) {
         let (name, index) = key;
         self.remaining -= 1;
@@ -514,11 +518,13 @@ impl<'a> Reader<'a> {
                 offsets.into_iter().map(|((name, index), offset)| (name, index, offset)),
             );
             if self.assigned_at.is_some() && group.must_join() {
+                // The next round rejoins the group.
                 self.assigned_at = None;
             }
         }
 
         if written.is_err() || self.is_stopped.load(Ordering::Relaxed) {
+            // This stops the reader.
             self.remaining = 0;
             self.failure = written.err().or(self.failure.take());
         }
@@ -527,7 +533,8 @@ impl<'a> Reader<'a> {
     /// Refreshes the leaders. With `--follow`, it also tracks new partitions and deleted or recreated topics.
     fn refresh(&mut self) -> Result<(), CliError> {
         let options = self.options;
-        let takes_all = options.follow && options.partition.is_empty() && self.group.is_none();
+        let follows_all_partitions =
+            options.follow && options.partition.is_empty() && self.group.is_none();
         let response = self.cluster.metadata(Some(&options.topics))?;
         let mut refreshed: BTreeMap<_, _> = response
             .topics
@@ -556,20 +563,23 @@ impl<'a> Reader<'a> {
                     return Err(CliError::refused(message));
                 }
                 output::warn(&message);
-                if takes_all {
+                if follows_all_partitions {
                     // The new topic may have fewer partitions. They are added below.
                     self.positions.retain(|(other, _), _| *other != name);
                 }
                 self.positions
                     .range_mut((name, 0)..=(name, i32::MAX))
                     .for_each(|(_, position)| position.next = 0);
+                // All its partitions now count as added, so `--from` does not apply to them.
                 topic.initial_count = 0;
             }
 
             for partition in &metadata.partitions {
                 let entry = self.positions.entry((name, partition.partition_index));
                 let entry = entry.and_modify(|position| position.leader = partition.leader_id);
-                if takes_all && partition.partition_index as usize >= topic.initial_count {
+                if follows_all_partitions
+                    && partition.partition_index as usize >= topic.initial_count
+                {
                     entry.or_insert_with(|| Position::of_added(partition.leader_id));
                 }
             }

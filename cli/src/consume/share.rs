@@ -86,6 +86,7 @@ impl Worker<'_> {
         let mut result =
             if self.heartbeat_at <= Instant::now() { self.heartbeat() } else { Ok(()) };
         if result.is_ok() && self.sessions.is_empty() {
+            // Nothing is assigned yet. An early heartbeat checks for an assignment again.
             std::thread::sleep(JOIN_INTERVAL);
             self.heartbeat_at = Instant::now();
         }

@@ -21,7 +21,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_deref();
     let has_racks = cluster.brokers.keys().filter_map(rack).collect::<BTreeSet<_>>().len() > 1;
     let has_several_nodes = cluster.has_several_nodes();
-    let mut reported = BTreeSet::new();
+    let mut reported_topics = BTreeSet::new();
 
     // The text shows only the first subjects, so the users' topics come first.
     let mut partitions: Vec<_> = cluster.partitions.iter().collect();
@@ -52,7 +52,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
             report.add(check, subject);
         }
         if let Some(check) = state.redundancy(has_several_nodes)
-            && reported.insert(topic)
+            && reported_topics.insert(topic)
         {
             report.add(check, topic);
         }
@@ -62,6 +62,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
     }
 }
 
+/// Reports moves to brokers that are down, and throttles that remain although nothing is moving.
 pub(super) fn moves(report: &mut Report, cluster: &ClusterState) {
     let dependent = [Check::MoveBlocked, Check::ThrottleLeft];
     let Some(moves) = report.require("moves", &dependent, &cluster.moves) else { return };
@@ -90,6 +91,7 @@ pub(super) fn transactions(report: &mut Report, cluster: &ClusterState, before_m
     for transaction in open.into_iter().flatten() {
         let OpenTransaction { partition: TopicPartition { topic, index }, producer, tracked } =
             transaction;
+        // A transaction is hanging if no coordinator tracks it.
         let (check, owner, since) = match tracked {
             Some((id, since)) => (Check::LongTransaction, format!("transactional id {id}"), *since),
             None => (
@@ -109,6 +111,7 @@ pub(super) fn transactions(report: &mut Report, cluster: &ClusterState, before_m
     }
 }
 
+/// Reports the groups that are rebalancing.
 pub(super) fn groups(report: &mut Report, cluster: &ClusterState) {
     for (id, broker) in cluster.brokers.iter().filter(|(_, broker)| cluster.reaches(broker)) {
         let groups = report.require(

@@ -69,7 +69,8 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
                     add_finding(report, health.node_id, finding);
                 }
 
-                // The certificates that this connection has shown are checked with their names.
+                // `nodes::brokers` reports the certificates that this connection has shown, so only
+                // the expiry of another one is reported here.
                 let expiry_ms = health.certificate_expiry_ms;
                 let mut shown = broker.identity.iter().flat_map(|identity| &identity.certificates);
                 if let Some(check) = rules::certificate(expiry_ms, now_ms)

@@ -114,6 +114,7 @@ pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) 
     }
 }
 
+/// Reports a log directory that is offline or short of space.
 fn disk(report: &mut Report, broker: i32, dir: &DescribeLogDirsResult) {
     let subject = format!("{} of broker {broker}", dir.log_dir);
     if dir.error_code != 0 {
@@ -136,6 +137,7 @@ fn disk(report: &mut Report, broker: i32, dir: &DescribeLogDirsResult) {
     );
 }
 
+/// Reports a missing controller, voters that have stopped fetching, and too few voters.
 pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
     // A controller that lists its reassignments is active, even if the cluster hides its quorum.
     if let (Err(error), Err(_)) = (&cluster.quorum, &cluster.moves)

@@ -78,6 +78,7 @@ impl Probe {
         })
     }
 
+    /// Runs `job` on its own thread. The timeout starts now, and its error names `address`.
     fn spawn<T: Send + 'static>(
         &self,
         address: &str,

@@ -76,6 +76,8 @@ pub(crate) struct Identity {
 }
 
 impl Snapshot {
+    /// Queries the admin ports and the bootstrap addresses concurrently, and then the cluster of
+    /// the first address that has returned metadata.
     pub(crate) fn take(probe: &Probe) -> Self {
         let metrics: Vec<_> =
             probe.admins.iter().map(|admin| probe.get(admin, "metrics")).collect();

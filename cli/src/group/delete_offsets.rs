@@ -30,6 +30,7 @@ impl DeleteOffsets {
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let indexes = indexes(&self.topic.resolve(&mut cluster)?);
+        // This warns of the offsets that the deletion loses.
         crate::irreversible::list_offsets(&cluster, &self.name, Some(self.topic.clone()));
 
         let group_id = self.name;

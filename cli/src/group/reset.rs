@@ -104,12 +104,12 @@ const COLUMNS: [&str; 5] = ["group", "topic", "partition", "committed", "new_off
 impl Reset {
     pub(super) fn run(&self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let plan = self.to.read_file(&self.names)?;
+        let file_offsets = self.to.read_file(&self.names)?;
 
         let mut rows = Vec::new();
         let mut failures = Failures::default();
         for name in &self.names {
-            match self.reset_one(&mut cluster, name, &plan) {
+            match self.reset_one(&mut cluster, name, &file_offsets) {
                 Ok(group_rows) => rows.extend(group_rows),
                 Err(error) => failures.record(error)?,
             }
@@ -217,7 +217,8 @@ impl Reset {
 
     fn show(&self, rows: Vec<Vec<Value>>) -> Result<(), CliError> {
         if self.export {
-            return output::data(csv(&rows, self.names.len() > 1).as_bytes());
+            let with_group = self.names.len() > 1;
+            return output::data(csv(&rows, with_group).as_bytes());
         }
         if self.common.output().is_json() {
             return output::json(&objects(&COLUMNS, rows));
@@ -415,7 +416,8 @@ fn duration_ms(text: &str) -> Result<i64, String> {
         let mut rest = part;
         for (unit, factor) in units {
             if let Some((number, after)) = rest.split_once(*unit) {
-                let unit_ms = scaled(number, *factor, *unit == 'S').ok_or_else(refuse)?;
+                let may_have_fraction = *unit == 'S';
+                let unit_ms = scaled(number, *factor, may_have_fraction).ok_or_else(refuse)?;
                 ms = ms.checked_add(unit_ms).ok_or_else(refuse)?;
                 rest = after;
             }

@@ -27,6 +27,7 @@ pub(super) struct Progress {
     pub lags: BTreeMap<TopicPartition, Option<i64>>,
 }
 
+/// Requests a share group's start offsets and lags from its coordinator `node`.
 pub(super) fn progress(
     cluster: &mut Cluster,
     node: i32,

@@ -98,6 +98,7 @@ impl Checkpoints {
 
         let losses = inventory.losses(&files, is_compacted, StartRule::Guarded);
         let mut missing: Vec<_> = losses.iter().map(|loss| loss.base..loss.end).collect();
+        // Without compaction, a gap between segments is a loss even if no checkpoint shows it.
         if missing.is_empty() && !is_compacted {
             // With a `.skip` file, the operator has accepted the loss.
             let is_given_up = |gap: &Range<Offset>| {
@@ -106,6 +107,7 @@ impl Checkpoints {
             missing.extend(gaps.between_segments.iter().filter(|gap| !is_given_up(gap)).cloned());
         }
 
+        // The checkpoint may also show that the log once extended beyond its present end.
         let last_base = files.list(LOG_SUFFIX, Offset(0)).next_back().map(|(base, _)| base);
         let end = gaps.end.max(last_base).unwrap_or_default();
         missing.extend(inventory.missing_after(end));

@@ -83,6 +83,7 @@ fn lacking_read(client: &mut Client, names: &[String]) -> Result<Vec<String>, Cl
     Ok(denied.map(|topic| format!("Read on topic {}", topic.topic)).collect())
 }
 
+/// Describes the missing DescribeConfigs permission of each topic that has this problem.
 fn lacking_describe_configs(
     client: &mut Client,
     names: &[String],
@@ -90,6 +91,7 @@ fn lacking_describe_configs(
     let resources = names.iter().map(|name| DescribeConfigsResource {
         resource_type: ResourceType::Topic.id(),
         resource_name: name.clone(),
+        // Only the error code matters, so one setting is enough.
         configuration_keys: Some(vec!["cleanup.policy".to_owned()]),
     });
     let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };

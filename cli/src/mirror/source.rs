@@ -31,6 +31,8 @@ impl Source {
             [("bootstrap.servers", "--from"), ("ssl.ca.location", "ssl.truststore.location")];
         properties.unsupported(&replaced).iter().for_each(|text| output::warn(text));
 
+        // The files and the security properties are also collected for the brokers, which make
+        // their own connections to the source.
         let mut stored = SourceSecurity::default();
         let mut load =
             |path: &str| std::fs::read(path).inspect(|bytes| stored.add_file(path, bytes));

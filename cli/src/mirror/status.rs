@@ -73,6 +73,7 @@ pub(super) fn show(output: Output, status: &Status) -> Result<(), CliError> {
     if output.is_json() {
         let mut value = output::objects(&SUMMARY, vec![summary(status)])[0].take();
         let mirror = &status.mirror;
+        // A count of zero is meaningful only once the groups were compared with the source's.
         let is_count_known = status.groups_copied > 0 || status.is_compared;
         for (name, field) in [
             ("exclude", json!(mirror.settings.exclude)),

@@ -68,6 +68,7 @@ impl Reassign {
         } else {
             select(&mut cluster, &self.partitions)?
         };
+        // With `--log-dir`, the replicas move between the directories of one broker.
         if let Some((broker, path)) = self.broker.zip(self.log_dir) {
             let output = self.common.output();
             let execute = self.execution.execute;

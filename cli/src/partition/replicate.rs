@@ -21,6 +21,7 @@ pub(super) fn plan(
 ) -> Result<Vec<Move>, CliError> {
     let mut placer = Placer::new(nodes(cluster)?);
     moves(&mut placer, partitions, factor).ok_or_else(|| {
+        // This counts the brokers that are open or nearly full.
         let count = placer.count(Availability::NearlyFull);
         CliError::refused(format!(
             "{factor} replicas need {factor} brokers, but the number available is {count}"

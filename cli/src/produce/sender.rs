@@ -148,6 +148,7 @@ impl<'a> Sender<'a> {
             tally: Tally::default(),
         };
 
+        // Idempotence requires acks=all.
         if options.acks == Acks::All {
             sender.id = sender.first_id()?;
         }

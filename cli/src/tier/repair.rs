@@ -38,6 +38,7 @@ struct Damaged {
 
 impl Repair {
     pub(super) fn run(&self) -> Result<(), CliError> {
+        // `--cluster-id` repairs only the object that names the store's cluster.
         if let Some(id) = self.cluster_id.clone() {
             if !(1..=255).contains(&id.len()) {
                 return Err(CliError::usage(

@@ -60,6 +60,7 @@ impl Session {
         items: Vec<I>,
         task: impl Fn(Io, I) -> F,
     ) -> Result<Vec<T>, CliError> {
+        // A new token owner separates these tasks from completions that a failed call has left.
         self.owner += 1;
         let seed = RandomState::new().hash_one(());
         let mut tasks = Tasks::new(self.owner, seed);

@@ -36,6 +36,7 @@ pub struct Trim {
 }
 
 impl Trim {
+    /// Plans to delete the records before `--before`, and does so with `--execute`.
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
         let name = &self.partitions.topic;

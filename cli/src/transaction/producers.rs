@@ -182,6 +182,7 @@ pub(super) fn abort_hanging(
         producer_id: producer.producer_id,
         // DescribeProducers reports the 16-bit epoch in a 32-bit field.
         producer_epoch: i16::try_from(producer.producer_epoch).unwrap_or(i16::MAX),
+        // False means abort.
         transaction_result: false,
         topics: vec![WritableTxnMarkerTopic {
             name: topic.clone(),

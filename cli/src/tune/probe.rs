@@ -18,6 +18,8 @@ use millrace_client::Security;
 /// This many requests are sent to `--peer`.
 const ROUND_TRIPS: usize = 100;
 
+/// Measures the disk of `directory`, the machine and any round trip to `peer`. It prints the
+/// results, and saves those of the disk and the machine for the broker.
 pub(super) fn run(
     directory: &Path,
     seconds: u64,

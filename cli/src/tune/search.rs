@@ -157,6 +157,7 @@ fn fragment(result: &SearchResult, batches: &[(u32, f64)], workload: Workload) -
         let _ = writeln!(text, "# {}\n{mark}{line}", cost(&step.ratio));
     }
 
+    // The recommended batch size is the smallest whose cost is close to the lowest.
     let least = batches.iter().map(|(_, cost)| *cost).fold(f64::INFINITY, f64::min);
     if let Some((bytes, _)) = batches.iter().find(|(_, cost)| *cost <= least * BATCH_SHARE) {
         let _ = writeln!(text, "# For producers, in their own configuration: batch.size={bytes}");

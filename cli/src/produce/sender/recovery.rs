@@ -145,6 +145,7 @@ impl Sender<'_> {
         let partition = &mut self.partitions[slot];
         let is_last = |batch: &Batch| {
             let next = batch.stamp.map(|stamp| next_stamp(stamp, batch).base_sequence);
+            // Sequence numbers wrap from `i32::MAX` to 0.
             next.is_some() && next == stored.map(|stored| stored.wrapping_add(1) & i32::MAX)
         };
         // The broker has all batches up to the one that ends at its last sequence number.

@@ -362,6 +362,8 @@ impl Connection {
         ops: &mut Vec<Op<M>>,
     ) {
         self.receiving = Receiving::Announced { frame_bytes, head };
+        // A metered connection waits until its owner calls `admit`, and a paused one until
+        // `resume`.
         if !self.is_metered && !self.paused {
             self.admit(None, WHOLE_FRAME, pool, ops);
         }

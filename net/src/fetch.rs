@@ -180,6 +180,8 @@ impl FetchResponseWriter {
             self.end_struct();
         }
 
+        // No fields follow, so the writer needs no new buffer. `head` has the fields before the
+        // first records, and begins with the frame's length, which is known only now.
         self.end_fields(Vec::new());
         let mut head = self.head.expect("the first run of fields has ended");
         let length = head.len() - LENGTH_BYTES + self.chunks.iter().map(Chunk::len).sum::<usize>();

@@ -121,6 +121,7 @@ impl ReplicaData {
 
         // A follower does not need the aborted transactions.
         for _ in 0..reader.compact_array_count(ABORTED_BYTES)?.unwrap_or(0) {
+            // The last of these bytes is the count of tagged fields, which is read separately.
             reader.raw(ABORTED_BYTES - 1)?;
             reader.skip_tagged_fields()?;
         }

@@ -64,6 +64,7 @@ fn read(metadata: &[u8]) -> Result<Subscription, WireError> {
     Ok(subscription)
 }
 
+/// Reads the start of a subscription, which is its version and its topic names.
 fn read_topics(reader: &mut Reader<'_>) -> Result<(i16, Vec<String>), WireError> {
     let version = reader.i16()?;
     if version < 0 {
@@ -90,7 +91,7 @@ fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, WireErr
     for _ in 0..count {
         let topic = read_string(reader)?;
         let mut partitions = Vec::new();
-        for _ in 0..reader.array_count(4)?.unwrap_or(0) {
+        for _ in 0..reader.array_count(size_of::<i32>())?.unwrap_or(0) {
             partitions.push(reader.i32()?);
         }
         topics.push((topic, partitions));

@@ -213,6 +213,7 @@ impl Client {
                 partitions: vec![PartitionData { partition_index: 0 }],
             }],
         })?;
+        // Any other error, such as a missing controller, only means that no quorum is reported.
         if response.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
             return Err(Error::broker(self.address(), response.error_code, None));
         }

@@ -161,9 +161,10 @@ impl GroupMember {
 
         let name = joined.protocol_name.as_deref().unwrap_or_default();
         let assigned = assignor::assign(name, &members, &self.assigned_counts);
+        let version = 0;
         let encoded = assigned.iter().map(|(id, topics)| SyncGroupRequestAssignment {
             member_id: (*id).to_owned(),
-            assignment: subscription::write_assignment(0, topics),
+            assignment: subscription::write_assignment(version, topics),
         });
         Ok(encoded.collect())
     }

@@ -191,6 +191,8 @@ fn read_text(path: &Path) -> Result<String, FileError> {
     decode(&std::fs::read(path)?).map_err(FileError::Encoding)
 }
 
+/// Explains why a property is ignored. `origin` says where it was set, and `replaced` maps
+/// properties of other clients to what to use instead.
 fn unsupported_warning(name: &str, origin: &str, replaced: &[(&str, &str)]) -> String {
     if let Some((_, replacement)) = replaced.iter().find(|(other, _)| *other == name) {
         return format!("{name} ({origin}) is ignored: use {replacement} instead");

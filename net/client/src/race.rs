@@ -48,6 +48,7 @@ pub fn race<T: Send + 'static, E: Send + 'static>(
             let _ = sender.send((index, attempt(&address)));
         });
 
+        // The next attempt starts after this delay, or as soon as one fails.
         match results.recv_timeout(ATTEMPT_DELAY) {
             Ok((_, Ok(winner))) => return Ok(winner),
             Ok((index, Err(error))) => errors.insert(index, error),

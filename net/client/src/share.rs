@@ -210,6 +210,7 @@ impl ShareSession {
         for (key, mut batches) in std::mem::take(&mut self.queued) {
             let PartitionId { topic: topic_id, index: partition_index } = key;
             batches.sort_by_key(|batch| batch.first_offset);
+            // `on_acknowledge` counts this many offsets as confirmed if the partition succeeds.
             self.unconfirmed.insert(
                 key,
                 batches

@@ -150,6 +150,7 @@ impl<'a> Sampler<'a> {
         }
     }
 
+    /// Appends a random value of the fixed-width type `name`.
     fn fixed(&mut self, name: &str) {
         // Boundary values and small numbers hit more special cases than uniform ones.
         let value = match self.random.below(4) {

@@ -222,6 +222,7 @@ impl Parser {
             return Err(Syntax("a field precedes the first section"));
         }
 
+        // One more level of indentation defines the struct that the previous field introduced.
         if depth > self.open.len() {
             let name = match self.introduced.take() {
                 Some(name) if depth == self.open.len() + 1 => name,

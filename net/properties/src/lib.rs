@@ -99,6 +99,7 @@ fn split_key(line: &str) -> (&str, &str) {
 fn unescape(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     let mut characters = text.chars();
+    // Consecutive `\u` escapes are decoded together, because two may form a surrogate pair.
     let mut units: Vec<u16> = Vec::new();
     while let Some(character) = characters.next() {
         let escaped = if character == '\\' { characters.next() } else { None };

@@ -28,6 +28,8 @@ impl<'a> Bearer<'a> {
     /// Parses a client message, or returns `None` if it is malformed.
     pub fn read(message: &'a [u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
+        // The message is `n,[a=authorization ID],`, then `END`, then `key=value` pairs that each
+        // finish with `END`, and a final `END` (RFC 7628).
         let (authorization_id, pairs) = message.strip_prefix("n,")?.split_once(',')?;
         let authorization_id = match authorization_id {
             "" => None,

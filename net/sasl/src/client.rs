@@ -86,6 +86,7 @@ impl Login {
         match std::mem::replace(&mut self.state, State::Done) {
             State::Plain | State::Done => Ok(None),
             State::Bearer if text.is_empty() => Ok(None),
+            // A non-empty message is an error, which the client must acknowledge.
             State::Bearer => Ok(Some(bearer::acknowledgement().to_vec())),
             State::AwaitingChallenge { hash, bare, nonce } => {
                 let (message, signature) = final_message(hash, &self.password, &bare, &nonce, text)

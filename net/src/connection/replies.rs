@@ -90,6 +90,7 @@ impl Replies {
             return self.advance();
         }
 
+        // `missing` is the first slot without a reply, and `early` begins with the slot after it.
         let index = usize::try_from(slot.0 - self.missing - 1).unwrap_or(usize::MAX);
         self.early.resize_with(self.early.len().max(index + 1), || None);
         let previous = self.early[index].replace(reply);

@@ -101,6 +101,7 @@ impl SessionCache {
         loop {
             let id = self.id_next;
             let step = self.id_step;
+            // An id modulo `step` is the shard. The wrap-around preserves that, and skips id 0.
             self.id_next = id.checked_add(step).unwrap_or(id % step + step);
             // After the ids have wrapped around, an old session may still have this one.
             if let std::collections::btree_map::Entry::Vacant(slot) = self.sessions.entry(id) {

@@ -46,6 +46,7 @@ impl ClientSession {
         }
 
         let FetchRequest { topics, forgotten_topics_data: forgotten, .. } = &mut self.request;
+        // The previous request's topic entries are kept, so that their memory is reused.
         self.spare.extend(topics.drain(..).rev());
         forgotten.clear();
 
@@ -92,6 +93,7 @@ impl ClientSession {
             return false;
         }
 
+        // Id 0 means that the leader keeps no session. Any other new id starts one.
         if id == 0 {
             *self = Self::default();
         } else if self.id != id {

@@ -109,6 +109,7 @@ impl<T: Default> FetchSet<T> {
             }
             is_repeated
         });
+        // This restores the order of the request.
         active.sort_unstable();
     }
 
@@ -119,6 +120,7 @@ impl<T: Default> FetchSet<T> {
         topic_key: impl Fn(&str, Uuid) -> TopicKey,
         mut removed: impl FnMut(T),
     ) {
+        // A full fetch needs no index, so the first incremental fetch builds it.
         if self.index.is_empty() {
             let present =
                 self.entries.iter().zip(0..).filter(|(entry, _)| entry.status != Status::Removed);

@@ -119,6 +119,7 @@ impl Buckets {
         }
 
         bucket.spent.add_usage(i64::try_from(count).unwrap_or(i64::MAX));
+        // The balance is in billionths of a token.
         bucket.tokens = bucket.tokens.saturating_sub(count as i128 * BILLION);
         // A client that can be rejected learns of a new debt with its next request.
         Ok(match debt_policy {

@@ -81,6 +81,7 @@ impl Meters {
 
         write_key(&mut self.key, rule, client.user, client.id);
         let meters = &mut self.by_key[kind.index()];
+        // Once the table is full, all further clients share one meter.
         if meters.len() >= METERS_MAX && !meters.contains_key(self.key.as_str()) {
             self.key.clear();
             self.key.push_str(SHARED);

@@ -116,6 +116,7 @@ impl Rules {
     /// Sets or removes the limit of an entity.
     pub fn update(&mut self, user: EntityName<'_>, client: EntityName<'_>, limit: Option<Limit>) {
         let by_client = match user {
+            // An entity must name a user or a client id.
             EntityName::Absent if client == EntityName::Absent => return,
             EntityName::Absent => &mut self.any_user,
             EntityName::Default => &mut self.default_user,

@@ -49,6 +49,8 @@ where
 {
     let schema = &schemas[module];
     let message = schema.find(name).unwrap_or_else(|| panic!("{name} is not in {module}"));
+    // The foreign crate may lack the versions from `lacks_from` on. The `excluded` fields exist on
+    // only one side.
     let one_sided = ONE_SIDED.iter().find(|(api, ..)| *api == schema.name);
     let (_, lacks_from, excluded) = *one_sided.unwrap_or(&("", i16::MAX, &[]));
 

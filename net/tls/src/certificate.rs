@@ -55,6 +55,7 @@ impl Certificate {
 
         let common_name = parsed.subject().iter_common_name().last();
         let is_v1 = parsed.version() == X509Version::V1;
+        // A v1 certificate has no CA extension, so it counts as a CA if it is self-issued.
         let is_authority = if is_v1 { parsed.subject() == parsed.issuer() } else { parsed.is_ca() };
         Ok(Self {
             subject: name::rfc2253(parsed.subject()),

@@ -400,6 +400,7 @@ impl Channel {
             return Some(event);
         }
         if self.is_closed && self.undelivered.is_none() {
+            // The flag is cleared so that the event is reported only once.
             self.is_closed = false;
             return Some(Event::Closed);
         }
@@ -499,6 +500,7 @@ impl Channel {
         let mut records = Vec::new();
         let (gap, result) = session.process_in_place(&mut bytes[start..], &mut records);
 
+        // The plaintext now precedes `gap`, and any partial record follows it.
         let partial = &bytes[start + gap.end..];
         if !partial.is_empty() {
             append(self.incoming.insert(pool.take(partial.len())), partial, pool);
@@ -517,6 +519,7 @@ impl Channel {
     fn maybe_offload(&mut self) -> bool {
         let Some(bytes_min) = self.offload_bytes else { return false };
         let Some(records) = self.session.as_mut().and_then(Session::records) else { return false };
+        // Output that is already being encrypted or sent must go first.
         if !self.window.is_empty() || self.is_sending {
             return false;
         }
@@ -630,6 +633,7 @@ impl Channel {
     fn arm<M>(&mut self, ops: &mut Vec<Op<M>>) {
         self.maybe_lend(ops);
         let should_receive = match self.receiving {
+            // The driver is filling a bulk buffer, and a pooled receive must not overlap with that.
             Receiving::Lent { .. } => return,
             _ if self.failure.is_some() => false,
             Receiving::Stopped => false,
@@ -664,6 +668,8 @@ impl Channel {
             return;
         }
 
+        // The driver gets the connection's buffer, with the partial record after the plaintext. It
+        // appends further records, which are later decrypted in place.
         let lent = Receiving::Lent { plain, length_min, length_max };
         let bytes = piece - partial.len();
         if let Receiving::Into { mut buffer, .. } = std::mem::replace(&mut self.receiving, lent) {

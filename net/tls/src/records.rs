@@ -129,6 +129,7 @@ impl Cipher {
             _ => return Err(Error::General("unsupported cipher".to_owned())),
         };
 
+        // Kernel TLS needs the raw key, and is used only with AES, in either TLS version.
         let aes_key = if tls12_form == Form::Tls12Aes { Some(key.as_ref().to_vec()) } else { None };
         let form = if version == ProtocolVersion::TLSv1_3 { Form::Tls13 } else { tls12_form };
         let key = UnboundKey::new(algorithm, key.as_ref()).map_err(|_| Error::EncryptError)?;
@@ -157,6 +158,8 @@ impl Cipher {
     /// Encrypts one record and appends it to `out`.
     fn seal(&mut self, kind: u8, plain: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
         let nonce = self.nonce();
+        // TLS 1.3 labels every record as data, and encrypts the real type in one byte after the
+        // plaintext. TLS 1.2 with AES sends the end of the nonce before the ciphertext.
         let (outer_kind, overhead) = match self.form {
             Form::Tls13 => (DATA, 1 + TAG_BYTES),
             Form::Tls12Aes => (kind, NUMBER_BYTES + TAG_BYTES),
@@ -281,6 +284,7 @@ impl Records {
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
         let (gap, result) = self.process_in_place(incoming, out);
+        // The plaintext now precedes `gap`, and any partial record follows it.
         if gap.start > 0 {
             plain(&incoming[..gap.start]);
         }
@@ -352,6 +356,7 @@ impl Records {
 
         match self.receiving.open(bytes, start)? {
             (DATA, bytes) => {
+                // The limit on key updates applies only to those without data between them.
                 self.key_updates = 0;
                 Ok(bytes.len())
             }

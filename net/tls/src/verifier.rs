@@ -40,6 +40,7 @@ impl ClientVerifier {
         provider: &Arc<CryptoProvider>,
         is_required: bool,
     ) -> Result<Self, AcceptorError> {
+        // These names are sent to a client, so that it can choose its certificate.
         let hints = root_store(trusted).subjects();
         if hints.is_empty() {
             return Err(AcceptorError::EmptyTruststore);

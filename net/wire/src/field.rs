@@ -314,6 +314,7 @@ impl TaggedFields {
 
     /// Adds a field. Tags must be added in increasing order.
     pub fn add(&mut self, tag: u32, value: impl FnOnce(&mut Writer)) {
+        // The first field takes the buffer that an earlier section on this thread has left.
         if self.count == 0 {
             self.section = Writer::over(SPARE_SECTION.take());
         }
@@ -347,6 +348,7 @@ impl TaggedFields {
         writer.uvarint(self.count);
         let mut section = self.section.into_vec();
         writer.raw(&section);
+        // A small buffer is kept for this thread's next section.
         if (1..=SPARE_SECTION_BYTES_MAX).contains(&section.len()) {
             section.clear();
             SPARE_SECTION.set(section);

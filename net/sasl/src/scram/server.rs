@@ -99,6 +99,8 @@ impl Challenge {
         self.check(message).ok_or(ScramError)
     }
 
+    /// Verifies the client's final message. Returns the server's final message, or `None` if the
+    /// login fails.
     fn check(&self, message: &[u8]) -> Option<Vec<u8>> {
         let message = str::from_utf8(message).ok()?;
         let (without_proof, proof) = message.rsplit_once(",p=")?;

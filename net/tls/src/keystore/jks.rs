@@ -21,6 +21,8 @@ const KEY_ENTRY: u32 = 1;
 const CERTIFICATE_ENTRY: u32 = 2;
 const DAMAGED: KeystoreError = KeystoreError::Damaged("the JKS data is corrupt");
 
+/// Reads a JKS store. Its last bytes are a SHA-1 hash of the password, a phrase that the format
+/// fixes, and the rest of the file.
 pub(super) fn read(
     bytes: &[u8],
     passwords: Passwords<'_>,

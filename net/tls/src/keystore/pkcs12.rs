@@ -21,7 +21,8 @@ pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, K
     })?;
 
     let der = |bag: &p12_keystore::CertificateBag| CertificateDer::from(bag.cert.as_der().to_vec());
-    // The certificate of a key has a local key id; the rest of its chain has none.
+    // Besides the marked certificates, a key's own certificate is trusted. It has a local key id,
+    // and the rest of its chain has none.
     let is_trusted = |bag: &&p12_keystore::CertificateBag| {
         bag.trusted || bag.local_key_id.is_some() && !archive.keys.is_empty()
     };

@@ -66,6 +66,8 @@ pub(crate) enum State {
 
 /// Runs a script on both subjects, panics if they differ, and returns the state that they end in.
 pub(crate) fn compare(script: &[u8]) -> State {
+    // The first byte selects the cipher suite and the subject's role, and the second the size of
+    // the pieces in which records arrive.
     let [configuration, piece, steps @ ..] = script else { return State::Open };
     let suite = [
         cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -125,6 +127,8 @@ struct Link {
 }
 
 impl Link {
+    /// Completes the handshake, and performs `steps` until the session ends. A forgery is always
+    /// the last step, because it consumes the peer.
     fn run(mut self, steps: &[u8]) -> Outcome {
         self.exchange();
         assert!(!self.peer.0.is_handshaking() && self.outcome.state == State::Open);

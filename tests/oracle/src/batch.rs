@@ -53,6 +53,8 @@ pub fn encode_all(descriptions: &Value) -> Result<Vec<u8>> {
 }
 
 /// Appends the batch that one JSON object describes.
+/// Its fields override the computed ones. To corrupt the batch, `crc` is added to the checksum, and
+/// `cut` bytes are removed from the end.
 fn encode(out: &mut Vec<u8>, batch: &Value) -> Result<()> {
     let int = |name: &str, default: i64| batch[name].as_i64().unwrap_or(default);
     let records = batch["records"].as_array().map(Vec::as_slice).unwrap_or_default();

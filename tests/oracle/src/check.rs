@@ -274,6 +274,7 @@ pub fn check(
         report.cases.push((script.name, outcome));
     }
 
+    // Only a run of all cases can show that an allow-list entry is unused.
     if filter.is_empty() {
         report.unused = unused(&allow, &used, &report.cases);
     }

@@ -61,6 +61,8 @@ impl Corpus {
         Ok(corpus)
     }
 
+    /// Adds the cases of one file. A line holds a case's name (`==`), a request (`>`), its response
+    /// (`<`) or an older version's difference (`~`).
     fn parse(&mut self, text: &str) -> Result<()> {
         let mut case: Option<&mut Recorded> = None;
         let mut request = String::new();

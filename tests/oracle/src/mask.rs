@@ -131,6 +131,7 @@ pub fn masked(api: &str, reply: &Value, options: MaskOptions<'_>) -> Value {
     value
 }
 
+/// Recursively replaces the values that differ between runs, such as the case's name prefix.
 fn mask(api: &str, value: &mut Value, options: MaskOptions<'_>) {
     let prefix = options.prefix;
     match value {
@@ -160,6 +161,7 @@ fn mask_hex_prefix(hex: &str, hex_prefix: &str) -> String {
     masked + rest
 }
 
+/// Replaces each field that has a rule with its placeholder, and descends into the others.
 fn mask_object(api: &str, object: &mut Map<String, Value>, options: MaskOptions<'_>) {
     let is_run_specific = api == "DescribeConfigs"
         && RUN_SPECIFIC_SETTINGS.iter().any(|name| object.get("Name") == Some(&json!(name)));

@@ -92,6 +92,7 @@ fn unregister_controller() -> Script {
     Script::new("admin/unregister-controller-v0").call_each("UnregisterController", 0, requests)
 }
 
+/// Covers reassignments on a cluster whose only broker is 1. A null replica list cancels one.
 fn reassign(version: i16) -> Script {
     let mut script = Script::new(format!("admin/reassign-v{version}")).topic("a", 2, &[]);
     for replicas in [json!([1]), Value::Null, json!([]), json!([1, 1]), json!([2]), json!([1, 2])] {

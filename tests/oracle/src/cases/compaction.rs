@@ -30,6 +30,11 @@ fn alter_backoff(script: Script, operation: i8, value: Value) -> Script {
     script.setup("IncrementalAlterConfigs", 1, json!({ "Resources": [resource] }))
 }
 
+/// Removes the cluster-wide setting that [`compacted`] added.
+fn restore_cleaner_backoff(script: Script) -> Script {
+    alter_backoff(script, DELETE, Value::Null)
+}
+
 /// Creates a topic whose segments roll quickly and are compacted as soon as possible.
 fn compacted(name: &str, overrides: &[(&str, &str)]) -> Script {
     let mut configs = vec![
@@ -89,7 +94,7 @@ fn latest_values() -> Script {
     script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), first_base_offset, json!(4));
     script = script.call("Fetch", 12, fetch(12, 0, 0, &json!({})));
 
-    alter_backoff(script, DELETE, Value::Null)
+    restore_cleaner_backoff(script)
 }
 
 fn tombstones() -> Script {
@@ -104,7 +109,7 @@ fn tombstones() -> Script {
     script = script.until("Fetch", 12, fetch(12, 0, 0, &json!({})), attributes, json!(64));
     script = script.call("Fetch", 12, fetch(12, 0, 0, &json!({})));
 
-    alter_backoff(script, DELETE, Value::Null)
+    restore_cleaner_backoff(script)
 }
 
 /// A tombstone that expires in the compaction that first sees it is removed by the next one.
@@ -128,7 +133,7 @@ fn old_tombstones() -> Script {
         script.until("Fetch", 12, fetch_all.clone(), &first_batch_field("base_offset"), json!(2));
     script = script.call("Fetch", 12, fetch_all);
 
-    alter_backoff(script, DELETE, Value::Null)
+    restore_cleaner_backoff(script)
 }
 
 fn list_offsets(timestamp: i64) -> Value {

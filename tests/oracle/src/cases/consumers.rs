@@ -12,8 +12,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::groups::{
-    HEARTBEAT, MEMBER, commit, consumer_join, heartbeat, join, leave, member_heartbeat,
-    with_coordinator,
+    HEARTBEAT, LEAVE, MEMBER, STATIC_LEAVE, commit, consumer_join, heartbeat, join, leave,
+    member_heartbeat, with_coordinator,
 };
 use crate::script::Script;
 
@@ -58,17 +58,19 @@ fn two_member_group(name: &str, partitions: i32) -> Script {
         .call(HEARTBEAT, 1, consumer_join(OTHER, &json!(["%T-a"])))
 }
 
+/// Covers how partitions move when a member leaves or revokes them, and a join within the
+/// assignment interval. `MEMBER` starts in epoch 2.
 fn two_members(scripts: &mut Vec<Script>) {
     scripts.push(
         two_member_group("handover", 1)
             .call(DESCRIBE, 1, describe_request())
             .call(HEARTBEAT, 1, member_heartbeat(MEMBER, 2))
             .call(DESCRIBE, 1, describe_request())
-            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, -1))
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, LEAVE))
             .pause(INTERVAL)
             .call(HEARTBEAT, 1, member_heartbeat(OTHER, 3))
             .call(DESCRIBE, 1, describe_request())
-            .call(HEARTBEAT, 1, member_heartbeat(OTHER, -1))
+            .call(HEARTBEAT, 1, member_heartbeat(OTHER, LEAVE))
             .call(DESCRIBE, 1, describe_request()),
     );
 
@@ -97,6 +99,8 @@ fn two_members(scripts: &mut Vec<Script>) {
     );
 }
 
+/// Covers requests with old, current and future member epochs, and a member that rejoins. In the
+/// first case, `MEMBER` moves from epoch 2 to 3 by giving up partition 1.
 fn epochs(scripts: &mut Vec<Script>) {
     let offsets = |partition: i32| json!([{ "PartitionIndex": partition, "CommittedOffset": 5 }]);
     let commit_as = |member: &str, epoch: i32, partition: i32| {
@@ -137,8 +141,8 @@ fn epochs(scripts: &mut Vec<Script>) {
             .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"])))
             .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"])))
             .call(HEARTBEAT, 1, heartbeat_owning(MEMBER, 2, &json!([0, 1])))
-            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, -1))
-            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, -1))
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, LEAVE))
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, LEAVE))
             .call(HEARTBEAT, 1, member_heartbeat(MEMBER, 2))
             .pause(INTERVAL)
             .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"]))),
@@ -184,16 +188,16 @@ fn static_members(scripts: &mut Vec<Script>) {
             .topic("a", 2, &[])
             .call(HEARTBEAT, 1, with_instance(consumer_join(MEMBER, &json!(["%T-a"]))))
             .call(HEARTBEAT, 1, with_instance(member_heartbeat(OTHER, 2)))
-            .call(HEARTBEAT, 1, with_instance(member_heartbeat(OTHER, -1)))
-            .call(HEARTBEAT, 1, with_instance(member_heartbeat(OTHER, -2)))
-            .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, -2)))
+            .call(HEARTBEAT, 1, with_instance(member_heartbeat(OTHER, LEAVE)))
+            .call(HEARTBEAT, 1, with_instance(member_heartbeat(OTHER, STATIC_LEAVE)))
+            .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, STATIC_LEAVE)))
             .call(DESCRIBE, 1, describe_request())
             .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, 2)))
             .call(HEARTBEAT, 1, with_instance(consumer_join(MEMBER, &json!(["%T-a"]))))
-            .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, -2)))
+            .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, STATIC_LEAVE)))
             .call(HEARTBEAT, 1, with_instance(consumer_join(OTHER, &json!(["%T-a"]))))
             .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, 2)))
-            .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, -1)))
+            .call(HEARTBEAT, 1, with_instance(member_heartbeat(MEMBER, LEAVE)))
             .call(
                 "LeaveGroup",
                 5,
@@ -272,7 +276,7 @@ fn administration(scripts: &mut Vec<Script>) {
     scripts.push(
         script
             .call("DescribeGroups", 5, json!({ "Groups": ["%T-g"] }))
-            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, -1))
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, LEAVE))
             .call("ListGroups", 4, json!({ "StatesFilter": ["Empty"] }))
             .call("OffsetDelete", 0, delete_offset)
             .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
@@ -328,6 +332,8 @@ fn classic_with(name: &str, user_data: &str) -> Script {
         )
 }
 
+/// Covers a classic group that becomes a consumer group when `MEMBER` joins. The classic member
+/// `$m` then gives up partition 1.
 fn upgrades(scripts: &mut Vec<Script>) {
     scripts.push(
         classic_group("upgrade")
@@ -361,13 +367,14 @@ fn upgrades_with_user_data(scripts: &mut Vec<Script>) {
     }
 }
 
+/// Covers a group that becomes classic again when its last consumer-protocol member leaves.
 fn downgrades(scripts: &mut Vec<Script>) {
     scripts.push(
         classic_group("downgrade")
             .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"])))
             .call("JoinGroup", 9, classic_join("$m", &[0]))
             .call("SyncGroup", 5, classic_sync("$m", 2, &json!([])))
-            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, -1))
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, LEAVE))
             .call("DescribeGroups", 6, json!({ "Groups": ["%T-g"] }))
             .call("Heartbeat", 4, heartbeat(2, "$m"))
             .call(HEARTBEAT, 1, member_heartbeat(MEMBER, 2))
@@ -376,6 +383,7 @@ fn downgrades(scripts: &mut Vec<Script>) {
     );
 }
 
+/// Covers a classic member that joins a consumer group, both an active and an empty one.
 fn classic_members(scripts: &mut Vec<Script>) {
     let mut connect = classic_join("", &[]);
     connect["ProtocolType"] = json!("connect");
@@ -408,7 +416,7 @@ fn classic_members(scripts: &mut Vec<Script>) {
         with_coordinator("consumergroups/onto-an-empty-group".to_owned())
             .topic("a", 1, &[])
             .call(HEARTBEAT, 1, consumer_join(MEMBER, &json!(["%T-a"])))
-            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, -1))
+            .call(HEARTBEAT, 1, member_heartbeat(MEMBER, LEAVE))
             .call("JoinGroup", 9, classic_join("", &[]))
             .capture("m", "/MemberId")
             .call("JoinGroup", 9, classic_join("$m", &[]))

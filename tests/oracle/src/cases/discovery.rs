@@ -76,6 +76,7 @@ fn api_versions(scripts: &mut Vec<Script>) {
     // An unknown version gets UNSUPPORTED_VERSION and the supported ranges, in version 0.
     let api_versions_key = 18;
     let mut request = header(api_versions_key, 99);
+    // The software's name and version are compact strings, between two empty lists of tags.
     request.extend_from_slice(&[0, 2, b'x', 2, b'y', 0]);
     scripts.push(
         Script::new("apiversions/unsupported-version")

@@ -31,6 +31,8 @@ fn filled(name: String) -> Script {
     script
 }
 
+/// Covers valid and invalid offsets, partitions and topics in every version. The topic has two
+/// partitions, and the first ends at offset 5.
 fn versions(scripts: &mut Vec<Script>) {
     for version in 4..=18 {
         let fetch_from = |offset: i64| fetch(version, 0, offset, &json!({}));
@@ -215,6 +217,7 @@ fn sessions(scripts: &mut Vec<Script>) {
     }
 }
 
+/// Covers unknown session IDs, and session epochs that are skipped, repeated or negative.
 fn session_errors(scripts: &mut Vec<Script>) {
     for version in 7..=18 {
         let partitions = json!([{ "Partition": 0, "FetchOffset": 0, "PartitionMaxBytes": 1000 }]);

@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 
 use super::discovery::{cursor, page_request};
-use super::quotas::{component, remove, set};
+use super::quotas::{MATCH_ANY, MATCH_DEFAULT, MATCH_NAME, component, remove, set};
 use super::{
     APPEND, BROKER, BROKER_LOGGER, CLIENT_METRICS, DELETE, GROUP, SET, TOPIC, UNKNOWN_ID, ZERO_ID,
     batch, config_change, produce, with,
@@ -213,6 +213,8 @@ fn log_dirs(version: i16) -> Script {
     script
 }
 
+/// Covers validate-only changes to groups, client metrics, brokers and loggers. The last request
+/// shows that the group's setting was not stored.
 fn group_configs(version: i16) -> Script {
     let api = "IncrementalAlterConfigs";
     let resource = |kind: i8, name: &str, configs: Value| {
@@ -263,8 +265,12 @@ fn quota_filters(version: i16) -> Script {
     for strict in [false, true] {
         let request = |components: Value| json!({ "Components": components, "Strict": strict });
         for kind in kinds {
-            // The match types are 0 (by name), 1 (default) and 2 (any).
-            for (match_type, name) in [(0, Some("%T-none")), (0, Some("")), (1, None), (2, None)] {
+            for (match_type, name) in [
+                (MATCH_NAME, Some("%T-none")),
+                (MATCH_NAME, Some("")),
+                (MATCH_DEFAULT, None),
+                (MATCH_ANY, None),
+            ] {
                 let components = json!([component(kind, match_type, name)]);
                 script = script.call(api, version, request(components));
             }
@@ -273,13 +279,14 @@ fn quota_filters(version: i16) -> Script {
         for (first, second) in
             [("user", "client-id"), ("user", "ip"), ("client-id", "ip"), ("ip", "ip")]
         {
-            let components = json!([component(first, 2, None), component(second, 2, None)]);
+            let components =
+                json!([component(first, MATCH_ANY, None), component(second, MATCH_ANY, None)]);
             script = script.call(api, version, request(components));
         }
         let components = json!([
-            component("user", 2, None),
-            component("client-id", 2, None),
-            component("ip", 2, None)
+            component("user", MATCH_ANY, None),
+            component("client-id", MATCH_ANY, None),
+            component("ip", MATCH_ANY, None)
         ]);
         script =
             script.call(api, version, request(components)).call(api, version, request(json!([])));
@@ -305,10 +312,13 @@ fn quota_filters(version: i16) -> Script {
     }
 
     for components in [
-        json!([component("user", 1, None)]),
-        json!([component("client-id", 1, None)]),
-        json!([component("user", 1, None), component("client-id", 1, None)]),
-        json!([component("ip", 0, Some("::1"))]),
+        json!([component("user", MATCH_DEFAULT, None)]),
+        json!([component("client-id", MATCH_DEFAULT, None)]),
+        json!([
+            component("user", MATCH_DEFAULT, None),
+            component("client-id", MATCH_DEFAULT, None)
+        ]),
+        json!([component("ip", MATCH_NAME, Some("::1"))]),
         json!([]),
     ] {
         for strict in [false, true] {

@@ -8,6 +8,16 @@ use serde_json::{Value, json};
 use super::UNKNOWN_ID;
 use crate::script::Script;
 
+/// The key types of FindCoordinator.
+const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
+const SHARE_KEY: i8 = 2;
+
+/// The member epoch of a heartbeat that leaves the group.
+pub(super) const LEAVE: i32 = -1;
+/// The member epoch with which a static member leaves but keeps its assignment.
+pub(super) const STATIC_LEAVE: i32 = -2;
+
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     coordinators(scripts);
     other_coordinators(scripts);
@@ -23,7 +33,7 @@ pub(super) fn cases(scripts: &mut Vec<Script>) {
     consumer_protocol_fencing(scripts);
 }
 
-/// Builds a FindCoordinator request. `kind` is 0 (group), 1 (transaction) or 2 (share).
+/// Builds a FindCoordinator request. `kind` is the key type.
 fn find(version: i16, key: &str, kind: i8) -> Value {
     match version {
         0 => json!({ "Key": key }),
@@ -35,7 +45,13 @@ fn find(version: i16, key: &str, kind: i8) -> Value {
 /// Creates a script that first waits until the group's coordinator is loaded.
 pub(super) fn with_coordinator(name: String) -> Script {
     Script::new(name)
-        .until("FindCoordinator", 4, find(4, "%T-g", 0), "/Coordinators/0/ErrorCode", json!(0))
+        .until(
+            "FindCoordinator",
+            4,
+            find(4, "%T-g", GROUP_KEY),
+            "/Coordinators/0/ErrorCode",
+            json!(0),
+        )
         .until(
             "OffsetFetch",
             8,
@@ -49,11 +65,11 @@ fn coordinators(scripts: &mut Vec<Script>) {
     for version in 0..=6 {
         let api = "FindCoordinator";
         let mut script = with_coordinator(format!("coordinators/v{version}"))
-            .call(api, version, find(version, "%T-g", 0))
-            .call(api, version, find(version, "", 0));
+            .call(api, version, find(version, "%T-g", GROUP_KEY))
+            .call(api, version, find(version, "", GROUP_KEY));
 
         if version >= 1 {
-            for kind in [2, 3, -1] {
+            for kind in [SHARE_KEY, 3, -1] {
                 script = script.call(api, version, find(version, "%T-g", kind));
             }
         }
@@ -81,9 +97,9 @@ fn other_coordinators(scripts: &mut Vec<Script>) {
 
     for version in 1..=6 {
         let name = format!("coordinators/transactions-v{version}");
-        let mut script = wait_for_coordinator(Script::new(name), "%T-t", 1);
+        let mut script = wait_for_coordinator(Script::new(name), "%T-t", TRANSACTION_KEY);
         for key in ["%T-t", ""] {
-            script = script.call(api, version, find(version, key, 1));
+            script = script.call(api, version, find(version, key, TRANSACTION_KEY));
         }
         if version >= 4 {
             let keys = |keys: Value| json!({ "CoordinatorKeys": keys, "KeyType": 1 });
@@ -99,8 +115,11 @@ fn other_coordinators(scripts: &mut Vec<Script>) {
     let key = format!("%T-g:{}:0", "AAAAAAAAAAAAAAAAAAAAAQ");
     for version in 1..=6 {
         let script = Script::new(format!("coordinators/shares-v{version}"));
-        let script =
-            wait_for_coordinator(script, &key, 2).call(api, version, find(version, &key, 2));
+        let script = wait_for_coordinator(script, &key, SHARE_KEY).call(
+            api,
+            version,
+            find(version, &key, SHARE_KEY),
+        );
         scripts.push(script);
     }
 
@@ -563,7 +582,7 @@ fn consumer_protocol(scripts: &mut Vec<Script>) {
                 .call_each("OffsetCommit", 9, [1, 0, 9].map(commit_in_epoch))
                 .call("JoinGroup", 9, join(9, "", None))
                 .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
-                .call(HEARTBEAT, version, member_heartbeat("$m", -1))
+                .call(HEARTBEAT, version, member_heartbeat("$m", LEAVE))
                 .call(HEARTBEAT, version, member_heartbeat("$m", 2))
                 .call("ConsumerGroupDescribe", version, describe)
                 .call("ConsumerGroupDescribe", version, json!({ "GroupIds": ["%T-none", ""] })),
@@ -619,7 +638,7 @@ fn consumer_protocol_fencing(scripts: &mut Vec<Script>) {
     first["InstanceId"] = json!("i1");
     let mut second = consumer_join("AAAAAAAAAAAAAAAAAAAAAg", &json!(["%T-a"]));
     second["InstanceId"] = json!("i1");
-    let mut temporary_leave = member_heartbeat(MEMBER, -2);
+    let mut temporary_leave = member_heartbeat(MEMBER, STATIC_LEAVE);
     temporary_leave["InstanceId"] = json!("i1");
     scripts.push(
         with_coordinator("consumergroups/static".to_owned())

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::quotas::{Entity, STRICT, alter, component, describe, remove, set};
+use super::quotas::{Entity, MATCH_NAME, STRICT, alter, component, describe, remove, set};
 use crate::script::{Script, Step};
 
 /// The values of a request's `validate_only`.
@@ -91,12 +91,13 @@ fn overdraw(script: Script) -> Script {
     )
 }
 
+/// Covers which values and entities the mutation quota accepts.
 fn stored_values() -> Script {
     let mut script = Script::new("mutations/stored");
     for value in [0.0, -1.0, 0.001, 1.5, 1e30] {
         script = alter(script, 1, ENTITY, &json!([set(KEY, value)]));
     }
-    let client = component("client-id", 0, Some(CLIENT));
+    let client = component("client-id", MATCH_NAME, Some(CLIENT));
     script = describe(script, 1, std::slice::from_ref(&client), STRICT);
 
     for entity in [&[("user", None)][..], &[("user", Some("%T-u")), ("client-id", None)][..]] {
@@ -253,7 +254,8 @@ fn unaffected_requests() -> Script {
         json!({ "Resources": [{ "ResourceType": 2, "ResourceName": "%T-none", "Configs": [] }],
             "ValidateOnly": true }),
     );
-    let filter = json!({ "Components": [component("client-id", 0, Some(CLIENT))], "Strict": true });
+    let filter =
+        json!({ "Components": [component("client-id", MATCH_NAME, Some(CLIENT))], "Strict": true });
     let script = call_limited(script, "DescribeClientQuotas", 1, filter);
     let script = script.call(api, 7, new_topics(&[("%T-b", 1)], APPLY)).with_client_id("%T-d");
 

@@ -11,6 +11,11 @@ use super::{batch, produce, with};
 use crate::batch::TIMESTAMP;
 use crate::script::Script;
 
+/// The timestamps that ListOffsets treats as special queries.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     list(scripts);
     by_time(scripts);
@@ -74,7 +79,7 @@ fn list(scripts: &mut Vec<Script>) {
                 list_offsets(version, "%T-a", &json!([lookup(0, timestamp)])),
             );
         }
-        for timestamp in [-1, -2, -3, 5] {
+        for timestamp in [LATEST, EARLIEST, MAX_TIMESTAMP, 5] {
             script = script.call(
                 api,
                 version,
@@ -89,25 +94,30 @@ fn list(scripts: &mut Vec<Script>) {
                 list_offsets(
                     version,
                     "%T-a",
-                    &json!([lookup(0, -1), lookup(1, -1), lookup(2, -1), lookup(-1, -1)]),
+                    &json!([
+                        lookup(0, LATEST),
+                        lookup(1, LATEST),
+                        lookup(2, LATEST),
+                        lookup(-1, LATEST)
+                    ]),
                 ),
             )
             .call(
                 api,
                 version,
-                list_offsets(version, "%T-a", &json!([lookup(0, -1), lookup(0, -2)])),
+                list_offsets(version, "%T-a", &json!([lookup(0, LATEST), lookup(0, EARLIEST)])),
             )
             .call(
                 api,
                 version,
-                list_offsets(version, "%T-a", &json!([lookup(0, -1), lookup(0, -1)])),
+                list_offsets(version, "%T-a", &json!([lookup(0, LATEST), lookup(0, LATEST)])),
             )
-            .call(api, version, list_offsets(version, "%T-none", &json!([lookup(0, -1)])))
-            .call(api, version, list_offsets(version, "bad name", &json!([lookup(0, -1)])))
+            .call(api, version, list_offsets(version, "%T-none", &json!([lookup(0, LATEST)])))
+            .call(api, version, list_offsets(version, "bad name", &json!([lookup(0, LATEST)])))
             .call(api, version, list_offsets(version, "%T-a", &json!([])));
 
         if version >= 2 {
-            let mut body = list_offsets(version, "%T-a", &json!([lookup(0, -1)]));
+            let mut body = list_offsets(version, "%T-a", &json!([lookup(0, LATEST)]));
             body["IsolationLevel"] = json!(1);
             script = script.call(api, version, body.clone());
             body["IsolationLevel"] = json!(7);
@@ -115,13 +125,13 @@ fn list(scripts: &mut Vec<Script>) {
         }
         if version >= 4 {
             for epoch in [-1, 0, 1, 5, -3] {
-                let partition = with(lookup(0, -1), &json!({ "CurrentLeaderEpoch": epoch }));
+                let partition = with(lookup(0, LATEST), &json!({ "CurrentLeaderEpoch": epoch }));
                 script =
                     script.call(api, version, list_offsets(version, "%T-a", &json!([partition])));
             }
         }
 
-        let mut replica = list_offsets(version, "%T-a", &json!([lookup(0, -1)]));
+        let mut replica = list_offsets(version, "%T-a", &json!([lookup(0, LATEST)]));
         replica["ReplicaId"] = json!(7);
         script = script.call(api, version, replica);
         scripts.push(script);
@@ -145,7 +155,7 @@ fn by_time(scripts: &mut Vec<Script>) {
             "Partitions": [{ "PartitionIndex": 0, "Offset": 3 }] }],
             "TimeoutMs": 10_000 }),
     );
-    for timestamp in [-2, -1, -3, TIMESTAMP, TIMESTAMP + 105] {
+    for timestamp in [EARLIEST, LATEST, MAX_TIMESTAMP, TIMESTAMP, TIMESTAMP + 105] {
         script = script.call(api, 8, list_offsets(8, "%T-a", &json!([lookup(0, timestamp)])));
     }
     scripts.push(script);
@@ -156,7 +166,7 @@ fn by_time(scripts: &mut Vec<Script>) {
             9,
             produce(9, 0, 1, &json!([with(batch(&["a"]), &json!({ "base_timestamp": -1 }))])),
         );
-    for timestamp in [-3, -1, 0, 5] {
+    for timestamp in [MAX_TIMESTAMP, LATEST, 0, 5] {
         script = script.call(api, 7, list_offsets(7, "%T-a", &json!([lookup(0, timestamp)])));
     }
     scripts.push(script);
@@ -240,7 +250,7 @@ fn delete(scripts: &mut Vec<Script>) {
                     "TimeoutMs": 10_000 }),
                 )
                 .call(api, version, json!({ "Topics": [], "TimeoutMs": 10_000 }))
-                .call("ListOffsets", 7, list_offsets(7, "%T-a", &json!([lookup(0, -2)]))),
+                .call("ListOffsets", 7, list_offsets(7, "%T-a", &json!([lookup(0, EARLIEST)]))),
         );
     }
 }

@@ -259,6 +259,7 @@ fn bad_batches(scripts: &mut Vec<Script>) {
         ("trailing-bytes", json!([good, "0011"])),
     ];
 
+    // Three versions get a case for each fault. The others get one case for all faults.
     for version in [3, 8, 11] {
         for (name, records) in bad {
             scripts.push(
@@ -313,6 +314,7 @@ fn records_checked(scripts: &mut Vec<Script>) {
 
 /// Covers bytes that follow the compressed records within a batch.
 fn bytes_after_frames(scripts: &mut Vec<Script>) {
+    // The index is the codec. Codec 0 is uncompressed and has no frame.
     for (attributes, frame) in (0..).zip(PAYLOADS).skip(1) {
         for (name, rest) in
             [("byte", "11"), ("garbage", "00000004ffffffffffffffff"), ("frame", frame)]

@@ -1,7 +1,5 @@
 //! Cases for AlterClientQuotas and DescribeClientQuotas. Each removes the quotas that it set.
 //!
-//! A filter component's match type is 0 (by name), 1 (default) or 2 (any).
-//!
 //! Responses are compared with recordings of Kafka. `%T` is the case's unique name prefix, and
 //! `$x` is a captured value, such as the ID of the topic `%T-x`.
 
@@ -12,6 +10,11 @@ use crate::script::Script;
 /// A strict filter matches only the entities that have no other components than its own.
 pub(super) const STRICT: bool = true;
 const NOT_STRICT: bool = false;
+
+/// The match types of a filter component.
+pub(super) const MATCH_NAME: i8 = 0;
+pub(super) const MATCH_DEFAULT: i8 = 1;
+pub(super) const MATCH_ANY: i8 = 2;
 
 pub(super) fn cases(scripts: &mut Vec<Script>) {
     for version in 0..=1 {
@@ -49,7 +52,7 @@ pub(super) fn alter(script: Script, version: i16, parts: Entity<'_>, ops: &Value
     script.call("AlterClientQuotas", version, body)
 }
 
-/// Builds one component of a filter. The match types are 0 (by name), 1 (default) and 2 (any).
+/// Builds one component of a filter.
 pub(super) fn component(kind: &str, match_type: i8, name: Option<&str>) -> Value {
     json!({ "EntityType": kind, "MatchType": match_type, "Match": name })
 }
@@ -63,8 +66,8 @@ const USER: (&str, Option<&str>) = ("user", Some("%T-u"));
 const CLIENT: (&str, Option<&str>) = ("client-id", Some("%T-c"));
 
 fn lifecycle(version: i16) -> Script {
-    let user = component("user", 0, Some("%T-u"));
-    let client = component("client-id", 0, Some("%T-c"));
+    let user = component("user", MATCH_NAME, Some("%T-u"));
+    let client = component("client-id", MATCH_NAME, Some("%T-c"));
     let both = [user.clone(), client.clone()];
 
     let script = Script::new(format!("quotas/life-v{version}"));
@@ -131,6 +134,7 @@ fn refusals(version: i16) -> Script {
     script.call("AlterClientQuotas", version, body)
 }
 
+/// Covers quota values that are zero, negative, fractional or huge.
 fn values() -> Script {
     let mut script = Script::new("quotas/values");
     for (key, value) in [
@@ -151,7 +155,7 @@ fn values() -> Script {
     // One invalid value prevents the valid ones from being stored.
     let mixed = json!([set("consumer_byte_rate", 5.0), set("producer_byte_rate", -5.0)]);
     script = alter(script, 1, &[USER, CLIENT], &mixed);
-    script = describe(script, 1, &[component("user", 0, Some("%T-u"))], NOT_STRICT);
+    script = describe(script, 1, &[component("user", MATCH_NAME, Some("%T-u"))], NOT_STRICT);
 
     let ops: Value = ["producer_byte_rate", "request_percentage", "consumer_byte_rate"]
         .iter()
@@ -179,14 +183,14 @@ fn addresses() -> Script {
 
     let rate = json!([set("connection_creation_rate", 100_000.0)]);
     script = alter(script, 1, &[("ip", None)], &rate);
-    script = describe(script, 1, &[component("ip", 0, ip.1)], STRICT);
-    script = describe(script, 1, &[component("ip", 1, None)], STRICT);
-    script = describe(script, 1, &[component("ip", 2, None)], NOT_STRICT);
+    script = describe(script, 1, &[component("ip", MATCH_NAME, ip.1)], STRICT);
+    script = describe(script, 1, &[component("ip", MATCH_DEFAULT, None)], STRICT);
+    script = describe(script, 1, &[component("ip", MATCH_ANY, None)], NOT_STRICT);
 
     let removal = json!([remove("connection_creation_rate")]);
     script = alter(script, 1, &[ip], &removal);
     script = alter(script, 1, &[("ip", None)], &removal);
-    describe(script, 1, &[component("ip", 2, None)], NOT_STRICT)
+    describe(script, 1, &[component("ip", MATCH_ANY, None)], NOT_STRICT)
 }
 
 fn filters(version: i16) -> Script {
@@ -203,11 +207,11 @@ fn filters(version: i16) -> Script {
     let client = |match_type, name| component("client-id", match_type, name);
     let user_name = Some("%T-u");
     for components in [
-        vec![user(0, user_name), client(1, None)],
-        vec![user(1, None), client(0, Some("%T-c"))],
-        vec![user(0, user_name), client(2, None)],
-        vec![user(1, None), client(2, None)],
-        vec![user(0, Some("%T-none"))],
+        vec![user(MATCH_NAME, user_name), client(MATCH_DEFAULT, None)],
+        vec![user(MATCH_DEFAULT, None), client(MATCH_NAME, Some("%T-c"))],
+        vec![user(MATCH_NAME, user_name), client(MATCH_ANY, None)],
+        vec![user(MATCH_DEFAULT, None), client(MATCH_ANY, None)],
+        vec![user(MATCH_NAME, Some("%T-none"))],
     ] {
         script = describe(script, version, &components, NOT_STRICT);
         script = describe(script, version, &components, STRICT);
@@ -215,15 +219,15 @@ fn filters(version: i16) -> Script {
 
     // These filters are invalid.
     for components in [
-        vec![user(0, None)],
-        vec![user(1, user_name)],
-        vec![user(2, user_name)],
+        vec![user(MATCH_NAME, None)],
+        vec![user(MATCH_DEFAULT, user_name)],
+        vec![user(MATCH_ANY, user_name)],
         vec![user(3, None)],
         vec![user(-1, None)],
-        vec![user(0, user_name), user(0, user_name)],
-        vec![component("", 0, user_name)],
-        vec![component("group", 0, user_name)],
-        vec![user(0, user_name), component("ip", 2, None)],
+        vec![user(MATCH_NAME, user_name), user(MATCH_NAME, user_name)],
+        vec![component("", MATCH_NAME, user_name)],
+        vec![component("group", MATCH_NAME, user_name)],
+        vec![user(MATCH_NAME, user_name), component("ip", MATCH_ANY, None)],
     ] {
         script = describe(script, version, &components, NOT_STRICT);
     }
@@ -244,9 +248,10 @@ fn validate_only() -> Script {
     });
 
     let script = script.call("AlterClientQuotas", 1, body);
-    describe(script, 1, &[component("user", 0, Some("%T-u"))], NOT_STRICT)
+    describe(script, 1, &[component("user", MATCH_NAME, Some("%T-u"))], NOT_STRICT)
 }
 
+/// Covers requests that repeat a key, an entity or an entity type.
 fn repeats() -> Script {
     let rate = json!([set("producer_byte_rate", 1024.0)]);
     let other = json!([set("consumer_byte_rate", 1024.0)]);
@@ -254,14 +259,15 @@ fn repeats() -> Script {
 
     let script = Script::new("quotas/repeats");
     let script = alter(script, 1, &[USER], &twice);
-    let script = describe(script, 1, &[component("user", 0, Some("%T-u"))], NOT_STRICT);
+    let script = describe(script, 1, &[component("user", MATCH_NAME, Some("%T-u"))], NOT_STRICT);
 
     let body = json!({
         "Entries": [entry(&[CLIENT], &rate), entry(&[CLIENT], &other)],
         "ValidateOnly": false,
     });
     let script = script.call("AlterClientQuotas", 1, body);
-    let script = describe(script, 1, &[component("client-id", 0, Some("%T-c"))], NOT_STRICT);
+    let script =
+        describe(script, 1, &[component("client-id", MATCH_NAME, Some("%T-c"))], NOT_STRICT);
 
     let removal = json!([remove("producer_byte_rate"), remove("consumer_byte_rate")]);
     let script = script.setup(
@@ -273,6 +279,6 @@ fn repeats() -> Script {
 
     let script = alter(script, 1, &[USER, ("user", Some("%T-v"))], &rate);
     // If an entity type is repeated, the last name applies.
-    let script = describe(script, 1, &[component("user", 0, Some("%T-v"))], NOT_STRICT);
+    let script = describe(script, 1, &[component("user", MATCH_NAME, Some("%T-v"))], NOT_STRICT);
     alter(script, 1, &[("user", Some("%T-v"))], &removal)
 }

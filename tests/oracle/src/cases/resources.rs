@@ -60,6 +60,7 @@ fn describe_default(script: Script, keys: &Value, name: &str) -> Script {
     describe(script, BROKER, "", keys)
 }
 
+/// Covers the precedence of broker 1's own setting over the cluster default, whose name is empty.
 fn named_broker() -> Script {
     let keys = json!(["log.retention.ms"]);
     let script = Script::new("resources/named-broker");

@@ -6,7 +6,8 @@
 use serde_json::{Value, json};
 
 use super::groups::{
-    commit, consumer_join, heartbeat, join, leave, member_heartbeat, offset_fetch, with_coordinator,
+    LEAVE, commit, consumer_join, heartbeat, join, leave, member_heartbeat, offset_fetch,
+    with_coordinator,
 };
 use super::{GROUP, SET, batch, config_change, produce, with};
 use crate::script::Script;
@@ -63,7 +64,7 @@ fn joined(name: &str) -> Script {
         .call(HEARTBEAT, 1, member_heartbeat("m", 2))
 }
 
-/// Covers current, stale and unknown members. Member `m` starts in epoch 3, and epoch -1 leaves.
+/// Covers current, stale and unknown members. Member `m` starts in epoch 3.
 fn members() -> Script {
     joined("members")
         .call(HEARTBEAT, 1, member_heartbeat("m", 3))
@@ -71,7 +72,7 @@ fn members() -> Script {
         .call(HEARTBEAT, 1, member_heartbeat("m", 1))
         .call(HEARTBEAT, 1, member_heartbeat("m", 9))
         .call(HEARTBEAT, 1, member_heartbeat("x", 3))
-        .call(HEARTBEAT, 1, member_heartbeat("x", -1))
+        .call(HEARTBEAT, 1, member_heartbeat("x", LEAVE))
         .call(HEARTBEAT, 1, with(subscribe("n", 0), &json!({ "RackId": "r" })))
         .call(DESCRIBE, 1, describe_request())
         .call(HEARTBEAT, 1, subscribe("m", 0))
@@ -83,15 +84,16 @@ fn members() -> Script {
         .call(OFFSETS, 1, all_offsets())
         .call(ALTER, 0, reset("%T-a", 0))
         .call(DELETE, 0, deletion("%T-a"))
-        .call(HEARTBEAT, 1, member_heartbeat("n", -1))
+        .call(HEARTBEAT, 1, member_heartbeat("n", LEAVE))
         .call(DESCRIBE, 1, describe_request())
-        .call(HEARTBEAT, 1, member_heartbeat("m", -1))
+        .call(HEARTBEAT, 1, member_heartbeat("m", LEAVE))
         .call(DESCRIBE, 1, describe_request())
         .call("JoinGroup", 9, join(9, "", None))
         .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
         .call(DESCRIBE, 1, describe_request())
 }
 
+/// Covers malformed requests, a missing group, and a group that an offset commit made classic.
 fn invalid() -> Script {
     let changes = [
         json!({ "GroupId": "" }),

@@ -18,7 +18,11 @@ const GROUP: &str = "%T-g";
 const STATE_ERROR: &str = "/Results/0/Partitions/0/ErrorCode";
 /// The members' ids.
 const MEMBERS: [&str; 2] = ["AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"];
+/// The members, as indexes into [`MEMBERS`].
+const ALICE: usize = 0;
+const BOB: usize = 1;
 const UNKNOWN_TOPIC: &str = "00000000000000000000000000000777";
+const GAP: i8 = 0;
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
@@ -147,6 +151,7 @@ impl ShareScript {
     }
 }
 
+/// Covers opening and closing share sessions, wrong epochs and IDs, and unknown partitions.
 fn sessions(version: i16) -> Script {
     let epoch = |epoch: i32| json!({ "ShareSessionEpoch": epoch });
     let accept_in_epoch = |session_epoch| {
@@ -156,14 +161,14 @@ fn sessions(version: i16) -> Script {
     let mut shares = ShareScript::new("sessions", version, 0, &[3]);
     // No session exists yet. Epoch 0 would open one, and -1 would close it.
     for session_epoch in [1, -1, 0] {
-        shares = shares.poll(0, accept_in_epoch(session_epoch)).request(
+        shares = shares.poll(ALICE, accept_in_epoch(session_epoch)).request(
             "ShareAcknowledge",
-            0,
+            ALICE,
             &accept_in_epoch(session_epoch),
         );
     }
     for member in [json!(""), json!("m".repeat(37))] {
-        shares = shares.poll(0, with(epoch(0), &json!({ "MemberId": member })));
+        shares = shares.poll(ALICE, with(epoch(0), &json!({ "MemberId": member })));
     }
 
     let unknown = json!([{ "TopicId": UNKNOWN_TOPIC, "Partitions": [{ "PartitionIndex": 0 }] }]);
@@ -172,43 +177,46 @@ fn sessions(version: i16) -> Script {
             "ForgottenTopicsData": [{ "TopicId": topic, "Partitions": [partition] }] })
     };
     shares
-        .poll(0, with(epoch(0), &json!({ "GroupId": null })))
-        .fetch(0)
-        .poll(0, epoch(5))
-        .poll(0, epoch(-2))
-        .request("ShareAcknowledge", 0, &epoch(5))
-        .poll(0, json!({}))
-        .fetch_with(0, json!({ "MinBytes": 0 }))
-        .poll(0, json!({ "Topics": topics(7, &[]) }))
-        .poll(0, forget("$a", 7))
-        .poll(0, json!({ "Topics": unknown }))
-        .poll(0, forget(UNKNOWN_TOPIC, 0))
-        .poll(1, json!({}))
-        .poll(0, accept_in_epoch(-1))
-        .fetch(1)
-        .poll(0, json!({}))
-        .request("ShareAcknowledge", 1, &with(epoch(-1), &json!({ "Topics": [] })))
+        .poll(ALICE, with(epoch(0), &json!({ "GroupId": null })))
+        .fetch(ALICE)
+        .poll(ALICE, epoch(5))
+        .poll(ALICE, epoch(-2))
+        .request("ShareAcknowledge", ALICE, &epoch(5))
+        .poll(ALICE, json!({}))
+        .fetch_with(ALICE, json!({ "MinBytes": 0 }))
+        .poll(ALICE, json!({ "Topics": topics(7, &[]) }))
+        .poll(ALICE, forget("$a", 7))
+        .poll(ALICE, json!({ "Topics": unknown }))
+        .poll(ALICE, forget(UNKNOWN_TOPIC, 0))
+        .poll(BOB, json!({}))
+        .poll(ALICE, accept_in_epoch(-1))
+        .fetch(BOB)
+        .poll(ALICE, json!({}))
+        .request("ShareAcknowledge", BOB, &with(epoch(-1), &json!({ "Topics": [] })))
         .script
 }
 
+/// Covers acknowledgements of records that the member holds, does not hold or has finished. Each
+/// tuple is a first offset, a last offset and the types.
 fn acknowledgements(version: i16) -> Script {
     ShareScript::new("acknowledgements", version, 0, &[4, 4])
-        .fetch(0)
-        .poll(1, json!({}))
-        .ack(1, &[(0, 7, &[ACCEPT])])
-        .ack(0, &[(1, 4, &[ACCEPT, RELEASE, RELEASE, REJECT]), (6, 6, &[0])])
-        .ack(0, &[(1, 1, &[ACCEPT])])
-        .ack(0, &[(0, 0, &[ACCEPT]), (2, 2, &[ACCEPT])])
-        .ack(0, &[(0, 0, &[RELEASE])])
-        .fetch(1)
-        .poll(1, json!({ "Topics": topics(0, &[(0, 0, &[ACCEPT]), (2, 3, &[ACCEPT])]) }))
-        .ack(1, &[(0, 0, &[ACCEPT])])
-        .ack(0, &[(4, 5, &[ACCEPT]), (7, 7, &[ACCEPT])])
-        .ack(0, &[(7, 7, &[ACCEPT])])
-        .ack(0, &[(8, 8, &[ACCEPT])])
+        .fetch(ALICE)
+        .poll(BOB, json!({}))
+        .ack(BOB, &[(0, 7, &[ACCEPT])])
+        .ack(ALICE, &[(1, 4, &[ACCEPT, RELEASE, RELEASE, REJECT]), (6, 6, &[GAP])])
+        .ack(ALICE, &[(1, 1, &[ACCEPT])])
+        .ack(ALICE, &[(0, 0, &[ACCEPT]), (2, 2, &[ACCEPT])])
+        .ack(ALICE, &[(0, 0, &[RELEASE])])
+        .fetch(BOB)
+        .poll(BOB, json!({ "Topics": topics(0, &[(0, 0, &[ACCEPT]), (2, 3, &[ACCEPT])]) }))
+        .ack(BOB, &[(0, 0, &[ACCEPT])])
+        .ack(ALICE, &[(4, 5, &[ACCEPT]), (7, 7, &[ACCEPT])])
+        .ack(ALICE, &[(7, 7, &[ACCEPT])])
+        .ack(ALICE, &[(8, 8, &[ACCEPT])])
         .script
 }
 
+/// Covers acknowledgements with invalid offset ranges, types or partitions.
 fn malformed(version: i16) -> Script {
     let cases: [&[Ack<'_>]; 10] = [
         &[(2, 1, &[ACCEPT])],
@@ -223,35 +231,38 @@ fn malformed(version: i16) -> Script {
         &[],
     ];
 
-    let mut shares = ShareScript::new("malformed", version, 0, &[4]).fetch(0);
+    let mut shares = ShareScript::new("malformed", version, 0, &[4]).fetch(ALICE);
     for acks in cases {
-        shares = shares.ack(0, acks);
+        shares = shares.ack(ALICE, acks);
     }
     for partition in [1, 7] {
         shares = shares.request(
             "ShareAcknowledge",
-            0,
+            ALICE,
             &json!({ "Topics": topics(partition, &[(0, 0, &[ACCEPT])]) }),
         );
     }
-    shares.poll(0, json!({ "Topics": topics(0, cases[0]) })).ack(0, &[(0, 3, &[ACCEPT])]).script
+    shares
+        .poll(ALICE, json!({ "Topics": topics(0, cases[0]) }))
+        .ack(ALICE, &[(0, 3, &[ACCEPT])])
+        .script
 }
 
 fn limits() -> Script {
     // Mode 1 makes `MaxRecords` a strict limit, even within a batch.
     let strict = |records: i32| json!({ "MaxRecords": records, "ShareAcquireMode": 1 });
     ShareScript::new("limits", 2, 0, &[3; 10])
-        .fetch_with(0, json!({ "MaxRecords": 1 }))
-        .fetch_with(0, json!({ "MaxRecords": 7, "BatchSize": 4 }))
-        .fetch_with(0, json!({ "MaxBytes": 1 }))
-        .fetch_with(0, strict(4))
-        .fetch_with(1, strict(1))
-        .fetch_with(1, strict(3))
-        .poll(0, json!({ "MaxRecords": 0 }))
-        .ack(0, &[(0, 11, &[RELEASE])])
-        .fetch_with(1, json!({ "MaxRecords": 4 }))
-        .fetch_with(1, strict(2))
-        .poll(1, json!({ "MinBytes": 100_000 }))
+        .fetch_with(ALICE, json!({ "MaxRecords": 1 }))
+        .fetch_with(ALICE, json!({ "MaxRecords": 7, "BatchSize": 4 }))
+        .fetch_with(ALICE, json!({ "MaxBytes": 1 }))
+        .fetch_with(ALICE, strict(4))
+        .fetch_with(BOB, strict(1))
+        .fetch_with(BOB, strict(3))
+        .poll(ALICE, json!({ "MaxRecords": 0 }))
+        .ack(ALICE, &[(0, 11, &[RELEASE])])
+        .fetch_with(BOB, json!({ "MaxRecords": 4 }))
+        .fetch_with(BOB, strict(2))
+        .poll(BOB, json!({ "MinBytes": 100_000 }))
         .script
 }
 
@@ -261,40 +272,42 @@ fn poison() -> Script {
     let ranges = [(0, 3), (0, 3), (0, 3), (0, 1), (0, 0), (1, 1), (2, 3), (2, 2), (3, 3)];
     let mut shares = ShareScript::new("poison", 2, 0, &[4]);
     for (first, last) in ranges {
-        shares = shares.fetch(0).ack(0, &[(first, last, &[RELEASE])]);
+        shares = shares.fetch(ALICE).ack(ALICE, &[(first, last, &[RELEASE])]);
     }
-    shares.poll(0, json!({})).script
+    shares.poll(ALICE, json!({})).script
 }
 
 /// Covers the limit on record locks: while offset 0 is unfinished, no new records are acquired.
 fn window() -> Script {
     ShareScript::new("window", 2, 0, &[2, 97, 2, 2])
         .configure("share.partition.max.record.locks", "100")
-        .fetch(0)
-        .ack(0, &[(1, 100, &[ACCEPT])])
-        .poll(1, json!({}))
-        .ack(0, &[(0, 0, &[RELEASE])])
-        .fetch(1)
-        .ack(1, &[(0, 0, &[REJECT])])
-        .fetch(1)
+        .fetch(ALICE)
+        .ack(ALICE, &[(1, 100, &[ACCEPT])])
+        .poll(BOB, json!({}))
+        .ack(ALICE, &[(0, 0, &[RELEASE])])
+        .fetch(BOB)
+        .ack(BOB, &[(0, 0, &[REJECT])])
+        .fetch(BOB)
         .script
 }
 
+/// Covers lock renewal while it is enabled and disabled. A renewing fetch must have zero limits.
 fn renewal() -> Script {
     let renew = json!({ "IsRenewAck": true, "Topics": topics(0, &[(0, 1, &[RENEW])]) });
     let zeros = json!({ "MaxWaitMs": 0, "MinBytes": 0, "MaxBytes": 0, "MaxRecords": 0 });
 
     ShareScript::new("renewal", 2, 0, &[2])
         .configure("share.record.lock.duration.ms", "45000")
-        .fetch(0)
-        .request("ShareAcknowledge", 0, &renew)
-        .fetch_with(0, with(zeros, &renew))
+        .fetch(ALICE)
+        .request("ShareAcknowledge", ALICE, &renew)
+        .fetch_with(ALICE, with(zeros, &renew))
         .configure("share.renew.acknowledge.enable", "false")
-        .request("ShareAcknowledge", 0, &renew)
-        .poll(0, renew)
+        .request("ShareAcknowledge", ALICE, &renew)
+        .poll(ALICE, renew)
         .script
 }
 
+/// Covers a start offset within a batch, and the deletion of records that a member holds.
 fn start_offsets() -> Script {
     let delete = json!({ "TimeoutMs": 30_000,
         "Topics": [{ "Name": "%T-a", "Partitions": [{ "Offset": 7 }] }] });
@@ -306,13 +319,15 @@ fn start_offsets() -> Script {
 
     ShareScript::new("start", 2, 1, &[3, 3, 3])
         .then(|script| script.call("WriteShareGroupState", 0, stored))
-        .fetch_with(0, json!({ "MaxRecords": 2 }))
+        .fetch_with(ALICE, json!({ "MaxRecords": 2 }))
         .then(|script| script.setup("DeleteRecords", 2, delete))
-        .poll(0, json!({ "MaxRecords": 0 }))
-        .ack(0, &[(1, 1, &[ACCEPT])])
+        .poll(ALICE, json!({ "MaxRecords": 0 }))
+        .ack(ALICE, &[(1, 1, &[ACCEPT])])
         .script
 }
 
+/// Changes the share coordinator's state with overlapping batches and with old and new epochs, and
+/// reads it back after each step.
 fn state() -> Script {
     // The delivery states are 0 (available), 2 (acknowledged) and 4 (archived).
     let batch = |offsets: RangeInclusive<i64>, state: i8, deliveries: i16| {

@@ -8,7 +8,7 @@
 
 use serde_json::{Value, json};
 
-use super::groups::{join, member_heartbeat, offset_fetch};
+use super::groups::{LEAVE, STATIC_LEAVE, join, member_heartbeat, offset_fetch};
 use super::share_groups::{commit_as, configured, describe_request, other_types, subscribe};
 use super::with;
 use crate::script::Script;
@@ -62,6 +62,8 @@ fn join_request(member: &str) -> Value {
     with(join, &json!({ "RebalanceTimeoutMs": 60_000, "ProcessId": member }))
 }
 
+/// Covers members with valid and invalid tasks, epochs and topologies, their offset commits, and
+/// the conversion of an empty group from and to the classic type.
 fn members(version: i16) -> Script {
     let mut stale = join_request("n");
     stale["Topology"]["Epoch"] = json!(0);
@@ -91,19 +93,20 @@ fn members(version: i16) -> Script {
         .call(
             HEARTBEAT,
             version,
-            with(member_heartbeat("n", -1), &json!({ "ShutdownApplication": true })),
+            with(member_heartbeat("n", LEAVE), &json!({ "ShutdownApplication": true })),
         )
         .call(DESCRIBE, version, describe_request())
         .call(HEARTBEAT, version, member_heartbeat("m", 3))
-        .call(HEARTBEAT, version, member_heartbeat("m", -1))
+        .call(HEARTBEAT, version, member_heartbeat("m", LEAVE))
         .call(DESCRIBE, version, describe_request())
         .call(HEARTBEAT, version, join_request("m"))
-        .call(HEARTBEAT, version, member_heartbeat("m", -1))
+        .call(HEARTBEAT, version, member_heartbeat("m", LEAVE))
         .call("JoinGroup", 3, join(3, "", None))
         .call(HEARTBEAT, version, join_request("m"))
         .call("OffsetFetch", 9, offset_fetch(9, &json!([0])))
 }
 
+/// Covers a stateful task whose standby, `n`, takes over when `m` leaves.
 fn standbys() -> Script {
     let changelog = json!({ "Name": "%T-c",
         "TopicConfigs": [{ "Key": "cleanup.policy", "Value": "compact" }] });
@@ -121,7 +124,7 @@ fn standbys() -> Script {
         .call(HEARTBEAT, 1, with(stateful("n"), &overrides))
         .call(DESCRIBE, 1, with(describe_request(), &json!({ "IncludeTopologyDescription": true })))
         .call(HEARTBEAT, 1, member_heartbeat("m", 3))
-        .call(HEARTBEAT, 1, member_heartbeat("m", -1))
+        .call(HEARTBEAT, 1, member_heartbeat("m", LEAVE))
         .call(HEARTBEAT, 1, heartbeat_owning("n", 4, &json!([]), &task("0", 0)))
         .call(HEARTBEAT, 1, heartbeat_owning("n", 5, &task("0", 0), &json!([])))
         .call(DESCRIBE, 1, describe_request())
@@ -132,12 +135,12 @@ fn static_members() -> Script {
     new_case("statics")
         .call(HEARTBEAT, 1, with_instance(join_request("m")))
         .call(HEARTBEAT, 1, with_instance(join_request("n")))
-        .call(HEARTBEAT, 1, with_instance(member_heartbeat("m", -2)))
+        .call(HEARTBEAT, 1, with_instance(member_heartbeat("m", STATIC_LEAVE)))
         .call(DESCRIBE, 1, describe_request())
         .call(HEARTBEAT, 1, with_instance(join_request("n")))
         .call(HEARTBEAT, 1, with_instance(member_heartbeat("m", 2)))
         .call(DESCRIBE, 1, describe_request())
-        .call(HEARTBEAT, 1, with_instance(member_heartbeat("n", -1)))
+        .call(HEARTBEAT, 1, with_instance(member_heartbeat("n", LEAVE)))
         .call(HEARTBEAT, 1, with_instance(member_heartbeat("n", 2)))
         .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }))
         .call(DESCRIBE, 1, describe_request())
@@ -190,7 +193,7 @@ fn topologies() -> Script {
     for topology in &topologies {
         script = script
             .call(HEARTBEAT, 1, with(join_request("m"), topology))
-            .setup(HEARTBEAT, 1, member_heartbeat("m", -1))
+            .setup(HEARTBEAT, 1, member_heartbeat("m", LEAVE))
             .call("DeleteGroups", 2, json!({ "GroupsNames": ["%T-g"] }));
     }
     script.wait_for_topic("r", 2).call(HEARTBEAT, 1, with(join_request("m"), &topologies[4]))

@@ -14,6 +14,10 @@ use serde_json::{Value, json};
 use super::{batch, fetch, produce, with};
 use crate::script::Script;
 
+/// The isolation levels of Fetch and ListOffsets.
+const READ_UNCOMMITTED: i8 = 0;
+const READ_COMMITTED: i8 = 1;
+
 /// The outcomes that EndTxn and WriteTxnMarkers request.
 const COMMIT: bool = true;
 const ABORT: bool = false;
@@ -171,7 +175,7 @@ impl Transactional for Script {
 
     fn read_all(mut self) -> Self {
         for partition in [0, 1] {
-            for isolation in [0, 1] {
+            for isolation in [READ_UNCOMMITTED, READ_COMMITTED] {
                 self = self.call("Fetch", 12, read(partition, 0, isolation)).call(
                     "ListOffsets",
                     7,
@@ -217,8 +221,8 @@ fn commit_and_abort(scripts: &mut Vec<Script>, protocol: Protocol) {
                     produce_version,
                     write(protocol, 0, next_epoch, sequence(3), &["e"]),
                 )
-                .call("Fetch", 12, read(0, 3, 1))
-                .call("Fetch", 12, read(0, 5, 1))
+                .call("Fetch", 12, read(0, 3, READ_COMMITTED))
+                .call("Fetch", 12, read(0, 5, READ_COMMITTED))
                 .call("EndTxn", protocol.end_version(), end_txn("$pid", next_epoch, !committed))
                 .wait_for_state(if committed { "CompleteAbort" } else { "CompleteCommit" })
                 .read_all(),
@@ -579,7 +583,7 @@ fn markers(scripts: &mut Vec<Script>) {
                 .call("WriteTxnMarkers", version, marker(4, COMMIT, 3))
                 .call("WriteTxnMarkers", version, unknown)
                 .call("WriteTxnMarkers", version, json!({ "Markers": [] }))
-                .call("Fetch", 12, read(0, 0, 0)),
+                .call("Fetch", 12, read(0, 0, READ_UNCOMMITTED)),
         );
     }
 }

@@ -171,9 +171,10 @@ impl Disk {
             return Err(BAD_FILE);
         }
 
-        let before = self.tree.open_file(handle).disk_bytes();
+        let allocated = self.tree.open_file(handle).disk_bytes();
         let end = position + data.len() as u64;
-        let end_max = before.saturating_add(self.free_bytes(end.saturating_sub(before)));
+        let growth = end.saturating_sub(allocated);
+        let end_max = allocated.saturating_add(self.free_bytes(growth));
         let fits = end_max.saturating_sub(position).min(data.len() as u64);
 
         self.resize(handle.ino, |file| {

@@ -56,6 +56,7 @@ impl Faults {
             spike_ms_max: 0,
             stall: 0,
             stall_ms_max: 0,
+            // Even a healthy disk can tear a page when it loses power.
             torn_page: 300,
             disk_bytes_max: u64::MAX,
             reset: 0,

@@ -100,6 +100,7 @@ impl Bucket {
             return Err(Rejected.because("ExpiredToken"));
         }
         if rng.chance_per_mille(self.faults.late) {
+            // The request still takes effect, up to a second after its timeout.
             self.late.push((time + rng.below(1_000_000_000), request));
             return Err(Unavailable.because("the request timed out"));
         }
@@ -164,6 +165,7 @@ impl Bucket {
                 let keys =
                     self.objects.range(from.unwrap_or(key.clone())..).map(|(key, _)| key.clone());
                 let mut keys = keys.take_while(|listed| listed.starts_with(&key));
+                // The second value is the key at which the next page starts.
                 StoreResponse::Keys(keys.by_ref().take(PAGE_KEYS).collect(), keys.next())
             }
             StoreAction::BeginUpload => {

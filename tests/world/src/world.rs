@@ -260,6 +260,7 @@ impl<M> World<M> {
             let wake = shards.filter_map(|(shard, &deadline)| shard.wake_time(deadline)).min();
             let next = event.into_iter().chain(wake).min();
             if next.is_none_or(|next| next > until) {
+                // `u64::MAX` means that there is no limit, so the clock must not jump to it.
                 if until < u64::MAX {
                     self.time = self.time.max(until);
                 }
@@ -488,6 +489,7 @@ impl<M> World<M> {
         }
     }
 
+    /// Records an operation, and runs it if it concerns a socket. Any other is scheduled.
     fn submit_one(&mut self, shard: ShardId, op: Op<M>) {
         let op = op.into_foreground();
         self.record_op(shard, &op);
@@ -562,6 +564,7 @@ impl<M> World<M> {
         self.end_connections(in_transit);
 
         self.incarnation += 1;
+        // Each process gets a monotonic clock with an arbitrary origin.
         self.mono_offset = self.rng.below(1 << 50);
         // This frees the removed files whose descriptors the caller has dropped.
         self.disk.collect_garbage();

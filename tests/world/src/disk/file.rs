@@ -174,7 +174,8 @@ impl FileData {
     }
 }
 
-/// The moment, `0..=horizon`, of which the sector shows the state.
+/// Returns how many pending changes, up to `horizon`, have reached the sector. The draws depend on
+/// `salt` and the page alone, so all sectors of a page agree unless it is torn.
 fn page_moment(salt: u64, sector: usize, horizon: usize, torn_page: u32) -> usize {
     let page = sector / (PAGE_BYTES / SECTOR_BYTES);
     let mut rng = Rng::new(scramble(salt ^ page as u64));

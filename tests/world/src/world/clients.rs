@@ -40,6 +40,7 @@ impl<M> World<M> {
     /// Queues bytes for the server. Ignored once the connection has ended.
     pub fn client_send(&mut self, client: ClientId, bytes: &[u8]) {
         self.trace.number(u64::from(client.0));
+        // Encrypted data differs between the runs of a seed, so only its length is recorded.
         if self.is_encrypted {
             self.trace.number(bytes.len() as u64);
         } else {

@@ -67,7 +67,8 @@ impl<M> World<M> {
 
         let data = chunks.concat();
         let part = self.rng.index(data.len().max(1));
-        // The kernel fills page by page, and nothing of a page goes to the disk meanwhile.
+        // The part ends at a sector boundary, because the kernel never writes back a page while it
+        // is copying into it.
         let into_sector = (position + part as u64) % SECTOR_BYTES;
         let part = part.saturating_sub(usize::try_from(into_sector).expect("a sector is small"));
         self.disk.write(handle(file, self.incarnation), *position, &data[..part]).ok()?;
@@ -374,6 +375,7 @@ impl<M> World<M> {
         if fails { Err(EIO) } else { Ok(()) }
     }
 
+    /// Syncs a file. After an injected error, only a random part of its changes is durable.
     fn sync(&mut self, file: &FileRef) -> Result<(), IoError> {
         let fails = self.breaks_file(FailingOp::Sync, file);
         let handle = handle(file, self.incarnation);

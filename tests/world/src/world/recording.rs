@@ -77,6 +77,8 @@ impl<M> World<M> {
         }
     }
 
+    /// Adds a completion to the trace. Encrypted data differs between the runs of a seed, so only
+    /// its length is recorded.
     pub(super) fn record_completion(&mut self, shard: ShardId, completion: &Completion<M>) {
         let trace = &mut self.trace;
         match completion {

@@ -194,6 +194,7 @@ impl<M> World<M> {
             }
         }
 
+        // Only a shard that is reading and has received all data sees the end of the stream.
         let wants_more = !matches!(socket.mode, Mode::Stopped) && socket.undelivered_bytes == 0;
         if wants_more && arrived.is_empty() && link.to_server.fin == Fin::Arrived {
             socket.reported_closed = true;
@@ -306,7 +307,7 @@ impl<M> World<M> {
             let at = link.to_client.next_arrival(self.time + delay);
             self.schedule_piece(client, at, NetEvent::ToClient(client, piece));
 
-            // The rest is taken a little later, so that files change between the pieces.
+            // The rest is sometimes sent later, so that a file can change between the pieces.
             if self.rng.chance_per_mille(200) {
                 let at = self.time + self.rng.between(1_000, 100_000);
                 self.schedule(at, Event::Net(NetEvent::Pump(client)));
@@ -514,6 +515,8 @@ impl<M> World<M> {
         self.schedule(at, Event::Net(NetEvent::Pump(client)));
     }
 
+    /// Closes the server's end and drops its undelivered completions. As in TCP, the client gets a
+    /// reset instead of a FIN if the server leaves data unread.
     fn close(&mut self, shard: ShardId, id: SocketId) {
         let Some(client) = self.net.client_of(shard, id) else { return };
         self.net.free_slot(shard, id);

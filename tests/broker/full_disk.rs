@@ -198,6 +198,8 @@ fn mount_or_skip(filesystem: Filesystem) -> Option<Disk> {
     disk
 }
 
+/// Checks that a full disk rejects writes but loses no acknowledged record, and that writes resume
+/// after `remedy` has freed space.
 fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, contract: &str) {
     let Some(disk) = mount_or_skip(filesystem) else { return };
     let common = ["--io-backend", backend, "--set", "millrace.wal.bytes=1048576"];

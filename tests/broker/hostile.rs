@@ -21,6 +21,8 @@ use crate::support::{
 /// The allowed memory growth in bytes. It is far above normal growth and far below 500 frames of 100 MiB.
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
 
+/// The API key of Metadata.
+const METADATA_KEY: i16 = 3;
 /// Kafka's MESSAGE_TOO_LARGE.
 const MESSAGE_TOO_LARGE: i16 = 10;
 /// Kafka's INVALID_RECORD.
@@ -85,7 +87,7 @@ fn random_frames(address: SocketAddr, random: &mut Random) {
 fn wrong_lengths(address: SocketAddr) {
     // The broker's limit for a frame is 100 MiB.
     for length in [i32::MIN, -1, 0, 1, 3, 7, 9, 100 << 20, (100 << 20) + 1, i32::MAX] {
-        let bytes = [&length.to_be_bytes()[..], &request(3, 1, false, &[])].concat();
+        let bytes = [&length.to_be_bytes()[..], &request(METADATA_KEY, 1, false, &[])].concat();
         send_and_drain(address, &bytes);
     }
 }
@@ -125,11 +127,12 @@ fn truncated(address: SocketAddr) {
 
 /// A frame of millions of empty names would take tens of times its size once it is decoded.
 fn decoding_bombs(address: SocketAddr) {
+    // The body is a four-byte count, and then a two-byte length of zero for each topic name.
     let count = 30 << 20;
     let mut body = i32::to_be_bytes(count).to_vec();
     body.resize(4 + 2 * usize::try_from(count).unwrap(), 0);
     for _ in 0..3 {
-        send_and_drain(address, &frame(&request(3, 1, false, &body)));
+        send_and_drain(address, &frame(&request(METADATA_KEY, 1, false, &body)));
     }
 
     // A smaller frame may get a response, but its memory must be released.
@@ -146,7 +149,7 @@ fn decoding_bombs(address: SocketAddr) {
 
 /// Requests whose responses are never read.
 fn unread_requests(address: SocketAddr) -> Vec<TcpStream> {
-    let all_topics = frame(&request(3, 1, false, &(-1_i32).to_be_bytes()));
+    let all_topics = frame(&request(METADATA_KEY, 1, false, &(-1_i32).to_be_bytes()));
     let requests = all_topics.repeat(10_000);
     let connect = |_| {
         let mut stream = TcpStream::connect(address).unwrap();
@@ -183,6 +186,8 @@ struct Bystander {
 }
 
 impl Bystander {
+    /// Produces and fetches one record at a time until `stop` is set, and records the slowest
+    /// round.
     fn run(&self, address: SocketAddr) {
         let mut connection = Connection::open(address).unwrap();
         let mut expected = 0;
@@ -322,7 +327,7 @@ fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
     // This is a Metadata request of 20 MiB that declares millions of empty topic names.
     let mut body = vec![0; 20 << 20];
     body[..4].copy_from_slice(&(8_i32 << 20).to_be_bytes());
-    let bytes = frame(&request(3, 1, false, &body));
+    let bytes = frame(&request(METADATA_KEY, 1, false, &body));
     // The broker may close before it has read all of it.
     let _ = stream.write_all(&bytes);
 

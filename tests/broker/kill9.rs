@@ -101,6 +101,7 @@ impl Producer {
 }
 
 /// Reads a partition from an offset to its end, and checks that each record's number is its offset.
+/// Returns the end offset.
 fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
     let Producer { topic, partition, .. } = *producer;
     let mut connection = Connection::open(address).unwrap();
@@ -222,6 +223,7 @@ fn kill_repeatedly_under_load(backend: &str, has_moves: bool) {
     assert!(total > 0, "nothing was acknowledged, so nothing was tested");
 }
 
+/// Creates the topics, which are named after their durability, and a producer for each partition.
 fn create_producers(address: SocketAddr) -> Vec<Producer> {
     let mut connection = Connection::open(address).unwrap();
     for topic in TOPICS {

@@ -349,17 +349,25 @@ fn file_delete_delay(case: &mut Case<'_>) {
 
 /// Checks a change that makes the broker sync after about every batch.
 fn syncs_often(case: &mut Case<'_>) {
+    const SYNCS: u64 = 20;
+    const BASELINE_BATCHES: i64 = 20;
+    const FURTHER_BATCHES_MAX: i64 = 400;
+
     let before = case.syncs();
-    case.fill(20, 1, 10);
+    case.fill(BASELINE_BATCHES, 1, 10);
     let baseline = case.syncs() - before;
 
     case.change();
     let before = case.syncs();
     wait_until("syncs follow what is produced", || {
         case.fill(1, 1, 10);
-        case.syncs() >= before + baseline + 20
+        case.syncs() >= before + baseline + SYNCS
     });
-    assert!(case.batches < 20 + 20 * 20, "{} batches for 20 syncs", case.batches);
+    assert!(
+        case.batches < BASELINE_BATCHES + FURTHER_BATCHES_MAX,
+        "{} batches for {SYNCS} syncs",
+        case.batches
+    );
 }
 
 /// After the change, each batch gets an index entry, and the index has room for only ten.
@@ -516,6 +524,8 @@ enum Scope {
     Cluster,
 }
 
+/// Changes each setting of `EFFECTS` on a running broker, for one topic or as the cluster's
+/// default, and checks that it takes effect.
 fn check_all_effects(scope: Scope) {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path());

@@ -206,6 +206,7 @@ impl Node<'_> {
         }
 
         let log = self.log();
+        // A node without another node's address has no connection that could be refused.
         let knows_no_other = matches!(naming, Naming::Servers([1]) | Naming::Nothing);
         if log.contains("is now the active controller") {
             Some(Outcome::Leads)

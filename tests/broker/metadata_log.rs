@@ -153,6 +153,8 @@ fn a_formatted_directory_starts_with_its_bootstrap_records_and_keeps_its_voters(
     }
 }
 
+/// Checks that a broker adopts the features, users and voters of a directory that Kafka formatted,
+/// and stores them where Kafka reads them.
 fn check_formatted_start(release: Release) {
     let dir = tempfile::tempdir().unwrap();
     let voter = Voter {

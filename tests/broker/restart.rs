@@ -55,6 +55,8 @@ fn start(dir: &Path, topic: &str, offset: i64) -> (Broker, StartupTimes) {
 
 /// Produces `mib` MiB to partition 0 with several batches in flight, and returns the number of records.
 fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
+    const UNACKNOWLEDGED_BATCHES: u64 = 4;
+
     let value = Bytes::from(vec![7_u8; usize::try_from(BATCH_BYTES).unwrap()]);
     let request = produce_request(topic, 0, batch(ProducerStamp::default(), [value]));
     let batches = ((mib << 20) / BATCH_BYTES).max(2);
@@ -65,11 +67,11 @@ fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
 
     for sent in 0..batches {
         connection.send(&request, PRODUCE_VERSION).expect("the broker reads");
-        if sent >= 4 {
+        if sent >= UNACKNOWLEDGED_BATCHES {
             await_ack(connection);
         }
     }
-    for _ in 0..batches.min(4) {
+    for _ in 0..batches.min(UNACKNOWLEDGED_BATCHES) {
         await_ack(connection);
     }
     i64::try_from(batches).unwrap()

@@ -147,6 +147,7 @@ impl Worker {
 }
 
 /// Returns the acquired ranges, and checks that the response has exactly the batches that they need.
+/// Each range is a first offset, a last offset and a delivery count.
 fn ranges(outcome: &ShareOutcome) -> Vec<(i64, i64, i16)> {
     assert_eq!(outcome.errors, []);
     for delivery in &outcome.deliveries {

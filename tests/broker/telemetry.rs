@@ -129,6 +129,7 @@ fn distributions() -> Vec<u8> {
     };
     let as_delta = |point| [point, DELTA_TEMPORALITY.to_vec()].concat();
 
+    // A histogram has bucket counts in field 6 and bounds in 7. A summary has quantiles in 6.
     let counts = field(6, [1, 2, 3].map(u64::to_le_bytes).concat());
     let buckets = [counts, fixed(7, 0.5_f64.to_bits()), fixed(7, 1_f64.to_bits())];
     let median = field(6, [fixed(1, 0.5_f64.to_bits()), fixed(2, 1_f64.to_bits())].concat());

@@ -64,6 +64,7 @@ fn lose_power(dir: &Path, partitions: i32, arguments: &[&str]) -> Vec<Vec<u8>> {
     }
 
     broker.kill();
+    // Each segment loses its last batch, which then exists only in the write-ahead log.
     for (partition, (synced, acknowledged)) in (0..).zip(&mut logs) {
         if partition % 2 == 1 {
             // The file length reached the disk, but the pages did not.

@@ -212,6 +212,8 @@ impl MutingProxy {
         std::thread::spawn(move || self.forward_responses(broker, client));
     }
 
+    /// Forwards responses until `responses_until_mute` reaches zero, and discards them while the
+    /// proxy is mute.
     fn forward_responses(&self, mut broker: TcpStream, mut client: TcpStream) {
         while let Ok(frame) = read_frame(&mut broker) {
             let count_before = self

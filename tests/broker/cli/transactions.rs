@@ -68,6 +68,7 @@ impl Producer {
         });
     }
 
+    /// Writes one record to partition 1 of `t` in the open transaction.
     pub(super) fn send(&mut self, value: &str) {
         let flags = BatchFlags { transactional: true, ..BatchFlags::default() };
         let spec = BatchSpec { flags, producer: self.stamp, ..BatchSpec::default() };

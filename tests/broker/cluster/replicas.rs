@@ -28,6 +28,7 @@ fn elect_a_stale_leader() -> Nodes {
     let first = nodes.addresses[0];
     create(first, &[2, 3]);
 
+    // Broker `n` has index `n - 1` in `nodes`. A state is the leader's id and the ISR size.
     assert!(nodes.take(2).stop());
     await_state(first, 2, 1);
     produce(nodes.addresses[1], &batch(ProducerStamp::default(), [COMMITTED]));

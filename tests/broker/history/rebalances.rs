@@ -26,7 +26,9 @@ fn settings() -> Vec<String> {
         "min.session.timeout.ms=200",
         "session.timeout.ms=200",
     ];
-    let times = TYPES[1..].iter().flat_map(|kind| times.map(|time| format!("group.{kind}.{time}")));
+    let [_classic, newer_types @ ..] = TYPES;
+    let times =
+        newer_types.iter().flat_map(|kind| times.map(|time| format!("group.{kind}.{time}")));
     times.chain(common.map(str::to_owned)).collect()
 }
 

@@ -258,6 +258,7 @@ pub(crate) fn metadata_records() -> Vec<Vec<u8>> {
         repository_root().join("replication/testdata/kafka-4.3.1-records.txt"),
     );
     let text = text.expect("the golden records are here");
+    // The minimum length excludes the offset that precedes each value.
     let is_hex = |word: &&str| {
         word.len() >= 6
             && word.len().is_multiple_of(2)

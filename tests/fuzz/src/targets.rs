@@ -176,6 +176,7 @@ pub(crate) fn metadata_log(data: &[u8]) {
         offset += 1;
     }
 
+    // Any image that can be written as a snapshot must also be restored from it.
     let (image, _) = draft.finish();
     if let Ok(records) = image.snapshot() {
         Image::restore(image.offset(), &records).expect("an image's own records make an image");

@@ -44,6 +44,7 @@ fn relay(mut client: TcpStream, broker: &str, edit: fn(&mut PartitionData)) -> R
     loop {
         let request = read_frame(&mut client)?;
         broker.write_all(&request)?;
+        // The request header follows the four bytes of the frame's length.
         let key = i16::from_be_bytes([request[4], request[5]]);
         let version = i16::from_be_bytes([request[6], request[7]]);
 

@@ -23,6 +23,8 @@ fn record(first: i64, codec: usize, index: i64) -> Record {
     }
 }
 
+/// Produces, reads back and deletes records with one codec. Returns the number of comparisons: two
+/// for each record, and three of the log's bounds.
 async fn round_trip(partition: &PartitionClient, codec: usize, compression: Compression) -> usize {
     let first = Utc::now().timestamp_millis();
     let mut next = 0;

@@ -162,6 +162,7 @@ impl Balancer {
             status.obstacles = plan.obstacles;
         }
 
+        // In report mode no move starts, so an old plan would never end.
         if !repairs.is_empty() || mode == Mode::Report {
             self.queue.clear();
         }
@@ -174,8 +175,8 @@ impl Balancer {
         status.reason = moves.first().map(|queued| queued.reason);
 
         if mode == Mode::On {
-            // A change of the leader disturbs clients and their traffic, which could cause the next.
-            // In the order of reasons, only the count of leaders comes after `Traffic`.
+            // A leader change disturbs the clients' traffic, which could cause another change. A
+            // plan for traffic or leader counts, the last two reasons, must recur before it starts.
             let may_be_noise = status.reason >= Some(Reason::Traffic) && is_new_plan;
             if may_be_noise && self.unconfirmed_plans < CONFIRMING_ROUNDS {
                 self.unconfirmed_plans += 1;

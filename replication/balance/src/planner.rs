@@ -188,6 +188,7 @@ pub fn plan(cluster: &Cluster, goal: Goal) -> Plan {
     let mut layout = Layout::new(cluster, goal);
     let mut replicas = Layer::new(&mut layout, Unit::Replica);
     let obstacles = repair::run(&mut replicas);
+    // The other scopes plan nothing unless a repair has changed a replica.
     if goal.scope != Scope::Balance && replicas.steps() == 0 {
         return Plan { moves: Vec::new(), obstacles };
     }

@@ -66,6 +66,7 @@ struct InFlight {
 }
 
 impl InFlight {
+    /// Counts the balancer's moves in flight. A node's limit is what it can copy in two rounds.
     fn of(survey: &Survey<'_>, settings: &Settings) -> Self {
         let mut in_flight = Self {
             count: 0,
@@ -140,6 +141,7 @@ pub(super) fn start(
             continue;
         }
 
+        // A move that adds no replica copies nothing. Any move over its limit stays queued.
         if added.is_empty() && leader_changes < LEADER_CHANGES_MAX {
             leader_changes += 1;
         } else if !added.is_empty() && in_flight.admits(partition.leader, &added, size) {

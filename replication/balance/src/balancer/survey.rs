@@ -45,6 +45,7 @@ pub(super) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
+    /// Describes the cluster from a round's image and load reports, and updates `history`.
     pub(super) fn take(round: &'a Round, history: &mut History) -> Self {
         let image = &*round.image;
         let reports = image.live_brokers().filter_map(|broker| {
@@ -184,6 +185,7 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Gives a running node its reported disks. If it has no report, the balancer pauses.
     fn add_disks(&mut self, node: &mut Node, mut holdings: Holdings, history: &History) {
         node.arriving = holdings.arriving;
         let Some(report) = self.reports.get(&node.id) else {

@@ -45,6 +45,7 @@ pub(super) struct Layer<'a, 'c> {
 }
 
 impl<'a, 'c> Layer<'a, 'c> {
+    /// Weighs and counts the replicas or the leaderships of each node, as `unit` selects.
     pub(super) fn new(layout: &'a mut Layout<'c>, unit: Unit) -> Self {
         let mut weights = match unit {
             Unit::Replica => layout.sizes.clone(),
@@ -72,6 +73,7 @@ impl<'a, 'c> Layer<'a, 'c> {
         let mut topic_counts = Vec::with_capacity(layout.topics.len());
         for (topic, range) in layout.topics.iter().enumerate() {
             topic_of.resize(range.end, topic);
+            // A small topic gets an empty row, because its units are counted on demand.
             topic_counts.push(vec![0; if range.len() > SMALL_TOPIC { node_count } else { 0 }]);
         }
 
@@ -199,6 +201,7 @@ impl<'a, 'c> Layer<'a, 'c> {
         }
     }
 
+    /// Moves a replica or a leadership from node `from` to node `to`, and updates their counts.
     pub(super) fn shift(&mut self, partition: usize, from: usize, to: usize, reason: Reason) {
         match self.unit {
             Unit::Replica => {

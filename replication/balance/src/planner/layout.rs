@@ -55,6 +55,7 @@ pub(super) struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
+    /// Builds the planner's working copy of the cluster, in which nodes and racks are indexes.
     pub(super) fn new(cluster: &'a Cluster, goal: Goal) -> Self {
         let mut nodes = cluster.nodes.clone();
         let mut spaces: Vec<_> = cluster.nodes.iter().map(Space::of).collect();
@@ -163,6 +164,7 @@ impl<'a> Layout<'a> {
         let percent = |disk: &&Disk| disk.percent(disk.used().saturating_sub(departing));
         let source_percent = || source.disks.iter().map(percent).max().unwrap_or(0);
 
+        // A manual plan may also use a node that is not open, if its disks stay below 100%.
         let may_receive =
             self.is_open(to, bytes) || (self.goal.is_manual && self.stays_below(to, bytes, 100));
         may_receive
@@ -203,6 +205,7 @@ impl<'a> Layout<'a> {
         self.record(partition, reason);
 
         let size = self.sizes[partition];
+        // A replica that returns to its original node only cancels its planned departure.
         if self.had_replica(partition, node) {
             self.spaces[node].departing -= size;
         } else {
@@ -217,6 +220,7 @@ impl<'a> Layout<'a> {
         self.record(partition, reason);
 
         let size = self.sizes[partition];
+        // Removing a replica that this plan has added only cancels its arrival.
         if self.had_replica(partition, node) {
             self.spaces[node].departing += size;
         } else {
@@ -268,7 +272,8 @@ impl<'a> Layout<'a> {
     pub(super) fn moves(&self) -> Vec<Move> {
         let moves = self.reasons.iter().enumerate().filter_map(|(partition, reason)| {
             let reason = (*reason)?;
-            if self.has_same_replicas(partition) && self.former_leader(partition) == Some(0) {
+            let keeps_leader = || self.former_leader(partition) == Some(0);
+            if self.has_same_replicas(partition) && keeps_leader() {
                 return None;
             }
 

@@ -179,6 +179,7 @@ fn relieve(layer: &mut Layer<'_, '_>, node: usize, disk: &Disk) -> bool {
         // Replicas that are negligible in the cluster can still fill a small disk.
         let is_useful = layer.weights[partition] > 0 || size > disk.total / RELIEF_RATIO;
         if !layer.holders(partition).contains(&node) {
+            // The plan has already moved this replica away.
             used = used.saturating_sub(size);
         } else if is_useful && !layer.layout().is_pinned(partition) {
             replicas.insert((size, partition));

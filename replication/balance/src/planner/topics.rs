@@ -89,6 +89,7 @@ impl Spread<'_, '_, '_> {
             return false;
         }
 
+        // The nodes are sorted, from the smallest share to the largest, only when first needed.
         if self.order.is_empty() {
             let mut order = self.layer.nodes.clone();
             order.sort_by_cached_key(|node| self.rank(*node));
@@ -119,6 +120,7 @@ impl Spread<'_, '_, '_> {
             self.shares[from].failures.add(self.layer, to);
         }
 
+        // No direct shift is possible. A leadership may still pass through other nodes.
         if self.layer.unit == Unit::Replica || !self.shift_along_chain(from, reason) {
             self.shares[from].is_exhausted = true;
         }

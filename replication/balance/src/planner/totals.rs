@@ -79,6 +79,7 @@ pub(super) fn even_out(layer: &mut Layer<'_, '_>) {
     }
     let mut totals = Totals::new(layer);
 
+    // Measurements fluctuate, so a load is corrected only if it is off by twice the tolerance.
     let mut outliers = nodes.clone();
     outliers.retain(|node| totals.deviation(*node) > 2 * totals.tolerance);
     outliers.sort_by_key(|node| Reverse(totals.deviation(*node)));
@@ -99,8 +100,10 @@ pub(super) fn even_out(layer: &mut Layer<'_, '_>) {
 }
 
 impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
+    /// Computes the mean load and its tolerance, and lists the units that each node holds.
     fn new(layer: &'t mut Layer<'a, 'c>) -> Self {
         let nodes = layer.layout().nodes.len();
+        // Replicas have a list for each node, and leaderships have one for each pair of nodes.
         let held =
             vec![Vec::new(); if layer.unit == Unit::Replica { nodes } else { nodes * nodes }];
 
@@ -216,6 +219,7 @@ impl<'t, 'a, 'c> Totals<'t, 'a, 'c> {
             Reach::Halfway => deviation.min(gap / 2) + self.tolerance,
             Reach::Closer => gap,
         };
+        // Carrying the whole gap would only swap the two loads, so a margin must remain.
         let margin = self.tolerance.max(gap / MARGIN_RATIO);
         wanted.min(gap.saturating_sub(margin))
     }

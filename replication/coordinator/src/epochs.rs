@@ -20,6 +20,7 @@ struct MembershipChange<'a> {
 }
 
 impl<'a> MembershipChange<'a> {
+    /// Collects the group epoch, written member or removed member that a record contains.
     fn add(&mut self, record: &'a GroupRecord) {
         match record {
             GroupRecord::Consumer(_, ConsumerRecord::Epoch(Some(value))) => {
@@ -43,6 +44,7 @@ impl<'a> MembershipChange<'a> {
         }
     }
 
+    /// Like `add`, for a record of a share group or a streams group.
     fn add_stored<S: Schema>(
         &mut self,
         group_type: GroupType,

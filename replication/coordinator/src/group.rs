@@ -163,6 +163,7 @@ impl Group {
         let blank = Self::new(Arc::clone(&self.name), since);
         let before = std::mem::replace(self, blank);
 
+        // Everything that is not classic membership state is carried over.
         self.offsets = before.offsets;
         self.consumer = before.consumer;
         self.share = before.share;

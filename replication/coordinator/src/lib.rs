@@ -230,6 +230,7 @@ impl GroupCoordinator {
         for EndedOffset { key, value, superseded } in
             self.txn_offsets.end(producer_id, is_committed)
         {
+            // This commit ends, and so do the older pending ones that it has superseded.
             self.end_commits(&key, 1 + superseded);
             if is_committed {
                 self.group_mut(&key.group).offsets.replay(&key, Some(&value));
@@ -620,6 +621,7 @@ impl GroupCoordinator {
         Ok(())
     }
 
+    /// Handles a join of a classic group. Only a new member may create the group.
     fn join(&mut self, ticket: Ticket, request: &JoinGroupRequest, requester: &Requester) {
         let exists = self.groups.contains_key(request.group_id.as_str());
         if !exists && !request.member_id.is_empty() {
@@ -866,6 +868,7 @@ impl GroupCoordinator {
             Entry::Occupied(mut entry) => {
                 let current = entry.get_mut();
                 if current.is_blank() {
+                    // The old group returns to the map, but takes over the newer group's queue.
                     std::mem::swap(current, &mut group);
                     std::mem::swap(&mut current.queue, &mut group.queue);
                     // Offsets that were committed since the deletion began are newer and take

@@ -108,6 +108,7 @@ fn request_bytes<M: Message>(request: &M, requester: &Requester) -> usize {
     COPIES * (encoded.len() + requester.client_id.len())
 }
 
+/// Estimates the memory that a group's members and pending member ids use.
 fn stored_bytes(group: &Group) -> usize {
     // Empty groups stay for days with their offsets, and must not keep new members out.
     if group.summary().members == 0 && group.pending.is_empty() {

@@ -302,6 +302,7 @@ impl Group {
                     result.error_code = committer.map_error(wrong_epoch(member)).code();
                     continue;
                 }
+                // This leader epoch marks an offset that a mirror copies.
                 if partition.committed_leader_epoch == COPIED_EPOCH
                     && let Some(error) = self.offsets.skip_copy(cx, &topic.name, partition)
                 {
@@ -309,6 +310,7 @@ impl Group {
                     continue;
                 }
                 let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
+                // Kafka's limit applies to the length of a Java string, in UTF-16 units.
                 if metadata.encode_utf16().count() > cx.config.offset_metadata_max {
                     result.error_code = ErrorCode::OffsetMetadataTooLarge.code();
                     continue;
@@ -563,6 +565,7 @@ pub(super) fn check_unknown_group(
     requester: &Requester,
 ) -> Result<(), ErrorCode> {
     if request.generation_id_or_member_epoch < 0 {
+        // The commit is from an administrator or a consumer with manually assigned partitions.
         Ok(())
     } else if requester.version >= MEMBER_EPOCHS_FROM {
         Err(ErrorCode::GroupIdNotFound)

@@ -111,6 +111,7 @@ impl ShareRequest {
         matches!(self, Self::Describe(_) | Self::Partitions(_))
     }
 
+    /// Builds the error response to this request.
     pub(crate) fn refuse(&self, error: ErrorCode, message: Option<String>) -> GroupResponse {
         let response = match self {
             Self::Heartbeat(..) => {
@@ -130,6 +131,7 @@ impl ShareRequest {
                 GroupResponse::ShareOffsetsDeleted(DeleteShareGroupOffsetsResponse::default())
             }
         };
+        // This sets the error in the default responses, and leaves the others unchanged.
         response.failed(error, message)
     }
 }

@@ -55,6 +55,7 @@ impl GroupCoordinator {
     ) -> bool {
         let mut left = records_max.max(1);
         while left > 0 {
+            // The raw records of unsupported types come last, after all other groups.
             if walk.is_at_foreign {
                 let Some((name, records)) = self.foreign.next_after(walk.foreign.as_ref()) else {
                     return false;
@@ -75,6 +76,7 @@ impl GroupCoordinator {
                 continue;
             }
 
+            // The current group is finished or deleted, so the next one's membership follows.
             let start = walk.group.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
             let Some((name, group)) =
                 self.groups.range::<Arc<str>, _>((start, Bound::Unbounded)).next()

@@ -87,13 +87,13 @@ impl Trailer {
         let mut writer = Writer::new();
         writer.raw(MAGIC);
         writer.u32(VERSION);
-        writer.u32(0);
+        writer.u32(0); // This field is reserved.
         writer.i64(self.from);
         writer.i64(self.until);
         writer.i64(self.log_start);
         writer.i64(self.started_at.0);
         writer.i64(i64::try_from(self.records).unwrap_or(i64::MAX));
-        writer.u32(0);
+        writer.u32(0); // This field is reserved.
 
         let crc = crc32c(writer.as_slice());
         writer.u32(crc);

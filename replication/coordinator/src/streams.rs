@@ -346,9 +346,9 @@ impl GroupCoordinator {
         self.check_exists(name, "Streams", request.member_epoch)?;
 
         let existing = self.groups.get(name.as_str());
-        if request.member_epoch != 0
-            || existing.is_some_and(|group| !group.is_classic() || !group.has_no_members())
-        {
+        let is_name_taken =
+            existing.is_some_and(|group| !group.is_classic() || !group.has_no_members());
+        if request.member_epoch != 0 || is_name_taken {
             return self.streams_group(name)?.heartbeat(&self.cx, ticket, request, requester);
         }
 

@@ -130,6 +130,7 @@ fn uniform_homogeneous(members: &Subscribers<'_>, counts: &Counts, targets: &mut
 
     let total: usize = counts.values().map(|count| usize::try_from(*count).unwrap_or(0)).sum();
     let quota = total / members.len();
+    // This many members get one partition more than the quota.
     let mut extra = total % members.len();
     let mut free = all_partitions(&counts);
     let mut loads: BTreeMap<&Arc<str>, usize> = BTreeMap::new();

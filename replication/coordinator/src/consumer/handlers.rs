@@ -153,6 +153,7 @@ impl GroupCoordinator {
         Ok(CreatedGroup { group: ConsumerGroup::default(), records, is_upgrade: false })
     }
 
+    /// Plans a heartbeat that leaves the group, either for good or temporarily (`Away`).
     fn plan_leave(
         &self,
         name: &Arc<str>,

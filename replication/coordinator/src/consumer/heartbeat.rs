@@ -349,6 +349,7 @@ impl Planner<'_> {
         let members: Vec<&ConsumerMember> = self.members(sender, updated).collect();
         let mut targets = self.assign(&members, sender, updated);
         for (id, target) in &targets {
+            // A returning static member has its previous target under its old id.
             let id_before = if *id == updated.id { sender.replaced.as_ref() } else { None };
             let old = group.targets.get(id_before.unwrap_or(id));
             if old.is_none_or(|old| old != target) {

@@ -169,7 +169,7 @@ fn push_set(out: &mut String, inner: &str) {
     out.push_str("]]");
 }
 
-/// Translates an escape sequence. Like the functions below, it returns the remaining text.
+/// Translates an escape sequence. Returns the remaining text, or `None` if it is invalid.
 fn translate_escape<'t>(text: &'t str, out: &mut String) -> Option<&'t str> {
     if let Some(quoted) = text.strip_prefix("\\Q") {
         let (quoted, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
@@ -222,7 +222,7 @@ fn escaped_set(text: &str) -> Option<(String, &str)> {
     Some((format!("[{inverted}{inner}]"), rest))
 }
 
-/// Parses one literal or escaped character.
+/// Parses one literal or escaped character, and returns it with the remaining text.
 fn character(text: &str) -> Option<(char, &str)> {
     let number = |digits: &str, radix, rest| {
         let number = u32::from_str_radix(digits, radix).ok()?;

@@ -67,6 +67,7 @@ pub(super) struct StatePartitions {
 }
 
 impl StatePartitions {
+    /// Reads a group's stored partition lists, without the topics that no longer exist.
     pub(super) fn of(value: Option<&Topics>, image: &Image) -> Self {
         let Some(value) = value else { return Self::default() };
         let exists = |id: &Uuid| image.topic_by_id(*id).is_some();

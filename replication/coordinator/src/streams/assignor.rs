@@ -117,6 +117,7 @@ struct Plan<'m, 'a> {
 }
 
 impl<'m, 'a> Plan<'m, 'a> {
+    /// Creates a plan without tasks. A member's rank is its position within its process.
     fn new(members: &'m [Candidate<'a>]) -> Self {
         let mut process_sizes: BTreeMap<&str, usize> = BTreeMap::new();
         let mut ranks = Vec::with_capacity(members.len());
@@ -160,6 +161,7 @@ impl<'m, 'a> Plan<'m, 'a> {
             }
         }
 
+        // Each task that is still unassigned gets its one active copy.
         for task in stateful(tasks).chain(stateless(tasks)) {
             self.fill(Role::Active, task, 1);
         }

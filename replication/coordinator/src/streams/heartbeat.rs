@@ -444,6 +444,7 @@ impl Plan<'_> {
         }
     }
 
+    /// Returns the conditions to report to the member in a response of this version.
     fn statuses(&self, version: i16) -> Vec<Status> {
         let mut statuses = Vec::new();
         let mut add = |status: StreamsStatus, status_detail| {

@@ -225,6 +225,7 @@ impl Current {
                 .filter(|&reported| reported == role || !assigned.contains_key(&(reported, task)))
                 .any(|reported| owned.contains_key(&(reported, task)))
         };
+        // The member cannot advance while it still owns a task that it must revoke.
         if self.pending().any(|(task, _)| owns(&task)) {
             return self.clone();
         }

@@ -125,6 +125,7 @@ impl Run {
         self.on_response(index, &response);
     }
 
+    /// Applies a response to a client. A fenced or unknown client drops its partitions to rejoin.
     fn on_response(&mut self, index: usize, response: &ConsumerGroupHeartbeatResponse) {
         let client = &mut self.clients[index];
         client.has_lost_response = false;
@@ -292,6 +293,7 @@ impl Run {
             .clients
             .iter()
             .flat_map(|client| {
+                // The clients' only expression matches the first two topics.
                 let by_regex = if client.regex.is_some() { &TOPICS[..2] } else { &[] };
                 client.topics.iter().chain(by_regex).copied()
             })

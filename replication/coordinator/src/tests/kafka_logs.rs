@@ -10,6 +10,7 @@ const VERSIONS: [&str; 2] = [
     include_str!("../../testdata/kafka-4.4.0-groups.txt"),
 ];
 
+/// Parses one hex key and value per line. The value `None` is a tombstone.
 fn records(text: &str) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
     let byte = |hex: &str, at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
     let bytes = |hex: &str| (0..hex.len()).step_by(2).map(|at| byte(hex, at)).collect::<Vec<u8>>();

@@ -174,6 +174,7 @@ impl Run {
         self.clients[index].waiting = Some(ticket);
     }
 
+    /// Checks that no two dynamic members get the same assignment in one generation.
     fn on_synced(&mut self, index: usize, response: &SyncGroupResponse) {
         let client = &mut self.clients[index];
         client.waiting = None;

@@ -89,6 +89,7 @@ impl Bench {
             return;
         };
 
+        // `begun` is set when the walk ends, to the number of appends that have begun by then.
         let Some(begun) = partial.begun else {
             let records = &mut partial.records;
             let take = |key: &[u8], value: &[u8]| records.push((key.to_vec(), value.to_vec()));
@@ -98,6 +99,7 @@ impl Bench {
             return;
         };
 
+        // The snapshot is valid only once those appends have finished and none has failed.
         if self.coordinator.appends_failed() != partial.failed {
             self.snapshotter.partial = None;
         } else if self.coordinator.has_finished_appends(begun)
@@ -176,6 +178,7 @@ fn run(seed: u64) -> u64 {
                 let mut request = join_request("", None);
                 group.clone_into(&mut request.group_id);
                 let ticket = bench.request(GroupRequest::Join(Box::new(request), requester(9)));
+                // The client joins again with the member id from the first response.
                 if !bench.is_pending(ticket) {
                     let mut request = join_request(&bench.joined(ticket).member_id.clone(), None);
                     group.clone_into(&mut request.group_id);

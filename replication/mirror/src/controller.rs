@@ -71,6 +71,7 @@ impl Controller {
             }
             (action, Some(mirror)) => {
                 let changed = change(image, mirror, action);
+                // The collected reports describe the mirror as it was before this change.
                 if changed.as_ref().is_ok_and(|records| !records.is_empty()) {
                     self.reports.remove(&name);
                 }
@@ -116,6 +117,8 @@ fn create(
     check_settings(image, &settings)?;
     check_brokers(image)?;
 
+    // This cluster skips a range of producer ids so that its own differ from the source's. The size
+    // is random because the source may have skipped ids for mirrors of its own.
     let first = image.next_producer_id();
     let skipped = RESERVED_PRODUCER_IDS + (random.u64() % SCATTERED_PRODUCER_IDS).cast_signed();
     let next_producer_id = first.checked_add(skipped).ok_or(MirrorError::ProducerIdsExhausted)?;

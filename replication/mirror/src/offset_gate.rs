@@ -72,6 +72,7 @@ impl<T> OffsetGate<T> {
         ends: &Ends,
         interval_ms: u64,
     ) -> Release<T> {
+        // A snapshot is released once the mirror has copied the records that preceded it.
         latest.remove_reached_ends(ends);
         self.count_errors(&latest.source_ends, ends, interval_ms);
         if self.awaited(&latest).next().is_none() {
@@ -97,6 +98,7 @@ impl<T> OffsetGate<T> {
             ));
         }
 
+        // The older snapshot is preferred, so that offsets advance even if the mirror always lags.
         self.held = match earlier {
             Some(earlier) if self.is_reachable(&earlier, &latest) => Some(earlier),
             _ => Some(latest),

@@ -253,6 +253,7 @@ impl Reports {
         topic.partitions().all(|partition| stage(partition) == Some(Stage::Sealed))
     }
 
+    /// Describes a mirror's progress, errors and warnings from the latest reports.
     pub(super) fn status(&self, image: &Image, mirror: Mirror) -> Status {
         let partitions =
             self.partition_entries(image, &mirror).map(|(mirrored, partition, entry)| {

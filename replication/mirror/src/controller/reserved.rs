@@ -52,6 +52,7 @@ impl ReservedNames {
         }
     }
 
+    /// Returns the error for creating `topic` if a mirror's patterns reserve that name.
     fn refusal(&self, image: &Image, topic: &str) -> Option<Refusal> {
         let (mirror, _) = self.filters.iter().find(|(_, filter)| filter.has_topic(topic))?;
         // An existing topic gets the ordinary error from CreateTopics.

@@ -75,6 +75,7 @@ pub(super) fn follow(
         }
     }
 
+    // New partitions start above the source's leader epoch, with a margin for its next elections.
     for record in &mut records {
         if let Record::Partition(partition) = record {
             partition.leader_epoch = epoch_above(epochs[&partition.topic_id]);

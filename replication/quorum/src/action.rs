@@ -91,6 +91,7 @@ pub enum Action {
 }
 
 impl Action {
+    /// Whether all later actions must wait until the owner has completed this one.
     const fn is_barrier(&self) -> bool {
         match self {
             Self::Store(_) | Self::TruncateTo(_) | Self::LoadSnapshot(_) => true,

@@ -110,6 +110,7 @@ impl Quorum {
 
         self.addresses.insert(voter.id, Address { host: host.clone(), port: *port });
         let target = Target::Node(voter.id);
+        // An earlier backoff is discarded, because another process may have this id now.
         self.calls.forget(target);
         if !self.request(now, target, Request::Versions) {
             return self.refuse(ticket, Fault::RequestTimedOut);
@@ -166,6 +167,7 @@ impl Quorum {
         if !is_voter || self.voters().all.len() == 1 {
             return self.refuse(ticket, Fault::VoterNotFound);
         }
+        // A second process with the same node id must not displace a voter that is still alive.
         if self.has_live_duplicate(now, key) {
             return self.refuse(ticket, Fault::RequestTimedOut);
         }

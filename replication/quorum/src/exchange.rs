@@ -151,6 +151,7 @@ impl Quorum {
                 // Votes are requested only from voters, never from bootstrap servers.
                 let Target::Node(id) = target else { return };
                 if fault == Some(Fault::UnsupportedVersion) {
+                    // This voter does not support pre-votes.
                     self.skip_pre_vote(now);
                 } else {
                     self.count_vote(now, id, response == ResponseBody::Vote { granted: true });
@@ -165,6 +166,7 @@ impl Quorum {
                 }
                 self.calls.pause(target, now.plus_ms(LEADERLESS_MS));
             }
+            // The response has led to no leader, so the node is polled again after a pause.
             RoleName::Unattached => self.calls.pause(target, now.plus_ms(LEADERLESS_MS)),
             RoleName::Follower => self.on_response_as_follower(now, target, fault, response),
         }

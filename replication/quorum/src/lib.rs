@@ -476,6 +476,7 @@ impl Quorum {
 
         // Ignore claims that this node is the leader: it knows its own role.
         let Some(leader) = leader.filter(|id| *id != self.me.id) else { return true };
+        // An epoch has only one leader, so a second one is fatal and the first stays recorded.
         let previous = self.leader.replace(leader);
         if let Some(other) = previous.filter(|previous| *previous != leader) {
             self.leader = previous;

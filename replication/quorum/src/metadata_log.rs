@@ -296,6 +296,7 @@ impl MetadataLog {
         self.execute_actions(now, ops);
     }
 
+    /// Handles the result of an operation on the election file or a snapshot, as `seq` selects.
     fn on_file_done<M>(
         &mut self,
         now: Now,
@@ -588,6 +589,7 @@ impl MetadataLog {
                 continue;
             }
 
+            // The numbers below `SEQ_READS` are reserved for the election file and the snapshots.
             self.last_read = self.last_read.wrapping_add(1).max(SEQ_READS);
             let number = self.last_read;
             self.reading.insert(number, reply);
@@ -605,6 +607,7 @@ impl MetadataLog {
         }
     }
 
+    /// Reads the file range that the log has located for the pending response `number`.
     fn on_read_outcome<M>(&mut self, ops: &mut Vec<Op<M>>, number: u32, outcome: ReadOutcome) {
         match outcome {
             ReadOutcome::Pending => {}

@@ -221,6 +221,7 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
         |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "log");
     for (name, bytes) in files.iter().filter(|(name, _)| is_segment(name)) {
         for batch in BatchIter::new(bytes).take_while(BatchView::has_valid_crc) {
+            // A gap in the offsets means that batches are missing or have invalid checksums.
             if batch.header.base_offset.0 > end.offset {
                 return Err(corrupt(format!(
                     "{name}: the log is corrupt at offset {}",
@@ -235,6 +236,7 @@ fn read_metadata(files: &BTreeMap<String, Bytes>) -> Result<(Arc<Image>, LogEnd)
             }
         }
     }
+    // An image with an open metadata transaction cannot be written as a snapshot.
     if draft.image().in_transaction() {
         let abort = Record::AbortTransaction(AbortTransactionRecord { reason: None });
         draft.replay(end.offset, &abort).map_err(corrupt)?;

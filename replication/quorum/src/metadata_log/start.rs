@@ -176,6 +176,7 @@ impl Starting {
         self.log.as_ref().and_then(Log::next_deadline)
     }
 
+    /// Parses the election state file. A node that has never stored that state has no such file.
     fn on_election(&mut self, result: Result<Bytes, IoError>) -> Result<(), StartError> {
         self.pending -= 1;
         match result {
@@ -247,6 +248,7 @@ impl Starting {
         Ok(())
     }
 
+    /// Reads the file range that the log has located. At startup, missing records are an error.
     fn on_read_outcome<M>(
         &mut self,
         ops: &mut Vec<Op<M>>,

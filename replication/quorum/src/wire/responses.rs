@@ -344,7 +344,9 @@ pub fn read(
             let CurrentLeader { leader_id, leader_epoch, host, port } = body.current_leader;
             let node = u16::try_from(port).ok().filter(|port| *port > 0);
             let node = node.map(|port| (leader_id, host, port)).into_iter();
-            let status = read_status(0, body.error_code, leader_id, leader_epoch, node);
+            let top_level_error = 0;
+            let status =
+                read_status(top_level_error, body.error_code, leader_id, leader_epoch, node);
             (status, ResponseBody::Nothing)
         }
         ApiKey::ApiVersions => {

@@ -245,6 +245,7 @@ impl Cluster {
         }
     }
 
+    /// Runs all nodes for one time step, and delivers the messages that are due.
     fn step(&mut self) {
         self.time += STEP_NS;
         for id in 0..self.nodes.len() {

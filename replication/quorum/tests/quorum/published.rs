@@ -61,6 +61,7 @@ impl Node {
         node
     }
 
+    /// Records the quorum's requests and responses, and completes its disk writes at once.
     fn execute_actions(&mut self) {
         loop {
             match self.quorum.next_action() {

@@ -77,6 +77,7 @@ impl World {
             let disk = &self.nodes[node].disk;
             let synced = disk.synced;
             let written = disk.entries.len();
+            // A power loss keeps the synced batches and a random prefix of the others.
             let kept = synced + self.pick(written - synced + 1);
             self.nodes[node].disk.entries.truncate(kept);
         }

@@ -61,6 +61,7 @@ impl Node {
 
     /// Starts a process from the state on the disk.
     pub(crate) fn start(&mut self, now: u64, seed: u64, plant: Plant, servers: &[i32]) {
+        // `plant` selects a planted bug, which the simulation must detect.
         if plant == Plant::TruncatedToMark {
             self.disk.truncate(self.disk.high_watermark.max(self.disk.first.id.offset));
         }

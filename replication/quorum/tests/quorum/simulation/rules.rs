@@ -29,7 +29,8 @@ pub(crate) struct Rules {
 pub(crate) type Violation = String;
 
 impl Rules {
-    /// Records a new leader, and checks rules 1 and 4.
+    /// Records a new leader, and checks that it is its epoch's only one and has all committed
+    /// records.
     pub(crate) fn on_leader(&mut self, epoch: i32, id: i32, disk: &Disk) -> Result<(), Violation> {
         let leader = *self.leaders.entry(epoch).or_insert(id);
         if leader != id {

@@ -161,6 +161,7 @@ pub(crate) struct World {
 }
 
 impl World {
+    /// Creates 3 to 5 voters and up to 2 observers, with settings drawn from `seed`.
     pub(crate) fn new(seed: u64, plant: Plant, is_verbose: bool) -> Self {
         let mut random = Random::new(seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1));
         let mut below = |limit: u64| random.u64() % limit;
@@ -196,6 +197,7 @@ impl World {
                 quorum: None,
                 incarnation: 0,
                 wake: 0,
+                // The rate is in thousandths, so a clock drifts by up to 5%.
                 clock_rate: 950 + below(100),
                 clock_offset: below(1 << 40),
                 paused_until: 0,
@@ -279,6 +281,7 @@ impl World {
         let mut moment = 0;
         let mut turns = 0;
         while let Some(((at, _), event)) = self.events.pop_first() {
+            // An event after `end` goes back into the queue for the next call.
             if at > end {
                 self.event_count += 1;
                 self.events.insert((at, self.event_count), event);
@@ -512,6 +515,7 @@ impl World {
 
         let state = &mut self.nodes[node];
         if let Some(at) = state.quorum.as_ref().and_then(Quorum::next_deadline) {
+            // The timer is at least 1,000 ns away, so that the simulated time advances.
             let wake = state.world_time(at).max(self.now + 1000);
             if state.wake != wake {
                 state.wake = wake;
@@ -593,6 +597,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks the epoch in a node's request, and schedules its delivery unless the link is down.
     fn send(
         &mut self,
         from: usize,
@@ -652,6 +657,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks a node's response, adds the data from its disk, and schedules its delivery.
     fn reply(
         &mut self,
         node: usize,
@@ -750,6 +756,7 @@ impl World {
         let disk = &self.nodes[node].disk;
         let epoch_start = quorum.log().end_of(quorum.epoch() - 1).offset;
         let advances = committed > description.high_watermark && disk.hash_at(committed).is_some();
+        // Only `OldEpochCounted` commits without a record of the leader's own epoch.
         if advances && (!is_diverging || committed > epoch_start) {
             return self.rules.on_committed(committed, disk, None);
         }

@@ -223,6 +223,8 @@ impl ShareCoordinator {
         match self.decide(now, self.stored.get(share), &job) {
             Ok(Some(record)) => {
                 let (key, value) = record.encode(share);
+                // A first record and a snapshot for pruning (no operation) are synced, because the
+                // share partition will have no other record.
                 let needs_sync =
                     matches!(job.operation, None | Some(StateOperation::Initialize { .. }));
                 self.effects.push_back(Effect::Append {
@@ -247,6 +249,7 @@ impl ShareCoordinator {
         job: &Job,
     ) -> Result<Option<Record>, ShareError> {
         let record = match job.operation.as_ref() {
+            // A job without an operation writes a snapshot for pruning.
             None => return Ok(stored.map(|stored| stored.next_snapshot(now.wall))),
             Some(StateOperation::ReadSummary) => return Ok(None),
             Some(StateOperation::Delete) => return Ok(stored.map(|_| Record::Tombstone)),
@@ -367,6 +370,8 @@ impl ShareCoordinator {
             }
         }
 
+        // Pruning starts early to bound the next coordinator's load time. The limit grows with the
+        // number of share partitions, because pruning writes a snapshot of each.
         if self.unpruned > UNPRUNED_RECORDS_MAX + 10 * self.stored.len() {
             self.begin_pruning(now);
         }
@@ -374,6 +379,7 @@ impl ShareCoordinator {
 
     /// Responds to a job's request, or counts its snapshot towards the round of pruning.
     fn finish(&mut self, share: &ShareKey, job: &Job, result: Result<(), ShareError>) {
+        // A job without an operation is a snapshot for pruning.
         if job.operation.is_none() {
             if result.is_err() && self.prune_to.is_some() {
                 // This round is abandoned, and the next one must not consider the log pruned.
@@ -405,6 +411,7 @@ impl ShareCoordinator {
         self.prune_to = Some(Prune { offset: self.end_offset, due });
 
         for key in self.stored.keys().cloned().collect::<Vec<_>>() {
+            // The default job has no operation, and writes a snapshot.
             self.run(now, &key, Job::default());
         }
         self.maybe_prune();

@@ -87,6 +87,7 @@ macro_rules! state_api {
             fn into_requests(self) -> Vec<StateRequest> {
                 let mut requests = Vec::new();
                 let has_empty_topic = self.topics.iter().any(|topic| topic.partitions.is_empty());
+                // As in Kafka, an empty group id or an empty topic voids the whole message.
                 if self.group_id.is_empty() || has_empty_topic {
                     return requests;
                 }

@@ -58,12 +58,14 @@ impl Window {
         {
             if left <= span.width() {
                 let exact = span.offsets.start + left;
+                // Unless the demand is strict, offsets that were acquired together stay together.
                 return if demand.is_strict { exact } else { exact.max(span.unit.end) };
             }
             left -= span.width();
             end = span.offsets.end;
         }
 
+        // The remaining demand needs new offsets, which a full window cannot add.
         if self.room() > 0 { self.end().saturating_add(left) } else { end }
     }
 
@@ -80,6 +82,7 @@ impl Window {
         let Some(read_end) = batches.last().map(|batch| batch.offsets.end) else {
             return Vec::new();
         };
+        // A full window only redelivers the offsets that it already has.
         let end = if self.room() > 0 { read_end } else { read_end.min(self.end()) };
         let demand = Demand { records: self.budget(demand), ..demand };
         let mut delivery = Delivery { now, member, demand, acquired: Vec::new() };
@@ -112,7 +115,7 @@ impl Window {
     }
 
     /// Returns the end of the unit of the next offset. Forms the unit if the offset is new. The
-    /// first of `batches` must contain that offset.
+    /// first of `batches` must contain that offset. A unit is a range that is delivered together.
     fn next_unit(&mut self, demand: Demand, batches: &[LogBatch]) -> i64 {
         let limit = match self.spans.get(self.index_of(self.next)) {
             Some(span) if !span.unit.is_empty() => return span.unit.end,
@@ -134,7 +137,7 @@ impl Window {
         unit.end
     }
 
-    /// Acquires available offsets of one unit.
+    /// Acquires available offsets of one unit: a range that is delivered and redelivered together.
     fn take(&mut self, delivery: &mut Delivery<'_>, offsets: Range<i64>) {
         let indexes = self.isolate(offsets);
         let threshold = self.failing_threshold();
@@ -167,6 +170,7 @@ impl Window {
             }
 
             let range = self.lock_prefix(index, width, delivery);
+            // Adjacent ranges of this unit are joined if they have the same delivery count.
             if let Some(last) = delivery.acquired[earlier_ranges..].last_mut()
                 && last.last_offset + 1 == range.first_offset
                 && last.delivery_count == range.delivery_count

@@ -366,6 +366,7 @@ impl ConfigKey {
             if value.is_empty() {
                 return Err(Expected::NonEmptyItems);
             }
+            // A rule without a list of choices allows any item.
             if !allowed.is_empty() && !allowed.contains(value) {
                 return Err(Expected::ListOf(allowed));
             }
@@ -379,6 +380,7 @@ fn is_above(value: &str, max: i64) -> bool {
     value.parse::<i128>().is_ok_and(|number| number > i128::from(max))
 }
 
+/// Checks a list of throttled replicas: either `*` alone, or `partition:broker` pairs.
 fn check_throttled(values: &[&str]) -> Result<(), Expected> {
     let is_pair = |value: &&str| {
         value.split_once(':').is_some_and(|(partition, broker)| {

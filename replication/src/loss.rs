@@ -128,6 +128,7 @@ impl Losses {
         }
     }
 
+    /// Returns the record that stores a partition's losses as a setting of its topic.
     fn record(&self, topic: &str, index: i32) -> Record {
         let encode = |loss: &Loss| format!("{}:{}:{}", loss.leader_epoch, loss.end, loss.cutoff_ms);
         let mut entries: Vec<String> = self.recorded.iter().map(encode).collect();

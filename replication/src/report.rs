@@ -79,6 +79,7 @@ impl LogSummary {
     /// A later epoch alone proves nothing. A deposed leader's uncommitted records can have a later epoch than the
     /// records that its successor committed at the same offsets.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
+        // This log is too short to have all records that `other` has committed.
         if self.end < other.high_watermark {
             return false;
         }

@@ -204,6 +204,7 @@ impl<'a> Prefixes<'a> {
 impl<'a> Iterator for Prefixes<'a> {
     type Item = &'a Vec<Rule>;
 
+    /// Returns the rules of the next shorter stored name that is a prefix of the resource's name.
     fn next(&mut self) -> Option<Self::Item> {
         use std::ops::Bound::{Included, Unbounded};
 

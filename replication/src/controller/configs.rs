@@ -365,6 +365,7 @@ pub fn edit_list(op: AlterOp, before: &str, value: &str) -> String {
     list.join(",")
 }
 
+/// Checks that a setting may be changed to `value`. `key` is `None` if `name` is unknown.
 fn check_value(
     resource: &ConfigResource,
     name: &str,

@@ -131,6 +131,7 @@ impl<'a> PartitionPlan<'a> {
         let mut elr = self.eligible_leaders();
         let leader = match self.elect(&elr) {
             ElectionResult::Clean(leader) => {
+                // A leader from outside the ISR, such as an ELR member, becomes its only member.
                 if !self.isr.contains(&leader) {
                     self.isr = vec![leader];
                     elr.retain(|id| *id != leader);
@@ -145,6 +146,7 @@ impl<'a> PartitionPlan<'a> {
             }
             ElectionResult::NoLeader => BrokerId::NONE,
         };
+        // Without ELR, the last member stays in the ISR, because only it has all committed records.
         if self.isr.is_empty() && !self.rules.has_elr {
             self.isr.clone_from(&self.old.isr);
         }
@@ -222,6 +224,7 @@ impl<'a> PartitionPlan<'a> {
 
     /// Chooses the next leader. `elr` are the eligible leader replicas after the change.
     fn elect(&self, elr: &[BrokerId]) -> ElectionResult {
+        // A comparison of the replicas' logs has already chosen the leader.
         if let Some(successor) = self.successor {
             let is_last_member = self.old.leader == BrokerId::NONE && self.isr == [successor];
             return if is_last_member {

@@ -71,7 +71,9 @@ fn refuse(message: impl Into<String>) -> Refusal {
     Refusal::new(RefusalKind::InvalidRequest, message)
 }
 
+/// Returns the records for one entity's quota changes. A value of `None` removes a quota.
 fn plan(image: &Image, entity: &QuotaEntity, request: &AlterQuota) -> Result<Vec<Record>, Refusal> {
+    // `entity` is a map built from the request's list, so a repeated type makes it shorter.
     if entity.len() != request.entity.len() {
         return Err(refuse("each entity type may appear only once"));
     }

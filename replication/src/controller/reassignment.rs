@@ -101,6 +101,7 @@ fn check_factor(partition: &Partition, target: usize) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalKind::InvalidReplicationFactor, message))
 }
 
+/// Returns the change that starts a reassignment to `target`, or `None` if nothing changes.
 fn begin(
     state: &ClusterState,
     topic: &Topic,
@@ -119,6 +120,7 @@ fn begin(
     plan.record()
 }
 
+/// Returns the change that reverts a reassignment by removing the replicas that it was adding.
 fn cancel(
     state: &ClusterState,
     topic: &Topic,

@@ -108,6 +108,7 @@ impl ClusterState {
         condition: Condition,
     ) -> Option<BrokerId> {
         let mut logs = self.reported(topic, partition, condition);
+        // The last leader sorts first, and the others follow by last epoch and end offset.
         logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
         let best = logs.into_iter().reduce(
             |best @ (_, best_log), next @ (_, next_log)| {

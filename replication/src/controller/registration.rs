@@ -66,6 +66,7 @@ pub fn register(
     }
 
     check_directories(image, broker)?;
+    // A broker that only reserves its id serves no topics, and is checked when it registers again.
     if !broker.endpoints.is_empty() {
         super::tier::check_broker(image, features)?;
         super::mirror::check_broker(image, features)?;

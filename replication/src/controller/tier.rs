@@ -101,6 +101,7 @@ impl Deletion {
     pub fn all(image: &Image) -> impl Iterator<Item = Self> {
         let names = image.cluster_config().into_iter().flat_map(Overrides::keys);
         names.filter_map(|name| {
+            // The prefix is followed by a topic id, and optionally a dot and a hexadecimal tier id.
             let mut parts = name.strip_prefix(DELETED)?.split('.');
             let topic = parts.next()?.parse().ok()?;
             let tier = parts.next().map(|id| u64::from_str_radix(id, 16)).transpose().ok()?;
@@ -195,6 +196,7 @@ pub(super) fn check_topic(
                  configured with remote log storage.",
             ));
         }
+        // A broker without endpoints has only reserved its id, and does not count.
         if let Some(broker) = without_store.iter().find(|broker| !broker.endpoints.is_empty()) {
             return Err(invalid_config(format!(
                 "Tiered storage needs millrace.tier.url on every broker, but broker {} has none.",

@@ -152,6 +152,7 @@ fn check_name(image: &Image, name: &str, taken: &BTreeMap<String, String>) -> Re
     }
 }
 
+/// Validates a new topic's settings, and returns its overrides and the records that store them.
 fn new_topic_configs(
     context: &Context<'_>,
     topic: &NewTopic,

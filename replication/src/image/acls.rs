@@ -38,6 +38,7 @@ impl Acls {
         self.by_id.values().inspect(visits::record)
     }
 
+    /// Returns the entries with exactly this resource name, and this principal if one is given.
     pub(super) fn named<'a>(
         &'a self,
         resource: &str,

@@ -72,6 +72,8 @@ impl ImageDelta {
         *self == Self::default()
     }
 
+    /// Computes the changes from `old` to `new`. Topics, partitions, settings, quotas and ACLs are
+    /// compared only if `touched` lists them.
     pub(super) fn between(old: &Image, new: &Image, touched: &Touched) -> Self {
         let mut delta = Self {
             configs: touched

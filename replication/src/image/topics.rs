@@ -81,6 +81,7 @@ impl Topics {
         }
 
         let name: Arc<str> = name.into();
+        // Only a name with a dot differs from its collision key, and so needs an index entry.
         if name.contains('.') {
             self.dotted_names.insert_mut((collision_key(&name), Arc::clone(&name)));
         }
@@ -136,6 +137,7 @@ impl Topics {
         }
 
         for (position, id) in new.iter().enumerate() {
+            // The first replica is the preferred leader.
             let leaders = usize::from(position == 0);
             if let Some(counts) = self.broker_counts.get_mut(id) {
                 counts.replicas += 1;

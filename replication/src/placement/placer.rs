@@ -144,6 +144,7 @@ impl Placer {
         factor: usize,
         random: &mut Random,
     ) -> Vec<Vec<BrokerId>> {
+        // Partitions are placed in rounds. A full round has one for each node that is to lead.
         let full_round_size = match self.count(Availability::Open) {
             0 => self.count(Availability::NearlyFull),
             open => open,
@@ -154,6 +155,8 @@ impl Placer {
         while partitions.len() < count {
             shuffle(&mut self.order, random);
             let size = full_round_size.min(count - partitions.len());
+            // The counts of all topics break ties only in a partial round. Otherwise they would
+            // make all rounds alike.
             let totals = if size == full_round_size { Totals::Ignored } else { Totals::Used };
             for replicas in self.place_round(size, factor, totals) {
                 let ids = replicas.iter().map(|index| self.candidates[*index].node.id);
@@ -195,6 +198,8 @@ impl Placer {
         let mut has_changed = false;
         for replicas in round {
             for position in 1..replicas.len() {
+                // A follower stays if its node has at most one replica of the topic more than the
+                // emptiest node.
                 if self.candidates[replicas[position]].topic_replicas <= even_count {
                     continue;
                 }

@@ -26,6 +26,7 @@ macro_rules! record {
 
         impl $crate::record::field::Body for $name {
             fn put_body(&self, writer: &mut millrace_wire::Writer, version: u32) {
+                // A record without fields would leave this parameter unused.
                 let _ = version;
                 $(
                     let since: u32 = 0 $(+ $since)?;
@@ -50,6 +51,7 @@ macro_rules! record {
                 reader: &mut millrace_wire::Reader<'_>,
                 version: u32,
             ) -> Result<Self, millrace_wire::WireError> {
+                // A record without untagged fields would leave this parameter unused.
                 let _ = version;
                 $(
                     let since: u32 = 0 $(+ $since)?;

@@ -278,6 +278,7 @@ impl Txn {
         let mut value = self.next(status, now);
         value.transaction_partitions = Some(Vec::new());
 
+        // A producer whose epochs are exhausted continues with the id from the prepared record.
         if self.value.next_producer_id >= 0 {
             value.producer_id = self.value.next_producer_id;
             value.producer_epoch = self.value.next_producer_epoch.max(0);

@@ -93,6 +93,7 @@ impl World {
         self.check();
     }
 
+    /// Performs one random action. Those that concern a partition use partition `index`.
     fn step(&mut self) {
         let index = i32::try_from(self.below(4)).unwrap();
         match self.below(20) {
@@ -222,6 +223,7 @@ impl World {
         }
     }
 
+    /// Starts a broker that is down. It reports its previous epoch only if it stopped cleanly.
     fn restart(&mut self, id: i32) {
         if !self.running.insert(id) {
             return;

@@ -87,6 +87,7 @@ audited_apis! {
 }
 
 impl AuditedRequest {
+    /// Decodes the request and its response body, and logs the changes that `describe` finds.
     fn log_with<R: millrace_net::Request>(
         mut self,
         describe: fn(&mut Changes, R, Option<R::Response>),

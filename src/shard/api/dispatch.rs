@@ -48,6 +48,7 @@ impl Handler<'_> {
             || frame.len() <= small_bytes_max
             || header.key == ApiKey::Envelope
                 && frame.len() <= small_bytes_max + ENVELOPE_BYTES_MAX;
+        // Other nodes may still park requests when clients have reached their limit.
         let has_room = self.api.requests.len() < CLIENT_REQUESTS_MAX
             || self.network.is_node(client) && !self.api.requests.is_full();
         if !is_understood || !is_small || !has_room {

@@ -120,7 +120,10 @@ impl Handler<'_> {
             Some(Pending::ShareFetch(_) | Pending::ShareLimit(_)) => self.expire_share_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
             // The request continues without a result. The controller may still make the change.
-            Some(Pending::Admin(_)) => self.on_admin_response(key, AdminResponse::Done, 0),
+            Some(Pending::Admin(_)) => {
+                let throttle_ms = 0;
+                self.on_admin_response(key, AdminResponse::Done, throttle_ms);
+            }
             None if key == VALIDATION_TIMER => self.validate_deferred(),
             _ => {}
         }

@@ -42,6 +42,7 @@ pub(super) fn create_acls(
     }
 }
 
+/// Audits each removed ACL. A filter that has not succeeded is audited as a whole.
 pub(super) fn delete_acls(
     changes: &mut Changes,
     request: DeleteAclsRequest,

@@ -118,6 +118,7 @@ struct Lines {
 }
 
 impl Lines {
+    /// Lists a change. Beyond the request's size limit, it is only counted, unless it was refused.
     fn add(&mut self, outcome: Outcome, subject: Subject<'_>, text: fmt::Arguments<'_>) {
         let bytes_max =
             if outcome == Outcome::Done { REQUEST_BYTES_MAX } else { UNCONFIRMED_BYTES_MAX };

@@ -76,6 +76,7 @@ pub(super) fn delete(
         return;
     }
 
+    // Without a response, any of the requested topics may have been deleted.
     for topic in request.topics {
         add(topic.name, topic.topic_id, None);
     }

@@ -144,6 +144,7 @@ impl Handler<'_> {
         self.create_implicitly(to, &[name], |handler, to, _| then(handler, to, ()));
     }
 
+    /// Returns the specification with which a topic is auto-created.
     fn implicit_topic(&self, name: &str) -> NewTopic {
         const CONTROLLER_DEFAULT: i16 = -1;
 

@@ -38,12 +38,13 @@ impl Handler<'_> {
             } else {
                 topics.extend(names.into_iter().map(|name| Err((name, log_failed()))));
             }
-            let error = || failure(ErrorCode::TopicAuthorizationFailed, "");
-            topics.extend(denied.into_iter().map(|topic| Err((topic.name, error()))));
+            let denial = || failure(ErrorCode::TopicAuthorizationFailed, "");
+            topics.extend(denied.into_iter().map(|topic| Err((topic.name, denial()))));
 
             handler
                 .end_audit(to, |writer, version| without_settings(&topics).encode(writer, version));
 
+            // The response lists each topic's settings, so it is built one topic at a time.
             let is_flexible = to.version >= CreateTopicsResponse::FLEXIBLE_FROM;
             handler.reply_with_settings(to, is_flexible, topics, |handler, to, result| {
                 let topic = match result {

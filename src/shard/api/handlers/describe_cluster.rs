@@ -25,6 +25,7 @@ impl Handler<'_> {
 
         response.endpoint_type = body.endpoint_type;
         response.cluster_id = self.cx.cluster_id.to_string();
+        // A broker names itself, because it forwards requests to the active controller.
         response.controller_id = self.cx.setup.node_id;
         if body.endpoint_type == CONTROLLERS {
             response.brokers = self.controllers_for(to);

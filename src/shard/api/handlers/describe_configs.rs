@@ -159,6 +159,8 @@ impl Handler<'_> {
     }
 }
 
+/// Returns whether a request has too many resources or repeats them too often.
+///
 /// Only a topic must exist to be described. Any group has settings, and a broker's id has any number
 /// of spellings, so the numbers of those resources are limited.
 fn is_excessive(resources: &[DescribeConfigsResource]) -> bool {

@@ -27,6 +27,7 @@ impl Handler<'_> {
             );
         }
 
+        // A request for anything but the metadata partition fails for each of its partitions.
         let topics = body.topics.into_iter().map(|topic| ResponseTopicData {
             topic_name: topic.topic_name,
             partitions: topic.partitions.iter().map(unknown).collect(),

@@ -21,6 +21,7 @@ impl Handler<'_> {
     pub(crate) fn elect_leaders(&mut self, to: &ReplyTo, body: ElectLeadersRequest) {
         let kind = match ElectionType::from_id(body.election_type) {
             Some(kind) if self.cx.has_peers => kind,
+            // A single node has no other replica to elect, and an unknown type is rejected.
             Some(_) | None => return self.report_leaders(to, body),
         };
 

@@ -387,6 +387,7 @@ impl Handler<'_> {
         subscription.fetch = None;
 
         if subscription.session_id.is_some() {
+            // A session that holds reserved memory may be closed if it stays unused.
             if subscription.reservation.is_some() {
                 subscription.unused_at = Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
                 subscription.set_timer(&mut self.api.deadlines, key);

@@ -62,6 +62,7 @@ impl Handler<'_> {
         self.cx.send(ShardId(0), MetadataMessage::MetadataLog { ticket, request });
     }
 
+    /// Authorizes a node's Fetch of the metadata log, and passes it to shard 0.
     pub(super) fn fetch_metadata_log(&mut self, request: &Request) -> Handled {
         let body: FetchRequest = request.decode()?;
         let to = request.to;
@@ -83,8 +84,8 @@ impl Handler<'_> {
             return Err(WireError::Invalid("a metadata log fetch must have exactly one partition"));
         };
 
-        let is_old = to.version <= REPLICA_ID_UNTIL;
-        let node = if is_old { body.replica_id } else { body.replica_state.replica_id };
+        let has_top_level_id = to.version <= REPLICA_ID_UNTIL;
+        let node = if has_top_level_id { body.replica_id } else { body.replica_state.replica_id };
         let wait_ms = u64::try_from(body.max_wait_ms).unwrap_or(0);
         let fetch = MetadataFetch {
             node: VoterKey { id: BrokerId(node), directory_id: partition.replica_directory_id },
@@ -114,6 +115,7 @@ impl Handler<'_> {
             return then(self, &to, response);
         };
 
+        // The quorum has built this response itself, so it is sent without calling `then`.
         let error = millrace_quorum::wire::error_code(quorum.status.fault);
         self.cx.counters.errors.add(to.api, error.code());
         self.end_audit(&to, |writer, version| {

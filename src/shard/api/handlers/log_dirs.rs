@@ -131,6 +131,7 @@ impl Handler<'_> {
             if cordoned.contains(&dir) {
                 return ErrorCode::InvalidReplicaAssignment.code();
             }
+            // No topic can have such a name, so no directory is remembered for it.
             if topic.len() > TOPIC_BYTES_MAX {
                 return ErrorCode::UnknownTopicOrPartition.code();
             }

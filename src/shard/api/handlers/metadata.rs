@@ -161,6 +161,7 @@ impl Handler<'_> {
         MetadataResponse {
             brokers,
             cluster_id: Some(self.cx.cluster_id.to_string()),
+            // A broker names itself, because it forwards requests to the active controller.
             controller_id: self.cx.setup.node_id,
             topics,
             cluster_authorized_operations: if body.include_cluster_authorized_operations {
@@ -282,6 +283,7 @@ impl Handler<'_> {
         };
 
         let is_new = self.cx.image.topic(name).is_none() && auto_creates;
+        // An invalid name is never created, so it needs no permission to create.
         let is_granted = self.network.may_topic(client, Operation::Describe, name)
             && (!is_new || check_topic_name(name).is_err() || self.may_create(client, name));
         if is_granted {

@@ -10,6 +10,7 @@ use crate::shard::context::{AdminRequest, AdminResponse, Control};
 use crate::shard::network::{ReplyTo, Request};
 
 impl Handler<'_> {
+    /// Passes an `AlterConfigs` request that carries a mirror action to the active controller.
     pub(super) fn handle_mirror(&mut self, request: &Request, body: &AlterConfigsRequest) {
         let to = &request.to;
         let query = match self.admit_mirror_request(to, body) {
@@ -19,6 +20,7 @@ impl Handler<'_> {
             }
         };
 
+        // Only an operator's request is forwarded. A broker must address the controller itself.
         if !query.action.is_from_broker() && self.must_forward(request) {
             return self.forward(request);
         }
@@ -44,7 +46,7 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: &AlterConfigsRequest,
     ) -> Result<protocol::Request, (ErrorCode, String)> {
-        // A parser's message could quote a password.
+        // The error gives no details, because a parser's message could quote a password.
         let query = match protocol::Request::decode(body) {
             Some(query) if !body.validate_only => query,
             Some(_) | None => {

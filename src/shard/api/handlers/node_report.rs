@@ -38,7 +38,7 @@ impl Handler<'_> {
                 // DescribeLogDirs names all partitions with the same permission.
                 ReportKind::Health => may(Operation::Describe),
                 ReportKind::Figures => is_node_listener && may(Operation::ClusterAction),
-                // This one has the audit log, and without ACLs every user has ClusterAction.
+                // Details include the audit log, and without ACLs every user has ClusterAction.
                 ReportKind::Details => self.network.has_node_identity(self.cx, to.client),
             };
 

@@ -43,6 +43,7 @@ const NO_EPOCH: i64 = -1;
 
 /// Converts a replica's state from the wire. A condition of a later version is skipped.
 fn report(state: &ReplicaState) -> Option<ReplicaReport> {
+    // Only the latest epochs are kept.
     let epochs = &state.epochs[state.epochs.len().saturating_sub(EPOCHS_MAX)..];
     Some(ReplicaReport {
         topic: state.topic_id,

@@ -104,6 +104,7 @@ impl Handler<'_> {
             topic.partitions.retain(|partition| find(partition.partition_index).is_ok());
         }
 
+        // This call checks the group's ACLs again, and refuses an unauthorized client.
         self.request_from_group(to, GroupRequest::DeleteOffsets(body), move |result| {
             let GroupResponse::DeletedOffsets(deleted) = result else { return None };
             // Only the partitions without an error were sent, and the results match them.

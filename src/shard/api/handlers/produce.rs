@@ -190,6 +190,7 @@ impl Handler<'_> {
         if waiting.unvalidated.is_empty() {
             self.start_produce_timeout(key, &mut waiting);
         } else {
+            // Later requests of the connection must not overtake the unvalidated batches.
             self.network.suspend_requests(to.client);
             self.defer_validation(key, &waiting);
         }
@@ -267,6 +268,7 @@ impl Handler<'_> {
         if self.cx.setup.shards > 1 && waiting.outstanding == 0 {
             waiting.delegate = self.choose_delegate(request, info, &records);
         }
+        // Once a batch is deferred, all later ones are too, which keeps them in order.
         if effort.spent_ns < TURN_NS && waiting.unvalidated.is_empty() && waiting.delegate.is_none()
         {
             let validated =

@@ -58,6 +58,7 @@ impl Handler<'_> {
         to: &ReplyTo,
         body: AlterUserScramCredentialsRequest,
     ) {
+        // This response is sent if the controller returns no results for the users.
         let failed = users_refused(&body, ErrorCode::KafkaStorageError.code());
         let deletions = body
             .deletions

@@ -167,6 +167,7 @@ impl ShareFetch {
                     .max_bytes
                     .saturating_sub(u32::try_from(records.len()).unwrap_or(u32::MAX));
                 limits.is_first = false;
+                // The fetch has records now, so it waits no longer.
                 self.deadline = None;
                 part.data.acquired_records = acquired;
                 part.records = Some(records);
@@ -178,6 +179,7 @@ impl ShareFetch {
                 part.waiter = Some(waiter);
                 self.waiting += 1;
                 part.is_blocked = !is_at_end;
+                // A fetch without a minimum size does not wait at the end of a log.
                 if is_at_end && self.accepts_nothing {
                     self.deadline = None;
                 }

@@ -38,6 +38,7 @@ impl Handler<'_> {
         serve(self, request, refusal)
     }
 
+    /// Sends each partition to its share coordinator, or fails it with `refusal`, and responds.
     fn serve_state<R: StateApi>(
         &mut self,
         request: &Request,

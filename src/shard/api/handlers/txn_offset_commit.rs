@@ -160,6 +160,7 @@ impl Handler<'_> {
                     return;
                 }
             },
+            // The partition has rejected the producer before the group coordinator saw the commit.
             OwnerResponse::Appended(result) => {
                 result.map_or_else(|failure| failure.error, |_| ErrorCode::UnknownServerError)
             }

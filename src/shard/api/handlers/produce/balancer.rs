@@ -91,12 +91,14 @@ impl Balancer {
             return None;
         }
 
+        // Each request considers one other shard, in rotation.
         self.decay(now);
         self.rotate();
         if self.candidate == self.own {
             self.rotate();
         }
 
+        // That shard must have clearly less load, and less than one turn of delegated work.
         let pending_ns = self.shards[usize::from(self.candidate.0)].pending_ns;
         let other_ns = self.load_ns(self.candidate) + pending_ns;
         let margin_ns = other_ns / 8 + DIFFERENCE_HANDOFFS_MIN * handoff_ns;
@@ -133,6 +135,7 @@ impl Balancer {
 
         self.decayed_at = now;
         for (state, shard) in self.shards.iter_mut().zip((0..).map(ShardId)) {
+            // The shared totals only grow, so a load is reduced by raising the expired part.
             let total_ns = self.loads.total_ns(shard);
             let load_ns = total_ns.wrapping_sub(state.expired_ns) >> periods.min(63);
             state.expired_ns = total_ns.wrapping_sub(load_ns);

@@ -223,6 +223,7 @@ impl Handler<'_> {
         }
     }
 
+    /// Starts to validate the next batch of the first offloaded request on another thread.
     fn start_offloaded(&mut self) {
         let Some(&key) = self.api.deferred_produces.offloaded.front() else { return };
         let batch = self.deferred_request(key).unvalidated[0].clone();

@@ -35,6 +35,8 @@ fn has_acknowledgements(body: &ShareFetchRequest) -> bool {
 }
 
 impl Part {
+    /// `must_list` is whether the response lists the partition even without records. It is `None`
+    /// for a partition that is only acknowledged and not fetched.
     fn new(id: PartitionId, must_list: Option<bool>) -> Self {
         Self {
             id,

@@ -6,6 +6,7 @@ use tracing::info;
 use crate::logging::target;
 use crate::shard::context::Context;
 
+/// Logs an event of a group, and counts it if it is a rebalance.
 #[cold]
 pub(super) fn record(cx: &Context, event: &GroupEvent) {
     let mut offsets = None;

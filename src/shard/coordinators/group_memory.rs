@@ -41,6 +41,7 @@ impl GroupMemory {
             budget.limit()
         };
 
+        // Charges are estimates, so all shards measure their groups once the budget is half used.
         if needed_bytes > budget.limit() / 2 && cx.now.mono >= self.next_measurement {
             self.next_measurement = cx.now.mono.plus_ms(MEASUREMENT_INTERVAL_MS);
             cx.send_all(|| CoordinatorMessage::MeasureGroups);

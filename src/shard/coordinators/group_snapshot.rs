@@ -135,6 +135,7 @@ impl CoordinatorsMut<'_> {
             None => (0, false),
         };
 
+        // A snapshot pays off once the log after the previous one is at least as large as it.
         let due_bytes = stored_bytes.max(self.cx.setup.storage.group_snapshot_bytes);
         let is_due = snapshots.tail_bytes >= due_bytes || (is_old && snapshots.tail_bytes > 0);
         let is_possible = hosted.coordinator.is_loaded()
@@ -279,6 +280,7 @@ impl CoordinatorsMut<'_> {
             writing.begun = hosted.coordinator.appends_begun();
         }
 
+        // An empty last chunk needs no write.
         let Some((bytes, records)) = piece.finish() else {
             self.write_trailer_if_durable(id);
             return;
@@ -311,6 +313,7 @@ impl CoordinatorsMut<'_> {
             return;
         }
 
+        // The end offset is fixed once, so that later appends cannot delay the snapshot.
         if !writing.is_decided && hosted.coordinator.has_finished_appends(writing.begun) {
             writing.is_decided = true;
             writing.trailer.until = hosted.next_offset;

@@ -241,6 +241,7 @@ impl CoordinatorsMut<'_> {
         }
     }
 
+    /// Has the share coordinator initialize or delete a group's state for the partition `id`.
     fn change_share_state(
         &mut self,
         instance: Instance,

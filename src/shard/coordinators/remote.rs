@@ -113,6 +113,8 @@ impl CoordinatorsMut<'_> {
         });
     }
 
+    /// Decodes the response to a forwarded request, and passes it to the requester. A malformed
+    /// response becomes a retriable error.
     pub(super) fn on_broker_response(
         &mut self,
         broker: BrokerId,

@@ -217,6 +217,7 @@ impl CoordinatorsMut<'_> {
         let needs_sync = if topics.peek().is_some() {
             topics.any(is_synced)
         } else {
+            // The producer may write to any topic, so one that is configured for fsync suffices.
             let configured = self.cx.image.configs().map(|(resource, _)| &*resource.name);
             coordinator.is_producer_in_change(transactional_id)
                 && configured

@@ -172,6 +172,7 @@ impl CoordinatorsMut<'_> {
                 self.network.open_channel(self.cx, Channel::Shares(leader));
                 return self.send_calls(leader);
             }
+            // The topic does not exist yet, so its creation is requested at a limited rate.
             None if client.next_creation <= self.cx.now.mono => {
                 client.next_creation = self.cx.now.mono.plus_ms(CREATION_MS);
                 let topic = match payload {

@@ -171,6 +171,7 @@ impl DeadLetters {
         let batch = check_topic(cx, &topic).and_then(|()| match info {
             Some(info) => validate(&bytes, Origin::Coordinator, &info.rules, cx.now.wall)
                 .map_err(|error| TopicError::Rejected { topic: topic.clone(), error }),
+            // The call creates the missing topic, so there are no rules to validate against yet.
             None => Ok(ValidatedBatch::trusted(bytes, ProducerRules::Sequenced)),
         });
 

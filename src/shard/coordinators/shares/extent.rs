@@ -100,6 +100,7 @@ impl Extent {
             return None;
         }
 
+        // One read covers the headers of many small batches, but only one of a large batch.
         let length = if self.last_batch_bytes < LARGE_BATCH_BYTES {
             SCAN_BYTES
         } else {

@@ -165,6 +165,7 @@ impl CoordinatorsMut<'_> {
             .by_key
             .range(first..)
             .take_while(|(share_key, _)| share_key.group == *group);
+        // The group's last session affects all its share partitions, which are then unloaded.
         let affected = loaded.filter(|(share_key, _)| {
             is_last
                 || session

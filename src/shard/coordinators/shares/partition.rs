@@ -159,6 +159,7 @@ impl SharePartition {
                         .acknowledge(env.cx.now.mono, &member.id, &batches)
                         .map(|()| window.is_changed())
                 });
+                // An acknowledgement is confirmed only after its change has been stored.
                 match (is_changed, &mut self.write) {
                     (Ok(true), _) => self.unstored.push(ticket),
                     // The offsets may be below a start offset that is not stored yet.
@@ -297,6 +298,7 @@ impl SharePartition {
         }
     }
 
+    /// Fails the share partition after a share coordinator's error, with a code that clients know.
     fn on_state_error(&mut self, env: &Env<'_>, error: ShareError) {
         env.cx.counters.share_state_failures.add(1);
         #[expect(clippy::wildcard_enum_match_arm, reason = "clients expect only these errors")]
@@ -383,6 +385,8 @@ impl SharePartition {
                     self.request_state(env, Task::Load, StateOperation::Read { leader_epoch });
                 }
 
+                // A start offset that is not stored yet gives no lease, which forces a write before
+                // the first delivery.
                 let lease_end = if self.is_start_volatile {
                     None
                 } else {

@@ -145,6 +145,7 @@ impl Deliveries {
         is_ready
     }
 
+    /// Registers a waiting fetch under a new id, and returns the response that carries the id.
     fn add_waiter(
         &mut self,
         env: &mut Env<'_>,

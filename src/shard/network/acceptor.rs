@@ -89,6 +89,7 @@ impl Acceptor {
         if is_throttled {
             return self.reject(cx, arrival, Restriction::Throttled);
         }
+        // If the limiter's queue is full, either this connection or the oldest is rejected.
         if !self.limiter.arrive(arrival) {
             if !self.lacks_descriptors(cx) {
                 return self.reject(cx, arrival, Restriction::Refused);

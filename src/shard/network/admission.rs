@@ -27,6 +27,7 @@ impl Network {
             return self.add_client(cx, arrival);
         }
 
+        // A client that exceeds the rate of its address is held for a while and then closed.
         let throttle_ms = self.connection_throttle_ms(cx, peer);
         if throttle_ms > 0 && !may_be_node(cx, &arrival) {
             cx.report_backpressure(Resource::Connections);

@@ -303,6 +303,7 @@ impl Network {
                 );
                 self.fail_channel(cx, channel);
             }
+            // An idle channel has nothing that could time out.
             Stage::Ready if link.sent.is_empty() && link.security.renews_at.is_none() => {}
             // A request has timed out, or the SASL session must be renewed by reconnecting.
             Stage::Ready => self.fail_channel(cx, channel),

@@ -293,6 +293,7 @@ impl Network {
         let mut flushable = std::mem::take(&mut self.flushable);
         for key in flushable.drain(..) {
             let Some(client) = self.clients.get_mut(key) else { continue };
+            // Responses may wait briefly for Produce requests on other shards, to share one send.
             let held = if cx.setup.shards > 1 { client.hold() } else { Held::No };
             match held {
                 Held::No => {}
@@ -380,6 +381,7 @@ impl Network {
 
     pub(crate) fn on_closed(&mut self, cx: &mut Context, socket: SocketId, reason: CloseReason) {
         if let Some(key) = self.client_of(socket) {
+            // The connection stays until its queued Produce requests have started.
             if reason == CloseReason::Eof && self.linger(key) {
                 return;
             }

@@ -132,6 +132,7 @@ fn credential(record: &UserScramCredentialRecord) -> Credential {
     }
 }
 
+/// Verifies a SASL/PLAIN message against the listener's users.
 fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, LoginFailure> {
     let login = plain::Login::read(token);
     let user = login.as_ref().ok().map(|login| login.user.to_owned());
@@ -192,6 +193,7 @@ fn read_bearer(
             let verified = keys.map_or(Err(jwt::TokenError::NoKey), |keys| {
                 jwt::check(bearer.token, &keys.current(), rules, now.0)
             });
+            // The provider may have rotated its keys.
             if let (Err(jwt::TokenError::NoKey), Some(keys)) = (&verified, keys) {
                 keys.request_refresh();
             }
@@ -387,6 +389,7 @@ impl Network {
         };
         exchange.uses_delegation_token = uses_delegation_token;
 
+        // A delegation token has no stored credential, so one is derived on another thread.
         if has_holder && cx.setup.security.delegation.is_some() {
             return Ok(Step::Hash(Box::new(first), hash));
         }

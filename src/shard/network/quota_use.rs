@@ -36,6 +36,7 @@ impl Network {
         self.deadlines.reset(&mut self.quota_use.deadline, Some(at), Timer::QuotaUse);
     }
 
+    /// Publishes changed quota usage to the admin port, and schedules the next report.
     pub(super) fn on_quota_use_due(&mut self, cx: &Context) {
         let now = cx.now.mono;
         self.quota_use.deadline = None;
@@ -55,6 +56,7 @@ impl Network {
         if self.quota_use.table.has_changed() || !self.quotas.meters.is_empty() {
             self.set_quota_use_deadline(now.plus_ms(REPORT_MS));
         } else if !self.quota_use.table.is_empty() {
+            // Without new usage, the table is only checked for entities that have long been idle.
             self.set_quota_use_deadline(now.plus_ms(CHECK_INTERVAL_MS));
         }
     }

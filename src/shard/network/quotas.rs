@@ -104,6 +104,7 @@ impl Quotas {
             self.meters.set_rules(kind, rules);
         }
 
+        // Entities with an IP address limit the rate of new connections.
         let connections = &mut self.connections;
         for entity in changed {
             let Some(name) = entity.get(IP) else { continue };
@@ -333,7 +334,8 @@ impl Network {
         }
     }
 
-    /// Returns the throttle time in ms. If there is one, `is_withheld` takes the charge back.
+    /// Charges `bytes` to the fetch quota, and returns the throttle time in ms. `is_withheld` means
+    /// that a throttled client does not get the records, so its charge is taken back.
     fn charge_fetch(
         &mut self,
         cx: &mut Context,

@@ -83,6 +83,7 @@ impl Sender {
     /// Reserves memory for the next frame, or joins the queue for it.
     fn reserve(&mut self, cx: &Context, key: Key, bytes: usize) {
         let budgets = &cx.setup.shared.memory.requests;
+        // The budgets are separate, so that slow senders and huge frames cannot block fast senders.
         let budget = match self.speed {
             _ if bytes > budgets.oversized.limit() => &budgets.oversized,
             Speed::Fast => &budgets.fast,
@@ -166,9 +167,9 @@ impl Network {
         self.watch_for_stalls(cx);
         self.size_receive_buffer(cx, key);
         let Some(client) = self.clients.get_mut(key) else { return false };
-        // Another node needs no reservation, so it never waits.
         let sender = &mut client.sender;
 
+        // Another node needs no reservation, so it never waits.
         let was_waiting = sender.is_waiting();
         if !was_waiting && !client.is_node {
             sender.reserve(cx, key, bytes);
@@ -182,6 +183,7 @@ impl Network {
             return false;
         }
 
+        // A sender that is not known to be fast must show its progress piece by piece.
         let piece_bytes = if sender.speed == Speed::Fast { usize::MAX } else { PIECE_BYTES };
         *sender = Sender { speed: sender.speed, since: cx.now.mono, ..Sender::default() };
         client.last_active = cx.now.mono;

@@ -112,6 +112,7 @@ impl Network {
                 client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::pause);
                 self.apply_restriction(cx, id);
             }
+            // The connection is served for a limited time, in which it must prove its claim.
             Claim::Node => {
                 let closes_at = Some(cx.now.mono.plus_ms(RECOGNITION_MS));
                 self.deadlines.reset(&mut screening.closes_at, closes_at, Timer::Screening(key));
@@ -136,6 +137,7 @@ impl Network {
             (Some(Restriction::Evicted), _) | (Some(Restriction::Refused), Claim::Client) => {
                 self.close_client(cx, key);
             }
+            // The connection is closed at its deadline, unless it is recognized as a node's first.
             (Some(Restriction::Refused | Restriction::Throttled), _) => {
                 let closes_at = screening.closes_at.or(Some(cx.now.mono.plus_ms(CLIENT_ID_MS)));
                 self.deadlines.reset(&mut screening.closes_at, closes_at, Timer::Screening(key));

@@ -41,6 +41,8 @@ pub(crate) struct AdvertisedReplicas {
 }
 
 impl ListenerView<'_> {
+    /// Returns a partition's leader and offline replicas as this listener's clients see them. With
+    /// per-shard addresses, this node appears under the id of the partition's shard.
     pub(crate) fn advertised(&self, topic: &Topic, partition: &Partition) -> AdvertisedReplicas {
         let node = BrokerId(self.cx.setup.node_id);
         let id = PartitionId { topic: topic.id, index: partition.index };

@@ -22,6 +22,7 @@ impl Network {
         }
     }
 
+    /// Checks each connection that holds memory or waits for it. The checks repeat while any does.
     pub(super) fn check_for_stalls(&mut self, cx: &mut Context) {
         self.watches_for_stalls = false;
         // The response that is cached for equal requests also holds memory, so it expires here.

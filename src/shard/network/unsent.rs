@@ -164,6 +164,7 @@ impl Network {
         self.reply_chunks(cx, to, vec![Chunk::Bytes(head.into()), Chunk::Bytes(body)]);
     }
 
+    /// Returns the values that two requests must have in common to share a response.
     /// Returns `None` for a throttled request, whose response has a throttle time of its own.
     fn inputs_of(&self, request: &Request) -> Option<Inputs> {
         let client = self.clients.get(request.to.client)?;

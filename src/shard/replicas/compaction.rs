@@ -341,6 +341,7 @@ impl CompactionsMut<'_> {
         failed
     }
 
+    /// Charges a finished step's bytes to the rate limit, and continues the compaction.
     fn on_progress(&mut self, cx: &mut Context, slot: u32, read: u64, written: u64) {
         cx.counters.compaction_bytes_read.add(read);
         cx.counters.compaction_bytes_written.add(written);

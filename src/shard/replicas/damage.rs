@@ -149,6 +149,7 @@ impl RepeatedRead {
             return false;
         }
 
+        // A reader is stuck once it has repeated the offset both often enough and long enough.
         if self.count == 0 {
             self.quiet_until = self.quiet_until.max(now.plus_ms(STUCK_MS));
         }

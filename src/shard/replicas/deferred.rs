@@ -130,10 +130,10 @@ impl Replicas {
     pub(super) fn defer_logs(&mut self, cx: &Context, on_disk: &Arc<StartupState>) {
         let is_alone = !cx.has_peers && cx.setup.membership().is_none();
         let is_large = on_disk.locations.len() > cx.setup.storage.logs_awaited;
-        if !(is_alone
+        let may_defer = is_alone
             && is_large
-            && (on_disk.is_clean_restart(cx.setup.shards) || on_disk.is_process_crash()))
-        {
+            && (on_disk.is_clean_restart(cx.setup.shards) || on_disk.is_process_crash());
+        if !may_defer {
             return;
         }
 
@@ -166,6 +166,7 @@ impl Replicas {
     pub(crate) fn open_deferred(&mut self, cx: &mut Context) -> bool {
         let Some(deferred) = &mut self.deferred else { return false };
         if let Some(id) = deferred.take_opened(&self.partitions) {
+            // The requests of a diverged log keep waiting for the renewal (`lifecycle/renewal.rs`).
             if !deferred.diverged.contains(&id) {
                 let requests = deferred.requests.remove(&id).unwrap_or_default();
                 self.on_deferred_open(cx, id, requests);

@@ -257,6 +257,7 @@ impl Replicas {
             }
             let is_unwritable = self.reports.has_unwritable()
                 && stays_out_of_isr(cx, &self.partitions, &self.reports, id);
+            // A replica that must stay out of the ISR only follows the leader's log start offset.
             if *state == State::Fetching && (is_unwritable || self.rebuilds.is_withdrawn(id)) {
                 *state = State::Trimming;
             }
@@ -317,6 +318,7 @@ impl Replicas {
         self.follow(cx, network, leader);
     }
 
+    /// Applies a leader's `Fetch` or `ListOffsets` response, and sends the next request if it can.
     pub(super) fn on_leader_response(
         &mut self,
         cx: &mut Context,
@@ -351,6 +353,7 @@ impl Replicas {
         }
 
         let is_refused = response.partitions.iter().any(|data| data.error_code != 0);
+        // The appends find their leader through this entry, so it stays while any is in flight.
         let key = self.followers.requests.insert(leader);
         for data in response.partitions.drain(..) {
             let id = PartitionId { topic: data.topic_id, index: data.index };
@@ -390,6 +393,7 @@ impl Replicas {
         fetcher.active.push(id);
 
         let pause_ms = fetcher.backoff_ms.min(backoff_ms);
+        // Records that were requested for another log end offset would leave a gap.
         let is_expected =
             fetcher.requested.get(&id).is_some_and(|position| position.fetch_offset == end.0);
         if *state != State::Fetching || partition.has_failed() || !is_expected {
@@ -416,6 +420,7 @@ impl Replicas {
             return self.truncate(cx, id, Divergence { offset, leader_high_watermark });
         }
 
+        // A compacted log is rebuilt if it may have missed a deletion or lacks its first offsets.
         let is_compacted = partition.log.spec().config.cleanup_compact;
         if is_compacted && !partition.may_continue(cx, fetcher.requested_at, data) {
             return self.on_mismatch(cx, id, Mismatch::BehindCompaction);

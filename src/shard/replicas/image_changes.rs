@@ -136,6 +136,7 @@ impl Replicas {
         }
     }
 
+    /// Deletes, creates or reconfigures a limited number of the queued partitions.
     fn apply_slice(&mut self, cx: &mut Context, network: &mut Network) {
         // A shutdown does not wait for further turns.
         let count = if cx.is_stopping() { usize::MAX } else { PARTITIONS_PER_SLICE };

@@ -348,6 +348,8 @@ impl Replicas {
         let mut proposal = None;
         match &mut replica.role {
             Role::Leading(leading) => {
+                // A fetch session omits idle partitions, so a follower's latest fetch counts for
+                // them.
                 leading.on_idle_fetches(committed, |follower| {
                     self.fetched_ms.get(&follower).map_or(0, |ms| *ms)
                 });
@@ -360,6 +362,7 @@ impl Replicas {
                 if !self.losses.delays_isr_change(cx.now.mono, id) {
                     proposal = leading.propose(&cx.image, committed, high_watermark, lag);
                 }
+                // The next periodic check must examine a partition whose followers lack records.
                 if !replica.is_listed && !leading.is_replicated_to(committed) {
                     replica.is_listed = true;
                     self.reports.add_lagging(id);
@@ -372,6 +375,7 @@ impl Replicas {
         }
 
         let high_watermark = partition.log.high_watermark();
+        // A new leader knows all committed records once the high watermark reaches its epoch.
         let has_settled =
             !replica.is_settled && replica.is_leading() && high_watermark.0 >= replica.epoch_start;
         replica.is_settled |= has_settled;
@@ -427,6 +431,7 @@ impl Replicas {
 
         if is_full_check {
             self.reports.begin_full_check();
+            // Only a full check is sure to time out a waiting DeleteRecords request.
             if is_deleting {
                 self.reports.request_full_check();
             }
@@ -474,6 +479,7 @@ impl Replicas {
         cx.counters.partitions_under_min_isr.set(under_min_isr);
         cx.counters.partitions_followed.set(followed);
         cx.counters.replicas_ahead_of_leader.set(ahead);
+        // The periodic check visits all partitions for as long as any replica is unhealthy.
         if out_of_sync + under_replicated + ahead + waiting > 0 {
             self.reports.request_full_check();
         }

@@ -80,6 +80,7 @@ impl SuspectedLosses {
             request,
             OwnerRequest::Append { .. } | OwnerRequest::AppendInTransaction { .. }
         );
+        // An append must not overtake those that are still held.
         let must_wait = suspect.holds_appends(now) || !suspect.held.is_empty();
         (is_append && must_wait).then_some(&mut suspect.held)
     }
@@ -99,8 +100,10 @@ impl SuspectedLosses {
         }
     }
 
-    /// Suspects a loss if the metadata does. The log is about to accept appends, because this broker
-    /// has become its leader or its mirror was promoted.
+    /// Marks a log as a suspect if the metadata shows that it may have lost records.
+    ///
+    /// The log is about to accept appends, because this broker has become its leader or its mirror
+    /// was promoted.
     pub(super) fn check_new_leader(
         &mut self,
         cx: &Context,
@@ -117,6 +120,7 @@ impl SuspectedLosses {
             .partition(id.index)
             .is_some_and(|metadata| metadata.leader_recovery_state != 0)
         {
+            // The election was unclean.
             self.suspect(cx, deadlines, id);
         }
     }

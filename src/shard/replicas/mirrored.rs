@@ -73,6 +73,7 @@ impl Replicas {
         partition.begin_truncation();
         partition.log.restart_at(Offset(offset), &mut cx.ops);
 
+        // The replica takes its role again once the log has restarted.
         if let Some(replica) = &mut partition.replica {
             replica.role = Role::Waiting;
             replica.fail_held_appends(cx);

@@ -118,8 +118,9 @@ impl Moves {
         self.active.as_deref_mut().filter(|active| active.id == id && active.is_switching())
     }
 
-    /// Takes this shard's part of what startup has found.
+    /// Takes over the interrupted moves and replaced directories that startup found for this shard.
     pub(super) fn adopt(&mut self, cx: &Context, on_disk: &StartupState) {
+        // Shard 0 takes the copies that belong to no known partition.
         let is_own = |id: Option<_>| id.map_or(ShardId(0), |id| cx.owner_of(id)) == cx.id;
         self.interrupted = on_disk.futures.iter().filter(|(id, ..)| is_own(*id)).cloned().collect();
 
@@ -315,6 +316,7 @@ impl Moves {
 
         let is_urgent = self.active.as_ref().is_some_and(|active| active.delays_clients());
         if !is_urgent && let Some((chore, dir, name)) = self.chores.front() {
+            // The log directory may have gone offline.
             if cx.directory_ids[*dir].is_none() {
                 self.chores.pop_front();
                 return Progress::Continue;
@@ -356,6 +358,7 @@ impl Moves {
         })
     }
 
+    /// Completes the queued creation or removal of a directory, or else a step of the active move.
     pub(super) fn on_completion(
         &mut self,
         cx: &mut Context,
@@ -403,6 +406,7 @@ impl Replicas {
         self.moves.has_work && self.advance_pending_moves(cx)
     }
 
+    /// Takes the next step of the moves between log directories. Returns true if it made progress.
     #[cold]
     fn advance_pending_moves(&mut self, cx: &mut Context) -> bool {
         if let Some(active) = &mut self.moves.active {
@@ -494,6 +498,7 @@ impl Replicas {
         }
         match cx.directory_ids[dir] {
             Some(directory) => cx.send(ShardId(0), ReplicaNotice::DirectoryChosen(id, directory)),
+            // The destination has gone offline during the move.
             None => self.refuse_log_dir(cx, dir),
         }
     }

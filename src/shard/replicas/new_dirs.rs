@@ -20,7 +20,8 @@ pub(super) struct NewDirs {
 }
 
 impl NewDirs {
-    /// Chooses for the new replicas of an image, and forgets the choices that it has recorded.
+    /// Chooses log directories for an image's new replicas, and forgets the earlier choices that
+    /// the image now records.
     pub(super) fn apply(&mut self, cx: &Context, delta: &ImageDelta) {
         if cx.directory_ids.len() < 2 {
             return;
@@ -81,6 +82,8 @@ impl NewDirs {
         chosen.or_else(|| index_of(DiskPlacer::new(self.disks(cx)).add_replica()?))
     }
 
+    /// Returns the online log directories for placement. Their replica counts include the choices
+    /// that the metadata does not have yet.
     fn disks(&self, cx: &Context) -> Vec<Disk> {
         let node = BrokerId(cx.setup.node_id);
         let mut availability = cx.log_dir_availability(&cx.image);

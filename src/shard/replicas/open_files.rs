@@ -166,6 +166,7 @@ impl OpenFiles {
                 true
             }
             Err(error) => {
+                // The descriptor was counted when the open was submitted.
                 cx.setup.shared.descriptors.remove_files(1);
                 let is_retried =
                     error.kind == IoErrorKind::Exhausted && open.attempts < ATTEMPTS_MAX;

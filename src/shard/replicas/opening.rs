@@ -194,6 +194,7 @@ impl Replicas {
                 .partitions
                 .get(id)
                 .is_some_and(|partition| partition.log.spec().config.is_mirrored);
+            // The mirror was promoted, so the log is about to accept appends from clients.
             if was_mirrored && !info.log_config.is_mirrored {
                 self.losses.check_new_leader(cx, &mut self.deadlines, id);
             }
@@ -252,6 +253,7 @@ impl Replicas {
         if on_disk.is_some() {
             self.record_log_at_startup(id, matches!(location, Location::New(_)));
         }
+        // A log that takes the place of another may lack records that consumers have read.
         let replaces_offline = location != Location::Offline && self.partitions.is_offline(id);
         if replaces_offline
             || on_disk.is_some_and(|on_disk| {

@@ -56,6 +56,7 @@ impl ScrubberMut<'_> {
         }
     }
 
+    /// Passes the fetched batches to the repair. Any error counts as a response without batches.
     fn on_repair_response(
         &mut self,
         cx: &mut Context,

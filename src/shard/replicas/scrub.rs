@@ -260,6 +260,7 @@ impl ScrubberMut<'_> {
         self.state.damaged.contains(job.key()) || self.log_of(job).is_some_and(is_quarantined)
     }
 
+    /// Times out a repair's fetch, continues a throttled job, or starts the next job.
     pub(super) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
         self.state.deadline = None;
         if cx.is_stopping() {
@@ -385,6 +386,7 @@ impl ScrubberMut<'_> {
         self.wake_in(cx, 0);
     }
 
+    /// Ends a job whose segment has passed verification, and undoes the effects of earlier damage.
     fn on_segment_intact(&mut self, cx: &mut Context, job: &Job) {
         let SegmentExtent { base, bytes, .. } = job.scrub.segment();
         if self.forget_damage(cx, job) {
@@ -410,6 +412,7 @@ impl ScrubberMut<'_> {
         }
     }
 
+    /// Continues the job, which opens its segment and then reads and verifies one piece at a time.
     pub(super) fn on_completion(
         &mut self,
         cx: &mut Context,

@@ -125,6 +125,7 @@ impl Throttles {
         end: i64,
     ) {
         let bytes = data.records.len();
+        // Only a replica that the balancer is moving has a backlog, and it has its own throttle.
         match &mut replica.backlog {
             Some(backlog) => {
                 self.charge(cx, Side::Balancer, backlog.reduce(end, data.high_watermark, bytes));

@@ -25,7 +25,8 @@ pub(crate) struct Divergence {
 }
 
 impl Replicas {
-    /// Returns true if the log may be truncated. Otherwise it acts as the module header describes.
+    /// Returns true if the log may be truncated. Otherwise the replica keeps its committed records:
+    /// it asks to lead, or becomes a stray if the leader has committed others in their place.
     pub(super) fn permit_truncation(
         &mut self,
         cx: &mut Context,

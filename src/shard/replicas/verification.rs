@@ -52,6 +52,7 @@ impl Partition {
         if producers.is_in_transaction(id, producer.epoch) {
             return None;
         }
+        // A verification is valid only if no batch or marker of the producer was written since.
         let guard = entry.map_or(NEVER_WRITTEN, |entry| entry.last_seen().0);
         let Some(verified) = verified.filter(|verified| verified.guard == guard) else {
             return Some(OwnerResponse::Unverified(guard));

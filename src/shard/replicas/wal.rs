@@ -163,6 +163,7 @@ impl Wals {
                 if wal.append(now, log, target, end, &[partition.log.held_at(target, length)]) {
                     cx.counters.wal_writes_held.add(1);
                     if partition.log.is_held_flush_due() {
+                        // The log writes its buffered batches during the next group's fsync.
                         self.to_follow.push(partition.id);
                     }
                 }
@@ -209,6 +210,7 @@ impl Wals {
         }
     }
 
+    /// Creates a log directory's WAL if it has none, is online and has enough free space.
     fn maybe_create(&mut self, cx: &mut Context, dir: usize) {
         let is_due = !self.by_dir.contains_key(&dir)
             && cx.is_serving()
@@ -306,6 +308,7 @@ impl Wals {
             if self.responses.is_empty() && cx.responses.is_empty() && !wal.is_busy() {
                 wal.end_turn(cx.now.mono, &mut cx.ops);
                 cx.counters.wal_groups_lingered.add(u64::from(wal.is_writing_lingered()));
+                // Responses wait one turn, so that the group's fsync runs while they are sent.
                 if has_replies && wal.is_writing_group() && self.replies == Replies::Send {
                     self.replies = Replies::Wait;
                 }
@@ -336,7 +339,7 @@ impl Wals {
     /// Continues to write the `partition.metadata` of new logs.
     fn store_topic_ids(&mut self, cx: &mut Context, partitions: &mut Partitions) {
         let now = cx.now.mono;
-        // Asking a log also starts its write.
+        // `store_topic_id` starts the write if needed, and returns whether it has finished.
         let mut is_stored = |id: &mut PartitionId| {
             partitions
                 .get_mut(*id)
@@ -345,6 +348,7 @@ impl Wals {
 
         self.identify_at.take_if(|time| *time <= now || self.are_ids_awaited);
         while self.identify_at.is_none() && self.unidentified.pop_if(&mut is_stored).is_some() {
+            // The writes pause while clients append, whose fsyncs would have to wait for them.
             let pauses = std::mem::take(&mut self.has_committed) && !self.are_ids_awaited;
             if pauses {
                 self.identify_at = Some(now.plus_ms(IDENTIFY_PAUSE_MS));
@@ -403,6 +407,7 @@ impl Wals {
 
         if cx.is_serving() && !cx.has_peers {
             self.new_logs.push(id);
+            // Further logs write `partition.metadata` in the background, as each takes two fsyncs.
             if self.new_logs.len() > IDENTIFIED_AT_ONCE {
                 partition.log.defer_topic_id();
                 self.unidentified.push(id);

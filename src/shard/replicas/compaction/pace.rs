@@ -37,6 +37,7 @@ pub(super) struct Pace {
 impl Pace {
     /// Adjusts the limit when a compaction starts. `dirty_bytes` is the shard's total backlog.
     pub(super) fn begin(&mut self, now: Mono, requests: u64, dirty_bytes: u64) {
+        // The limit doubles if the backlog has grown under throttling, and otherwise halves.
         let is_behind = self.was_throttled && dirty_bytes > self.dirty_bytes;
         self.doublings = if is_behind {
             (self.doublings + 1).min(DOUBLINGS_MAX)
@@ -69,6 +70,7 @@ impl Pace {
             return (rate / shards).max(1);
         }
 
+        // Without a configured limit, compaction is throttled only while the request rate is high.
         let elapsed = now.since(self.since);
         if elapsed >= WINDOW_NS {
             let scaled_requests =

@@ -228,6 +228,7 @@ impl Active {
             return self.enter(Stage::Resume);
         }
 
+        // The last pass is not throttled, because writes are paused during it.
         if !is_last
             && self.granted.is_none()
             && let Some(wanted) = self.copy.wants_bytes()
@@ -270,6 +271,7 @@ impl Active {
         }
     }
 
+    /// Chooses the move's next stage from the result of its operation.
     pub(super) fn on_completion(
         &mut self,
         cx: &mut Context,
@@ -292,6 +294,7 @@ impl Active {
                     return;
                 }
             },
+            // If the old directory has changed since the last pass, its rename is undone.
             (_, Completion::Listed { result, .. }) => result.map(|listing| {
                 if self.copy.is_current(&listing) { Stage::SyncRetired } else { Stage::Restore }
             }),
@@ -323,6 +326,7 @@ impl Active {
     /// Returns the stage after a failed operation, and sets the result if the move must end.
     fn after_error(&mut self, cx: &Context, error: IoError) -> Stage {
         let is_copying = matches!(self.stage, Stage::Copy | Stage::LastPass);
+        // A lack of file descriptors or memory is transient, so the step is retried.
         if error.kind == IoErrorKind::Exhausted {
             self.not_before = cx.now.mono.plus_ms(RETRY_MS);
             return if is_copying { Stage::Resume } else { self.stage };

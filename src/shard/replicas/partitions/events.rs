@@ -232,6 +232,7 @@ impl Replicas {
             self.scrubber().suspect_segment(cx, id, offset);
         }
 
+        // A truncated log resumes in `on_truncated`, after the checkpoint has been written.
         if was_truncated {
             self.events.push_back(ReplicaEvent::Truncated(id));
         } else if is_replicated {

@@ -24,6 +24,7 @@ impl Replicas {
         ticket: Ticket,
         read: &PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
+        // A healthy partition of this shard is read directly. All others take the general path.
         if let Some(key) = self.partitions.by_id.get(&id).copied()
             && self.partitions.slab.get(key).is_some_and(|partition| {
                 partition.is_ready() && !partition.has_failed() && !partition.waits_for_tier
@@ -71,6 +72,7 @@ impl Replicas {
             outcome
         };
 
+        // A follower's fetch counts as its acknowledgement once, and only with a valid offset.
         if let Some(fetched) = read.follower
             && !read.is_repeated
             && !matches!(outcome, ReadOutcome::OutOfRange)

@@ -140,6 +140,8 @@ impl Partition {
         let info = cx.topics.by_id(&cx.setup, &cx.image, self.id.topic)?;
         let metadata = info.topic.partition(self.id.index)?;
         let is_unclean = metadata.leader_recovery_state != 0;
+        // A leader's role says whether its log may lack records of the store. `origin` is set until
+        // the log has been checked against the store.
         let role = if metadata.leader != BrokerId(cx.setup.node_id) {
             Role::Follower
         } else if store_id(&cx.image).is_none() {
@@ -225,6 +227,7 @@ impl Replicas {
             Some((assignment, log)) => tiering.tier.assign(cx.now, assignment, log),
             None => {
                 tiering.tier.remove(cx.now, id);
+                // A log that is still opening needs these entries for its later assignment.
                 if partition.is_none_or(Partition::is_open) {
                     tiering.unchecked.remove(&id);
                     tiering.former_ends.remove(&id);
@@ -297,6 +300,8 @@ impl Replicas {
         self.schedule_tiering(cx);
     }
 
+    /// Sets the timer to the tier's next deadline or periodic check. There is no timer before the
+    /// shard serves clients, or during shutdown.
     fn schedule_tiering(&mut self, cx: &Context) {
         let Some(Tiering { tier, wake_at, check_at, .. }) = self.tiering.as_deref_mut() else {
             return;

@@ -152,6 +152,7 @@ impl Admin {
 
     /// Runs the client when its wake-up time is reached.
     pub fn on_wake<M>(&mut self, world: &mut World<M>, oracle: &mut Oracle) {
+        // The client wakes again in a second, unless a response sets an earlier time.
         self.wake = world.time() + 1_000_000_000;
         if self.link.is_none() {
             self.link = Some(Link::connect(world));
@@ -168,6 +169,7 @@ impl Admin {
         {
             let expected = self.send(world, oracle, &task);
             self.in_flight = Some(expected);
+            // The crash count identifies the broker process that gets the request.
             self.crashes = oracle.crashes;
         }
     }
@@ -273,7 +275,7 @@ impl Admin {
             return Err("a response that nobody asked for".to_owned());
         };
 
-        // An inspection comes between a task and its repetition.
+        // An inspection may run between a task and its retry, so it leaves the retry flag set.
         let is_repeat = self.is_repeat;
         self.is_repeat &= matches!(task, Task::Inspect);
 

@@ -139,6 +139,7 @@ impl Cluster {
         self.outcome(violation)
     }
 
+    /// Runs the workloads under faults, and then requires the cluster to heal and finish them.
     fn play(&mut self) -> Result<(), String> {
         if self.terms.scenario != Scenario::TroubledStart {
             self.await_health()?;

@@ -218,6 +218,7 @@ impl Consumer {
         };
 
         for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.is_deleted) {
+            // The response's high watermark must cover what is acknowledged by now.
             cursor.acked_end = oracle.partition(cursor.tp).acked_end();
             // An incremental fetch omits the partitions whose position has not changed.
             if session.is_some() && cursor.reported == Some(cursor.position) {
@@ -309,6 +310,7 @@ impl Consumer {
             return Ok(());
         }
 
+        // Unless it is throttled, a probing fetch must list every partition that has new records.
         let is_complete = self.is_probing() && response.throttle_time_ms == 0;
         self.session = match self.session {
             _ if response.session_id == 0 => None,

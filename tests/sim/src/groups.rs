@@ -292,6 +292,7 @@ impl Groups {
         }
         self.flush_logs(world);
 
+        // The observer's fetches count towards the run's end only once the groups have settled.
         if self.faults_ended_at.is_none() || !self.is_settled() {
             self.observer.confirmations = 0;
         }
@@ -448,6 +449,7 @@ pub fn offsets_removed(disk: &Disk) -> u64 {
 }
 
 impl Observer {
+    /// Fetches the committed offsets of the next group, so that its ledger can check them.
     fn on_wake<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         let time = world.time();
         self.wake = time + self.rng.between(1, 400) * MS;

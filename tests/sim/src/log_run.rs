@@ -243,6 +243,7 @@ impl LogRun {
         }
     }
 
+    /// Queues a batch of one to six new records for the writer at `index`.
     fn make_batch(&mut self, index: usize) {
         let count = self.rng.between(1, 6);
         let writer = &mut self.writers[index];
@@ -654,6 +655,7 @@ impl LogRun {
             }
         }
 
+        // The log has no followers, so the high watermark follows its committed offset.
         if self.is_ready {
             self.log.set_high_watermark(self.log.committed_offset());
         }

@@ -180,6 +180,7 @@ impl Machine {
         plant::complete_early(self.plant, &mut self.world, id, &mut self.ops);
         self.alter_writes();
 
+        // The transaction state of each log must match the batches that were appended to it.
         if let Some(history) = &mut self.history {
             history.record_appends(&self.world, &self.ops, &held);
             let mut logs = self.shards[usize::from(id.0)].logs();
@@ -299,6 +300,7 @@ impl Machine {
     /// Simulates a power loss and a reboot.
     pub fn lose_power(&mut self) {
         self.shards.clear();
+        // The planted bug leaves group snapshots that contain records which the power loss takes.
         let snapshots = if self.plant == Plant::NewerSnapshot {
             group_log::snapshots(&self.world)
         } else {

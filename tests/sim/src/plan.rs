@@ -385,6 +385,7 @@ fn events(rng: &mut Rng, faults_end: u64, has_groups: bool) -> Vec<(u64, Event)>
             let at = rng.below(faults_end);
             let event = match kind {
                 Event::JumpClock(_) => {
+                    // The clock jumps by up to an hour in either direction.
                     Event::JumpClock(rng.between(0, 7_200_000) as i64 - 3_600_000)
                 }
                 Event::CreateTopic => {

@@ -60,6 +60,7 @@ pub fn complete_early<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops
 pub fn alter_wal<M>(plant: Plant, ops: &mut [Op<M>]) {
     for op in ops {
         let Op::Write { token, chunks, .. } = op else { continue };
+        // Writes of zeros only prepare the file for later groups.
         if token.owner != TokenOwner::Wal.id() || chunks[0].iter().all(|byte| *byte == 0) {
             continue;
         }
@@ -214,7 +215,8 @@ fn has_commit(chunks: &[Bytes]) -> bool {
     chunks.iter().any(|chunk| chunk.windows(OFFSET_KEY.len()).any(is_offset_key))
 }
 
-/// Applies the planted bug to the files that the next process will find.
+/// Applies the planted bug to the files that the next process will find: it drops batches, or
+/// alters or removes the last byte of a random segment's records. Very short segments are skipped.
 pub fn corrupt<M>(plant: Plant, world: &mut World<M>, rng: &mut Rng) {
     if plant == Plant::DroppedBatch {
         drop_batches(world);

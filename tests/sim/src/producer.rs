@@ -282,7 +282,7 @@ impl Producer {
             ..ProduceRequest::default()
         };
         for &index in &chosen {
-            let records = self.send_next(index);
+            let records = self.next_batch_bytes(index);
             let queue = &mut self.queues[index];
             let topic = &oracle.topics[queue.tp.topic];
             let part = PartitionProduceData {
@@ -319,7 +319,7 @@ impl Producer {
     /// An idempotent producer's batches stay intact until the broker knows its sequence. Like Kafka,
     /// the broker would otherwise accept the batch after the corrupt one. A retry also stays intact,
     /// because its first attempt may have succeeded, and later batches would rightly be accepted.
-    fn send_next(&mut self, index: usize) -> Bytes {
+    fn next_batch_bytes(&mut self, index: usize) -> Bytes {
         let queue = &mut self.queues[index];
         let batch = &mut queue.batches[queue.sent];
         batch.sends += 1;
@@ -338,6 +338,8 @@ impl Producer {
         let position = HEADER_BYTES + self.rng.index(bytes.len() - HEADER_BYTES);
         bytes[position] ^= 1 << self.rng.index(8);
         if let SkippedCrc::Planted { original_crcs, .. } = &mut self.skipped_crc {
+            // For the planted bug, the batch gets a matching CRC and passes validation. Its
+            // original CRC is put back when the broker writes it.
             let crc = &mut bytes[CRC_AT..ATTRIBUTES_AT];
             let original = u32::from_be_bytes(crc.try_into().expect("four bytes"));
             let matching = crc32c(&bytes[ATTRIBUTES_AT..]);
@@ -522,6 +524,7 @@ impl Producer {
             queue.batches.clear();
             queue.sent = 0;
         }
+        // Once nothing is in flight, the refused batches may be sent again.
         if queue.sent == 0 {
             queue.refused = 0;
         }

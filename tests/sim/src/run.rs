@@ -168,6 +168,7 @@ impl Run {
         }
     }
 
+    /// Advances to the next event, and then runs the clients, faults and checks that are due.
     fn step(&mut self) {
         self.steps += 1;
         let until = self.next_time();
@@ -350,6 +351,7 @@ impl Run {
         }
     }
 
+    /// Starts the clients that were waiting for the topic with this index in the oracle.
     fn on_created(&mut self, number: usize) {
         // The plan's topics are created first. Each later one gets clients of its own.
         if self.stable_count >= self.plan.topics.len() {
@@ -430,9 +432,9 @@ impl Run {
             self.on_kill();
         }
 
-        let kills = self.plan.transactions.map_or(0, |profile| profile.kills);
+        let kill_rate = self.plan.transactions.map_or(0, |profile| profile.kills);
         if self.machine.history.as_mut().is_some_and(History::take_ending)
-            && self.rng.chance_per_mille(kills)
+            && self.rng.chance_per_mille(kill_rate)
         {
             self.apply_event(Event::Kill);
         }
@@ -528,6 +530,7 @@ impl Run {
 
         match event {
             Event::Kill => self.kill(),
+            // The operator repairs an I/O error by restarting the broker, with a kill or a stop.
             Event::Repair if self.rng.chance_per_mille(500) => self.kill(),
             Event::LosePower => {
                 self.stopping_since = None;
@@ -788,6 +791,7 @@ impl Run {
         self.queue_listings();
     }
 
+    /// Whether all clients are done, and no stop, inspection or directory move is pending.
     fn is_settled(&self) -> bool {
         !self.is_inspecting
             && self.stopping_since.is_none()

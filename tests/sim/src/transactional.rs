@@ -80,9 +80,12 @@ impl Profile {
         Some(Self { are_states_synced: seed.is_multiple_of(2), ..profile })
     }
 
+    /// Draws the settings. If transactions commit a group offset, `offsets` is the partition count
+    /// of the offsets topic.
     fn random(rng: &mut Rng, offsets: Option<i32>) -> Self {
         Self {
             dialect: [Some(Dialect::V1), Some(Dialect::V2), None][rng.index(3)],
+            // Epochs near `i16::MAX` make the producer exhaust them during the run.
             initial_epoch: [None, None, Some(32_761), Some(32_764), Some(32_765)][rng.index(5)],
             is_compacted: rng.chance_per_mille(400),
             are_states_synced: true,

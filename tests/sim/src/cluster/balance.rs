@@ -97,7 +97,8 @@ impl Script for Run {
         &mut self.cluster
     }
 
-    /// Also checks the replication factors, and counts the bytes of the moves that have finished.
+    /// Runs the cluster for `ms`, checks the replication factors, and counts the bytes of the moves
+    /// that have finished.
     fn pause(&mut self, ms: u64) -> Checked {
         self.cluster.run(ms * MS)?;
         if let Some(short) = self.partitions().find(|state| state.replication_factor() != REPLICAS)
@@ -122,6 +123,7 @@ impl Run {
     fn play(&mut self) -> Checked {
         self.begin()?;
         let necessary_bytes = self.grow()? + self.lose_node()?;
+        // At most 1.2 times the necessary bytes may move, unless a full disk forced more moves.
         if !self.had_full_disk && self.moved_bytes * 10 > necessary_bytes * 12 {
             return Err(format!(
                 "{} bytes moved, where {necessary_bytes} had to",
@@ -168,6 +170,7 @@ impl Run {
         self.cluster.nodes.iter_mut().for_each(Node::resume);
         self.wait("a move starts", Self::is_moving)?;
         self.pause(1_000)?;
+        // The initial throttle is one byte per second, so no records can have moved yet.
         if self.moved_bytes > 0 {
             return Err("a move ignores the throttle".to_owned());
         }
@@ -191,6 +194,7 @@ impl Run {
         self.cluster.nodes[node].kill(u64::MAX);
         self.lost_node = Some(node);
 
+        // The balancer must wait for its down timeout of 6 s before it replaces the replicas.
         self.pause(4_000)?;
         if self.is_moving() {
             return Err("replicas move while a node may be restarting".to_owned());
@@ -201,6 +205,7 @@ impl Run {
         Ok(bytes)
     }
 
+    /// Injects up to three faults, with a bias for the controller and a move's receiver.
     fn inject_faults(&mut self) -> Checked {
         for _ in 0..self.cluster.rng.below(4) {
             let duration_ms = self.cluster.rng.between(100, 1_500);
@@ -220,6 +225,7 @@ impl Run {
                 }
                 _ => self.cluster.inject_random_fault(until),
             }
+            // The fault must not bring the lost node back.
             if let Some(node) = self.lost_node {
                 self.cluster.nodes[node].pause_until(u64::MAX);
             }
@@ -260,6 +266,7 @@ impl Run {
         Ok(())
     }
 
+    /// Checks that nothing moves for 4 s, and that no move marker or throttle remains.
     fn check_stability(&mut self) -> Checked {
         let layout = |run: &Self| -> Vec<_> {
             run.partitions().map(|state| state.replicas.clone()).collect()

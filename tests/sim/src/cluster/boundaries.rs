@@ -146,6 +146,7 @@ impl Run {
         self.expect_success("health")?;
         self.check_inventory()?;
 
+        // These requests may leave the cluster unusable, so no health check follows them.
         self.try_settings(ResourceType::Broker, TABLES.broker)?;
         for script in scripts::titled("operator").chain(scripts::titled("node")) {
             self.explore(script)?;
@@ -281,6 +282,7 @@ impl Run {
     }
 
     /// Sends one request. Returns the error code of its response, if there is a response.
+    /// The target's field, if any, gets a boundary value, and sometimes other fields do too.
     fn send(&mut self, step: &Step, target: Target) -> Checked<Option<i16>> {
         let Target { layout, field: target } = target;
         let image = self.cluster.image();

@@ -166,7 +166,9 @@ impl Client {
                     stream.batch = Some((batch(now, partition, stream.written, count), count));
                 }
                 if let (Some((bytes, _)), Some((id, node))) = (&stream.batch, leader) {
+                    // Writes stay with the last known leader until one fails there.
                     let node = *stream.leader.get_or_insert(node);
+                    // The response schedules the next write.
                     stream.write_at = u64::MAX;
                     self.in_flight[node].push_back((Outstanding::Write(index), now));
                     let acks = if self.terms.plant == Plant::HastyAck { 1 } else { -1 };
@@ -210,7 +212,8 @@ impl Client {
         }
     }
 
-    /// Handles a response. A node that `is_stale` may lead with an old log until a follower objects.
+    /// Handles the response to a node's oldest request. A node that `is_stale` has a restored disk,
+    /// so it may lack records.
     pub(super) fn on_response(
         &mut self,
         now: u64,
@@ -248,6 +251,7 @@ impl Client {
                             "partition {index} behind record {written}: {error:?}"
                         ));
                     }
+                    // After any other error, the batch is retried at the current leader.
                     _ => stream.leader = None,
                 }
                 Ok(())

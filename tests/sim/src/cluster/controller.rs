@@ -347,6 +347,7 @@ impl Controller {
             return BrokerRegistrationResponse { error_code, ..Default::default() };
         }
 
+        // A new registration ends the leaderships and ISR memberships of the previous one.
         let mut records = self.removal_records(id);
         // A broker's epoch is the offset of its registration record.
         let broker_epoch = self.end + i64::try_from(records.len()).unwrap_or(0);
@@ -439,7 +440,8 @@ impl Controller {
         BrokerHeartbeatResponse { is_caught_up, is_fenced, ..Default::default() }
     }
 
-    /// Unfences a broker, and elects it where there is no leader. The topic is created after the last one.
+    /// Unfences a broker, and elects it where there is no leader. The topic is created once all
+    /// brokers are live.
     fn unfence(&mut self, id: BrokerId, epoch: i64) {
         let mut records = vec![change_record(id, epoch, RegistrationChange::Unfence)];
         for partition in partitions_of(self.image()) {

@@ -19,6 +19,7 @@ impl Cluster {
     pub(super) fn replace_disk(&mut self, index: usize) -> Result<(), String> {
         let is_wiped = self.rng.chance_per_mille(500);
         let copy = if is_wiped { Vec::new() } else { self.nodes[index].copy_disk() };
+        // A burst of writes makes the copy outdated.
         self.client.hurry(self.now + 20 * MS);
         self.run(100 * MS)?;
 
@@ -41,12 +42,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// All nodes crash, and one comes back without the records that were acknowledged last.
+    /// Crashes all nodes. One comes back with an old or empty disk, which lacks the records that
+    /// were acknowledged last.
     pub(super) fn restore_after_crash(&mut self) -> Result<(), String> {
         let index = self.rng.index(self.terms.brokers());
         let copy =
             if self.rng.chance_per_mille(300) { Vec::new() } else { self.nodes[index].copy_disk() };
 
+        // These writes are missing from the copy. All nodes checkpoint them before the crash.
         self.client.hurry(self.now + 50 * MS);
         self.run(SECOND / 2)?;
         self.client.stop_writing();
@@ -60,6 +63,7 @@ impl Cluster {
         if self.can_lose_disk(index) {
             self.nodes[index].restore_disk(&copy);
         }
+        // The node is exempt from the ISR check until the cluster is healthy again.
         self.rules.set_stale(Some(index));
 
         self.client.begin_writing();

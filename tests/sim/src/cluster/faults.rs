@@ -25,6 +25,7 @@ impl Cluster {
         }
 
         while self.now < end {
+            // A short burst of writes usually precedes the fault, so that records are in flight.
             let burst_ns = self.rng.below(6 * MS);
             if self.rng.chance_per_mille(800) {
                 self.client.hurry(self.now + burst_ns);
@@ -139,7 +140,7 @@ impl Cluster {
                     node.world.set_reachable(&host, PORT, true);
                 }
             }
-            // A proxy reloads.
+            // All of the node's connections break, as when a proxy reloads.
             _ => {
                 for link in self.network.connections_of(index) {
                     self.nodes[index].world.break_connection(link);

@@ -142,6 +142,7 @@ impl Run {
         self.cluster.run(SECOND)
     }
 
+    /// Writes a value or a tombstone until it is acknowledged, and updates the expected state.
     fn write(&mut self, key: u8, value: Option<u8>) -> Result<(), String> {
         let mut batch = BatchBuilder::new(BatchSpec::default());
         batch.append(1, Some(&[key]), value.as_ref().map(std::slice::from_ref), &[]);
@@ -182,6 +183,7 @@ impl Run {
                     }
                 }
 
+                // The lost segment is never the active one.
                 let index = self.cluster.rng.index(count - 1);
                 let may_shorten = !(is_crash && is_compacted);
                 self.lose_segment(leader, index, may_shorten);
@@ -189,6 +191,7 @@ impl Run {
             Fault::LostStart => self.lose_start(),
             Fault::LostEverywhere => {
                 let may_shorten = true;
+                // Each node loses a different segment, so that every record survives somewhere.
                 (0..REPLICAS).for_each(|node| self.lose_segment(node, node + 1, may_shorten));
             }
             Fault::FlippedBit => {
@@ -197,6 +200,7 @@ impl Run {
             }
             Fault::FlippedBeforeCompaction => {
                 self.flip_bit(leader, 0);
+                // New values for the first keys make the other replicas compact that segment.
                 (0..8).try_for_each(|key| self.write(key, Some(1)))?;
             }
             Fault::BehindCompaction => self.fall_behind_compaction()?,
@@ -253,6 +257,7 @@ impl Run {
             self.cluster.nodes[node].pause_until(until);
         }
 
+        // The planted bug sets the clock back, so that the node underestimates its absence.
         if self.cluster.terms.plant == Plant::ForgottenAbsence {
             self.cluster.nodes[node].world.jump_wall(-60_000);
         }

@@ -105,6 +105,7 @@ impl Run {
         };
         let mut cluster = Cluster::new(terms, is_traced);
 
+        // The source cluster has one or two machines, which follow the destination's.
         let sources = nodes..=nodes + cluster.rng.index(2);
         let source_terms = Parameters { control: Control::First, ..terms };
         for index in sources.clone() {
@@ -126,7 +127,8 @@ impl Run {
 
     fn play(&mut self) -> Checked {
         self.begin()?;
-        // An id from before the mirror is also in use at the source.
+        // A producer id that the destination issues before the mirror exists collides with an id
+        // of the source.
         let early_id =
             if self.rng().chance_per_mille(400) { Some(self.producer_id()?) } else { None };
         for _ in 0..self.rng().below(5) {
@@ -165,6 +167,7 @@ impl Run {
         self.check_promoted(is_planned, id)
     }
 
+    /// Takes one random action: a change at the source, a fault or an operator request.
     fn step(&mut self) -> Checked {
         match self.rng().below(20) {
             0..=10 => return self.change_source(),
@@ -249,6 +252,7 @@ impl Run {
         self.produce_batch(EVENTS, IDEMPOTENT_PRODUCER, 110)?;
         self.pass(1_000)?;
 
+        // The group's output precedes its commit, so the mirror must not copy the commit first.
         let input_end = self.models[&EVENTS].end;
         let output = *self.models.keys().next_back().expect("the first topic exists");
         (0..4).try_for_each(|_| self.produce(output, IDEMPOTENT_PRODUCER))?;
@@ -294,6 +298,8 @@ impl Run {
         self.cluster.nodes[index].kill(self.cluster.now);
         self.cluster.nodes[index].restore_disk(&disk);
         let copied = std::mem::replace(&mut self.models, older);
+        // In half of the runs, new batches reuse the lost offsets. Afterwards the model again
+        // describes what the mirror has copied.
         for _ in 0..6 * self.rng().below(2) {
             self.produce(EVENTS, IDEMPOTENT_PRODUCER)?;
         }

@@ -133,6 +133,7 @@ impl Network {
             return Ok(bytes);
         };
 
+        // This is a leaky bucket: `due` runs ahead of `now` while the follower fetches too often.
         let due = &mut self.corrupt_due[from][to];
         *due = now.max(*due) + CORRUPT_FETCH_NS;
         if *due > now + CORRUPT_BURST * CORRUPT_FETCH_NS {

@@ -214,6 +214,8 @@ impl Node {
         let settings = self.settings();
         let is_tiered = self.terms.scenario == Scenario::Tiered;
 
+        // The client listener comes first, and only it follows a move to a new host. A controller
+        // has a second listener.
         let endpoint = |(name, port): (&str, u16)| Endpoint {
             name: name.to_owned(),
             host: if port == PORT { self.host.clone() } else { host_of(self.index) },
@@ -295,6 +297,7 @@ impl Node {
         for (slot, shard) in setup.shared.shard_counters.iter().zip(&self.shards) {
             slot.get_or_init(|| shard.counters());
         }
+        // A deadline in the past gives each shard its first turn at once.
         self.deadlines.fill(Some(Mono(0)));
 
         self.watchdog = Watchdog::new(&setup, self.terms.plant);

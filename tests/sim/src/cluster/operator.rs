@@ -81,6 +81,7 @@ impl Operator {
         (Operation::Other, frame)
     }
 
+    /// Records the topics whose creation was acknowledged. Other responses are ignored.
     pub(super) fn on_response(
         &mut self,
         operation: Operation,

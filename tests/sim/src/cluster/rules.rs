@@ -234,6 +234,8 @@ impl Rules {
             }
         }
 
+        // The committed bytes must match those of the other replicas, have no gap, and agree with
+        // the replica's leader epoch cache.
         let mut bytes = node.log(partition);
         let below = BatchIter::new(&bytes)
             .take_while(|batch| batch.header.next_offset().0 <= high_watermark);

@@ -123,6 +123,8 @@ impl ShareGroup {
         }
     }
 
+    /// Sends the request of the audit's current step: it finds the share coordinator, initializes a
+    /// partition's state, or reads how far the group has got.
     fn send_audit(&mut self, nodes: &mut Nodes<'_>) {
         let group_id = GROUP.to_owned();
         let topic_id = self.topic;

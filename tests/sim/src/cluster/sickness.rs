@@ -44,6 +44,7 @@ pub(super) fn adjust_settings(terms: Parameters, settings: &mut Vec<(&'static st
     }
 }
 
+/// Gives the sickness scenario the default timeouts instead of the short ones of other runs.
 pub(super) fn adjust_setup(terms: Parameters, setup: &mut Setup) {
     if terms.scenario != Scenario::Sickness {
         return;
@@ -64,12 +65,13 @@ impl Cluster {
         self.inject_sickness(index, until);
     }
 
+    /// Makes a node unreachable, or stalls one of its shards or disks, up to the time `until`.
     fn inject_sickness(&mut self, index: usize, until: u64) -> Fault {
         let node = &mut self.nodes[index];
         node.stalled_until = node.stalled_until.max(until);
 
         match self.rng.below(4) {
-            // Kafka's controller ignores the reports of witnesses.
+            // The model controller, like Kafka's, ignores reports that a broker is unreachable.
             0 if self.terms.control != Control::Played && index < self.terms.brokers() => {
                 if self.terms.scenario == Scenario::Sickness && self.rng.chance_per_mille(500) {
                     self.network.drop_large_responses(index, until);
@@ -94,8 +96,9 @@ impl Cluster {
         }
     }
 
+    /// Stalls one node or makes it unreachable, and checks that the others take over its work.
     pub(super) fn play_sickness(&mut self) -> Result<(), String> {
-        // No other node can replace a controller without a quorum.
+        // The first node is spared if it is the only controller.
         let first = usize::from(self.terms.control == Control::First);
         let any = first + self.rng.index(self.terms.brokers() - first);
         let victim = match self.quorum_leader() {
@@ -123,6 +126,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Checks that healthy nodes have taken over from the `victim`, wherever that is possible.
     fn check_handover(&self, victim: usize, fault: Fault) -> Result<(), &'static str> {
         let id = id_of(victim);
         if partitions_of(self.image()).any(|partition| partition.isr.contains(&id)) {
@@ -141,6 +145,7 @@ impl Cluster {
             return Err("no healthy node leads the quorum");
         }
 
+        // While its shard 0 runs, the node must keep leading a partition with no other replica.
         let may_be_silent =
             matches!(fault, Fault::Shard(ShardId(0)) | Fault::Disk { blocks_shards: true });
         let unreplicated =

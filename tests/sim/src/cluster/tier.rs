@@ -158,6 +158,7 @@ impl Run {
         }
     }
 
+    /// Takes one random action: a client request, a loss of local data, or a store or node fault.
     fn step(&mut self) -> Checked {
         let until = self.cluster.now + self.rng().below(2 * SECOND);
         let nodes = self.cluster.terms.nodes;
@@ -181,6 +182,7 @@ impl Run {
             17 => self.lose_unsynced()?,
             18..=20 => {
                 let rng = self.rng();
+                // Each kind of store fault is either off or has the given value.
                 let mut pick = |value: u32| if rng.chance_per_mille(400) { value } else { 0 };
                 let faults = StoreFaults {
                     unavailable: pick(300) + pick(700),

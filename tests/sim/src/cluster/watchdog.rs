@@ -58,6 +58,7 @@ impl Watchdog {
         }
         let stalls = self.detector.observe(world.now().mono, &self.dirs, &self.shards);
 
+        // A deadline in the past wakes a shard. Shard 0 also wakes when the stalls change.
         for (shard, deadline) in deadlines.iter_mut().enumerate() {
             if self.detector.needs_turn(shard) || shard == 0 && stalls != self.stalls {
                 *deadline = Some(Mono(0));

@@ -176,6 +176,7 @@ impl Member {
         }
     }
 
+    /// Joins the group, rejoins if the assignment is outdated, or sends a heartbeat that is due.
     pub(super) fn step_classic<M>(
         &mut self,
         world: &mut World<M>,
@@ -524,6 +525,7 @@ impl Member {
         match error {
             ErrorCode::None => self.renewed_at = mark.time,
             ErrorCode::RebalanceInProgress => {
+                // The member usually commits its positions before it rejoins.
                 if self.rng.chance_per_mille(700) {
                     let topic_partitions: Vec<TopicPartition> =
                         self.cursors.iter().map(|cursor| cursor.tp).collect();

@@ -71,7 +71,7 @@ impl Eraser {
         self.in_flight = None;
     }
 
-    /// Runs the client when its wake-up time is reached.
+    /// Deletes a random group or some of its offsets, or commits for the group without members.
     pub(super) fn on_wake<M>(&mut self, world: &mut World<M>, shared: &mut SharedState) {
         if self.is_draining {
             return;
@@ -111,6 +111,7 @@ impl Eraser {
         link.send(world, request, version);
     }
 
+    /// Sends DeleteGroups, which the ledger records as one deletion for each partition.
     fn delete_group<M>(
         &mut self,
         world: &mut World<M>,
@@ -180,6 +181,7 @@ impl Eraser {
             partitions.push(OffsetCommitRequestPartition {
                 partition_index: i32::try_from(tp.partition).expect("few partitions"),
                 committed_offset: 0,
+                // The metadata lets the ledger identify the commit when it is fetched.
                 committed_metadata: Some(number.to_string()),
                 ..OffsetCommitRequestPartition::default()
             });

@@ -349,6 +349,7 @@ impl Ledger {
         self.record_stale_owners();
         self.restart();
         for history in self.histories.values_mut() {
+            // Commits are numbered from 1, and 0 stands for the state before any commit.
             history.candidates = BTreeSet::from([0]);
             history.superseded.clear();
         }
@@ -526,6 +527,7 @@ impl Ledger {
 
         let clock = self.clock;
         let history = self.histories.entry(tp).or_default();
+        // A commit that was superseded only after the fetch was sent is still a valid result.
         let was_alive = |superseded: &u64| *superseded >= mark.clock;
         let is_candidate = history.candidates.contains(&number)
             || history.superseded.get(&number).is_some_and(was_alive);
@@ -648,6 +650,7 @@ impl Ledger {
             return;
         }
 
+        // If two joins of one generation overlapped, it is unknown which holds the instance id.
         let is_concurrent = previous.is_some_and(|previous| {
             previous.generation == generation && previous.clock >= mark.clock
         });
@@ -711,6 +714,8 @@ impl Ledger {
             return;
         }
 
+        // Each proposal is one request of a leader. It is refuted once a member gets something
+        // else. A proposal may list a static member under any of its member ids.
         let refuted = self.refuted.entry(generation).or_default();
         let aliases = self.aliases.get(name);
         let differs = |assignments: &Assignments| {

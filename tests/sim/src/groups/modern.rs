@@ -154,12 +154,14 @@ impl Member {
         let time = world.time();
         let owned: BTreeSet<TopicPartition> = self.cursors.iter().map(|cursor| cursor.tp).collect();
         let modern = self.modern();
+        // A member that has not joined has no assignment.
         if modern.epoch == 0 {
             return;
         }
 
         let revoked: Vec<TopicPartition> = owned.difference(&modern.target).copied().collect();
         if !revoked.is_empty() {
+            // A revocation takes a random time, like the callback of a real consumer.
             match modern.revokes_at {
                 None => {
                     let ms = modern.revoke_ms;

@@ -228,6 +228,7 @@ impl Writer {
         let end = topics[tp.topic].ends[tp.partition];
         let count = i64::try_from(self.rng.between(1, 6)).expect("few");
 
+        // This is the partition's only producer, so sequence numbers and values equal offsets.
         let base_sequence = i32::try_from(end).expect("few records");
         let producer = ProducerStamp { id, epoch, base_sequence };
         let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });

@@ -189,6 +189,7 @@ impl Process {
         }
 
         if self.producer.is_none() {
+            // Without a previous id, this request may fence the process until it gets a response.
             self.pending_inits += u32::from(self.previous_producer.is_none());
             self.previously_began = std::mem::replace(&mut self.began, machines.time());
             let (topic, index) = wire::coordinator();
@@ -217,7 +218,8 @@ impl Process {
         self.connection.route_to(machines, topic, index);
     }
 
-    /// Sends one of the steps that are left.
+    /// Sends the open transaction's remaining step at `position`. A position above 0 is a pipelined
+    /// batch, which uses the connection of the step before it.
     fn send_step(
         &mut self,
         machines: &mut dyn Machines,
@@ -267,13 +269,15 @@ impl Process {
             let next = &mut self.sequences[partition.unsigned_abs() as usize];
             let batch_count = if rng.chance_per_mille(250) { 4 } else { 1 };
             for batch in 0..batch_count {
+                // Only the first batch has the transaction's number. The others are fillers.
                 let number = (batch == 0).then_some(number);
                 steps.push_back(Step::Write { partition, sequence: *next, number });
                 *next += 1;
             }
         }
 
-        // In the mixed dialect, a late batch would look like the first of the next transaction.
+        // An aborting producer may give up its last batch, which then arrives after the abort. In
+        // the mixed dialect, that batch would look like the first of the next transaction.
         let gives_up = !committed && self.dialect != Dialect::Mixed && rng.chance_per_mille(400);
         let mut held = None;
         if gives_up
@@ -388,6 +392,7 @@ impl Process {
     }
 
     /// Handles the success of the transaction's next step.
+    /// With KIP-890, `issued` is the new producer id and epoch from an EndTxn response.
     fn on_step_done(
         &mut self,
         outcomes: &mut Outcomes,
@@ -441,7 +446,7 @@ impl Process {
             return Ok(());
         }
 
-        // Any other code is one that real clients do not survive.
+        // Only a fencing error is acceptable here, because real clients survive no other.
         let may_exhaust_epochs = self.producer.is_some_and(|(id, _)| id == wire::OLD_PRODUCER);
         let is_fenced = error == ErrorCode::InvalidProducerEpoch
             || error == ErrorCode::ProducerFenced && !matches!(step, Step::Write { .. })

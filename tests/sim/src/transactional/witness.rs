@@ -36,7 +36,7 @@ impl Witness {
         self.connection.on_power_loss(machines, &mut self.rng);
     }
 
-    /// Runs the client when its wake-up time is reached.
+    /// Fetches a random partition from a random offset up to its last known stable offset.
     pub(super) fn on_wake(&mut self, machines: &mut dyn Machines) {
         self.connection.wake = machines.time() + self.rng.between(MS, 30 * MS);
         if self.connection.in_flight.is_some() {

@@ -66,6 +66,7 @@ pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
     produce_value(machine, topic, index, b"value")
 }
 
+/// Writes one record with this value, and returns the error code.
 pub(crate) fn produce_value(machine: &mut Machine, topic: &str, index: i32, value: &[u8]) -> i16 {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(0, None, Some(value), &[]);

@@ -214,6 +214,7 @@ struct TransactionalProducer {
 impl TransactionalProducer {
     const ID: &str = "payments";
 
+    /// Sends InitProducerId, stores the id and the epoch, and returns the error code.
     fn begin(&mut self, machine: &mut Machine) -> i16 {
         let request = InitProducerIdRequest {
             transactional_id: Some(Self::ID.to_owned()),
@@ -228,6 +229,7 @@ impl TransactionalProducer {
         response.error_code
     }
 
+    /// Adds the partition to the transaction, and returns the error code.
     fn add(&mut self, machine: &mut Machine) -> i16 {
         let topic = AddPartitionsToTxnTopic { name: "topic".to_owned(), partitions: vec![0] };
         let request = AddPartitionsToTxnRequest {

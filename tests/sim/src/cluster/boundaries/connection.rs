@@ -72,6 +72,7 @@ impl Connections {
         let frame = finish_frame(writer);
 
         let mut response = None;
+        // After an error that points to another node, the request goes to the next node.
         for _ in 0..cluster.nodes.len() {
             let Some(received) = self.exchange(cluster, key, &frame)? else { return Ok(None) };
             let decoded = decode(layout, &received, cluster.terms.plant).map_err(|error| {

@@ -40,6 +40,7 @@ pub(super) struct Template<'a> {
 }
 
 impl Session {
+    /// Creates a session with fresh random names, which fill in the fields of its requests.
     pub(super) fn new(mut rng: Rng, topic: &str) -> Self {
         let id = Uuid(u128::from(rng.word()) << 32);
         let mut session = Self { variables: BTreeMap::new(), sequence: 0, rng };

@@ -38,6 +38,8 @@ impl SourceProxy {
         writer.into_vec()
     }
 
+    /// Returns the frame to forward to the mirror: the source's response, sometimes with boundary
+    /// values in its fields.
     pub(in crate::cluster) fn on_response(&mut self, socket: Socket, frame: &[u8]) -> Vec<u8> {
         let layout = self.in_flight.get_mut(&socket).and_then(VecDeque::pop_front);
         let layout = layout.expect("a response follows its request");

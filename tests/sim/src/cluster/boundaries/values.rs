@@ -60,6 +60,7 @@ pub(super) fn boundary_text(rng: &mut Rng, current: &str) -> String {
         };
     }
 
+    // The lengths are at or near the limits of a topic name, a file name and a protocol string.
     let length = pick(rng, &[249, 256, STRING_BYTES_MAX - 7, STRING_BYTES_MAX, STRING_BYTES_MAX]);
     let padding = pick(rng, &["x", "x", "x", "€", "\"", "0"]);
     current.to_owned() + &padding.repeat(length.saturating_sub(current.len()) / padding.len())
@@ -103,6 +104,7 @@ fn mutate_list(rng: &mut Rng, layout: Layout, kind: &Type, items: &mut Vec<Value
         2 => {
             let mut encoded = Writer::new();
             layout.write(&mut encoded, kind, &first);
+            // With 130 more elements, the length of a compact array needs a second byte.
             items.extend(vec![first; (ARRAY_BYTES_MAX / encoded.len()).min(130)]);
         }
         3 => {

@@ -59,7 +59,8 @@ impl Site {
         let replicas = if side == Side::Main { self.node_count() } else { 1 };
         let mut settings = policy_settings(policy, self.rng());
         settings.extend(common_settings(replicas));
-        // A mirror that lags for longer than this stops and needs a new copy.
+        // The mirrored topic keeps its tombstones, because a mirror that lags for longer than
+        // their retention stops and needs a new copy.
         if topic == COMPACTED && self.rng().chance_per_mille(500) {
             settings.push(("delete.retention.ms", "500"));
         }
@@ -102,6 +103,7 @@ impl Site {
         }];
 
         let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        // The topic only selects the node that gets the request.
         self.retry(Side::Main, TIERED, &request, 1, |response| response.responses[0].error_code)
             .map(drop)
     }

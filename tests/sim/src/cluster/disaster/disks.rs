@@ -52,6 +52,7 @@ impl Run {
         self.bring_back(copy.node)
     }
 
+    /// Takes a node down, deletes a file or directory of one replica, and restarts the node.
     pub(super) fn remove_file(&mut self) -> Checked {
         if self.site.node_count() == 1 && self.rng().chance_per_mille(400) {
             return self.remove_only_replica();

@@ -159,12 +159,14 @@ impl Group {
             let offsets = self.committed.get(topic).copied().unwrap_or(0)..position.offset;
             let records = ledger.required(topic).filter(|record| offsets.contains(&record.offset));
             for record in records {
+                // All records written so far count as the group's output for this input.
                 self.processed.entry(record.id).or_insert(ledger.last_id());
             }
         }
         self.commit(site, side, positions)
     }
 
+    /// Commits `positions`, and rejoins the group after each failed attempt.
     fn commit(&mut self, site: &mut Site, side: Side, positions: &Positions) -> Checked {
         // Some client libraries commit without a leader epoch.
         let has_epochs = site.rng().chance_per_mille(500);

@@ -163,7 +163,8 @@ impl Ledger {
             }
         }
 
-        // A mirror never gets what its source has compacted, so it cannot fall back on that record.
+        // A mirror never gets a record that its source has compacted away. If the newer value is
+        // then lost, the mirror may serve an older one, so such keys are exempt below.
         let lost = history.entries.values().filter(|entry| {
             topic == MIRRORED && entry.status != Status::Stored && !served.contains(&entry.record)
         });

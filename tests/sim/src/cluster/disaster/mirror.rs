@@ -43,6 +43,7 @@ impl Source {
 }
 
 impl Run {
+    /// Creates a topic in the source cluster and mirrors it, if the run has a source.
     pub(super) fn create_mirror(&mut self) -> Checked {
         let Self { site, source: Some(source), .. } = self else { return Ok(()) };
         let policy = [Policy::Local, Policy::Tiered, Policy::Compacted][site.rng().index(3)];
@@ -110,6 +111,7 @@ impl Run {
         Ok(())
     }
 
+    /// Promotes the mirror without its source, and moves the source's group to the main cluster.
     pub(super) fn force_promote(&mut self) -> Checked {
         self.maybe_disconnect_source();
         self.work()?;

@@ -70,6 +70,7 @@ impl Session {
             let is_tombstone =
                 ledger.policy(topic) == Policy::Compacted && site.rng().chance_per_mille(200);
             let value = (!is_tombstone).then(|| value_of(id));
+            // The timestamp carries the record's id, because a tombstone has no value.
             batch.append(EARLY_MS + i64::from(id), Some(&[key]), value.as_deref(), &[]);
             records.push(Record { id, offset, key, is_tombstone });
             *sequence += 1;
@@ -108,6 +109,7 @@ impl Session {
             site.retry(self.side, TRANSACTIONS, &request, 5, |response| response.error_code)?;
         site.log(format_args!("{request:?} has succeeded"));
 
+        // EndTxn version 5 returns a new epoch, in which the sequence numbers restart.
         self.id = response.producer_id;
         self.epoch = response.producer_epoch;
         self.sequences.clear();

@@ -31,6 +31,7 @@ pub(super) fn records_of(batch: &BatchView<'_>) -> Checked<Vec<Record>> {
     let open = OpenBatch::open(batch, usize::MAX).map_err(|_| corrupt())?;
     let records = open.records().map(|stored| {
         let stored = stored.ok()?;
+        // The producer encodes the record's id in its timestamp.
         let id = u32::try_from(stored.timestamp - EARLY_MS).ok()?;
         let key = *stored.record.key?.first()?;
         let value = stored.record.value;

@@ -25,6 +25,7 @@ use crate::cluster::rules::Rules;
 use crate::setup::LOG_DIR;
 
 impl Run {
+    /// Wipes all nodes but one, which may lag, and rebuilds the cluster from that survivor.
     pub(super) fn recover(&mut self) -> Checked {
         let survivor = self.site.any_node();
         self.site.await_health()?;
@@ -41,7 +42,8 @@ impl Run {
         let plan = run_recover(&mut self.site.cluster.nodes[survivor])?;
         self.site.log(format_args!("node {} recovers: {:?}", survivor + 1, plan.losses));
 
-        // The command names no offsets, but what the survivor or the bucket has may not be lost.
+        // The command reports losses without offsets. The ledger permits only the loss of records
+        // that neither the survivor nor the bucket had.
         for (topic, offset) in kept {
             if plan.losses.iter().any(|loss| *loss.topic == *topic) {
                 let backed_up = self.backed_up.get(topic).copied().unwrap_or(0);

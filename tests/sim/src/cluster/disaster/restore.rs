@@ -50,6 +50,7 @@ impl Restoration {
 }
 
 impl Site {
+    /// Runs the restore command. Returns the files that it writes and each topic's reported end.
     fn run_restore(&mut self, ledger: &Ledger, mode: Mode) -> Checked<Restoration> {
         let options = Options { mode, nodes: Some(self.node_count()), ..Options::new(LOG_DIR) };
         let mut files = Vec::new();
@@ -103,6 +104,7 @@ impl Site {
 }
 
 impl Run {
+    /// Loses the whole cluster, restores it from the bucket, and permits the reported losses.
     pub(super) fn restore(&mut self) -> Checked {
         let cluster_id = self.site.cluster.nodes[0].cluster_id();
         self.site.maybe_inject_fault();
@@ -164,6 +166,7 @@ impl Run {
             copy.cluster.nodes[0].world.set_reachable(&node.host, PORT, false);
         }
 
+        // The planted bug deletes the compacted topic's backup from the original bucket.
         if self.site.has_plant(Plant::SweptBackup) {
             let topic = self.site.cluster.image().topic(COMPACTED).expect("it was created");
             let id = topic.id.to_string();

@@ -79,6 +79,7 @@ impl ShareWorker {
                     continue;
                 }
 
+                // The planted bug skips a new record whose offset was delivered before a loss.
                 let is_new_offset = self.finished_offsets.insert(record.offset);
                 if is_new_offset || !site.has_plant(Plant::ShareGroupAhead) {
                     self.delivered.insert(record.id);

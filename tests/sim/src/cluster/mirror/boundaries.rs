@@ -18,6 +18,8 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
 }
 
 impl Run {
+    /// Mirrors through a proxy that puts boundary values into the responses of the source. The
+    /// destination must still restart and respond afterwards.
     fn play_boundaries(&mut self) -> Checked {
         self.begin()?;
         let rate = pick(self.rng(), &[200, 400]);

@@ -68,7 +68,8 @@ impl Model {
 }
 
 impl Run {
-    /// Compares the files of all replicas with the source. Those of a compacted log change at any time.
+    /// Compares the files of all replicas with the source. The compacted topic is skipped, because
+    /// its files may change at any time.
     pub(super) fn check_replicas(&self) -> Checked {
         for node in &self.cluster.nodes[..self.cluster.terms.nodes] {
             for (&partition, model) in
@@ -96,6 +97,7 @@ impl Run {
                     format_args!("node {} differs at {end}", node.index + 1),
                 )?;
 
+                // The destination's leader epoch must exceed every epoch that it has copied.
                 let leader_epoch = log.spec().leader_epoch;
                 let latest = log.epochs().latest();
                 require(
@@ -152,6 +154,7 @@ impl Run {
                 continue;
             }
 
+            // Each commit at the source is stored with the ends of all partitions at that time.
             let first_commit = model.commits.iter().find(|(offset, _)| *offset >= copied);
             for (&output, &written) in first_commit.iter().flat_map(|(_, ends)| ends) {
                 require(

@@ -418,6 +418,8 @@ impl Run {
         .map(drop)
     }
 
+    /// Commits the group's offset and records it in the model. For a commit at the source, the
+    /// model also keeps the current end of each partition.
     pub(super) fn commit(
         &mut self,
         side: Side,

@@ -65,8 +65,10 @@ impl Ledger {
         tenure: Tenure,
     ) -> Result<(), String> {
         let record = self.records.entry(id).or_default();
+        // Each fetch that is lost from now on may add one to this delivery count.
         record.count_base = record.count_base.max(Some(i64::from(count) - sent.lost_fetches));
 
+        // A deposed leader may keep delivering for one broker session.
         let grace = |epoch| if sent.tenure.leader_epoch < epoch { SESSION_MS * MS } else { 0 };
         if record.confirmed.is_some_and(|(at, epoch)| at + grace(epoch) < sent.at) {
             Err(format!("record {id:?} is delivered after its acknowledgement was confirmed"))
@@ -105,7 +107,8 @@ impl Ledger {
             .map(|((_, offset), _)| *offset)
     }
 
-    /// Checks offsets that the group's start offset has passed.
+    /// Checks that each record that the group's start offset has passed was acknowledged, or may
+    /// have used up its attempts. Every fetch without a response counts as a possible attempt.
     pub(super) fn check_finished(
         &mut self,
         partition: i32,

@@ -92,6 +92,7 @@ impl Worker {
         self.wake = nodes.now + 20 * MS + self.rng.below(200 * MS);
     }
 
+    /// Sends the next share fetch, or disconnects after a timeout or a simulated crash.
     pub(super) fn on_wake(&mut self, nodes: &mut Nodes<'_>, ledger: &mut Ledger) {
         let node = nodes.leader(TOPIC, self.partition);
         // A wake-up while a request is in flight means that the request has timed out.
@@ -137,6 +138,7 @@ impl Worker {
         let mut partitions: Vec<_> = (0..PARTITIONS).map(partition).collect();
 
         session.finishing.clear();
+        // A record stays held if its lock is renewed or its acknowledgement is postponed.
         session.held.retain(|&id @ (index, offset)| {
             let kind = match self.rng.below(20) {
                 _ if self.is_draining => Acknowledgement::Accept,

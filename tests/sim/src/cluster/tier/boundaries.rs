@@ -23,6 +23,7 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
 }
 
 impl Run {
+    /// Fills the tier, and then repeatedly restarts the nodes on objects with boundary values.
     fn play_boundaries(&mut self) -> Checked {
         self.begin(3)?;
         self.produce(25)?;

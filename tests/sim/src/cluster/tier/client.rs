@@ -131,7 +131,7 @@ impl Run {
         self.configure_topic(TIERED, settings)
     }
 
-    /// Like [`Self::configure`], for any topic.
+    /// Changes a topic's settings. Returns the error message if the broker rejects them as invalid.
     pub fn configure_topic(
         &mut self,
         topic: &str,
@@ -216,6 +216,7 @@ impl Run {
     pub fn produce_keyed(&mut self, count: usize) -> Checked {
         for _ in 0..count {
             let [key, value, ..] = self.rng().word().to_be_bytes();
+            // There are five keys, and a quarter of the records are tombstones.
             let key = key % 5;
             let value = (value % 4 > 0).then_some(value);
 
@@ -297,7 +298,8 @@ impl Run {
         })
     }
 
-    /// Sends one fetch. Returns nothing if the node is down.
+    /// Fetches once from each topic and offset in `from`, with `read_committed` isolation if
+    /// `is_committed`. Returns nothing if the node is down.
     pub fn fetch(
         &mut self,
         node: usize,

@@ -119,6 +119,7 @@ impl Run {
         }
 
         let losses = self.repair(None)?;
+        // The repair may lose only offsets of the entry that the damaged object belongs to.
         let entry = before.entries().find(|entry| entry.keys(before.prefix).any(|own| own == key));
         let is_within = |lost: &Range<Offset>| {
             entry.is_some_and(|entry| entry.id.base <= lost.start && lost.end <= entry.end)

@@ -87,7 +87,7 @@ impl Run {
         self.produce_keyed(1)?;
         // If machine 2 left the ISR, the compacted topic would rightly wait for machine 1.
         self.wait_for_stable_replicas()?;
-        // Before that, an earlier fault could cause an election that the model does not expect.
+        // This is enabled only now, so that no earlier fault causes an unexpected election.
         self.configure(&[("unclean.leader.election.enable", "true")])?;
 
         // The replicas are on machines 1 and 2. Machine 1 misses the following records.
@@ -159,6 +159,7 @@ impl Run {
             }
             node.resume();
         }
+        // The restored cluster has new metadata, so the invariants start without history.
         self.cluster.rules = Rules::default();
 
         self.model.truncate(uploaded.tiered);

@@ -52,6 +52,7 @@ impl Run {
     /// Checks and records the changed manifests, and checks local retention and the cache.
     pub(super) fn check_store(&mut self) -> Checked {
         let changed = std::mem::take(&mut self.store.lock().changed);
+        // These invariants do not hold once the run has damaged the store on purpose.
         if self.checks.is_damaged {
             return Ok(());
         }

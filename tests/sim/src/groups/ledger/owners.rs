@@ -81,8 +81,10 @@ impl MemberView {
 
         let session = spec.session_ms * MS;
         let rebalance = spec.rebalance_ms * MS;
+        // In the classic protocol, a rebalance timeout may start at any time.
         let session = if self.is_classic { session.min(rebalance) } else { session };
         let in_time = |since: Option<u64>| since.is_none_or(|since| time < since + rebalance);
+        // A renewal proves nothing if one of its partitions has gone to another member since.
         self.renewed_at >= self.doubted_at
             && time < self.renewed_at + session
             && in_time(self.revoking_since)
@@ -338,6 +340,7 @@ impl Ledger {
         }
 
         let Some(view) = self.views.get_mut(id) else { return };
+        // A rebalance timeout may have started with the oldest request that had no response.
         let since = view.requested_since.take().unwrap_or(mark.time);
         if error.is_none() {
             view.renewed_at = view.renewed_at.max(mark.time);
@@ -357,6 +360,7 @@ impl Ledger {
         time: u64,
     ) {
         self.log(format_args!("{id} says {owned:?}"));
+        // A member that gives up a partition is no longer exempt from the ownership checks.
         for (tp, history) in &mut self.histories {
             if owned.is_some_and(|owned| !owned.contains(tp)) {
                 history.stale_owners.remove(id);

@@ -44,6 +44,7 @@ const ECHOES: u64 = 5_000;
 pub fn measure(placement: &Placement) -> Result<Canaries> {
     // One ns per byte equals one second per GB.
     let per_gb = |ns: u64, bytes: usize| ns as f64 / bytes as f64;
+    // The memory and the file are each written twice. Only the first pass allocates pages.
     let mut memory: Vec<u8> = Vec::new();
     let fresh_memory = timed(|| {
         memory = vec![0; BYTES];

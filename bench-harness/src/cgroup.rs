@@ -113,6 +113,7 @@ impl Cgroup {
             value.with_context(|| format!("cpu.stat has no {name}"))
         };
 
+        // In v1, the CPU time may be in a separate `cpuacct` hierarchy, which is the last member.
         let accounting = &self.members[self.members.len() - 1];
         let cpu_s = if accounting.hierarchy.is_v2 {
             field("usage_usec")? as f64 / 1e6

@@ -198,8 +198,10 @@ impl Chart {
     fn draw(&self, root: DrawingArea<SVGBackend<'_>, Shift>, frame: Frame) -> Drawn {
         let (width, _) = root.dim_in_pixel();
         let gap = f64::from(LABEL_PIXELS) / f64::from(width);
-        let x = Span::new(self.x.scale, self.x_range(), if width > 500 { 8 } else { 4 }, gap);
-        let y = Span::new(self.y.scale, self.y_range(), 5, 0.0);
+        let x_ticks = if width > 500 { 8 } else { 4 };
+        let x = Span::new(self.x.scale, self.x_range(), x_ticks, gap);
+        let y_ticks = 5;
+        let y = Span::new(self.y.scale, self.y_range(), y_ticks, 0.0);
 
         let font = ("sans-serif", 15);
         let is_standalone = frame == Frame::Standalone;

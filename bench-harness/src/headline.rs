@@ -66,6 +66,7 @@ impl Session<'_> {
     pub fn install(&self) -> Result<Versions> {
         self.deployment.upload()?;
 
+        // The map has each product once, even if it is in several rows.
         let mut versions: Versions =
             self.rows.iter().map(|&(product, _)| (product, Ok(String::new()))).collect();
         for (product, version) in &mut versions {
@@ -146,7 +147,9 @@ impl Session<'_> {
 
 /// Adapts a plan to a cluster in which every node holds a replica.
 pub(crate) fn cluster_plan(mut plan: Plan, product: Product, nodes: u8) -> Plan {
+    // With real-time priority, a broker on the same machine cannot delay the generator.
     plan.is_realtime = true;
+    // Unthrottled producers would otherwise outrun the consumers of RabbitMQ and Pulsar.
     plan.unread_max = (plan.pace == Pace::Closed && plan.consumers > 0).then_some(UNREAD_MAX);
 
     // Pulsar and RabbitMQ take the number of replicas from their own configuration.

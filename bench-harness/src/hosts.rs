@@ -33,6 +33,7 @@ pub struct RemoteHost {
 impl FromStr for RemoteHost {
     type Err = anyhow::Error;
 
+    /// Parses `[USER@]HOST[=ADDRESS]`. The address defaults to the host.
     fn from_str(text: &str) -> Result<Self> {
         let text = text.trim();
         let host = text.rsplit_once('@').map_or(text, |(_, host)| host);
@@ -95,6 +96,7 @@ impl Deployment {
         })
     }
 
+    /// Uploads `program` through the remote shell, as the executable `name` in [`PROGRAMS`].
     fn copy(&self, program: &Path, host: &RemoteHost, name: &str) -> Result<()> {
         let file = File::open(program).with_context(|| program.display().to_string())?;
         // The rename replaces the program atomically, even while it is running.

@@ -130,6 +130,7 @@ fn section(result: &RunResult) -> String {
     out
 }
 
+/// Returns a run's verdicts as an HTML list.
 fn verdicts(result: &RunResult) -> String {
     let mut out = String::from("<ul class=\"verdicts\">");
     if result.is_interrupted {

@@ -612,6 +612,7 @@ fn suites_named(names: &[String]) -> Result<Vec<Suite>> {
 
 fn compare(args: &CompareArgs) -> Result<()> {
     let runs = args.runs.unwrap_or(args.pairs);
+    // The command compares either targets on workloads, or brokers with baselines on suites.
     if args.versus.is_requested() {
         let rounds = Rounds { warmup: args.warmup, measured: runs };
         return commands::compare::versus_command(
@@ -626,7 +627,8 @@ fn compare(args: &CompareArgs) -> Result<()> {
     let placement = args.placement.placement()?;
     print_line(&report.machine)?;
     // The canaries measure the machine's own speed, before the suites and again after them.
-    canary::warm_up(&placement.dir, 2 << 30)?;
+    let warm_bytes = 2 << 30;
+    canary::warm_up(&placement.dir, warm_bytes)?;
     report.canaries.push(canary::measure(&placement)?);
 
     let options = SuiteOptions {
@@ -858,6 +860,7 @@ fn produce(args: &ProduceArgs) -> Result<()> {
         Client::connect(args.bootstrap)?.create_topic(&args.topic, args.partitions, &[])?;
     }
 
+    // A batch is limited by its size, or by its record count if the size is 0.
     let records_max = if args.batch_bytes == 0 { args.records } else { usize::MAX };
     let batch =
         BatchShape { batch_bytes: args.batch_bytes, record_bytes: args.record_bytes, records_max };

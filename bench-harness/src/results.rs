@@ -41,6 +41,7 @@ impl Results {
     /// Reads a report.
     pub fn read(path: &Path) -> Result<Self> {
         let json: Value = read_json(path).context("expected a report that --json wrote")?;
+        // A report has no type tag, so its kind is recognized by its fields.
         let has = |field| json.pointer(field).is_some();
 
         let results = if has("/0/sides") {

@@ -155,6 +155,7 @@ impl Server {
         Self::start_in(ProcessGroup::Own, spec, placement)
     }
 
+    /// Starts a server in a new directory, and records the time until its first response.
     fn start_in(group: ProcessGroup, spec: &Spec, placement: &Placement) -> Result<Self> {
         let dir = ServerDir::create(&placement.dir)?;
         if let Spec::Kafka { script, .. } = spec {
@@ -197,6 +198,7 @@ impl Server {
         Self::launch_in(dir, ProcessGroup::Inherited, spec, placement, port, extra_args)
     }
 
+    /// Starts a server's process in `dir`, without waiting for its first response.
     fn launch_in(
         dir: ServerDir,
         group: ProcessGroup,

@@ -164,6 +164,7 @@ fn produce(batch: BatchShape, partitions: i32, connections: usize, requests: u64
     Workload::Produce { batch, partitions, acks: 1, run }
 }
 
+/// Returns a closed loop of fetches, with one in flight per connection.
 fn fetch(
     batch: BatchShape,
     partitions: i32,
@@ -194,9 +195,9 @@ fn chatter(kind: Chatter, connections: usize, scale: f64, description: &'static 
 /// The baselines of a bulk produce suite.
 fn crcsinks() -> Vec<Spec> {
     vec![
-        baseline(Kind::Crcsink, Loop::Epoll, Files::Recycled, 0),
-        baseline(Kind::Crcsink, Loop::Epoll, Files::Fresh, 0),
-        baseline(Kind::Crcsink, Loop::Epoll, Files::Renamed, 0),
+        Spec::epoll_baseline(Kind::Crcsink, Files::Recycled),
+        Spec::epoll_baseline(Kind::Crcsink, Files::Fresh),
+        Spec::epoll_baseline(Kind::Crcsink, Files::Renamed),
         baseline(Kind::Crcsink, Loop::Threads, Files::Fresh, 0),
     ]
 }
@@ -211,71 +212,73 @@ fn recipe(suite: Suite, scale: f64) -> Recipe {
     };
     let small_fetch = 64 << 10;
     let large_fetch = 1 << 20;
-    let discard = Consume::Discard;
+    let small_record = 100;
+    let large_record = 1000;
+    let requests = |count| scaled(count, scale);
+
+    let bulk_produce = |batch, requests| {
+        let partitions = 1;
+        let connections = 1;
+        produce(batch, partitions, connections, requests)
+    };
+    let bulk_fetch = |fetch_bytes, consume, requests| {
+        let batch = records(64 * KIB, large_record);
+        let partitions = 4;
+        let connections = 16;
+        fetch(batch, partitions, fetch_bytes, consume, connections, requests)
+    };
+    let kafka_partitions = 6;
+    let kafka_produce = |batch, requests| {
+        let connections = 1;
+        produce(batch, kafka_partitions, connections, requests)
+    };
+    let kafka_fetch = |batch| {
+        let connections = 6;
+        fetch(batch, kafka_partitions, large_fetch, Consume::Discard, connections, requests(4_000))
+    };
 
     match suite {
         Suite::Produce1m => Recipe {
-            workload: produce(records(MIB, 1000), 1, 1, scaled(128, scale)),
+            workload: bulk_produce(records(MIB, large_record), requests(128)),
             baselines: crcsinks(),
             description: "produce, 1 MiB batches, 1 connection, 5 in flight, 1 partition, acks=1",
             goal: "crcsink / millrace >= 0.90",
         },
         Suite::Produce64k => Recipe {
-            workload: produce(records(64 * KIB, 1000), 1, 1, scaled(2_048, scale)),
+            workload: bulk_produce(records(64 * KIB, large_record), requests(2_048)),
             baselines: crcsinks(),
             description: "produce, 64 KiB batches, 1 connection, 5 in flight, 1 partition, acks=1",
             goal: "crcsink / millrace >= 0.80",
         },
         Suite::Small | Suite::KafkaSmall => Recipe {
-            workload: produce(
-                BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 },
-                16,
-                64,
-                scaled(150_000, scale),
-            ),
+            workload: {
+                let batch = BatchShape { batch_bytes: 0, record_bytes: 200, records_max: 1 };
+                let partitions = 16;
+                let connections = 64;
+                produce(batch, partitions, connections, requests(150_000))
+            },
             baselines: vec![
-                baseline(Kind::Sink, Loop::Epoll, Files::Recycled, 0),
-                baseline(Kind::Sink, Loop::Epoll, Files::Fresh, 0),
-                baseline(Kind::SinkCo, Loop::Epoll, Files::Recycled, 0),
+                Spec::epoll_baseline(Kind::Sink, Files::Recycled),
+                Spec::epoll_baseline(Kind::Sink, Files::Fresh),
+                Spec::epoll_baseline(Kind::SinkCo, Files::Recycled),
             ],
             description: "produce, one 200 B record per request, 64 connections, 5 in flight, 16 partitions",
             goal: "sink / millrace >= 1.2, at most 0.15 system calls per request",
         },
         Suite::Fetch64k => Recipe {
-            workload: fetch(
-                records(64 * KIB, 1000),
-                4,
-                small_fetch,
-                discard,
-                16,
-                scaled(40_000, scale),
-            ),
+            workload: bulk_fetch(small_fetch, Consume::Discard, requests(40_000)),
             baselines: source(small_fetch),
             description: "fetch, 64 KiB, 16 connections, discarding consumer",
             goal: "source / millrace >= 0.95",
         },
         Suite::Fetch1m => Recipe {
-            workload: fetch(
-                records(64 * KIB, 1000),
-                4,
-                large_fetch,
-                discard,
-                16,
-                scaled(4_000, scale),
-            ),
+            workload: bulk_fetch(large_fetch, Consume::Discard, requests(4_000)),
             baselines: source(large_fetch),
             description: "fetch, 1 MiB, 16 connections, discarding consumer",
             goal: "source / millrace >= 0.95",
         },
         Suite::Fetch1mCopy => Recipe {
-            workload: fetch(
-                records(64 * KIB, 1000),
-                4,
-                large_fetch,
-                Consume::Copy,
-                16,
-                scaled(4_000, scale),
-            ),
+            workload: bulk_fetch(large_fetch, Consume::Copy, requests(4_000)),
             baselines: source(large_fetch),
             description: "fetch, 1 MiB, 16 connections, copying consumer",
             goal: "source / millrace >= 0.95",
@@ -284,39 +287,25 @@ fn recipe(suite: Suite, scale: f64) -> Recipe {
         Suite::Metadata => chatter(Chatter::Metadata, 64, scale, "metadata, 64 connections"),
         Suite::LongPolls => chatter(Chatter::LongPolls, 512, scale, "long polls, 512 connections"),
         Suite::KafkaProduce1000 => Recipe {
-            workload: produce(records(256 * KIB, 1000), 6, 1, scaled(512, scale)),
-            baselines: vec![baseline(Kind::Crcsink, Loop::Epoll, Files::Fresh, 0)],
+            workload: kafka_produce(records(256 * KIB, large_record), requests(512)),
+            baselines: vec![Spec::epoll_baseline(Kind::Crcsink, Files::Fresh)],
             description: "produce, 1,000 B records, 256 KiB batches, 6 partitions, 1 connection, acks=1",
             goal: "CPU-s per GB at most a fifth of Kafka's",
         },
         Suite::KafkaProduce100 => Recipe {
-            workload: produce(records(128 * KIB, 100), 6, 1, scaled(1_024, scale)),
-            baselines: vec![baseline(Kind::Crcsink, Loop::Epoll, Files::Fresh, 0)],
+            workload: kafka_produce(records(128 * KIB, small_record), requests(1_024)),
+            baselines: vec![Spec::epoll_baseline(Kind::Crcsink, Files::Fresh)],
             description: "produce, 100 B records, 128 KiB batches, 6 partitions, 1 connection, acks=1",
             goal: "CPU-s per GB at most a fifth of Kafka's",
         },
         Suite::KafkaFetch1000 => Recipe {
-            workload: fetch(
-                records(256 * KIB, 1000),
-                6,
-                large_fetch,
-                discard,
-                6,
-                scaled(4_000, scale),
-            ),
+            workload: kafka_fetch(records(256 * KIB, large_record)),
             baselines: source(large_fetch),
             description: "fetch, 1,000 B records, 1 MiB, 6 partitions, 6 connections",
             goal: "comparison with Kafka",
         },
         Suite::KafkaFetch100 => Recipe {
-            workload: fetch(
-                records(128 * KIB, 100),
-                6,
-                large_fetch,
-                discard,
-                6,
-                scaled(4_000, scale),
-            ),
+            workload: kafka_fetch(records(128 * KIB, small_record)),
             baselines: source(large_fetch),
             description: "fetch, 100 B records, 1 MiB, 6 partitions, 6 connections",
             goal: "comparison with Kafka",

@@ -55,6 +55,7 @@ impl Foreign {
 
         let root = ServerDir::create(dir)?;
         let ports = [free_port()?, free_port()?, free_port()?];
+        // The script takes all three ports, and clients connect to the one of their protocol.
         let (script, port) = match protocol {
             Protocol::Streams => (RABBITMQ, ports[0]),
             Protocol::QuorumQueues => (RABBITMQ, ports[1]),

@@ -358,6 +358,7 @@ impl Comparison {
         verdicts
     }
 
+    /// Checks how much repeated runs of the same target differ.
     fn noise_verdict(&self) -> Verdict {
         let noise = |figure: &Figure| Some((figure.name, self.noise(figure)?));
         let factors: Vec<(&str, f64)> =

@@ -194,6 +194,7 @@ fn claim(port: u16) -> bool {
             claims.truncate(CLAIMS_MAX);
             true
         }
+        // Any other error means that claims are unavailable, so the port is used without one.
         Err(error) => error.kind() != std::io::ErrorKind::AddrInUse,
     }
 }

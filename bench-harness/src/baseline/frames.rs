@@ -43,6 +43,8 @@ impl Inbox {
     /// Reads once. Returns `false` at the end of the stream.
     pub(super) fn receive(&mut self, mut stream: &TcpStream) -> io::Result<bool> {
         debug_assert_eq!(self.start, 0, "compacted after the last take");
+        // A read stops after a large frame and the next length field, so that `compact` has little
+        // to move.
         let mut limit = self.buffer.len();
         if let Some(bytes) = self.frame_bytes()?
             && bytes > EXACT_BYTES

@@ -58,6 +58,7 @@ pub(super) fn run(listener: &TcpListener, dir: &Path) -> Result<()> {
     let mut closed = Vec::new();
 
     loop {
+        // The wait is bounded while there are sessions, because a parked fetch can time out.
         let timeout = (!relay.sessions.is_empty()).then_some(SLEEP_NS_MAX);
         ready.extend(poller.wait(timeout)?.map(|event| event.data));
         let now = sys::mono().0;

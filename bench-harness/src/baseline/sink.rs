@@ -34,6 +34,7 @@ const BATCH_BYTES_MIN: usize = 61;
 struct Canned(Vec<u8>);
 
 impl Canned {
+    /// Returns the response to the connection's first request, with the correlation ID of `frame`.
     fn response_to(&mut self, frame: &[u8]) -> Result<&[u8]> {
         ensure!(
             frame.len() >= REQUEST_CORRELATION.end,

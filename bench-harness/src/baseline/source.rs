@@ -148,6 +148,7 @@ impl Feed {
         let sent = sys::send_vectored(self.stream.as_fd(), &head, More::Follows)?;
         ensure!(sent == envelope.head.len(), "only {sent} bytes of the response header were sent");
 
+        // The records are the next range of the file, which is read in a cycle.
         if self.next + u64::from(fetch_bytes) > FILE_BYTES {
             self.next = 0;
         }

@@ -81,6 +81,7 @@ impl VersusArgs {
         let is_stock = self.plan.client.is_some_and(|client| client != Client::BuiltIn);
         let cpu_quota = self.cpu_quota.map(check_quota).transpose()?;
         if loads.is_empty() {
+            // With stock clients or a CPU quota, the default workload measures capacity.
             let mut plan = timing(Plan::default());
             if is_stock || cpu_quota.is_some() {
                 plan.pace = Pace::Closed;

@@ -99,6 +99,7 @@ pub(crate) struct ProducerPerfArgs {
 }
 
 impl ProducerPerfArgs {
+    /// Translates the flags and producer properties of Kafka's tool into a plan.
     fn plan(&self, properties: &BTreeMap<String, String>) -> Result<Plan> {
         let content = match (&self.payload_file, self.payload_monotonic) {
             (Some(path), _) => {

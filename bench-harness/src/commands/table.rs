@@ -99,6 +99,7 @@ impl TableArgs {
         let load = load_named(name, &payload, |plan| default_timing(plan, None))?;
         let flags = PlanArgs {
             duration: self.duration.map(f64::from),
+            // --rate replaces only a constant rate, so an unthrottled workload stays unthrottled.
             rate: if load.plan.constant_rate().is_some() { self.rate.clone() } else { None },
             jvm_warmup: self.jvm_warmup,
             ..payload
@@ -116,6 +117,7 @@ impl TableArgs {
         let warmup_min_s =
             if plan.client == Client::Java { JAVA_WARMUP_MIN_S } else { WARMUP_MIN_S };
         plan.warmup_s = plan.warmup_s.max(warmup_min_s);
+        // The usage of the nodes is read only on whole seconds.
         plan.duration_s = plan.duration_s.ceil().max(1.0);
         Ok(Load { plan, ..load })
     }

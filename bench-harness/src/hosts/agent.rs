@@ -92,6 +92,7 @@ struct Agent {
 }
 
 impl Agent {
+    /// Chooses a node's ports, and creates its cgroup and directory.
     fn new(setup: &Setup) -> Result<Self> {
         let Setup { dir, ip, taken } = setup;
         TcpListener::bind((*ip, 0))
@@ -111,6 +112,7 @@ impl Agent {
         Ok(Self { endpoint: Endpoint { ip: *ip, ports }, cgroup, dir, process: None, counters })
     }
 
+    /// Executes a request. Every request fails once the broker has exited.
     fn handle(&mut self, request: Request) -> Result<Value> {
         let root = self.dir.path();
         if let Some(process) = &mut self.process

@@ -232,7 +232,8 @@ impl Broker {
                 ..ListOffsetsRequest::default()
             };
 
-            let response = self.call(&request, 6)?;
+            let version_max = 6;
+            let response = self.call(&request, version_max)?;
             let results: Vec<_> =
                 response.topics.iter().flat_map(|topic| &topic.partitions).collect();
             let Some(failed) = results.iter().find(|partition| partition.error_code != 0) else {

@@ -61,6 +61,7 @@ impl Collector {
     pub(super) fn new(plan: &Plan, start_ns: u64) -> Self {
         Self {
             start_ns,
+            // This is the wall-clock time of `start_ns`, which may be in the future.
             began: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
                 + Duration::from_nanos(start_ns.saturating_sub(sys::mono().0)),
             warmup_s: plan.warmup_s,
@@ -114,6 +115,7 @@ impl Collector {
                 self.samples.insert(second, sample);
                 machine = next;
                 second = (now - self.start_ns) / SECOND_NS + 1;
+                // The latest second stays open for threads that have not reported it yet.
                 self.close(second.saturating_sub(SECONDS_OPEN), on_second);
             }
 

@@ -170,6 +170,7 @@ impl Worker {
             let is_over = shared.producing.load(Ordering::Acquire) == 0;
             if is_over && self.is_at_end() {
                 let since = *log_ends_reached_at.get_or_insert(now);
+                // Without producers, the timeout runs from the last activity instead.
                 let since = if is_consume_only { self.active_ns } else { since };
                 let has_all = !is_consume_only
                     && self.have_all_received(shared.acknowledged.load(Ordering::Relaxed));
@@ -180,7 +181,7 @@ impl Worker {
                 log_ends_reached_at = None;
             }
 
-            // A target with an injected fault is expected to return.
+            // A long outage after the load stops the run, unless it is due to an injected fault.
             if plan.fault.is_some() || !is_disconnected(&self.connections) {
                 connected_ns = now;
             }
@@ -254,13 +255,16 @@ impl Worker {
     fn follow_assignments(&mut self, elapsed_ns: u64) -> Result<()> {
         for consumer in 0..self.consumers.len() {
             let Consumer { group, index, assignment } = &mut self.consumers[consumer];
+            // A consumer without an assignment is rebalancing, which does not count as a stall.
             if assignment.is_none() {
                 self.recorder.bucket.counts.rebalance_ns += elapsed_ns;
                 self.active_ns = sys::mono().0;
             }
 
             let new = self.shared.groups[*group].assignment(*index);
-            if new.as_ref().map(Arc::as_ptr) == assignment.as_ref().map(Arc::as_ptr) {
+            let is_unchanged =
+                new.as_ref().map(Arc::as_ptr) == assignment.as_ref().map(Arc::as_ptr);
+            if is_unchanged {
                 continue;
             }
 
@@ -462,6 +466,7 @@ impl Worker {
         }
 
         consumed.verified = consumed.verified.max(position.next);
+        // The high watermark marks the end only for a fetch sent after the last producer had ended.
         consumed.is_at_end = is_last && position.next >= data.high_watermark;
         Ok(())
     }

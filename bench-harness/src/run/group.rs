@@ -67,6 +67,7 @@ impl Members {
 }
 
 impl Drop for Members {
+    /// Lets the members leave, and deletes their groups unless that takes too long.
     fn drop(&mut self) {
         self.is_closing.store(true, Ordering::Relaxed);
         self.threads.iter().for_each(|thread| thread.thread().unpark());

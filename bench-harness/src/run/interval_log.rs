@@ -40,6 +40,7 @@ impl IntervalLog {
         }
     }
 
+    /// Appends one second's publish and end-to-end histograms. The first call creates the file.
     fn write(&mut self, Progress { bucket, began, .. }: Progress<'_>) -> io::Result<()> {
         let mut lines = Vec::new();
         let mut serializer = V2DeflateSerializer::new();

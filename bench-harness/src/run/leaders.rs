@@ -56,6 +56,7 @@ impl Leaders {
         map.update(topic);
         let cache = Arc::new(Cache { map: Mutex::new(Arc::new(map)), version: AtomicU64::new(0) });
 
+        // The capacity of one merges the requests that arrive during a refresh.
         let (refresh_requests, receiver) = sync_channel(1);
         let thread_cache = Arc::clone(&cache);
         let brokers = topic.brokers.clone();

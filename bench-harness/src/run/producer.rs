@@ -270,6 +270,7 @@ impl Worker {
                 return Ok(now);
             }
             if self.waiting_bytes >= self.waiting_bytes_max || !self.select_producer() {
+                // The thread now waits for a response instead of a deadline.
                 self.is_blocked = true;
                 return Ok(u64::MAX);
             }
@@ -287,6 +288,8 @@ impl Worker {
                     }
                     let shape = schedule.shape();
                     schedule.step();
+                    // Time during which the broker blocked this thread is not the generator's
+                    // delay.
                     let late = now - due.max(self.free_since);
                     self.recorder.bucket.lateness.record(late.max(1))?;
                     (due, shape)
@@ -312,6 +315,7 @@ impl Worker {
             let bucket = &mut self.recorder.bucket;
             bucket.counts.uncreated += 1;
             bucket.publish.record((now - due).max(1))?;
+            // The delay is the generator's only if the broker is not blocking it.
             if !self.is_blocked {
                 bucket.lateness.record((now - due.max(self.free_since)).max(1))?;
             }
@@ -336,6 +340,7 @@ impl Worker {
         };
 
         let key = match shape {
+            // In a trace, 0 stands for a record without a key.
             Some(Entry { key: 0, .. }) => None,
             Some(shape) => Some(shape.key),
             None => shared.plan.keys.draw(rng),
@@ -429,6 +434,7 @@ impl Worker {
             self.lingering.pop_front_if(|linger| linger.deadline <= now)
         {
             let connection = self.connection_of(index);
+            // The deadline is stale if its batch has filled up or been sent meanwhile.
             if let Some(lane) = &mut self.lanes[index]
                 && lane.open.is_some()
                 && lane.opened == batch
@@ -607,6 +613,7 @@ impl Worker {
         }
     }
 
+    /// Acknowledges, retries or fails each batch of `request`, according to its partition's result.
     fn on_response(&mut self, request: Request, response: &ProduceResponse) -> Result<()> {
         let now = sys::mono().0;
         self.recorder.bucket.service.record(now.saturating_sub(request.sent_ns).max(1))?;
@@ -653,12 +660,14 @@ impl Worker {
         Ok(())
     }
 
+    /// Records the latency and size of an acknowledged batch, and enters it in the ledger.
     fn count_acknowledged(&mut self, now: u64, batch: &SentBatch) -> Result<()> {
         self.recorder.record_activity(now);
         let bucket = &mut self.recorder.bucket;
         for due in &batch.due_times {
             let elapsed = now.saturating_sub(*due).max(1);
             bucket.publish.record(elapsed)?;
+            // The `settled` histogram excludes the warm-up records.
             if self.warmup_records > 0 && *due >= self.settled_from {
                 bucket.settled.record(elapsed)?;
             }

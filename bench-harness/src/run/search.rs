@@ -58,6 +58,8 @@ impl Search {
 
     /// Returns the next step. It stays the same until [`Self::record`] is called.
     pub fn next(&self) -> Next {
+        // The rate doubles or halves until the limit is bracketed, and is then bisected
+        // geometrically. After a failed confirmation or at the generator's limit, probing is over.
         match (self.sustained, self.failed) {
             (sustained, _) if self.is_over => Next::Done(sustained),
             (Some(sustained), _) if self.retreats > 0 || self.is_capped => Next::Confirm(sustained),

@@ -120,6 +120,7 @@ impl Worker {
                 return Ok(true);
             }
 
+            // Connections that are new or had an error fetch at most once per `POLL_NS`.
             if now >= retry_ns {
                 retry_ns = now + POLL_NS;
                 std::mem::take(&mut self.idle)
@@ -182,7 +183,9 @@ impl Worker {
                 let last = range.last_offset;
                 let fetched = Fetched { group, partition, from, last, now };
                 for view in BatchIter::new(&delivery.records) {
-                    if view.header.next_offset().0 > from && view.header.base_offset.0 <= last {
+                    let overlaps_range =
+                        view.header.next_offset().0 > from && view.header.base_offset.0 <= last;
+                    if overlaps_range {
                         verify_batch(
                             &self.shared,
                             &mut consumed,

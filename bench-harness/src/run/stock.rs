@@ -96,6 +96,7 @@ pub(super) fn run_load(
         for (reason, count) in &process.output().errors {
             *result.errors.entry(reason.clone()).or_default() += count;
         }
+        // A client that exits without a latency summary has failed.
         if process.has_exited() && process.output().latency.is_none() {
             *result.errors.entry(format!("client exited: {}", process.messages())).or_default() +=
                 1;

@@ -124,7 +124,8 @@ fn rate(result: &RunResult) -> Verdict {
         return verdict("rate", State::Failed, format!("rejected: {errors}"));
     }
 
-    if counts.uncreated as f64 > due as f64 * (1.0 - RATE_SHARE) || share < RATE_SHARE {
+    let has_skipped_many = counts.uncreated as f64 > due as f64 * (1.0 - RATE_SHARE);
+    if has_skipped_many || share < RATE_SHARE {
         let explanation = format!(
             "the target did not keep up: {} records were scheduled and {} acknowledged, so \
              the latency reflects only the length of the run",

@@ -71,6 +71,7 @@ impl Watch {
     /// Reads the current resource use.
     pub fn read(&mut self) -> ResourceUse {
         let mut used = ResourceUse::default();
+        // A managed server gets a new process ID when it is restarted.
         self.root = self.managed.as_ref().map_or(self.root, |managed| managed.pid());
         for pid in tree_of(self.root) {
             if let Ok(cpu) = sys::process_cpu_ns(pid) {
@@ -81,6 +82,7 @@ impl Watch {
                 used.resident += memory.resident;
             }
         }
+        // The sum includes the last readings of processes that have exited.
         used.cpu_s = self.cpu.values().sum::<u64>() as f64 / 1e9;
         used
     }

@@ -78,6 +78,7 @@ pub fn backfill(
         let backlog = fill(&server, "backlog", fetches)?;
         let cached = fill(&server, "cached", CACHED_FETCHES)?;
         Client::connect(server.addr())?.create_topic("tail", 1, &[])?;
+        // The writeback of the backlog must not overlap with the measurement.
         sys::sync_filesystem(File::open(&placement.dir)?.as_fd())?;
 
         // At 1 MB/s, each byte takes one µs.

@@ -122,6 +122,8 @@ fn measure(
     let mut costs = Costs::new();
     for (role, mut steps) in roles.iter().zip(steps) {
         let name = value_name(&case) + role;
+        // The typical step is among the cheapest. The very cheapest may lack a turn that was
+        // attributed to the next step.
         let mut typical = |count: fn(&Totals) -> u64| {
             steps.sort_by_key(|step| count(&step.totals));
             count(&steps[TYPICAL].totals) as f64 / f64::from(requests)

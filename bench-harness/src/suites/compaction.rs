@@ -272,7 +272,8 @@ fn measure_pairs(
 
         let (without, alone) = paused;
         let (with, during) = running;
-        if without.bytes_read >= with.bytes_read * PAUSED_SHARE_MAX {
+        let are_phases_alike = without.bytes_read >= with.bytes_read * PAUSED_SHARE_MAX;
+        if are_phases_alike {
             // On a busy machine, a read may miss the running phase or complete during the pause.
             measured.starved += 1;
             if measured.starved < STARVED_MAX {
@@ -363,7 +364,8 @@ fn fill(client: &mut Client, options: &CompactionOptions) -> Result<()> {
     while bytes < options.dirty_bytes + segment_bytes {
         for _ in 0..FILL_DEPTH {
             let keys: Vec<u64> = (0..options.records).map(|_| rng.below(options.keys)).collect();
-            let batch = build_keyed_batch(&keys, options.record_bytes, bytes + 1);
+            let seed = bytes + 1;
+            let batch = build_keyed_batch(&keys, options.record_bytes, seed);
             let length = batch.len() as u64;
             bytes += length;
             let request = ProduceRequest {
@@ -473,6 +475,7 @@ fn phase(
     Ok((phase, outcome))
 }
 
+/// Produces to [`TAIL`] at a fixed rate for the length of one phase.
 #[allow(clippy::cast_possible_truncation, reason = "a phase has far fewer than 2^52 requests")]
 #[allow(clippy::cast_sign_loss, reason = "rates and times are positive")]
 fn produce(

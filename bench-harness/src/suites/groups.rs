@@ -49,7 +49,8 @@ pub const GROUP_LOAD_SETTINGS: [&str; 4] = [
     "log.cleaner.backoff.ms=100",
 ];
 
-/// Measures the load times of one broker.
+/// Measures how long a restarted broker takes to load committed offsets from the whole log, from
+/// a snapshot, and from the compacted log.
 pub fn group_load(
     spec: &Spec,
     options: GroupLoadOptions,
@@ -199,6 +200,7 @@ fn await_snapshot(server: &Server) -> Result<bool> {
     }
 }
 
+/// Waits until the cleaner's checkpoint lists the offsets partition.
 fn await_cleaned(server: &Server) -> Result<()> {
     let started = Instant::now();
     let path = server.log_dir().join("cleaner-offset-checkpoint");

@@ -29,6 +29,7 @@ const MAX_WAIT_MS: i32 = 600_000;
 /// A server is nearly idle if it uses less CPU time than this in 200 ms, which is 2 % of a CPU.
 const SETTLED_CPU_NS: u64 = 4_000_000;
 
+/// Encodes a long poll at offset 0, which a broker parks while the partition is empty.
 fn parked_fetch(topic: &str, partition: i32) -> Vec<u8> {
     let request = FetchRequest {
         replica_id: -1,

@@ -105,6 +105,7 @@ pub fn latency(
 
 const TOPIC: &str = "bench-latency";
 
+/// Produces `rate` requests per second in an open loop for `seconds`.
 #[allow(clippy::cast_possible_truncation, reason = "a run has far fewer than 2^52 requests")]
 #[allow(clippy::cast_sign_loss, reason = "rates and times are positive")]
 fn run(server: &Server, options: &LatencyOptions, rate: f64, seconds: f64) -> Result<Outcome> {

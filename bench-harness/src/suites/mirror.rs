@@ -154,6 +154,7 @@ pub fn mirror(specs: &[Spec], options: &MirrorOptions, placement: &Placement) ->
             samples.push(cost);
         }
 
+        // Deleting the copied records bounds the disk use of the two Kafka brokers.
         delete_records(&mut source_client)?;
         delete_records(&mut target_client)?;
         progress.inc(1);

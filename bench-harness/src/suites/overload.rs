@@ -56,6 +56,7 @@ pub fn overload(
         .with_context(|| format!("{} failed under load:\n{}", spec.name(), server.log_tail()))
 }
 
+/// Measures the capacity in a closed loop, and then offers each of [`LOADS_PERCENT`] of it.
 fn measure(server: &Server, options: OverloadOptions) -> Result<OverloadResult> {
     let mut clients = Clients::connect(server, options)?;
     let step_at = |percent: usize| OverloadStep {
@@ -102,6 +103,7 @@ struct Clients {
 }
 
 impl Clients {
+    /// Connects the clients, with enough producers for the highest load.
     fn connect(server: &Server, options: OverloadOptions) -> Result<Self> {
         let plan = ProducePlan::new(&shape_of(0))?;
         let leaders = Leader::of_all(server.addr(), PARTITIONS);

@@ -44,7 +44,7 @@ struct Target {
     plan: ProducePlan,
 }
 
-/// Measures one broker.
+/// Compares the cost of producing to one partition and to many, and measures their memory.
 pub fn partitions(
     spec: &Spec,
     options: PartitionsOptions,
@@ -151,7 +151,7 @@ fn run_options(options: PartitionsOptions) -> Result<RunOptions> {
 }
 
 fn produce(server: &Server, target: &mut Target, run: RunOptions) -> Result<Cost> {
-    // Each run gets pages that were just freed.
+    // Each run gets pages that were just freed, which the hypervisor has already backed.
     let bytes = usize::try_from(run.requests)? * target.plan.batch_bytes();
     canary::warm_up(&server.placement().dir, bytes)?;
 

@@ -43,9 +43,11 @@ pub fn replicas(
 
     for slot in rounds.slots(arms.len()) {
         let arm = &mut arms[slot.arm];
-        canary::warm_up(&placement.dir, 3 * BATCH_BYTES * usize::try_from(options.batches)?)?;
+        let replicated_bytes = 3 * BATCH_BYTES * usize::try_from(options.batches)?;
+        canary::warm_up(&placement.dir, replicated_bytes)?;
         let (cpu_ns, bulk) = arm.produce(options.batches, Pace::Closed)?;
-        let (_, paced) = arm.produce(options.batches * 10, Pace::Open(RATE))?;
+        let paced_requests = options.batches * 10;
+        let (_, paced) = arm.produce(paced_requests, Pace::Open(RATE))?;
         if slot.is_measured {
             arm.costs.push(cpu_ns as f64 / bulk.record_bytes as f64);
             arm.rates.push(bulk.record_bytes as f64 * 1000.0 / bulk.wall_ns as f64);
@@ -119,6 +121,7 @@ impl Arm {
         Ok((self.trio.cpu_ns()? - before, outcome))
     }
 
+    /// Formats this arm's medians, and the CPU cost of `first` relative to its own.
     fn row(&self, first: &Self) -> Vec<String> {
         let ratio = paired_ratio(&first.costs, &self.costs, |cost| *cost);
         let ms = |quantile| {

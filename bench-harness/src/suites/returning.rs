@@ -156,7 +156,10 @@ fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
         }
     };
 
-    broker.create_topic(TOPIC, 1, 1, &[])?;
+    let partitions = 1;
+    let replicas = 1;
+    broker.create_topic(TOPIC, partitions, replicas, &[])?;
+    // The warm-up ends after the minimum number of records.
     write_until(&mut broker, |_| true)?;
     Ok(broker)
 }
@@ -166,7 +169,7 @@ fn measure(server: &Server, security: &Security, clients: usize) -> Result<Sampl
     let mut measured_client = first_client(server.addr(), security)?;
     let address = &server.addr().to_string();
     let reconnect = |count: usize| -> Result<Vec<Broker>> {
-        // If this is not permitted, the figures are only worse.
+        // Idle priority keeps this thread from delaying the measured client. It is optional.
         let _idle = sys::become_idle();
         // All clients start their handshakes before the first one continues.
         let greeted = (0..count)

@@ -61,6 +61,7 @@ pub fn round_trips(
         cpu_us[arm].push(used.cpu_ns as f64 / 1e3 / trips);
     }
 
+    // Counting system calls slows a server down, so it has a run of its own.
     let mut rows = Vec::new();
     for (server, costs) in servers.iter().zip(&cpu_us) {
         let counter = SyscallCounter::start(&[server.pid()]);
@@ -83,6 +84,7 @@ pub fn round_trips(
 /// Sends each connection's next message once the previous one has been echoed unchanged.
 fn exchange_messages(server: &Server, options: RoundTripsOptions) -> Result<()> {
     let mut message = [b'm'; MESSAGE_BYTES as usize];
+    // A message is a frame, which starts with the length of its remainder.
     message[..4].copy_from_slice(&u32::from(MESSAGE_BYTES - 4).to_be_bytes());
     let mut streams = Vec::new();
     for _ in 0..options.connections {

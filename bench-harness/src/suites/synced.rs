@@ -90,6 +90,7 @@ pub fn synced(
         options.rounds > 0 && options.rate > 0 && options.seconds > 0,
         "nothing to measure: check the servers and the number of rounds"
     );
+    // Topics are named by their partition count, and one case has its own topic with 16.
     ensure!(options.partitions > 16, "--partitions must be above 16");
 
     let cases = cases(options);
@@ -108,6 +109,7 @@ pub fn synced(
 
     let mut rows = Vec::new();
     let mut curves = Vec::new();
+    // The case before `ONE_PARTITION` is the warm-up.
     for (index, case) in cases.iter().enumerate().skip(ONE_PARTITION) {
         for (spec, by_case) in specs.iter().zip(&samples) {
             let is_closed = case.pace == Pace::Closed;
@@ -153,6 +155,7 @@ fn cases(options: SyncedOptions) -> Vec<Case> {
     let requests = u64::from(options.rate) * u64::from(options.seconds);
     let pace = Pace::Open(f64::from(options.rate));
     let paced = Case { partitions: 1, records: 1, requests, pace, age: Age::Established };
+    // A closed loop runs in repeated pieces, which have fewer requests if those are larger.
     let piece_requests = requests * 2;
     let closed = Case { partitions: many, pace: Pace::Closed, requests: piece_requests, ..paced };
     let first_records = Case { partitions: many, age: Age::New, requests: many as u64, ..paced };

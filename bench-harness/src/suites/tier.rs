@@ -328,7 +328,8 @@ struct Store {
 }
 
 impl Store {
-    /// Opens the store in a broker's settings, and adds the new prefix to them.
+    /// Opens a unique prefix of the store that the broker settings `set` name, or a temporary
+    /// directory if they name none. The resulting URL is appended to `set`.
     fn open(set: &mut Vec<String>, placement: &Placement) -> Result<Self> {
         let directory =
             tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(&placement.dir)?;

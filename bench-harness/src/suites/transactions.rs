@@ -126,6 +126,7 @@ pub fn transactions(
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
 }
 
+/// Runs all producers concurrently, and returns the cost of one write with its commit, if any.
 fn run(
     server: &Server,
     producers: &mut [Producer],
@@ -175,6 +176,7 @@ struct Producer {
 }
 
 impl Producer {
+    /// Gets a producer ID for producer number `index`, and builds its batch for each partition.
     fn connect(server: &Server, index: usize, options: TransactionsOptions) -> Result<Self> {
         let mut client = Client::connect(server.addr())?;
         let transactional_id = format!("bench-{index}");
@@ -289,6 +291,7 @@ impl Producer {
         let response = self.client.call(&request, END_VERSION)?;
         ensure!(response.error_code == 0, "commit failed: error {}", response.error_code);
 
+        // With KIP-890, ending a transaction bumps the epoch, which restarts the sequences.
         if (self.id, self.epoch) != (response.producer_id, response.producer_epoch) {
             self.id = response.producer_id;
             self.epoch = response.producer_epoch;

@@ -136,6 +136,7 @@ impl Row {
         }
     }
 
+    /// Describes the row's warm-up, unsupported feature, invalid runs and error, one per line.
     fn notes(&self) -> Vec<String> {
         let mut notes: Vec<String> = self.warmup.iter().cloned().collect();
         notes.extend(self.lacks.iter().map(|feature| format!("not run: it lacks {feature}")));

@@ -107,6 +107,8 @@ impl Node {
         command.env("BENCH_ADDRESS", ip.to_string()).env("BENCH_NODE", id.to_string());
 
         let client = SocketAddrV4::new(ip, ports[0]);
+        // The port above each allocated one is free too. Those serve the admin listener, the
+        // controller, ZooKeeper and Erlang's port mapper.
         let next_port = ports[0] + 1;
         let addresses: Vec<_> =
             self.peers.iter().map(|peer| SocketAddrV4::new(peer.ip, peer.ports[0])).collect();

@@ -26,6 +26,8 @@ const CRC_FROM: usize = 21;
 const PRODUCER_AT: usize = 43;
 /// The position of the first byte that a batch's length field counts.
 const LENGTH_FROM: usize = 12;
+/// A margin for the next record of a batch, whose offset delta and length may need longer varints.
+const VARINT_GROWTH_BYTES: usize = 16;
 
 /// Returns the current time. A broker would delete records with a fixed, old timestamp.
 fn timestamp_ms() -> i64 {
@@ -44,8 +46,9 @@ pub fn build_batch(shape: BatchShape, seed: u64) -> (Vec<u8>, i32) {
     let room = shape.batch_bytes.saturating_sub(HEADER_BYTES);
     while (count as usize) < shape.records_max {
         let record = encode_record(count, shape.record_bytes, &mut rng);
+        let next_record_bytes_max = record.len() + VARINT_GROWTH_BYTES;
         // If there may be no room for a record after this one, this one takes all that is left.
-        if shape.batch_bytes > 0 && records.len() + 2 * record.len() + 16 > room {
+        if shape.batch_bytes > 0 && records.len() + record.len() + next_record_bytes_max > room {
             let value_bytes = fit(count, room - records.len());
             records.raw(&encode_record(count, value_bytes, &mut rng));
             count += 1;
@@ -115,6 +118,7 @@ fn encode_keyed(index: i32, key: Option<&[u8]>, value_bytes: usize, rng: &mut Rn
     record.into_vec()
 }
 
+/// Wraps `count` encoded records in an uncompressed batch without a producer ID.
 fn with_header(records: &[u8], count: i32) -> Vec<u8> {
     let mut batch = Writer::over(Vec::with_capacity(HEADER_BYTES + records.len()));
     batch.i64(0); // base offset

@@ -108,6 +108,7 @@ impl Plan for ChatterPlan {
         connection.unsent.extend_from_slice(&self.exchanges[connection.index].request);
     }
 
+    /// Returns whether the socket accepted all queued requests.
     fn send(
         &mut self,
         connection: &mut ChatterConnection,
@@ -123,6 +124,7 @@ impl Plan for ChatterPlan {
         Ok(true)
     }
 
+    /// Reads once. Returns the number of completed responses, or `None` if no data is available.
     fn receive(
         &mut self,
         connection: &mut ChatterConnection,
@@ -168,6 +170,7 @@ fn metadata(addr: SocketAddr) -> Result<Exchange> {
     exchange(addr, &request, 9, |response| !response.topics.is_empty())
 }
 
+/// Sends a long poll for a partition once, and returns the exchange for repetition.
 fn poll(addr: SocketAddr, partition: i32) -> Result<Exchange> {
     let partitions =
         vec![FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() }];

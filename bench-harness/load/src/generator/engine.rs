@@ -175,11 +175,13 @@ impl<P: Plan> Connected<P> {
         }
 
         let connections = self.links.len();
+        // A run without requests only collects the outstanding responses.
         let options = RunOptions { connections, depth: 1, requests: 0, pace: Pace::Closed };
         self.run_until(plan, options, End::Responses(in_flight as u64))?;
         Ok(in_flight)
     }
 
+    /// Runs the load on the first `options.connections` links, and measures it.
     fn run_until(&mut self, plan: &mut P, options: RunOptions, until: End) -> Result<Outcome> {
         ensure!(
             options.connections > 0 && options.depth > 0,
@@ -233,6 +235,7 @@ impl<P: Plan> Engine<'_, P> {
             // A late wakeup would add to every latency, so the end of a wait is spent spinning.
             let timeout = match end {
                 End::Responses(_) => wait.saturating_sub(SPIN_NS),
+                // A timed run does not spin, because its CPU time must show the generator's work.
                 End::Time(_) => wait.max(TIMED_WAIT_NS_MIN),
             };
 

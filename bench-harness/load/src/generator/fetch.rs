@@ -94,6 +94,8 @@ impl FetchPlan {
             "the partition holds less data than one fetch"
         );
 
+        // Only the head of a response is parsed. It includes the error code and the length of the
+        // records.
         let error_at = NAME_AT + shape.topic.len() + ERROR_AFTER_NAME;
         let head_bytes = error_at + LENGTH_AFTER_ERROR + TAIL_BYTES;
         Ok(Self { shape, scratch: vec![0; 256 * 1024], head_bytes, record_bytes: 0 })
@@ -165,6 +167,7 @@ impl Plan for FetchPlan {
         let partitions = usize::try_from(self.shape.partitions).unwrap_or(1).max(1);
         let partition = i32::try_from(index % partitions).unwrap_or(0);
         let request = self.request(partition);
+        // The mark locates the fetch offset in the encoded request, where each send overwrites it.
         let mark = OFFSET_MARK.to_be_bytes();
         let offset_at =
             request.windows(8).position(|bytes| bytes == mark).expect("the request holds its mark");
@@ -188,6 +191,7 @@ impl Plan for FetchPlan {
         connection.queued += 1;
     }
 
+    /// Returns whether the socket accepted all queued requests.
     fn send(&mut self, connection: &mut FetchConnection, stream: &TcpStream) -> io::Result<bool> {
         loop {
             if connection.unsent == 0 {
@@ -211,6 +215,7 @@ impl Plan for FetchPlan {
         }
     }
 
+    /// Reads once. Returns the number of completed responses, or `None` if no data is available.
     fn receive(
         &mut self,
         connection: &mut FetchConnection,

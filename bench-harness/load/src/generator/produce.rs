@@ -216,15 +216,18 @@ impl Plan for ProducePlan {
         connection.queued += 1;
     }
 
+    /// Returns whether the socket accepted all queued requests.
     fn send(&mut self, connection: &mut ProduceConnection, stream: &TcpStream) -> io::Result<bool> {
         let Ring { blob, file, ends } = &self.rings[connection.ring];
         while connection.queued > 0 {
             // One call sends the queued frames up to the point where the ring wraps around.
             let past_last =
                 if connection.next == 0 { ends.len() } else { connection.next }.min(ends.len());
+            // The queued frames are those just before `next` in the ring.
             let first =
                 (connection.next + ends.len() - connection.queued % ends.len()) % ends.len();
-            let end = if past_last > first { ends[past_last - 1] } else { blob.len() };
+            let is_contiguous = past_last > first;
+            let end = if is_contiguous { ends[past_last - 1] } else { blob.len() };
             let length = end - connection.sent;
 
             let sent = match file {
@@ -256,6 +259,7 @@ impl Plan for ProducePlan {
         Ok(true)
     }
 
+    /// Reads once. Returns the number of completed responses, or `None` if no data is available.
     fn receive(
         &mut self,
         connection: &mut ProduceConnection,

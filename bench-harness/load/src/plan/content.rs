@@ -144,6 +144,7 @@ const POOL_BYTES: usize = 8 << 20;
 impl Pool {
     /// Builds the pool. The same arguments give the same pool.
     pub fn new(content: &Content, sizes: &Sizes) -> Result<Self> {
+        // A record is a contiguous slice of the pool, so the pool must exceed the largest one.
         let bytes_min = POOL_BYTES.max(2 * sizes.bounds().map_or(0, |(_, max)| max));
         let mut rng = Rng::new(0x6c69_6e65);
         let mut bytes = Vec::with_capacity(bytes_min + 1024);
@@ -187,7 +188,8 @@ impl Pool {
         let mut time_us = 0;
         while bytes.len() < bytes_min {
             line.clear();
-            time_us += rng.below(20_000);
+            let gap_us_max = 20_000;
+            time_us += rng.below(gap_us_max);
             match content {
                 Content::Access => access_line(&mut line, time_us, &mut rng),
                 Content::Syslog => syslog_line(&mut line, time_us, &mut rng),

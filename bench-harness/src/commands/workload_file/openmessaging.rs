@@ -64,6 +64,7 @@ pub(super) fn flags(text: &str, directory: &Path, overrides: &PlanArgs) -> Resul
     flags.extend(workload.name.iter().map(|name| format!("--name={name}")));
 
     if workload.key_distributor.is_some_and(|keys| keys != KeyDistributor::NoKey) {
+        // Every key distributor becomes 10,000 keys without skew.
         flags.push("--keys=10000:0".to_owned());
     }
     if workload.producer_rate == 0.0 {

@@ -82,6 +82,7 @@ pub(in crate::run) fn verify_batch(
                     u64::from(consumer_ledger.record(partition, record.offset.0, &stamp));
                 counts.received += 1;
                 counts.received_bytes += (key.len() + value.len()) as u64;
+                // The latency of a late group would only reflect its delayed start.
                 if !is_late {
                     let elapsed = now.saturating_sub(stamp.due_ns).max(1);
                     recorder

@@ -86,9 +86,11 @@ impl Batcher {
     /// Creates records from `start_ns` until the schedule or the run is over.
     pub(super) fn run(mut self, start_ns: u64) {
         let tracker = Arc::clone(&self.tracker);
+        // The tracker needs this handle to wake the thread when it is blocked.
         tracker.batcher.get_or_init(std::thread::current);
         let plan = &tracker.plan;
         let mut schedule = match &plan.pace {
+            // This thread follows the whole schedule, as worker 0 of 1.
             Pace::Open(steps) => Some(Schedule::new(steps, plan.arrivals, 0, 1)),
             Pace::Closed | Pace::Trace { .. } => None,
         };

@@ -41,6 +41,7 @@ impl Client for Topics {
             .await?)
     }
 
+    /// Sends the values as a batch. A background task enters their results in `receipt`.
     async fn write(
         writer: &mut Self::Writer,
         values: Vec<Vec<u8>>,
@@ -56,6 +57,7 @@ impl Client for Topics {
         Ok(())
     }
 
+    /// Subscribes to a partition, and returns the task that passes its messages to `inbox`.
     async fn reader(
         &self,
         partition: &str,

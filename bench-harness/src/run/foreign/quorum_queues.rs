@@ -41,6 +41,7 @@ struct Unconfirmed(Arc<Mutex<BTreeMap<u64, Arc<Receipt>>>>);
 impl Client for Queues {
     type Writer = Writer;
 
+    /// Connects, and declares a quorum queue for each partition.
     async fn open(address: &Address, partitions: &[String]) -> Result<Self> {
         let (user, password) = address.login();
         let arguments = OpenConnectionArguments::new(&address.host, address.port, user, password);
@@ -79,6 +80,7 @@ impl Client for Queues {
         Ok(())
     }
 
+    /// Subscribes to a partition, and returns the task that passes its messages to `inbox`.
     async fn reader(
         &self,
         partition: &str,
@@ -93,6 +95,7 @@ impl Client for Queues {
         Ok(async move {
             while let Some(message) = messages.recv().await {
                 inbox.receive(&message.content.unwrap_or_default());
+                // One cumulative acknowledgement covers a quarter of the prefetch window.
                 let tag = message.deliver.map(|deliver| deliver.delivery_tag());
                 if let Some(tag) = tag.filter(|tag| tag.is_multiple_of(u64::from(PREFETCH / 4))) {
                     let includes_earlier = true;

@@ -37,6 +37,7 @@ impl Client for Streams {
         Ok(ManuallyDrop::new(self.0.producer().build(partition).await?))
     }
 
+    /// Sends the values in as many frames as they need. Each confirmation is entered in `receipt`.
     async fn write(
         writer: &mut Self::Writer,
         values: Vec<Vec<u8>>,
@@ -66,6 +67,7 @@ impl Client for Streams {
         Ok(())
     }
 
+    /// Subscribes to a partition, and returns the task that passes its messages to `inbox`.
     async fn reader(
         &self,
         partition: &str,

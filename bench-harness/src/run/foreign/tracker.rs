@@ -152,6 +152,7 @@ pub(super) struct Receipt {
 }
 
 impl Receipt {
+    /// Counts a batch as sent. `records` has the scheduled time in ns and the size of each record.
     pub(super) fn new(
         tracker: Arc<Tracker>,
         lane: Lane,
@@ -226,6 +227,7 @@ impl Inbox {
         Self { tracker, group, partition, offset: -1 }
     }
 
+    /// Enters a consumed record in its group's ledger, and records its size and latency.
     pub(super) fn receive(&mut self, value: &[u8]) {
         let now = sys::mono().0;
         let state = &mut *self.tracker.state();
@@ -244,6 +246,7 @@ impl Inbox {
         recorder.record_activity(now);
         recorder.bucket.counts.received += 1;
         recorder.bucket.counts.received_bytes += value.len() as u64;
+        // The latency of a late group would only reflect its delayed start.
         if !self.tracker.plan.is_late(self.group) {
             recorder.bucket.end_to_end += now.saturating_sub(stamp.due_ns).max(1);
         }

@@ -60,6 +60,7 @@ impl Consumed {
 impl Group {
     /// Creates group number `index` of a run whose partitions start at the offsets `from`.
     pub(in crate::run) fn new(plan: &Plan, run: u32, index: usize, from: &[i64]) -> Self {
+        // Without the group protocol, the partitions are assigned round-robin from the start.
         let assignment = |consumer| {
             let own = (0..).zip(from.iter().copied()).skip(consumer).step_by(plan.consumers);
             let manual = Assignment { generation: 0, partitions: own.collect() };

@@ -250,6 +250,7 @@ impl Transaction {
             Some(_) | None => bail!("cannot end a transaction: {}", name_of(response.error_code)),
         }
 
+        // With KIP-890, ending a transaction bumps the epoch, which restarts the sequences.
         if (self.producer_id, self.epoch) != (response.producer_id, response.producer_epoch) {
             self.producer_id = response.producer_id;
             self.epoch = response.producer_epoch;

@@ -45,6 +45,7 @@ impl Output {
                 *self.errors.entry(line.to_owned()).or_default() += 1;
             }
 
+            // The latest messages are kept for error reports, without consecutive duplicates.
             if self.other.len() == LINES_MAX {
                 self.other.pop_front();
             }

@@ -63,6 +63,7 @@ impl Launcher {
         (records as f64 * self.record_bytes).round() as u64
     }
 
+    /// Starts one producer process with its share of the plan's rate.
     pub(super) fn producer(&self, shared: &Shared) -> Result<Process> {
         let plan = &shared.plan;
         let mut command = self.command("Producer");
@@ -71,6 +72,7 @@ impl Launcher {
             None => command.arg("--payload-file").arg(self.scripts.path().join(PAYLOADS)),
         };
 
+        // The client's schedule starts before the measurement does, so it is `EXTRA_S` longer.
         match plan.constant_rate().map(|rate| rate / plan.producers as f64) {
             Some(rate) => command.args([
                 format!("--throughput={rate}"),
@@ -150,6 +152,7 @@ pub(in crate::run) fn changed_properties(plan: &Plan) -> Vec<String> {
 }
 
 impl Process {
+    /// Starts a client on the run's topic, and a thread that parses its output.
     fn start(mut command: Command, shared: &Shared) -> Result<Self> {
         let bootstrap = shared.leaders.map().brokers.join(",");
         command.args(["--bootstrap-server", &bootstrap, "--topic", &shared.topic]);

@@ -67,6 +67,7 @@ impl LightClient {
         }
     }
 
+    /// Sends one record. Returns its latency, and the CPU time of the busiest shard meanwhile.
     fn produce(&mut self) -> Result<Wait> {
         let cpu_before = self.shard_cpu_ns()?;
         let sent = Instant::now();

@@ -43,6 +43,8 @@ pub fn grade(
     let combinations = candidates.len();
     let mut measured = 0;
     let mut rng = Rng::new(2);
+    // A single measurement would select the luckiest candidate, so the better half is measured
+    // again until one is left.
     while candidates.len() > 1 {
         shuffle(&mut candidates, &mut rng);
         for (settings, sum) in &mut candidates {
@@ -57,6 +59,7 @@ pub fn grade(
     // Costs are relative to the defaults, so those need no measurement.
     let mut cost =
         |settings: &[String]| if settings.is_empty() { Ok(1.0) } else { measure(settings) };
+    // `reached` has the cost of the best combination, relative to that of the search's result.
     let mut reached = Vec::new();
     let mut over_defaults = Vec::new();
     for _ in 0..PAIRS {

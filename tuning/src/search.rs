@@ -64,6 +64,7 @@ pub fn search(
     mut measure: impl FnMut(&[String]) -> Result<f64>,
 ) -> Result<SearchResult> {
     let counts: Vec<usize> = knobs.iter().map(|knob| knob.values.len()).collect();
+    // Random combinations initialize the cost model, which then guides the further runs.
     let mut surface = Surface::new(&counts);
     let candidates = combinations(knobs);
     for levels in random_combinations(&counts) {
@@ -152,6 +153,7 @@ fn min_by_score(candidates: &[Levels], score: impl Fn(&Levels) -> f64) -> &Level
 /// Estimates the effect of the best value of the knob at `index`, with the other knobs as `chosen`.
 /// Returns `None` for a knob without values.
 fn step(surface: &Surface, chosen: &[usize], index: usize, knob: &Knob) -> Option<Step> {
+    // Level 0 is the default, and the model predicts the logarithm of the cost ratio.
     let with = |level: usize| [&chosen[..index], &[level], &chosen[index + 1..]].concat();
     let predictions = (1..).map(|level| surface.predict(&with(level), &with(0)));
     let values = knob.values.iter().zip(predictions);

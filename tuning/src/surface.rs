@@ -113,6 +113,7 @@ impl Surface {
             let is_new = index + 1 == self.measured.len();
             let deviation =
                 if is_new { 0.0 } else { (observed - sum(&previous_means, terms)).abs() };
+            // `MISFIT` adds noise in proportion to how much worse than the defaults the result is.
             let noise =
                 self.noise.max(deviation / OUTLIER_ERRORS).hypot(MISFIT * observed.max(0.0));
 

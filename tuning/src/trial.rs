@@ -184,6 +184,7 @@ impl Trial {
         let acks = if workload.acks_all { -1 } else { 1 };
         let shape = ProduceShape { topic: topic.clone(), partitions: partition_count, batch, acks };
 
+        // Small batches write less than `written_mib`, because their number per MiB is capped.
         let total_batches = ((written_mib << 20) / batch_bytes).min(BATCHES_MAX * written_mib);
         // Each round writes this many batches to each partition.
         let batches = total_batches.div_ceil(partitions * rounds).max(1);

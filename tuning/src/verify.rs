@@ -153,7 +153,8 @@ fn measure_pairs(
             break;
         }
 
-        // The order follows the Thue-Morse sequence.
+        // The order follows the Thue-Morse sequence, which is balanced and has no period, so
+        // machine drift affects both sides equally.
         let is_changed_first = pair.count_ones() % 2 == 1;
         let first = run(is_changed_first)?;
         let second = run(!is_changed_first)?;

@@ -9,6 +9,7 @@ const CLOCKS: &str = "/sys/devices/system/clocksource/clocksource0";
 const CLOCKS_GOOD: [&str; 5] =
     ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "riscv_clocksource"];
 
+/// Checks the clock source, the frequency governors and the NUMA placement.
 pub(super) fn check(host: &Host, disk: Option<&Disk>, findings: &mut Vec<Finding>) {
     const CLOCK: Recommendation = Recommendation {
         name: "clock source",

@@ -11,6 +11,7 @@ use crate::host::Host;
 /// A card with queue interrupts has at least one for each direction, and one for the card itself.
 const QUEUE_IRQS_MIN: usize = 3;
 
+/// On a host with many CPUs, checks that no multi-queue card has all its interrupts on one CPU.
 pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
     const SPREAD: Recommendation = Recommendation {
         name: "interrupts",

@@ -60,6 +60,7 @@ pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Checks the scheduler, read-ahead and write cache of the device with the sysfs directory `queue`.
 fn check_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
     const SCHEDULER: Recommendation = Recommendation {
         name: "I/O scheduler",

@@ -27,6 +27,7 @@ pub struct MachineSpeed {
     pub wake_up_us: f64,
 }
 
+/// Measures page faults, copying and CRC-32C in bytes per second, and the time to wake a thread.
 pub(super) fn measure() -> MachineSpeed {
     let rate = |step: &mut dyn FnMut()| {
         let rates = (0..ROUNDS).map(|_| {

@@ -385,6 +385,7 @@ impl Item {
         let Content::Chunk(file, batches) = &self.content else { return Err(Miss::Waiting) };
         let file = file.clone();
 
+        // A batch stores its offsets as distances from the chunk's end.
         let offset = |from_end: u32| chunk.end.plus(-i64::from(from_end));
         let first = batches.partition_point(|batch| offset(batch.next_from_end) <= request.offset);
         let (before, rest) = batches.split_at(first);

@@ -101,6 +101,8 @@ impl Cleanup {
     }
 }
 
+/// Runs a job. A purge deletes all objects of a deleted topic or tier, and a sweep those of a
+/// partition that its manifest no longer needs.
 async fn run(io: Io, identity: Identity, job: Job) -> Result<()> {
     match job {
         Job::Purge(deletion) => {

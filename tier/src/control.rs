@@ -267,6 +267,7 @@ impl Control {
         }
     }
 
+    /// Applies the result of the shard's task, and schedules the next watch or a retry.
     pub(crate) fn on_done(
         &mut self,
         env: &mut Env,

@@ -57,6 +57,7 @@ pub(crate) async fn commit(
     debug_assert!(draft.is_contiguous(), "{draft:?} has a gap");
     debug_assert!(draft.recent.is_sorted_by_key(|entry| entry.is_provisional));
 
+    // The oldest entries move into pages, which are stored before the manifest names them.
     while let Some(count) = next_page(&draft, page_entries) {
         let id = new_id(io, &draft, draft.recent[0].id.base);
         let page = Page::new(id, draft.recent.drain(..count).collect());
@@ -94,6 +95,7 @@ pub(crate) async fn list_current(io: &Io, manifest: &Manifest) -> Result<Vec<Str
 
 /// Fails if one of the partition's `keys` was written for a later manifest.
 pub(crate) fn check_current(manifest: &Manifest, keys: &[String]) -> Result<()> {
+    // An upload for the next commit already has the next sequence number.
     let is_later =
         |key: &&String| ObjectId::of_key(key).is_some_and(|id| id.sequence > manifest.sequence + 1);
     if let Some(key) = keys.iter().find(is_later) {

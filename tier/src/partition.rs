@@ -142,6 +142,7 @@ impl Partition {
             has_gap: false,
             failures: 0,
             is_outdated: false,
+            // The commits of groups are held back until `Progress` releases them.
             upload_limit: Offset(if assignment.has_group_state { 0 } else { i64::MAX }),
             skips_until: wait_ms.map(|ms| env.now.mono.plus_ms(ms)),
             tier_end: None,
@@ -162,11 +163,12 @@ impl Partition {
         self.lookups.check_invariants();
     }
 
-    /// Cancels all work.
+    /// Cancels all work, and wakes the readers that wait for the partition.
     pub(crate) fn close(mut self, env: &mut Env, control: &mut Control) {
         let prefix = self.assignment.prefix;
         if let Some(task) = self.task {
             env.tasks.cancel(task);
+            // A cancelled upload may leave objects that no manifest names.
             if self.leader.is_some() {
                 control.sweep_later(env, prefix);
             }
@@ -238,7 +240,8 @@ impl Partition {
         self.has_gap || self.audit.is_failing()
     }
 
-    /// Does whatever is due. The log must be running.
+    /// Advances the lookups, deletes expired local segments that are uploaded, and starts the next
+    /// task: an audit, or else the leader's or the follower's work. The log must be running.
     pub(crate) fn advance<M>(
         &mut self,
         env: &mut Env,
@@ -391,6 +394,7 @@ impl Partition {
         );
     }
 
+    /// Starts the partition's only task, whose result goes to [`Self::on_done`].
     fn spawn<F: Future<Output = Result<Outcome>> + Send + 'static>(
         &mut self,
         env: &mut Env,

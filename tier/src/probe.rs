@@ -19,7 +19,8 @@ pub(crate) async fn run(io: &Io) -> Result<()> {
         expect_success(io, current).await?;
         current = true_condition(io).await?;
     }
-    // This comes first, so that the failures are tested in the form that the client settles on.
+    // A successful write comes first, so that the failing ones use the form of the condition that
+    // the client has found to work.
     expect_success(io, current).await?;
 
     // The object exists now, so neither condition holds.

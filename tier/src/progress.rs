@@ -289,6 +289,7 @@ impl Progress {
 
         let key = assignment.prefix.partition;
         let waiting = VecDeque::from([(env.now.wall, log.log_end_offset())]);
+        // The time up to which the log is uploaded is unknown at first.
         self.logs.insert(
             key,
             Samples { waiting, uploaded_until: None, complete_until: None, stored_end: None },
@@ -392,9 +393,10 @@ impl Progress {
             // Subtracting half an interval selects the check that is nearest to the renewal time.
             let is_old = at.plus_ms(renewal_ms(env).max(check_ms) - check_ms / 2) <= now.mono;
             let is_renewed = report.complete_until != NEVER && (is_old || complete_until == NEVER);
+            let claims_too_much = complete_until < report.complete_until;
             is_renewed
                 || is_old && self.has_new_ends
-                || complete_until < report.complete_until
+                || claims_too_much
                 || broker.epoch != report.broker_epoch
                 || env.doubtful_commits != report.doubtful
         });
@@ -444,6 +446,7 @@ impl Progress {
         self.is_busy = false;
         match result {
             Ok(written) => {
+                // A report that covers other shards' partitions is not rewritten at once.
                 if written.is_provisional {
                     self.retry_at = env.now.mono.plus_ms(env.settings.check_interval_ms() / 2);
                 }
@@ -455,6 +458,7 @@ impl Progress {
                 // There is no backoff, so that the report precedes the commits after an outage.
                 self.retry_at = env.now.mono.plus_ms(env.settings.check_interval_ms() / 2);
                 self.written = None;
+                // Only the first failure in a row is reported.
                 if self.failures == 0 {
                     env.on_failure(None, &mut self.failures, error);
                 }

@@ -113,6 +113,7 @@ pub(crate) async fn search(
     let prefix = manifest.prefix;
     let mut from = offsets.start;
     loop {
+        // An unexplained gap may have held the record, so it fails the search.
         let may_have =
             |entry: &&Entry| entry.max_timestamp >= target || entry.check_gap(prefix).is_err();
         let candidate = manifest.entries_from(from).find(may_have).copied();

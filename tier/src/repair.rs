@@ -153,7 +153,8 @@ async fn replace_entries(io: &Io, plan: &Plan, current: &Manifest) -> Result<()>
         entries.iter().rposition(|entry| is_damaged(entry) || !entry.is_provisional);
 
     for (number, entry) in entries.into_iter().enumerate() {
-        let is_copied = is_damaged(&entry) || entry.is_provisional && Some(number) < last_ordinary;
+        let precedes_ordinary = Some(number) < last_ordinary;
+        let is_copied = is_damaged(&entry) || (entry.is_provisional && precedes_ordinary);
         if !is_copied {
             draft.recent.push(entry);
             draft.end = entry.end;

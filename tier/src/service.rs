@@ -108,6 +108,7 @@ impl Env {
             return;
         }
 
+        // The queue is served round-robin, from the partition after the last one that left it.
         let after = self
             .dequeued
             .and_then(|last| self.queued.range(last..).find(|queued| **queued != last));
@@ -329,6 +330,7 @@ impl Tier {
         self.env.now = now;
         self.control.advance(&mut self.env, view);
 
+        // Provisional entries are written only if every broker supports them.
         let feature = tier::provisional_feature();
         let is_supported = view.image.brokers().all(|broker| broker.features.contains(&feature));
         self.env.provisional_max = if is_supported { self.env.settings.provisional_max } else { 0 };
@@ -370,14 +372,14 @@ impl Tier {
         }
     }
 
-    /// Runs tasks until one ends.
+    /// Runs tasks until one ends, and applies its result.
     pub fn run<M>(&mut self, now: Now, view: ClusterView<'_>, ops: &mut Vec<Op<M>>) {
         let Self { env, control, progress, cache, partitions } = self;
         env.now = now;
         match env.tasks.run(now, ops) {
             None => {}
             Some(Output::Control(result)) => {
-                let unblocks = matches!(
+                let unblocks_partitions = matches!(
                     *result,
                     Ok(control::Outcome::Verified(..)
                         | control::Outcome::Probed
@@ -385,7 +387,7 @@ impl Tier {
                 );
                 control.on_done(env, view, *result);
                 control.advance(env, view);
-                if unblocks {
+                if unblocks_partitions {
                     self.wake_all();
                 }
             }

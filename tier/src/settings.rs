@@ -122,6 +122,7 @@ impl Quota {
         // saved up.
         self.0.used_until.fetch_max(io.now().mono.0, Ordering::Relaxed);
         let start = self.0.used_until.fetch_add(transfer_ns, Ordering::Relaxed);
+        // A change of the rate ends the wait, and is noticed within a second.
         while io.now().mono.0 < start && current_rate() == rate {
             io.sleep((start - io.now().mono.0).div_ceil(1_000_000).min(1_000)).await;
         }

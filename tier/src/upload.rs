@@ -284,6 +284,7 @@ impl EntryWriter {
             io.compute(producers, |state| producer_snapshot::encode(&state)).await?.into();
         let index = Index { chunks, aborted, producers };
 
+        // A provisional entry has its index after its batches, in the same object.
         if self.is_provisional {
             self.object.write(io, index.encode(&draft.prefix.object(self.id, PROVISIONAL))).await?;
             self.object.finish(io).await?;
@@ -348,9 +349,8 @@ impl Scan {
             wanted.end = batches.position();
             // Recovery replaces removed segments by an empty batch, which may overlap the tier.
             let is_overlapping = header.base_offset < self.end;
-            if !has_begun
-                && (header.next_offset() <= self.end || is_overlapping && header.record_count == 0)
-            {
+            let is_empty_overlap = is_overlapping && header.record_count == 0;
+            if !has_begun && (header.next_offset() <= self.end || is_empty_overlap) {
                 // The batch precedes the entry, so it is not uploaded.
                 wanted.start = wanted.end;
             } else if is_overlapping && (has_begun || !self.is_first) {
@@ -378,6 +378,7 @@ impl Scan {
             self.bytes += length;
         }
 
+        // If no batch was complete, either the read was too short or the first header is invalid.
         match (batches.position(), batches.end()) {
             (0, Some(BatchEnd::Torn { batch_bytes: Some(needed), .. })) => {
                 Ok((wanted, FeedOutcome::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))

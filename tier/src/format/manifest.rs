@@ -316,7 +316,7 @@ impl Manifest {
         Some(first)
     }
 
-    /// The provisional entries come last, where a reader that does not know them ignores them.
+    /// Encodes the manifest. Provisional entries come last, so that an older reader ignores them.
     pub(crate) fn encode(&self) -> Bytes {
         let sealed = self.sealed();
         encode(&self.prefix.manifest(), |writer| {

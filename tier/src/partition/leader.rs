@@ -332,6 +332,7 @@ impl Partition {
         let kept =
             if diverges { self.permit_truncation(env, &current, common)? } else { current.end };
 
+        // A gap consists of offsets that neither the tier nor the local log has.
         let local_start = log.local_start_offset();
         let covered = kept.max(log.log_start_offset());
         let has_gap = covered < local_start;
@@ -451,6 +452,7 @@ impl Partition {
         let backlog = log.backlog(env.now, uploaded);
         let is_waiting = uploaded < log.high_watermark() && may_copy(env, log, backlog);
 
+        // A wait ends once the offset that it began with is uploaded, and the next one starts.
         leader.waiting.take_if(|(_, end)| *end <= uploaded || !is_waiting);
         leader.lag_bytes = 0;
         if is_waiting {

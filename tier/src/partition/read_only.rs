@@ -43,7 +43,8 @@ impl Partition {
 
         let due = self.loaded_at.map_or(env.now.mono, |at| at.plus_ms(RELOAD_MS));
         let is_needed = prefix.tier.is_some() || self.is_skipping(env.now.mono);
-        if !is_needed || self.manifest.is_some() && !self.is_outdated {
+        let is_loaded = self.manifest.is_some() && !self.is_outdated;
+        if !is_needed || is_loaded {
             self.failures = 0;
         } else if due <= env.now.mono {
             self.load(env, control);

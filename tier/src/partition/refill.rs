@@ -60,13 +60,14 @@ impl Partition {
             && self.manifest.as_ref().is_some_and(is_complete)
     }
 
-    /// Takes the next step. [`Self::needs_refill`] must hold.
+    /// Takes the next step of completing the log from the store. [`Self::needs_refill`] must hold.
     pub(super) fn advance_refill(
         &mut self,
         env: &mut Env,
         log: &Log,
         current: Arc<Manifest>,
     ) -> Result<()> {
+        // The leader takes no records until the refill has ended.
         self.skips_until = Some(Mono(u64::MAX));
         let key = current.prefix.partition;
         let log_end = log.log_end_offset();
@@ -103,6 +104,7 @@ impl Partition {
                 markers(&io, &current, &producers, epoch).await.map(append)
             });
         } else if current.prefix.tier.is_some() {
+            // A tiered log is not downloaded. It restarts at the tier's end.
             self.read_tier_end(env, current);
         } else {
             if self.assignment.has_group_state {
@@ -199,6 +201,7 @@ async fn next_batches(
     if let Some(first) = BatchIter::new(&chunk).find(|batch| batch.header.next_offset() > from) {
         return Ok(chunk.slice(first.position..));
     }
+    // The entry has no more records, so an empty batch advances the log to its end.
     Ok(empty_batch(backup, entry.end.plus(-1)).into())
 }
 

@@ -16,6 +16,7 @@ use crate::task::Io;
 pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result<Manifest> {
     let mut objects: Vec<_> =
         keys.iter().filter_map(|key| Some((ObjectId::of_key(key)?, key))).collect();
+    // Of the objects with one base offset, the newest comes first and is preferred.
     objects.sort_by_key(|(id, _)| (id.base, Reverse(id.sequence)));
 
     let mut manifest = Manifest { writer: Manifest::UNKNOWN_WRITER, ..Manifest::absent(prefix) };
@@ -29,7 +30,8 @@ pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result
     for (id, key) in objects {
         let is_provisional = key.ends_with(PROVISIONAL);
         // Entries are built from the objects with batches, unless their offsets are covered.
-        if id.base < manifest.end || !is_provisional && !key.ends_with(LOG) {
+        let has_batches = is_provisional || key.ends_with(LOG);
+        if id.base < manifest.end || !has_batches {
             continue;
         }
         if id.base > manifest.end {

@@ -63,6 +63,7 @@ pub(super) struct Reports<'a> {
 }
 
 impl<'a> Reports<'a> {
+    /// Reads the upload report of every shard of the `newest` backup's brokers.
     pub(super) async fn read(io: &Io, newest: &'a Backup) -> Result<Self> {
         let brokers: Vec<BrokerId> = newest.image.brokers().map(|broker| broker.id).collect();
         let mut shards = Vec::new();

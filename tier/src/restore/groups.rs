@@ -83,6 +83,7 @@ impl Groups {
                 } else if let Ok(Some(GroupRecord::Offset(key, value))) =
                     GroupRecord::decode(key, record.value)
                 {
+                    // A transactional commit can be kept only once its marker is replayed.
                     if header.is_transactional()
                         && let Some(value) = &value
                     {

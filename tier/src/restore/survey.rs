@@ -32,6 +32,7 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// Reads a partition's manifest, and rebuilds it in memory if it disagrees with the objects.
     pub(super) async fn read(
         io: &Io,
         catalog: &Catalog,

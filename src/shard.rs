@@ -267,6 +267,7 @@ impl Shard {
         }
     }
 
+    /// Passes a completion to the owner of its token, which is a component or a partition's log.
     fn on_token_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
         let Some(owner) = TokenOwner::of(token) else {
             let slot = token.owner - LOG_OWNER_BASE;
@@ -447,6 +448,7 @@ impl Shard {
         }
     }
 
+    /// Passes one pending event of the replicas, the metadata or the network to its handler.
     #[inline(never)]
     fn deliver_event(&mut self) {
         if let Some(event) = self.replicas.next_event() {

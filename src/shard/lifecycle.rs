@@ -201,7 +201,8 @@ impl Supervisor<'_> {
             return true;
         }
 
-        // A new idempotent producer needs a block of ids before its first record.
+        // An image that only allocates producer ids is not held, because a new idempotent
+        // producer needs a block of ids before its first record.
         let other_changes =
             || ImageDelta { producer_ids_changed: false, ..ImageDelta::clone(delta) };
         // After a crash, a successor of the deleted topic would adopt a directory without an id.

@@ -30,6 +30,7 @@ impl Outbox {
         Self { batches, receivers: Vec::new(), work_bytes: 0, spare: Vec::new() }
     }
 
+    /// Adds a message to the batch for shard `to`, and counts the work that it causes there.
     pub(super) fn put(&mut self, to: ShardId, message: Message) {
         let batch = &mut self.batches[usize::from(to.0)];
         if batch.messages.is_empty() {
@@ -61,6 +62,7 @@ impl Outbox {
         }
     }
 
+    /// Emits one operation per receiver. A light batch need not run on its receiver's thread.
     fn flush_batches(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
         let is_little_work = std::mem::take(&mut self.work_bytes) <= LIGHT_BYTES_MAX;
 

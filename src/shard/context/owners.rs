@@ -77,6 +77,7 @@ impl Owners {
             return Self::default();
         }
 
+        // Two tables are compared: `fresh` starts empty, and `kept` with the previous owners.
         let totals = vec![Counts::default(); shards.into()];
         let mut fresh = Self { topics: BTreeMap::new(), totals };
         let mut kept = fresh.clone();

@@ -88,6 +88,7 @@ impl Supervisor<'_> {
     /// empty disk, and ends the process if the probe shows that this node must not run alone.
     fn on_probed_while_alone(&mut self, caller: &Caller) {
         let address = host_and_port(&caller.host, caller.port);
+        // A caller without a cluster id has an empty disk.
         if caller.cluster_id.is_empty() {
             let peers = self.cx.setup.discovery.founding_peers;
             if let Founding::Waiting { empty, .. } = &mut self.lifecycle.founding
@@ -120,7 +121,8 @@ impl Supervisor<'_> {
             Founding::Done => !is_same_cluster || is_stale,
             Founding::No => is_stale && self.cx.setup.discovery.wait_ms > 0,
         };
-        if is_conflict && caller.expected_id >= 0 && self.cx.setup.membership().is_none() {
+        let is_known_to_caller = caller.expected_id >= 0;
+        if is_conflict && is_known_to_caller && self.cx.setup.membership().is_none() {
             let id = caller.expected_id;
             let cluster = &caller.cluster_id;
             let reason = format!(

@@ -102,14 +102,14 @@ impl StoredState<'_> {
         let is_follower = self.election.is_some_and(|election| {
             election.is_dynamic && election.state.leader.is_some_and(|leader| leader != own_id)
         });
-        let has_one_controller =
+        let may_have_sole_other_voter =
             self.dynamic_voters().is_none_or(|voters| voters.len() == 1 && voters != [own_id]);
         // Only controllers with listeners of their own register.
         let uses_controller_listener = setup.controller_quorum.membership.is_ok()
             && (!self.has_records || self.image.controllers().next().is_some());
 
         has_quorum(setup, self.image)
-            || (is_follower && has_one_controller && !uses_controller_listener)
+            || (is_follower && may_have_sole_other_voter && !uses_controller_listener)
     }
 
     /// Returns the voters that the metadata log lists (KIP-853), if it has a voter set.

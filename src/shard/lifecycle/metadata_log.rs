@@ -22,6 +22,8 @@ use crate::shard::metadata::{controller, metadata_log_config};
 const REPLAY_BYTES: u32 = 4 << 20;
 
 impl Supervisor<'_> {
+    /// Starts to open the metadata log. Its replay begins at the end of the loaded snapshot, if
+    /// any.
     pub(super) fn open_metadata(&mut self) {
         let spec = LogSpec {
             owner: TokenOwner::Metadata.id(),

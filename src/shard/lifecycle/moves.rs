@@ -75,7 +75,8 @@ pub(super) async fn complete_moves(
 }
 
 impl Supervisor<'_> {
-    /// Returns the directories with a suffix.
+    /// Returns the directories whose names end with `suffix`, each with the replica of this node
+    /// that it belongs to, if there is one.
     fn remnants(&self, suffix: &str) -> Vec<Remnant> {
         let start = &self.lifecycle.start;
         let node = BrokerId(self.cx.setup.node_id);
@@ -124,6 +125,8 @@ impl Supervisor<'_> {
             };
 
             let exists = self.has_directory(&replica.name);
+            // A copy that Kafka made takes over if the metadata names its log directory and the
+            // partition has no other directory.
             let is_assigned = !unique.is_own() && self.directory_id(dir) == Some(replica.assigned);
             if committed.contains(&unique) || (is_assigned && !exists) {
                 self.record_promotion(dir, replica.name.clone());

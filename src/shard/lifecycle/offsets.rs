@@ -198,6 +198,7 @@ impl Supervisor<'_> {
                 if *previous != content {
                     previous.clone_from(&content);
                     let path = self.cx.setup.log_dirs[dir].path.join(file.name());
+                    // File 0 of a log directory is the shard's checkpoint.
                     self.begin_checkpoint_write(job(dir, 1 + file.index()), path, content);
                 }
             }

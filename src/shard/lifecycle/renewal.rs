@@ -86,6 +86,7 @@ impl Supervisor<'_> {
 
         if on_disk.has_stale_checkpoints(setup.shards) || !on_disk.reassigned.is_empty() {
             let mut dirs: Vec<usize> = on_disk.used_dirs().collect();
+            // A version 1 checkpoint covers the logs of all directories, so it is replaced last.
             dirs.sort_by_key(|dir| on_disk.has_v1_checkpoint(*dir));
             for dir in dirs {
                 let path = self.checkpoint_path(dir);
@@ -103,6 +104,7 @@ impl Supervisor<'_> {
         if renewal.shards_recovered == self.cx.setup.shards {
             renewal.steps.extend(renewal.extra.drain(..).map(|path| (Step::Remove, path)));
             for (path, logs) in renewal.wals.drain(..) {
+                // A WAL with entries of logs that failed to open is rewritten with only those.
                 let is_replayed = logs.is_disjoint(&renewal.failed);
                 let step = if is_replayed { Step::Remove } else { Step::ReadWal };
                 renewal.steps.push_back((step, path));
@@ -118,7 +120,7 @@ impl Supervisor<'_> {
         }
 
         let Some((step, path)) = self.lifecycle.renewal.steps.front().cloned() else {
-            // Only shard 0 counts recovered shards, and it has now finished step 2.
+            // Only shard 0 counts recovered shards, and it has now removed the old files.
             if self.lifecycle.renewal.shards_recovered == self.cx.setup.shards {
                 return self.cx.send_all(|| LifecycleMessage::Renewed);
             }

@@ -50,6 +50,7 @@ pub(super) async fn scan_dirs(io: Io, setup: Arc<Setup>) -> Result<Box<Scan>, St
     scan.find_metadata_logs(&io).await?;
 
     let has_metadata_log = scan.dirs.iter().any(|dir| dir.has_metadata_log);
+    // The node would create a new cluster, which is refused if a directory has partitions.
     if !has_metadata_log && scan.setup.membership().is_none() {
         scan.find_partitions(&io).await;
     }
@@ -128,6 +129,7 @@ impl Scan {
         Ok(())
     }
 
+    /// Records a log directory's clean shutdown marker and Kafka's offset checkpoint files.
     async fn record_log_dir_files(
         &mut self,
         dir: usize,

@@ -192,6 +192,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Writes the clean shutdown marker of each log directory that was closed without an error.
     fn write_markers(&mut self) {
         let epoch = self.cx.broker_epoch();
         for dir in self.cx.online_log_dirs() {

@@ -61,6 +61,7 @@ enum DirectoryKind {
     Named(PartitionId),
 }
 
+/// Decides from its name alone whether a directory holds one of `node`'s replicas.
 fn classify(image: &Image, node: BrokerId, directory: &str) -> DirectoryKind {
     if split_suffixed(directory, DELETE).is_some() {
         return DirectoryKind::Leftover;

@@ -31,6 +31,7 @@ impl Metadata {
 }
 
 impl MetadataMut<'_> {
+    /// Passes a request to the local controller, or to the remote one if this node has none.
     pub(crate) fn on_admin_request(
         &mut self,
         ticket: Ticket,

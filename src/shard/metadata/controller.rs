@@ -321,6 +321,7 @@ impl Controller {
         };
 
         match records {
+            // The first snapshot has no records, so the bootstrap file is tried next.
             Ok(None) if seq == SEQ_FIRST_SNAPSHOT => {
                 let path = log.spec().dir.with_file_name(snapshot::BOOTSTRAP_FILE);
                 ops.push(read_bootstrap(SEQ_BOOTSTRAP, path));
@@ -757,6 +758,7 @@ impl Controller {
         }
     }
 
+    /// Handles an event of a standalone controller's metadata log.
     fn on_event(&mut self, now: Now, ops: &mut Ops, event: LogEvent) {
         match event {
             LogEvent::Appended { base_offset, .. } => self.apply(now, ops, base_offset.0),
@@ -791,6 +793,7 @@ impl Controller {
             | LogEvent::Corrupt { .. }
             | LogEvent::RemovalFailed { .. }
             | LogEvent::Deleted => {}
+            // A registration that the full disk has refused is repeated.
             LogEvent::SpaceAvailable => self.must_register_again = self.unregistered.is_some(),
             LogEvent::Closed => self.is_closed = true,
         }

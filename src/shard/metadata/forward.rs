@@ -195,6 +195,7 @@ impl MetadataMut<'_> {
                 self.cx.send(ticket.origin, MetadataReply::Forwarded(ticket, response));
             }
             Reply::Own(response) => self.cx.respond_admin(ticket, response, 0),
+            // The response is held until this node's image has the new topics.
             Reply::Created(responses) => {
                 let until = self.cx.now.mono.plus_ms(IMAGE_WAIT_MS);
                 let request = ForwardedRequest {
@@ -317,6 +318,7 @@ fn principal_bytes(principal: &Principal) -> Bytes {
     Bytes::from(writer.into_vec())
 }
 
+/// Sends a request to the active controller. `number` identifies it in the response.
 fn send_forwarded(
     cx: &mut Context,
     network: &mut Network,
@@ -354,6 +356,7 @@ fn send_forwarded(
         RemoteRequest::MirrorReport(request) => {
             network.call(cx, TO, request, number, TIMEOUT_MS);
         }
+        // The controller has already responded, and only the image is awaited.
         RemoteRequest::Created(_) => {}
     }
 }

@@ -53,16 +53,17 @@ struct Transition<'a> {
 }
 
 impl Transition<'_> {
+    /// Returns the most significant effect of the change, or `None` if there is nothing to log.
     fn effect(self) -> Option<Effect> {
         let Self { before, leader, isr, replicas } = self;
         if leader != before.leader {
-            let is_complete = before.isr.contains(&leader)
+            let is_clean_election = before.isr.contains(&leader)
                 || before.eligible_leader_replicas.contains(&leader)
                 // Followers can catch up in the same change, as at the end of a reassignment.
                 || before.leader != BrokerId::NONE && (isr.len() > 1 || replicas != before.replicas);
             Some(match leader {
                 BrokerId::NONE => Effect::LeaderLost,
-                _ if is_complete => Effect::Leader,
+                _ if is_clean_election => Effect::Leader,
                 _ => Effect::UncleanLeader,
             })
         } else if replicas != before.replicas {
@@ -139,6 +140,7 @@ impl History {
     fn add(&mut self, topic: &str, transition: Transition<'_>, cause: Cause) {
         let Some(effect) = transition.effect() else { return };
         let burst = self.bursts.entry((effect, cause)).or_default();
+        // Beyond the limit a change is summarized, and gets its own line only at `DEBUG`.
         if burst.lines.len() >= BURST_LINES_MAX {
             burst.others.add(topic);
             if !enabled!(target: target::REPLICATION, Level::DEBUG) {

@@ -184,7 +184,8 @@ impl Observer {
         while let Some((end, bytes)) = self.held.front()
             && end.offset <= self.high_watermark
         {
-            replay(&mut self.draft, 0, bytes)?;
+            let from_offset = 0;
+            replay(&mut self.draft, from_offset, bytes)?;
             self.replayed = *end;
             self.is_ahead = true;
             self.held.pop_front();

@@ -225,6 +225,7 @@ impl MetadataMut<'_> {
         self.cx.send(ticket.origin, MetadataReply::Log(ticket, response));
     }
 
+    /// Responds with the quorum's status, or names the controller if this node cannot describe it.
     fn describe_quorum_to(&mut self, ticket: Ticket) {
         let mono = self.cx.now.mono;
         let wall = self.cx.now.wall.0;

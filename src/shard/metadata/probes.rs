@@ -216,6 +216,7 @@ impl MetadataMut<'_> {
         targets
     }
 
+    /// Identifies this node to the target of probe `number`, if its channel is ready and idle.
     pub(super) fn send_probe(&mut self, number: u32) {
         let channel = Channel::Probe(number);
         let (Some(probe), Some(own)) = (self.state.probes.all.get(&number), own_route(self.cx))

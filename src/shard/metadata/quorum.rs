@@ -330,6 +330,7 @@ impl MetadataMut<'_> {
 
     /// Handles all Raft events in order, including those that the handling itself produces.
     pub(super) fn settle_quorum(&mut self) {
+        // A nested call leaves the events to the loop that is already running.
         if self.state.quorum.as_ref().is_none_or(|quorum| quorum.is_settling) {
             return;
         }

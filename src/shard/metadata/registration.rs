@@ -73,6 +73,7 @@ impl MetadataMut<'_> {
         member.own = own;
         member.incarnation = incarnation;
 
+        // A controller-only node has no broker to register, so it serves at once.
         if !self.cx.setup.has_broker() {
             member.phase = Phase::Controlling;
             self.cx.send_all(|| MetadataNotice::Serve);
@@ -223,6 +224,7 @@ impl MetadataMut<'_> {
         self.state.deadlines.reset(&mut member.heartbeat, Some(deadline), Timer::Heartbeat);
     }
 
+    /// Sends the next request to the controller, or ends a controlled shutdown that has timed out.
     pub(super) fn on_heartbeat_due(&mut self) {
         let Some(member) = &mut self.state.member else { return };
         member.heartbeat = None;

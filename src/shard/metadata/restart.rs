@@ -87,6 +87,7 @@ impl Metadata {
 
     /// Updates the gauges of the health checks, after a check of this shard's replicas.
     pub(crate) fn on_replicas_counted(&self, cx: &Context, out_of_sync: u64) {
+        // A vote that the quorum awaits from this node counts as a replica that is out of sync.
         cx.counters.replicas_out_of_sync.set(out_of_sync + u64::from(self.is_vote_due(cx)));
         // The gauge stays at 1 once the node has caught up after its start.
         if cx.id == ShardId(0) && cx.is_serving() && cx.counters.caught_up.get() == 0 {
@@ -102,6 +103,7 @@ impl Metadata {
     }
 }
 
+/// Returns the reason why the cluster's partitions cannot spare a broker now, if there is one.
 fn partition_blocker(cx: &Context) -> Option<String> {
     let partitions = cx.image.topics().flat_map(|topic| topic.partitions());
     let count = partitions

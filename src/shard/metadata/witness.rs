@@ -83,6 +83,7 @@ impl Witness {
         unreachable
     }
 
+    /// Keeps a channel open to exactly the brokers for which this one is a witness.
     fn update_targets(&mut self, cx: &mut Context, network: &mut Network) {
         let own_id = BrokerId(cx.setup.node_id);
         // A broker lacks the listener while a rolling restart changes it.
@@ -103,6 +104,8 @@ impl Witness {
         }
     }
 
+    /// Handles an event of the channel to `broker`. A connection starts with a small check, but
+    /// only the response to a large one shows that the network can carry records.
     pub(super) fn on_event(
         &mut self,
         cx: &mut Context,

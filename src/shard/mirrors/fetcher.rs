@@ -46,10 +46,11 @@ impl Throttle {
             return 0;
         };
 
+        // The debt is in thousandths of a byte, so each millisecond repays `rate` of them.
         let elapsed_ms = now.since(self.at) / 1_000_000;
         self.at = self.at.plus_ms(elapsed_ms);
         self.debt = self.debt.saturating_sub(rate.saturating_mul(elapsed_ms));
-        // The rate may change in the meantime.
+        // The wait is capped, because the rate may change in the meantime.
         self.debt.checked_div(rate).unwrap_or(u64::MAX).min(RECHECK_MS.into())
     }
 
@@ -163,6 +164,7 @@ impl Fetcher {
 
         let now = env.now();
         let throttled_ms = throttle.wait_ms(now);
+        // While the throttle delays fetches, the source's ends are requested to measure the lag.
         let is_refresh_due = self.responded_at.max(self.refreshed_at).plus_ms(REFRESH_MS) <= now;
         self.is_refreshing = throttled_ms > 0 && is_refresh_due && !self.is_empty();
         if self.is_refreshing {
@@ -317,6 +319,7 @@ impl Fetcher {
         response.partitions.iter().any(|data| data.error_code != 0)
     }
 
+    /// Decodes a Fetch response. The topic names of older versions become the session's topic ids.
     fn decode(
         &self,
         env: &Env<'_>,

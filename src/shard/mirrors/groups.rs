@@ -114,6 +114,8 @@ pub(super) struct Round {
 }
 
 impl Round {
+    /// Starts a round that copies the offsets of the groups that this broker coordinates, by asking
+    /// every broker of the source for its groups.
     pub(super) fn begin(env: &mut Env<'_>, source: &Source, mirror: &Mirror, ends: Ends) -> Self {
         let partitions =
             env.cx.image.topic(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions());
@@ -235,6 +237,8 @@ impl Round {
         self.result.warnings.get_or_insert_default().insert(warning.to_owned());
     }
 
+    /// Warns about hidden topics. Fails the round that a promotion waits for if the source's
+    /// coordinators have moved since it began.
     fn on_metadata(&mut self, topics: &[MetadataResponseTopic]) {
         for topic in topics {
             if let Some(warning) = visibility::hidden_topics(&self.settings, topic) {
@@ -313,6 +317,7 @@ impl Round {
         code == 0
     }
 
+    /// Handles a response from broker `node` of the source, and requests its next groups' offsets.
     pub(super) fn on_response(
         &mut self,
         env: &mut Env<'_>,
@@ -434,6 +439,7 @@ impl Round {
         CoordinatorsMut { state, cx, network, replicas }.request(id, ticket, request);
     }
 
+    /// Counts a group as copied, skipped or failed, from the result of its local commit.
     pub(super) fn on_committed(&mut self, group: String, response: GroupResponse) {
         self.commits -= 1;
         let GroupResponse::Committed(response) = response else { return };

@@ -302,11 +302,14 @@ impl Mirrored {
             State::Copying if let Some((_, GapCheck::Search(timestamp))) = self.gap_check => {
                 return Want::Offset(OffsetSpec::Timestamp(timestamp));
             }
+            // A new leader's high watermark may lag, so its latest offset must confirm the end.
             State::Copying if !self.is_source_settled && self.is_connected && has_all => {
                 return Want::Offset(OffsetSpec::Latest);
             }
+            // The last batch is fetched again. With an epoch of -1, the source checks no epoch.
             State::Verifying(..) if self.is_leader_older(log) => (end - 1, -1),
             State::Verifying(_, epoch) => (end - 1, epoch),
+            // At most two responses may wait for replication.
             State::Copying if high_watermark < self.gate.min(end) => {
                 return Want::Replication(self.changed_at);
             }
@@ -392,6 +395,7 @@ impl Mirrored {
             _ if data.error_code != 0 => self.retry_later(now, source_error(data.error_code)),
             (State::Verifying(last, _), _) => {
                 self.source_end = Some(data.high_watermark);
+                // Copying resumes if the source has the same last batch, or only later ones.
                 match BatchIter::new(&data.records)
                     .find(|batch| batch.header.next_offset().0 >= end)
                 {
@@ -516,6 +520,7 @@ impl Mirrored {
             self.is_connected = true;
             self.error = None;
         } else if !has_all && self.state == State::Copying {
+            // Slow storage also causes empty responses, so the gap must be confirmed.
             let is_empty = log.log_start_offset().0 == end;
             let step = if is_empty { GapCheck::Search(0) } else { GapCheck::Refetch };
             self.gap_check = Some((source_end, step));
@@ -675,6 +680,7 @@ impl Mirrored {
             Some(_) | None => None,
         };
 
+        // A busy log may never reach the source's current end, so `goal` keeps an earlier one.
         for (end, at) in [self.goal, current].into_iter().flatten() {
             if end <= reached {
                 self.caught_up_at = self.caught_up_at.max(Some(at));

@@ -26,7 +26,10 @@ pub(super) struct Seal {
 }
 
 impl Seal {
-    /// Takes the next step, and returns true if none is left. The log must reach `gap_end`, and
+    /// Prepares a log for its promotion: it aborts the open transactions, and then appends a marker
+    /// that resets the producers if that is needed.
+    ///
+    /// A call takes one step, and returns true if none is left. The log must reach `gap_end`, and
     /// `reserved_ids` are the producer ids that this cluster never assigns.
     pub(super) fn advance(
         &mut self,

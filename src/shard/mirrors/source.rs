@@ -78,6 +78,7 @@ impl Source {
         self.security.is_some()
     }
 
+    /// Connects a channel. The metadata channel tries the seeds and the known brokers in turn.
     pub(super) fn dial(&mut self, env: &mut Env<'_>, mirror: &Mirror, channel: SourceChannel) {
         let address = match channel {
             SourceChannel::Fetch(node) | SourceChannel::Groups(node) => {

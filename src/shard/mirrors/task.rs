@@ -217,6 +217,7 @@ impl Task {
         self.mirror = mirror;
     }
 
+    /// Runs the waiting fetchers. At each tick, it also measures and reports the progress.
     pub(super) fn on_timer(&mut self, env: &mut Env<'_>) {
         let now = env.now();
         // The fetcher that has waited longest gets the throttle's next bytes.
@@ -491,6 +492,7 @@ impl Task {
 
     fn on_groups_event(&mut self, env: &mut Env<'_>, node: i32, event: PeerEvent) {
         let channel = SourceChannel::Groups(node);
+        // The channel is needed only during a round of copying group offsets.
         let Some((round, filter)) = self.round.as_mut().zip(self.filter.as_ref()) else {
             return env.close(channel);
         };

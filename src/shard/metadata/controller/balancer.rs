@@ -89,9 +89,11 @@ impl Controller {
         }))
     }
 
+    /// Takes the balancer back from a finished round, and keeps the round's actions for an append.
     pub(crate) fn end_round(&mut self, finished: FinishedRound, counters: &Arc<Counters>) {
         let FinishedRound { balancer, round, outcome: Outcome { actions, status } } = finished;
         let host = &mut self.balancer;
+        // The round was begun by this controller's predecessor.
         if !host.has_begun {
             return;
         }

@@ -259,6 +259,7 @@ impl Controller {
     /// Expires sessions and runs the periodic tasks. Returns the delay until the next call in ms.
     pub(crate) fn on_time(&mut self, now: Now, ops: &mut Ops) -> u64 {
         if let Some(brokers) = &mut self.brokers {
+            // A controlled shutdown takes one step per call.
             brokers.leave_is_due = brokers.is_leaving;
         }
         // Processing the queue also starts the controller's own changes that are due.

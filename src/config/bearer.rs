@@ -171,6 +171,7 @@ impl ListenerSettings<'_> {
         Ok(expected)
     }
 
+    /// Reads the rules for tokens that are verified with the keys at the JWKS endpoint `url`.
     fn signed(&self, url: &str) -> Result<BearerConfig, ConfigError> {
         const VALIDATOR: TextKey = setting!("sasl.oauthbearer.jwt.validator.class");
         const VALIDATORS: [&str; 2] = ["DefaultJwtValidator", "BrokerJwtValidator"];
@@ -203,6 +204,7 @@ impl ListenerSettings<'_> {
         Ok(BearerConfig { keys: Some(self.keys(url)?), rules })
     }
 
+    /// Reads the rules for unsigned tokens from the options of the login module.
     fn unsecured(&self) -> BearerConfig {
         let option = |name: &str| self.option(name).map(Secret::reveal).map(str::trim);
         let scopes = option("unsecuredValidatorRequiredScope").unwrap_or_default();

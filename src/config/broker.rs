@@ -384,6 +384,7 @@ fn admin_password(view: &View<'_>) -> Result<Option<Secret>, ConfigError> {
     }
 }
 
+/// Returns the host and the port of the admin listener, or `None` if it is disabled.
 fn admin(view: &View<'_>) -> Result<Option<(String, u16)>, ConfigError> {
     const NAME: TextKey = setting!("millrace.admin.listener");
     let Some(text) = view.text_not_empty(NAME) else {

@@ -315,7 +315,8 @@ fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>) {
     const NODE: [&str; 5] =
         ["advertised.listeners", "broker.id", "listeners", "node.id", "process.roles"];
 
-    if inputs.file.is_some() && (!inputs.has_local_data || inputs.has_default_data) {
+    let was_local_broker = inputs.has_local_data && !inputs.has_default_data;
+    if inputs.file.is_some() && !was_local_broker {
         return;
     }
 

@@ -408,6 +408,7 @@ fn resolve_shard_listeners(
     Ok(listeners)
 }
 
+/// Returns the name of the listener on which brokers connect to each other.
 fn resolve_inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<String, ConfigError> {
     const NAME: TextKey = setting!("inter.broker.listener.name");
     const PROTOCOL: TextKey = setting!("security.inter.broker.protocol");

@@ -30,6 +30,7 @@ pub(super) fn resolve(view: &View<'_>) -> Result<LoggingConfig, ConfigError> {
 
 /// Finds the log format in a configuration that cannot be loaded, for the line that says why.
 pub fn logging_despite_errors(inputs: &Inputs<'_>) -> LoggingConfig {
+    // The last value applies, so flags override the environment, which overrides the file.
     let file = properties::parse(inputs.file.unwrap_or_default()).unwrap_or_default();
     let variables = inputs.environment.iter();
     let format = file

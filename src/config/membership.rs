@@ -93,6 +93,8 @@ impl ControllerQuorum {
         Self { named, membership, entered: OnceLock::new() }
     }
 
+    /// Reads which controller the settings name, and what the node would need to run in a quorum. A
+    /// node that uses `--join` or has no controller listener gets the default.
     pub(super) fn resolve(view: &View<'_>, listeners: &Listeners) -> Self {
         let is_joining = !view.list(JOIN).is_empty();
         if is_joining || !has_role(view, "controller") || listeners.controller.is_empty() {
@@ -150,7 +152,8 @@ impl Membership {
 
         // A node with both roles that names one controller may be a single node.
         let names_several = voters.len() > 1 || view.list(SERVERS).len() > 1;
-        if !is_named || is_controller && has_broker && !names_several {
+        let may_be_single = is_controller && has_broker && !names_several;
+        if !is_named || may_be_single {
             return Ok(None);
         }
         Self::read(view, listeners).map(Some)

@@ -120,7 +120,7 @@ fn jaas_string(value: &str) -> String {
 
 fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
     let class_name = format!("{NAMES}.{name}.class");
-    let allowed = || {
+    let allowed_paths = || {
         let param = format!("{NAMES}.{name}.param.allowed.paths");
         let paths = split_list(statics.get(&param).unwrap_or_default());
         let absolute = paths.into_iter().map(|path| match Path::new(path) {
@@ -140,8 +140,8 @@ fn provider(statics: &Statics, name: &str) -> Result<Provider, ConfigError> {
                 Err(_) => Err(statics.refuse(&param, "a regular expression")),
             }
         }
-        Some("FileConfigProvider") => Ok(Provider::File { allowed: allowed()? }),
-        Some("DirectoryConfigProvider") => Ok(Provider::Directory { allowed: allowed()? }),
+        Some("FileConfigProvider") => Ok(Provider::File { allowed: allowed_paths()? }),
+        Some("DirectoryConfigProvider") => Ok(Provider::Directory { allowed: allowed_paths()? }),
         Some(_) | None => Err(statics.refuse(
             &class_name,
             &format!(

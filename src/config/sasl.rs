@@ -134,6 +134,7 @@ pub(super) fn entries(
             .iter()
             .any(|name| view.of_listener(listener, name).as_ref().is_some_and(is_set));
 
+    // The listener's own setting comes first, then the JAAS file, then the general setting.
     let mut entries = Vec::new();
     if !is_set_for_listener && let Some(file) = view.statics.jaas_file() {
         match file.entries(listener).and_then(check_modules) {

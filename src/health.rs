@@ -89,6 +89,7 @@ impl Tracker {
     pub(crate) fn observe(&mut self, timeout: StallTimeout, now: Mono, progress: Progress) -> bool {
         // A long gap means that the observer did not run, as when the whole process is suspended.
         let gap_ms = self.observed_at.replace(now).map_or(0, |last| now.since(last) / 1_000_000);
+        // Such a gap counts as only one probe interval.
         let elapsed_ms = gap_ms.min(timeout.probe_ms());
 
         self.waiting_ms =

@@ -69,6 +69,7 @@ fn serve(mut flags: Serve) -> ExitCode {
         Ok(loaded) => loaded,
         Err(error) => return refuse_config(&error),
     };
+    // In the container image, a node without a log directory starts over with the image's volume.
     if let Some(volume) = container::default_data_dir(&loaded) {
         return serve(Serve { data_dir: Some(volume), ..flags });
     }
@@ -177,9 +178,9 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
         load(&inputs).inspect_err(|_| logging::init(&logging_despite_errors(&inputs)))?;
 
     // Earlier versions ignored the other variables for the cluster id, so they apply to new directories only.
-    let is_binding =
+    let has_cluster_id_variable =
         environment.iter().any(|(name, value)| name == "CLUSTER_ID" && !value.is_empty());
-    if !is_binding
+    if !has_cluster_id_variable
         && !serve.check_config
         && loaded.config.log_dirs.iter().any(|dir| holds_broker(dir))
     {
@@ -309,6 +310,7 @@ fn log_config_warnings(loaded: &Loaded) {
     }
 }
 
+/// Runs the server until it stops. If it has discovered a cluster to join, the process restarts.
 fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Box<dyn Error>> {
     info!(target: target::SERVER, "starting Millrace {}", version::description());
     log_config_warnings(&loaded);

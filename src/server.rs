@@ -226,6 +226,7 @@ impl Server {
             slots: ShardSlots::new(shards, Arc::clone(&observations)),
             bound: OnceLock::new(),
             stop: OnceLock::new(),
+            // Every shard and this thread wait at the barrier.
             barrier: Barrier::new(usize::from(shards) + 1),
         });
 

@@ -89,6 +89,7 @@ impl Telemetry {
         let mut state = self.state();
         let is_last = false;
         let session = &mut state.touch(now, identity, is_last).session;
+        // A request within the interval is throttled, unless an error has made it necessary.
         if now >= session.next_get {
             session.next_get = now.plus_ms(session.subscription.interval_ms);
             // The first push may come early, because clients add jitter to it.
@@ -204,6 +205,7 @@ impl State {
                 Session { version: Some(self.version), subscription, ..Session::default() };
         }
 
+        // An instance expires after three push intervals without a request.
         let silence_ms = if is_last { 0 } else { 3 * instance.session.subscription.interval_ms };
         self.expiries.remove(&(instance.expiry, id));
         instance.expiry = now.plus_ms(silence_ms.max(EXPIRY_MS_MIN));

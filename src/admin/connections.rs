@@ -93,6 +93,7 @@ impl Connections {
         while self.open.values().next().is_some_and(|oldest| time_left(oldest.deadline).is_zero()) {
             self.close_oldest(&response(&Head::TooSlow, responder));
         }
+        // `accept` gives up the spare descriptor when the process has no other.
         if self.spare.is_none() {
             self.spare = self.listener.try_clone().ok();
         }
@@ -193,6 +194,7 @@ impl Connection {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             result => result?,
         };
+        // Input that arrives after the response is discarded.
         let Some(request) = &mut self.request else { return Ok(Head::Partial) };
 
         request.extend_from_slice(&buffer[..length]);

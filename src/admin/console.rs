@@ -59,6 +59,7 @@ pub(super) fn reply(path: &str, query: &str, sources: &MetricSources) -> Reply {
     };
     let Some(setup) = &sources.setup else { return Reply::not_found() };
 
+    // Requests within `REUSE` share a snapshot, because taking one calls every other node.
     let snapshot = {
         let mut latest = sources.console.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.take_if(|(taken_at, _)| taken_at.elapsed() >= REUSE);

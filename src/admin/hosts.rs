@@ -22,6 +22,7 @@ impl AllowedHosts {
         Self::Local(names.iter().map(|name| host_of(name)).collect())
     }
 
+    /// Whether a request with this `Host` header is allowed.
     pub(super) fn accepts(&self, header: &[u8]) -> bool {
         let Self::Local(names) = self else { return true };
         let Ok(header) = str::from_utf8(header) else { return false };

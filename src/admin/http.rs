@@ -59,6 +59,7 @@ impl Head {
         }
     }
 
+    /// Classifies a fully parsed request. Health checks skip the host and password checks.
     fn of_complete(request: &httparse::Request<'_, '_>, access: &Access) -> Self {
         let target = request.path.and_then(|path| path.split('#').next()).unwrap_or_default();
         let path = target.split('?').next().unwrap_or_default();

@@ -45,6 +45,7 @@ pub(super) fn of_own_groups(sources: &MetricSources) -> Vec<Arc<GroupLags>> {
     // Only unit tests have no setup.
     let Some(setup) = &sources.setup else { return shard_lags };
 
+    // For a partition that another node leads, the lag is computed from that node's report.
     let view = sources.view();
     let remote =
         |topic: &str, index| Remote::find(&view.image, BrokerId(setup.node_id), topic, index);

@@ -91,7 +91,8 @@ impl Peers {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the outcome for each of `nodes`.
+    /// Returns the report of each of `nodes`, or why it is missing. It starts the calls that are
+    /// due, and blocks for at most [`WAIT`].
     pub(super) fn reports(
         self: &Arc<Self>,
         setup: &Arc<Setup>,

@@ -86,6 +86,7 @@ impl Bursts {
 
         let message = record.message.clone();
         let key = BurstKey { level: record.level, target: record.target, event, message, list };
+        // A line that the full table cannot count is written.
         if self.0.len() >= BURSTS_MAX && !self.0.contains_key(&key) {
             return Some(true);
         }

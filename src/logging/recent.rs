@@ -47,6 +47,7 @@ pub(super) struct RecentEvents {
 }
 
 impl RecentEvents {
+    /// Keeps a record unless it is `DEBUG` or `TRACE`, and drops the oldest beyond the limits.
     pub(super) fn push(&mut self, record: &Record, timestamp: &str) {
         if record.level > Level::INFO {
             return;

@@ -50,6 +50,7 @@ impl Repeats {
             partition: record.partition.clone(),
             message: record.message.clone(),
         };
+        // A line that the full table cannot count is written.
         if self.counts.len() >= MESSAGES_MAX && !self.counts.contains_key(&key) {
             return true;
         }

@@ -78,6 +78,7 @@ impl Writer {
 
     /// Queues a record, or drops it if the queue is full.
     pub(super) fn submit(&self, record: Record) {
+        // Until the writer thread runs, the calling thread writes the record.
         let Some(queue) = self.queue.get() else { return self.write(&record, &timestamp()) };
 
         let bytes_max =

@@ -38,6 +38,7 @@ impl PinnedCpus {
 
     /// Claims the last `shards` free candidates, or none. Only claims with one `prefix` conflict.
     fn claim_among(prefix: &str, shards: u16, candidates: &[usize]) -> Self {
+        // A claim is a bound abstract socket, so it fails if another process has claimed the CPU.
         let claim = |cpu: &usize| {
             let name = SocketAddr::from_abstract_name(format!("{prefix}-cpu-{cpu}")).ok()?;
             let socket = UnixDatagram::bind_addr(&name).ok()?;

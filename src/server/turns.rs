@@ -59,6 +59,7 @@ impl ShardSlots {
         let finished = loop {
             let now = driver.turn(&mut ops, deadline, &mut completions);
             turns_in_period += 1;
+            // A shard that was nearly idle for a period returns free memory to the system.
             if now.mono >= period_end {
                 if std::mem::take(&mut turns_in_period) <= QUIET_TURNS_MAX {
                     sys::release_free_memory();

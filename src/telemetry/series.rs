@@ -43,6 +43,8 @@ pub(crate) struct Push {
 pub(crate) type Decoded = Result<(Series, usize), ErrorCode>;
 
 impl Push {
+    /// Returns the series of a push, with its deltas added to the previous values, and the number
+    /// of points that were dropped.
     pub(crate) fn decode(self) -> Decoded {
         let data =
             decompress(self.codec, &self.payload, self.bytes_max).map_err(|error| match error {

@@ -74,6 +74,7 @@ impl Subscriptions {
         self.0.is_empty()
     }
 
+    /// Merges the subscriptions that match a client: all their metrics, at the shortest interval.
     pub(super) fn of_client(&self, client: &Identity) -> Subscription {
         let mut metrics = Vec::new();
         let mut seen = BTreeSet::new();

@@ -23,6 +23,7 @@ enum Kind<'a> {
     BetweenDisks(BrokerId, &'a DirMoveReport),
 }
 
+/// Lists the partitions that are moving between nodes, or between the disks of one node.
 pub(super) fn moves(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
     let reassigned = snapshot.partitions().filter(|(_, partition)| partition.is_reassigning());
     let mut rows: Vec<_> =

@@ -125,6 +125,7 @@ impl Finder<'_> {
         self.add(check, None, message, Affected::new());
     }
 
+    /// Adds one problem for each check that any partition fails, with the affected partitions.
     fn check_partitions(&mut self) {
         let snapshot = self.snapshot;
         let image = &snapshot.view.image;

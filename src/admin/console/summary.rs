@@ -133,10 +133,11 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
         let needs_reports = check.scope() == Scope::Node || FROM_REPORTS.contains(&check);
         let needs_voters =
             matches!(check, Check::VoterDown | Check::FewVoters) && snapshot.reports.len() > 1;
+        let lacks_voters = needs_voters && snapshot.view.voters.is_empty();
+
         if snapshot.problems().iter().any(|problem| problem.check == check) {
             "failed"
-        } else if check.scope() == Scope::Client || needs_voters && snapshot.view.voters.is_empty()
-        {
+        } else if check.scope() == Scope::Client || lacks_voters {
             "not checked"
         } else if needs_reports && !is_complete {
             "partly checked"

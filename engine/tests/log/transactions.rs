@@ -179,14 +179,33 @@ pub(crate) fn marker(producer: i64, epoch: i16, outcome: TxnOutcome) -> Validate
     validate(&bytes, Origin::Coordinator, &ValidationRules::default(), WallMs(TIMESTAMP)).unwrap()
 }
 
-#[test]
-fn abort_fails_while_the_index_cannot_be_loaded_for_lack_of_descriptors() {
+/// Opens a log whose index is only on disk, and in which producer 99 has an open transaction.
+fn log_with_unloaded_index() -> Rig {
     let mut rig = open_kafka_log(clean(), |_| true);
     let checkpoint = rig.close();
     rig.kill();
     rig.reopen(Opening { checkpoint: Some(checkpoint), ..clean() });
     // This append opens the segment, but does not load the index.
     assert_eq!(rig.append(&in_transaction(99, 0)), Ok(Offset(60)));
+    rig
+}
+
+#[test]
+fn closing_log_fails_if_an_abort_waits_for_an_unreadable_index() {
+    let mut rig = log_with_unloaded_index();
+    rig.world.set_faults(Faults { read_error: 1000, ..Faults::none() });
+
+    let QueuedAppend { ticket, .. } = rig.queue(&marker(99, 0, TxnOutcome::Aborted));
+    rig.log.close(rig.world.now(), &mut rig.ops);
+    rig.settle();
+
+    assert_eq!(rig.append_result(ticket), Err(AppendError::Failed));
+    assert!(rig.has_event(|event| matches!(event, LogEvent::Fatal { .. })));
+}
+
+#[test]
+fn abort_fails_while_the_index_cannot_be_loaded_for_lack_of_descriptors() {
+    let mut rig = log_with_unloaded_index();
     let abort = marker(99, 0, TxnOutcome::Aborted);
 
     rig.world.set_faults(Faults { open_exhausted: 1000, ..Faults::none() });

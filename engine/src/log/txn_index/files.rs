@@ -11,6 +11,7 @@ use millrace_io::{Details, DirEntry, IoError, IoErrorKind, Now, Op, OpenMode};
 use crate::Offset;
 use crate::event::LogEvent;
 use crate::in_flight::{InFlightOps, Outcome, Pending, is_exhausted};
+use crate::log::append::storage::Storage;
 use crate::log::txn_index::{
     AbortedTxn, AbortedTxns, ENTRY_BYTES, FileAppend, LoadState, Tail, TxnIndex, TxnIndexStep,
     has_entries,
@@ -363,7 +364,8 @@ impl Log {
 
         // A lack of file descriptors or memory never fails a log, and an immediate retry would
         // spin. The waiting appends fail instead, and the log accepts new ones after a delay.
-        if is_exhausted(error) && failed_load.blocks_write && self.accepts_writes() {
+        let is_writable = self.accepts_writes() && self.storage == Storage::Healthy;
+        if is_exhausted(error) && failed_load.blocks_write && is_writable {
             self.on_storage_error(now, error, "reading a .txnindex", ops);
         } else {
             self.report_exhausted("reading a .txnindex", error);
@@ -382,6 +384,10 @@ impl Log {
                 if !is_exhausted(error) && self.aborted.unstored_from.is_some() {
                     self.retry_txn_index_load(failed_load.failures, error, ops);
                 }
+            }
+            // The failures are counted here too, or the log would never finish closing.
+            Phase::Closing { .. } if failed_load.blocks_write && !is_exhausted(error) => {
+                self.retry_txn_index_load(failed_load.failures, error, ops);
             }
             Phase::Closing { .. }
             | Phase::Closed

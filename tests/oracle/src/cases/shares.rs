@@ -19,8 +19,8 @@ const STATE_ERROR: &str = "/Results/0/Partitions/0/ErrorCode";
 /// The members' ids.
 const MEMBERS: [&str; 2] = ["AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"];
 /// The members, as indexes into [`MEMBERS`].
-const ALICE: usize = 0;
-const BOB: usize = 1;
+const MEMBER_A: usize = 0;
+const MEMBER_B: usize = 1;
 const UNKNOWN_TOPIC: &str = "00000000000000000000000000000777";
 const GAP: i8 = 0;
 const ACCEPT: i8 = 1;
@@ -161,14 +161,14 @@ fn sessions(version: i16) -> Script {
     let mut shares = ShareScript::new("sessions", version, 0, &[3]);
     // No session exists yet. Epoch 0 would open one, and -1 would close it.
     for session_epoch in [1, -1, 0] {
-        shares = shares.poll(ALICE, accept_in_epoch(session_epoch)).request(
+        shares = shares.poll(MEMBER_A, accept_in_epoch(session_epoch)).request(
             "ShareAcknowledge",
-            ALICE,
+            MEMBER_A,
             &accept_in_epoch(session_epoch),
         );
     }
     for member in [json!(""), json!("m".repeat(37))] {
-        shares = shares.poll(ALICE, with(epoch(0), &json!({ "MemberId": member })));
+        shares = shares.poll(MEMBER_A, with(epoch(0), &json!({ "MemberId": member })));
     }
 
     let unknown = json!([{ "TopicId": UNKNOWN_TOPIC, "Partitions": [{ "PartitionIndex": 0 }] }]);
@@ -177,22 +177,22 @@ fn sessions(version: i16) -> Script {
             "ForgottenTopicsData": [{ "TopicId": topic, "Partitions": [partition] }] })
     };
     shares
-        .poll(ALICE, with(epoch(0), &json!({ "GroupId": null })))
-        .fetch(ALICE)
-        .poll(ALICE, epoch(5))
-        .poll(ALICE, epoch(-2))
-        .request("ShareAcknowledge", ALICE, &epoch(5))
-        .poll(ALICE, json!({}))
-        .fetch_with(ALICE, json!({ "MinBytes": 0 }))
-        .poll(ALICE, json!({ "Topics": topics(7, &[]) }))
-        .poll(ALICE, forget("$a", 7))
-        .poll(ALICE, json!({ "Topics": unknown }))
-        .poll(ALICE, forget(UNKNOWN_TOPIC, 0))
-        .poll(BOB, json!({}))
-        .poll(ALICE, accept_in_epoch(-1))
-        .fetch(BOB)
-        .poll(ALICE, json!({}))
-        .request("ShareAcknowledge", BOB, &with(epoch(-1), &json!({ "Topics": [] })))
+        .poll(MEMBER_A, with(epoch(0), &json!({ "GroupId": null })))
+        .fetch(MEMBER_A)
+        .poll(MEMBER_A, epoch(5))
+        .poll(MEMBER_A, epoch(-2))
+        .request("ShareAcknowledge", MEMBER_A, &epoch(5))
+        .poll(MEMBER_A, json!({}))
+        .fetch_with(MEMBER_A, json!({ "MinBytes": 0 }))
+        .poll(MEMBER_A, json!({ "Topics": topics(7, &[]) }))
+        .poll(MEMBER_A, forget("$a", 7))
+        .poll(MEMBER_A, json!({ "Topics": unknown }))
+        .poll(MEMBER_A, forget(UNKNOWN_TOPIC, 0))
+        .poll(MEMBER_B, json!({}))
+        .poll(MEMBER_A, accept_in_epoch(-1))
+        .fetch(MEMBER_B)
+        .poll(MEMBER_A, json!({}))
+        .request("ShareAcknowledge", MEMBER_B, &with(epoch(-1), &json!({ "Topics": [] })))
         .script
 }
 
@@ -200,19 +200,19 @@ fn sessions(version: i16) -> Script {
 /// tuple is a first offset, a last offset and the types.
 fn acknowledgements(version: i16) -> Script {
     ShareScript::new("acknowledgements", version, 0, &[4, 4])
-        .fetch(ALICE)
-        .poll(BOB, json!({}))
-        .ack(BOB, &[(0, 7, &[ACCEPT])])
-        .ack(ALICE, &[(1, 4, &[ACCEPT, RELEASE, RELEASE, REJECT]), (6, 6, &[GAP])])
-        .ack(ALICE, &[(1, 1, &[ACCEPT])])
-        .ack(ALICE, &[(0, 0, &[ACCEPT]), (2, 2, &[ACCEPT])])
-        .ack(ALICE, &[(0, 0, &[RELEASE])])
-        .fetch(BOB)
-        .poll(BOB, json!({ "Topics": topics(0, &[(0, 0, &[ACCEPT]), (2, 3, &[ACCEPT])]) }))
-        .ack(BOB, &[(0, 0, &[ACCEPT])])
-        .ack(ALICE, &[(4, 5, &[ACCEPT]), (7, 7, &[ACCEPT])])
-        .ack(ALICE, &[(7, 7, &[ACCEPT])])
-        .ack(ALICE, &[(8, 8, &[ACCEPT])])
+        .fetch(MEMBER_A)
+        .poll(MEMBER_B, json!({}))
+        .ack(MEMBER_B, &[(0, 7, &[ACCEPT])])
+        .ack(MEMBER_A, &[(1, 4, &[ACCEPT, RELEASE, RELEASE, REJECT]), (6, 6, &[GAP])])
+        .ack(MEMBER_A, &[(1, 1, &[ACCEPT])])
+        .ack(MEMBER_A, &[(0, 0, &[ACCEPT]), (2, 2, &[ACCEPT])])
+        .ack(MEMBER_A, &[(0, 0, &[RELEASE])])
+        .fetch(MEMBER_B)
+        .poll(MEMBER_B, json!({ "Topics": topics(0, &[(0, 0, &[ACCEPT]), (2, 3, &[ACCEPT])]) }))
+        .ack(MEMBER_B, &[(0, 0, &[ACCEPT])])
+        .ack(MEMBER_A, &[(4, 5, &[ACCEPT]), (7, 7, &[ACCEPT])])
+        .ack(MEMBER_A, &[(7, 7, &[ACCEPT])])
+        .ack(MEMBER_A, &[(8, 8, &[ACCEPT])])
         .script
 }
 
@@ -231,20 +231,20 @@ fn malformed(version: i16) -> Script {
         &[],
     ];
 
-    let mut shares = ShareScript::new("malformed", version, 0, &[4]).fetch(ALICE);
+    let mut shares = ShareScript::new("malformed", version, 0, &[4]).fetch(MEMBER_A);
     for acks in cases {
-        shares = shares.ack(ALICE, acks);
+        shares = shares.ack(MEMBER_A, acks);
     }
     for partition in [1, 7] {
         shares = shares.request(
             "ShareAcknowledge",
-            ALICE,
+            MEMBER_A,
             &json!({ "Topics": topics(partition, &[(0, 0, &[ACCEPT])]) }),
         );
     }
     shares
-        .poll(ALICE, json!({ "Topics": topics(0, cases[0]) }))
-        .ack(ALICE, &[(0, 3, &[ACCEPT])])
+        .poll(MEMBER_A, json!({ "Topics": topics(0, cases[0]) }))
+        .ack(MEMBER_A, &[(0, 3, &[ACCEPT])])
         .script
 }
 
@@ -252,17 +252,17 @@ fn limits() -> Script {
     // Mode 1 makes `MaxRecords` a strict limit, even within a batch.
     let strict = |records: i32| json!({ "MaxRecords": records, "ShareAcquireMode": 1 });
     ShareScript::new("limits", 2, 0, &[3; 10])
-        .fetch_with(ALICE, json!({ "MaxRecords": 1 }))
-        .fetch_with(ALICE, json!({ "MaxRecords": 7, "BatchSize": 4 }))
-        .fetch_with(ALICE, json!({ "MaxBytes": 1 }))
-        .fetch_with(ALICE, strict(4))
-        .fetch_with(BOB, strict(1))
-        .fetch_with(BOB, strict(3))
-        .poll(ALICE, json!({ "MaxRecords": 0 }))
-        .ack(ALICE, &[(0, 11, &[RELEASE])])
-        .fetch_with(BOB, json!({ "MaxRecords": 4 }))
-        .fetch_with(BOB, strict(2))
-        .poll(BOB, json!({ "MinBytes": 100_000 }))
+        .fetch_with(MEMBER_A, json!({ "MaxRecords": 1 }))
+        .fetch_with(MEMBER_A, json!({ "MaxRecords": 7, "BatchSize": 4 }))
+        .fetch_with(MEMBER_A, json!({ "MaxBytes": 1 }))
+        .fetch_with(MEMBER_A, strict(4))
+        .fetch_with(MEMBER_B, strict(1))
+        .fetch_with(MEMBER_B, strict(3))
+        .poll(MEMBER_A, json!({ "MaxRecords": 0 }))
+        .ack(MEMBER_A, &[(0, 11, &[RELEASE])])
+        .fetch_with(MEMBER_B, json!({ "MaxRecords": 4 }))
+        .fetch_with(MEMBER_B, strict(2))
+        .poll(MEMBER_B, json!({ "MinBytes": 100_000 }))
         .script
 }
 
@@ -272,22 +272,22 @@ fn poison() -> Script {
     let ranges = [(0, 3), (0, 3), (0, 3), (0, 1), (0, 0), (1, 1), (2, 3), (2, 2), (3, 3)];
     let mut shares = ShareScript::new("poison", 2, 0, &[4]);
     for (first, last) in ranges {
-        shares = shares.fetch(ALICE).ack(ALICE, &[(first, last, &[RELEASE])]);
+        shares = shares.fetch(MEMBER_A).ack(MEMBER_A, &[(first, last, &[RELEASE])]);
     }
-    shares.poll(ALICE, json!({})).script
+    shares.poll(MEMBER_A, json!({})).script
 }
 
 /// Covers the limit on record locks: while offset 0 is unfinished, no new records are acquired.
 fn window() -> Script {
     ShareScript::new("window", 2, 0, &[2, 97, 2, 2])
         .configure("share.partition.max.record.locks", "100")
-        .fetch(ALICE)
-        .ack(ALICE, &[(1, 100, &[ACCEPT])])
-        .poll(BOB, json!({}))
-        .ack(ALICE, &[(0, 0, &[RELEASE])])
-        .fetch(BOB)
-        .ack(BOB, &[(0, 0, &[REJECT])])
-        .fetch(BOB)
+        .fetch(MEMBER_A)
+        .ack(MEMBER_A, &[(1, 100, &[ACCEPT])])
+        .poll(MEMBER_B, json!({}))
+        .ack(MEMBER_A, &[(0, 0, &[RELEASE])])
+        .fetch(MEMBER_B)
+        .ack(MEMBER_B, &[(0, 0, &[REJECT])])
+        .fetch(MEMBER_B)
         .script
 }
 
@@ -298,12 +298,12 @@ fn renewal() -> Script {
 
     ShareScript::new("renewal", 2, 0, &[2])
         .configure("share.record.lock.duration.ms", "45000")
-        .fetch(ALICE)
-        .request("ShareAcknowledge", ALICE, &renew)
-        .fetch_with(ALICE, with(zeros, &renew))
+        .fetch(MEMBER_A)
+        .request("ShareAcknowledge", MEMBER_A, &renew)
+        .fetch_with(MEMBER_A, with(zeros, &renew))
         .configure("share.renew.acknowledge.enable", "false")
-        .request("ShareAcknowledge", ALICE, &renew)
-        .poll(ALICE, renew)
+        .request("ShareAcknowledge", MEMBER_A, &renew)
+        .poll(MEMBER_A, renew)
         .script
 }
 
@@ -319,10 +319,10 @@ fn start_offsets() -> Script {
 
     ShareScript::new("start", 2, 1, &[3, 3, 3])
         .then(|script| script.call("WriteShareGroupState", 0, stored))
-        .fetch_with(ALICE, json!({ "MaxRecords": 2 }))
+        .fetch_with(MEMBER_A, json!({ "MaxRecords": 2 }))
         .then(|script| script.setup("DeleteRecords", 2, delete))
-        .poll(ALICE, json!({ "MaxRecords": 0 }))
-        .ack(ALICE, &[(1, 1, &[ACCEPT])])
+        .poll(MEMBER_A, json!({ "MaxRecords": 0 }))
+        .ack(MEMBER_A, &[(1, 1, &[ACCEPT])])
         .script
 }
 

@@ -190,7 +190,9 @@ impl Provider {
 
 /// Reads a text file that is under one of the `allowed` paths. An empty list allows every path.
 fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String, LookupError> {
-    let path = normalize(path);
+    // Normalizing keeps `..` from leaving an allowed directory. It would change the meaning of a
+    // relative path, which only an empty list allows.
+    let path = if allowed.is_empty() { path.to_owned() } else { normalize(path) };
     if !allowed.is_empty() && allowed.iter().all(|directory| !path.starts_with(directory)) {
         return Err(LookupError::PathNotAllowed(path));
     }

@@ -8,7 +8,7 @@ use crate::config::{ConfigError, Inputs, Loaded, load};
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     match path.to_str() {
         Some("/secrets/all") => Ok(b"dir=from the file\r\nindirect=${env:HOME}\n\xFC=x".to_vec()),
-        Some("/secrets/one") => Ok(b"inside\n".to_vec()),
+        Some("/secrets/one" | "../one") => Ok(b"inside\n".to_vec()),
         _ => Err(std::io::Error::other("no such file")),
     }
 }
@@ -46,6 +46,7 @@ fn references_resolve_to_their_providers_values() {
         ("${file:/secrets/all:dir}", "from the file"),
         ("${file:/secrets/all:indirect}", "${env:HOME}"),
         ("${dir:/secrets:one}", "inside"),
+        ("${dir:..:one}", "inside"),
         ("${vault:a:b}", "${vault:a:b}"),
     ] {
         let loaded = loaded(rack, "").unwrap();
@@ -70,6 +71,7 @@ fn unresolvable_reference_is_rejected_with_the_reason() {
         ("${file:/secrets/all:dir}", &format!("{FILE}=/etc,/sec"), "does not allow /secrets/all"),
         ("${file:/etc/../secrets/all:dir}", &format!("{FILE}=/etc"), "does not allow"),
         ("${file:/secrets/all:dir}", &format!("{FILE}=secrets"), "absolute paths"),
+        ("${file:../secrets/all:dir}", &format!("{FILE}=/secrets"), "does not allow"),
         ("${dir:/secrets:two}", "", "/secrets/two: no such file"),
         ("x", "config.providers.env.class=no.such.Class", "config.providers.env.class = 'no.such"),
         ("x", "config.providers=env,more", "config.providers.more.class is not set"),

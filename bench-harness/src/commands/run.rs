@@ -61,17 +61,22 @@ pub(crate) fn show_second(bar: &ProgressBar, name: &str, progress: Progress<'_>)
     bar.set_message(text::second_line(progress.second));
 }
 
+/// Runs one workload against the target, prints its report and writes the requested files.
 pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
-    let base = args.workload.plan(&args.plan, identity)?;
-    let plan = args.plan.over(args.warmup.over(base))?;
+    // This command adds no defaults of its own to the workload, and the flags override it.
+    let workload = args.workload.plan(&args.plan, identity)?;
+    let with_warmup = args.warmup.over(workload);
+    let plan = args.plan.over(with_warmup)?;
     run::validate(&plan)?;
+
     let stop = stop_flag()?;
     let bar = progress_bar()?;
 
     let mut log = args.hdr_log.as_deref().map(IntervalLog::new);
     let mut has_warned = false;
     let show = |progress: Progress<'_>| {
-        let is_overdue = progress.second.second as f64 > progress.seconds;
+        let elapsed_s = progress.second.second as f64;
+        let is_overdue = elapsed_s > progress.seconds;
         if !has_warned && is_overdue && plan.producers > 0 {
             has_warned = true;
             bar.suspend(|| warn("the load has ended; waiting for the target's last responses"));
@@ -95,6 +100,7 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
     let result = result?;
     print_line(&text::report(&result))?;
 
+    // The files are written even for a run that has failed.
     let has_failed = plan.producers > 0
         && !result.is_interrupted
         && result.seconds.iter().all(|second| second.counts.acknowledged == 0);

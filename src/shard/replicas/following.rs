@@ -601,7 +601,7 @@ impl Replicas {
         }
     }
 
-    /// Resumes replication of a truncated log.
+    /// Returns a truncated log to service, once a checkpoint with its new end is durable.
     pub(crate) fn on_truncated(
         &mut self,
         cx: &mut Context,
@@ -614,6 +614,7 @@ impl Replicas {
             return;
         }
 
+        // An unreplicated partition has no role to take, and is readable at once.
         if partition.replica.is_none() {
             self.events.push_back(ReplicaEvent::Readable(id));
             self.wake_partition(cx, id);

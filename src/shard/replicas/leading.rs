@@ -444,8 +444,10 @@ impl Replicas {
         self.schedule_replica_check(cx);
     }
 
-    /// Updates the replication gauges.
+    /// Counts the replicas by their health. It updates the gauges, reports those outside their ISR
+    /// as an event, and requests a full check if any is unhealthy.
     pub(crate) fn count_replicas(&mut self, cx: &Context) {
+        // A follower does not track the ISR, so this count comes from the metadata.
         let out_of_sync = self
             .partitions
             .iter()

@@ -432,12 +432,14 @@ impl Scanner {
         position: u64,
         on_batch: &mut impl FnMut(ScannedBatch<'_>),
     ) {
-        let next = header.base_offset;
-        self.report_crc_mismatches(next, on_batch);
+        self.report_crc_mismatches(header.base_offset, on_batch);
 
         // Skipped offsets may mean a corrupt base offset, which only the next batch can reveal.
-        let is_jump = self.knows_next_offset && next > self.next_offset;
-        self.jump = is_jump.then_some((position, self.next_offset));
+        let previous_end = self.next_offset;
+        let is_jump = self.knows_next_offset && header.base_offset > previous_end;
+        self.jump = is_jump.then_some((position, previous_end));
+
+        // The following batch is checked against the end of this one.
         self.knows_next_offset = true;
         self.next_offset = header.next_offset();
         self.expected = self.next_offset;

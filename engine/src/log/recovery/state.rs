@@ -224,8 +224,9 @@ pub(crate) struct Recovery {
     pub(super) has_metadata: bool,
     /// Whether the directory has transaction indexes.
     pub(super) has_txn_indexes: bool,
-    /// The markers after the inventory's end that must be in those indexes, and their finder.
+    /// The markers after the inventory's end that must be in those indexes.
     pub(super) recent_aborts: BTreeSet<Offset>,
+    /// Finds those markers during the scan.
     pub(super) abort_finder: Option<AbortFinder>,
     /// Whether the scan has ended, so that only writes and syncs remain.
     pub(super) is_finishing: bool,

@@ -179,6 +179,8 @@ fn in_session(version: i16, id: &Value, epoch: i32, topics: &Value, forgotten: &
     )
 }
 
+/// Covers the lifetime of an incremental fetch session. The number after the id is its epoch. At
+/// first, partition 0 ends at offset 5 and partition 1 is empty.
 fn sessions(scripts: &mut Vec<Script>) {
     for version in 7..=18 {
         let topic = |partitions: Value| json!([fetch_topic(version, &partitions)]);
@@ -195,16 +197,19 @@ fn sessions(scripts: &mut Vec<Script>) {
                 .capture("session", "/SessionId")
                 // The position did not change, so partitions with data are returned again.
                 .call(api, version, in_session(version, &id, 1, &none, &none))
+                // A partition that was read to its end is omitted until it has new records.
                 .call(api, version, in_session(version, &id, 2, &from(0, 5), &none))
                 .call(api, version, in_session(version, &id, 3, &none, &none))
                 .setup("Produce", 9, produce(9, 1, 1, &json!([batch(&["new"])])))
                 .call(api, version, in_session(version, &id, 4, &none, &none))
                 .call(api, version, in_session(version, &id, 5, &from(1, 1), &none))
+                // Partition 5 does not exist. It is added, and then all partitions are removed.
                 .call(api, version, in_session(version, &id, 6, &from(5, 0), &none))
                 .call(api, version, in_session(version, &id, 7, &none, &none))
                 .call(api, version, in_session(version, &id, 8, &none, &forget(5)))
                 .call(api, version, in_session(version, &id, 9, &from(0, 2), &forget(1)))
                 .call(api, version, in_session(version, &id, 10, &none, &forget(0)))
+                // Offset 77 is out of range.
                 .call(api, version, in_session(version, &id, 11, &from(0, 77), &none))
                 .call(api, version, in_session(version, &id, 12, &none, &none))
                 // Epoch 0 replaces the session, and epoch -1 closes it.

@@ -320,7 +320,8 @@ fn may_follow(before: &TransactionLogValue, next: &TransactionLogValue) -> bool 
     }
 }
 
-/// Whether something may be written to a partition while its coordinator's log ends with `state`.
+/// Whether a batch or a marker may be written to partition `index` while the transaction
+/// coordinator's log ends with `state`.
 fn allows(state: &TransactionLogValue, index: i32, written: &Written) -> bool {
     let mut topics = state.transaction_partitions.iter().flatten();
     let has_partition =
@@ -331,7 +332,8 @@ fn allows(state: &TransactionLogValue, index: i32, written: &Written) -> bool {
         (ONGOING, None)
         | (PREPARE_COMMIT, Some(TxnOutcome::Committed))
         | (PREPARE_ABORT, Some(TxnOutcome::Aborted)) => epoch_lag == 0,
-        // The abort marker has not been written yet.
+        // A batch may still arrive before the abort marker. If the abort has bumped the epoch, that
+        // batch has the previous one.
         (PREPARE_ABORT, None) => matches!(epoch_lag, 0 | 1),
         _ => false,
     };

@@ -179,21 +179,23 @@ impl World {
             _ => 100,
         };
 
+        // With `kraft.version` 0, every node's settings list the voters, without directory ids.
+        // Otherwise the first snapshot of each voter lists them, and observers learn them later.
+        let is_static = kraft_version == 0;
         let directory = |id: i32| Uuid(100 + id as u128);
         let all = (1..=voter_count)
-            .map(|id| voter(id, if kraft_version == 0 { Uuid::ZERO } else { directory(id) }));
+            .map(|id| voter(id, if is_static { Uuid::ZERO } else { directory(id) }));
         let voters = Voters { kraft_version, all: all.collect() };
 
         let nodes = (1..=voter_count + observer_count).map(|id| {
             let is_voter = id <= voter_count;
-            // An observer knows configured voters, too.
-            let knows_voters = is_voter || kraft_version == 0;
-            let first = if knows_voters { voters.clone() } else { Voters::default() };
-            let first = Snapshot { voters: first, ..Snapshot::default() };
+            let known_voters =
+                if is_voter || is_static { voters.clone() } else { Voters::default() };
+            let first = Snapshot { voters: known_voters, ..Snapshot::default() };
             Node {
                 key: VoterKey { id: BrokerId(id), directory_id: directory(id) },
                 disk: Disk { first, ..Disk::default() },
-                configured: if kraft_version == 0 { voters.clone() } else { Voters::default() },
+                configured: if is_static { voters.clone() } else { Voters::default() },
                 quorum: None,
                 incarnation: 0,
                 wake: 0,

@@ -105,7 +105,7 @@ pub(crate) struct PlanArgs {
     late: Option<f64>,
     /// The record content: access, syslog, json or json-access lines, random bytes, or the lines of
     /// @FILE [default: json].
-    #[arg(long)]
+    #[arg(long, value_parser = content)]
     content: Option<Content>,
     /// The record size in bytes: 1000, a range (100-2000), a weighted mix (200:80,5000:20) or
     /// `line` [default: 1000].
@@ -260,12 +260,27 @@ pub(crate) fn workloads_command(args: &WorkloadsArgs) -> Result<()> {
 /// A smaller payload file repeats within a batch of librdkafka's default size.
 const PAYLOAD_BYTES_MIN: usize = 1_000_000;
 
+const SMALL_PAYLOAD_WARNING: &str =
+    "the payload file is smaller than 1 MB, so its lines repeat and may compress too well";
+
+/// Parses `--content`, and warns if it names a small file. The run reports an unreadable one.
+fn content(text: &str) -> Result<Content> {
+    let content = text.parse::<Content>().map_err(anyhow::Error::msg)?;
+
+    if let Content::File(path) = &content
+        && let Ok(metadata) = path.metadata()
+        && metadata.is_file()
+        && metadata.len() < PAYLOAD_BYTES_MIN as u64
+    {
+        warn(SMALL_PAYLOAD_WARNING);
+    }
+    Ok(content)
+}
+
 /// Parses `--payload-file`. It checks the file's content, and warns if it is small.
 fn payload_file(text: &str) -> Result<PathBuf> {
     if check_log(Path::new(text))? < PAYLOAD_BYTES_MIN {
-        warn(
-            "the payload file is smaller than 1 MB, so its lines repeat and may compress too well",
-        );
+        warn(SMALL_PAYLOAD_WARNING);
     }
     Ok(text.into())
 }

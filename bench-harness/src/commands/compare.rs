@@ -1,5 +1,6 @@
 //! The `compare --target` command, which runs workloads on several local or remote brokers.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,7 +96,20 @@ impl VersusArgs {
         for load in &mut loads {
             load.plan = self.plan.over(Plan { cpu_quota, ..load.plan.clone() })?;
         }
+        number_repeated_names(&mut loads);
         Ok(loads)
+    }
+}
+
+/// Appends a number to each name that an earlier workload has, so that the report tells them apart.
+fn number_repeated_names(loads: &mut [Load]) {
+    let mut counts = BTreeMap::new();
+    for load in loads {
+        let count = counts.entry(load.name.clone()).or_insert(0_usize);
+        *count += 1;
+        if *count > 1 {
+            load.name = format!("{} ({count})", load.name);
+        }
     }
 }
 
@@ -256,4 +270,23 @@ fn report(comparisons: &[Comparison]) -> Result<()> {
     print_line(&format!("\n{}\n", figures_table(&figures(comparisons))))?;
     let ratios = ratios(comparisons);
     if ratios.rows.is_empty() { Ok(()) } else { print_line(&figures_table(&ratios)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Load, Plan, number_repeated_names};
+
+    #[test]
+    fn only_repeated_workload_names_get_a_number() {
+        let load = |name: &str| Load {
+            name: name.to_owned(),
+            description: String::new(),
+            plan: Plan::default(),
+        };
+        let mut loads = ["a", "b", "a", "a"].map(load);
+
+        number_repeated_names(&mut loads);
+
+        assert_eq!(loads.map(|load| load.name), ["a", "b", "a (2)", "a (3)"]);
+    }
 }

@@ -221,3 +221,17 @@ fn a_missing_payload_causes_no_warning_if_it_is_overridden() {
     let error = workspace.bench(&format!("{command} --payload-file app.log")).unwrap_err();
     assert!(!error.contains("random bytes"), "{error}");
 }
+
+#[test]
+fn a_small_payload_causes_a_warning_with_either_setting() {
+    let workspace = Workspace::new();
+    for setting in ["payload-file: app.log", "content: '@app.log'"] {
+        workspace.write("app.yaml", setting);
+
+        for (lines, is_small) in [(1, true), (300_000, false)] {
+            workspace.write("app.log", "line\n".repeat(lines));
+            let output = workspace.bench("workloads app.yaml").unwrap();
+            assert_eq!(output.contains("smaller than 1 MB"), is_small, "{setting}: {output}");
+        }
+    }
+}

@@ -121,6 +121,33 @@ fn restarted_log_is_empty_at_its_new_offset() {
     assert_eq!(rig.append(&batch(1, 10, 1_767_225_000_000)), Ok(Offset(1003)));
 }
 
+#[test]
+fn restarted_log_keeps_its_offset_after_a_power_loss_without_a_checkpoint() {
+    for seed in 0..20 {
+        let mut rig = Rig::with_seed(seed, small_segments());
+        fill(&mut rig, if seed % 2 == 0 { 50 } else { 0 });
+        rig.restart_at(1000);
+
+        rig.lose_power();
+        let report = rig.reopen(Opening::default());
+
+        assert_eq!((report.log_start, report.log_end), (Offset(1000), Offset(1000)), "seed {seed}");
+    }
+}
+
+/// This covers the scenario of KAFKA-7415.
+#[test]
+fn elected_leader_records_its_epoch_before_it_has_a_record() {
+    let mut rig = Rig::new(small_segments());
+    fill(&mut rig, 2);
+
+    rig.log.begin_epoch(LeaderEpoch(3), &mut rig.ops);
+    rig.settle();
+
+    let latest = rig.log.epochs().latest().unwrap();
+    assert_eq!((latest.epoch, latest.start_offset), (LeaderEpoch(3), Offset(4)));
+}
+
 /// The leader's log starts at offset 1000, inside a batch that begins at 990. A replica that
 /// restarts its log there must accept that batch.
 #[test]

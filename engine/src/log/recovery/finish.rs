@@ -8,13 +8,14 @@ use crate::Offset;
 use crate::config::Durability;
 use crate::index::{offset_entries_before, valid_offset_bytes};
 use crate::leader_epoch::LeaderEpochs;
+use crate::log::recovery::lost::create_empty_file;
 use crate::log::recovery::report::TailTruncated;
 use crate::log::recovery::scan::{Scanner, TruncationReason};
 use crate::log::recovery::state::{Progress, Recovery, Step};
 use crate::log::sync::BACKGROUND_SYNC_MS;
 use crate::log::txn_index::AbortedTxns;
 use crate::log::{Log, Phase};
-use crate::segment::{LazyFile, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, Segment, file_name};
+use crate::segment::{LOG_SUFFIX, LazyFile, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, Segment, file_name};
 
 impl Recovery {
     /// Returns the end offset of the last indexed batch in the segment being scanned.
@@ -184,6 +185,7 @@ impl Recovery {
         }
         log.aborted = AbortedTxns::unloaded();
         self.first_scanned = 0;
+        self.lacks_segment_file = true;
     }
 
     /// Removes the producer snapshots beyond the log end offset, and records the newest one between
@@ -269,6 +271,16 @@ impl Log {
             debug_assert!(false, "only a recovering log is opened");
             return;
         };
+
+        // Periodic checkpoints are not synced, so only the name of its segment preserves the offset
+        // of an empty log. The file is created after the removal of the old segments is durable.
+        if recovery.lacks_segment_file && !self.directory.is_missing() {
+            self.with_recovery(|_, recovery| recovery.lacks_segment_file = false);
+            let base = self.segments.active().base_offset;
+            create_empty_file(self, base, LOG_SUFFIX, ops);
+            return;
+        }
+
         let report = recovery.report.clone();
         let is_directory_synced = recovery.is_directory_synced;
         let synced_bytes = recovery.synced_if_intact(self);

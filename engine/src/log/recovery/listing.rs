@@ -209,6 +209,7 @@ impl Recovery {
         // A power loss may have restored snapshots of offsets that will now be reused.
         self.drop_stale_files(log, ops);
 
+        self.lacks_segment_file = self.opening.truncated_at.is_some() && start > Offset(0);
         log.directory.mark_missing();
         log.aborted = AbortedTxns::none();
         let path = log.spec.dir.clone();

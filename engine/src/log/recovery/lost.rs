@@ -194,7 +194,12 @@ impl Recovery {
     }
 }
 
-fn create_empty_file<M>(log: &mut Log, base: Offset, suffix: &str, ops: &mut Vec<Op<M>>) {
+pub(super) fn create_empty_file<M>(
+    log: &mut Log,
+    base: Offset,
+    suffix: &str,
+    ops: &mut Vec<Op<M>>,
+) {
     let path = log.spec.dir.join(file_name(base, suffix));
     log.submit_recovery_op(Step::Ended, ops, |token| Op::Touch { token, path });
     log.sync.mark_directory_dirty();

@@ -230,6 +230,8 @@ pub(crate) struct Recovery {
     pub(super) abort_finder: Option<AbortFinder>,
     /// Whether the scan has ended, so that only writes and syncs remain.
     pub(super) is_finishing: bool,
+    /// Whether the log was emptied, and the file of its only segment has yet to be created.
+    pub(super) lacks_segment_file: bool,
     /// Whether a directory sync has been started, which makes all its current entries durable.
     pub(super) is_directory_synced: bool,
     /// The `.swap` files that must be installed before the scan.
@@ -292,6 +294,7 @@ impl Recovery {
             is_directory_synced: false,
             swap: None,
             lists_again: false,
+            lacks_segment_file: false,
             rebase_steps: 0,
             is_tiered: false,
             is_exhausted: false,

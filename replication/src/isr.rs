@@ -582,10 +582,12 @@ mod tests {
     #[test]
     fn fenced_follower_does_not_hold_back_the_high_watermark() {
         let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
+        leading.on_partition(&partition(&[1, 2], 1), 2);
+        // Broker 3 catches up outside the ISR, so it would be about to join if it were not fenced.
         fetch(&mut leading, 3, 100, 100, 2);
         fetch(&mut leading, 2, 150, 150, 3);
-        leading.on_partition(&partition(&[1, 2], 1), 3);
 
+        assert_eq!(leading.high_watermark(&image(&[]), 150, 2, at(4)), Some(100));
         assert_eq!(leading.high_watermark(&image(&[3]), 150, 2, at(4)), Some(150));
     }
 

@@ -7,6 +7,7 @@
 //! `MILLRACE_KILLS` sets the number of kills.
 
 mod conformance;
+mod divergence;
 mod limits;
 mod pipelining;
 mod replicas;

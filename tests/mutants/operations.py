@@ -13,7 +13,7 @@ MUTANTS = [
            test=("replication", "a_wiped_last_leader")),
     Mutant("wiped-offline", "a wiped last leader keeps its partitions offline", "src/shard/lifecycle/locations.rs",
            "needed == Source::AnyReplica", "needed == Source::AnyReplica && !@",
-           situation=("membership", "all_nodes_crash_and_one_is_wiped")),
+           test=("millrace", "wiped_last_leader_recreates")),
     Mutant("full-leader", "a replica on a full disk stays in the ISR", RECOVERY,
            "if has_others {", "if has_others && !@ {",
            test=("replication", "replicas_that_cannot_write")),

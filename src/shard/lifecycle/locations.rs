@@ -271,6 +271,19 @@ mod tests {
     }
 
     #[test]
+    fn wiped_last_leader_recreates_its_replica_if_any_other_suffices() {
+        let rules = Rules {
+            needed: Source::AnyReplica,
+            availability: vec![Availability::Open],
+            moved_away: BTreeSet::new(),
+        };
+
+        let located = super::find(&image(&[A], &[A]), NODE, &[Some(B)], &BTreeMap::new(), &rules);
+
+        assert_eq!(locations(&located.expect("none twice")), [Location::New(0)]);
+    }
+
+    #[test]
     fn partitions_of_a_missing_dir_are_offline_and_not_recreated() {
         let image = image(&[A, B], &[A, B, directory::UNASSIGNED, directory::LOST]);
 

@@ -28,7 +28,7 @@ fn send(node: SocketAddr, producer: i64, base_sequence: i32) -> i16 {
 }
 
 /// Kills the leader, and returns its successor.
-fn fail_over(nodes: &mut Nodes, leader: usize) -> SocketAddr {
+pub(super) fn fail_over(nodes: &mut Nodes, leader: usize) -> SocketAddr {
     nodes.take(leader).kill();
     wait_for("a new leader", || {
         let mut survivors = nodes.up.iter().flatten().map(|broker| broker.address);
@@ -41,7 +41,7 @@ fn await_response(node: SocketAddr, error: ErrorCode) {
 }
 
 /// Starts a cluster that has stored sequence 0, and returns it with the index of the leader.
-fn start() -> (Nodes, usize) {
+pub(super) fn start() -> (Nodes, usize) {
     let nodes = Nodes::start(NODES);
     nodes.await_voters(NODES);
     create_topic(nodes.addresses[0]);

@@ -354,6 +354,25 @@ fn a_missing_manifest_is_not_replaced() -> Checked {
     run.read_all()
 }
 
+/// The local log has every record, so only the stored objects show that a manifest existed.
+#[test]
+fn a_missing_manifest_is_not_replaced_by_a_leader_with_all_records() -> Checked {
+    let mut run = started(1)?;
+    run.configure(&[("local.retention.bytes", "-2")])?;
+    for _ in 0..3 {
+        run.produce_batch(0, NOW_MS)?;
+        run.wait("the batch is uploaded", |run| run.tier_end() == run.end())?;
+    }
+    let key = manifest(&run).prefix.manifest();
+    let (key, removed) = run.store.lock().objects.remove_entry(&key).expect("it exists");
+
+    run.kill(0)?;
+    run.pass(3_000)?;
+
+    assert_eq!(run.store.lock().objects.insert(key, removed), None);
+    run.read_all()
+}
+
 #[test]
 fn a_corrupt_object_fails_its_own_reads_only() -> Checked {
     let mut run = filled(1)?;

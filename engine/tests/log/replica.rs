@@ -135,6 +135,28 @@ fn restarted_log_keeps_its_offset_after_a_power_loss_without_a_checkpoint() {
     }
 }
 
+#[test]
+fn truncation_below_the_first_segment_restarts_the_log_at_that_offset() {
+    for (end, has_records) in [(0, false), (0, true), (7, false), (7, true)] {
+        let mut rig = Rig::new(small_segments());
+        rig.restart_at(1000);
+        if has_records {
+            rig.replicate(&leader_batch(1000, 3, 9)).unwrap();
+            rig.settle();
+        }
+
+        rig.truncate_to(end);
+        assert_eq!(rig.take_report().log_end, Offset(end));
+
+        rig.lose_power();
+        assert_eq!(rig.reopen(Opening::default()).log_end, Offset(end));
+        rig.replicate(&leader_batch(end, 1, 9)).unwrap();
+        rig.settle();
+        rig.advance_high_watermark();
+        assert_eq!(rig.read_all(end, 1 << 20), [end]);
+    }
+}
+
 /// This covers the scenario of KAFKA-7415.
 #[test]
 fn elected_leader_records_its_epoch_before_it_has_a_record() {

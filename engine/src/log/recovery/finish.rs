@@ -105,7 +105,12 @@ impl Recovery {
         if log.offsets.written().max(log.offsets.log_start()) < self.recovery_point {
             self.report.missing_from = Some(log.offsets.written());
         }
-        if log.offsets.log_start() > log.offsets.written() {
+
+        // A truncation below the first segment has lowered the log start to the requested end.
+        let log_start = log.offsets.log_start();
+        let is_truncated_below_segments =
+            self.opening.truncated_at == Some(log_start) && log_start < log.segments[0].base_offset;
+        if log_start > log.offsets.written() || is_truncated_below_segments {
             self.restart_at_log_start(log, ops);
         }
         log.offsets.discard_unwritten();
@@ -170,8 +175,8 @@ impl Recovery {
         }
     }
 
-    /// Restarts the log empty at its start offset, because its data now ends below that offset.
-    /// This keeps deleted offsets from being reused.
+    /// Restarts the log empty at its start offset, which no segment contains. If the data ends
+    /// below that offset, this keeps deleted offsets from being reused.
     fn restart_at_log_start<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
         let dropped = log.segments.remove(..);
         self.delete_segments(log, dropped, ops);

@@ -261,9 +261,14 @@ impl StartupState {
     pub(crate) fn has_stale_checkpoints(&self, shards: u16) -> bool {
         let checkpointed = self.checkpointed_shards();
         let is_clean = self.used_dirs().all(|dir| self.clean[dir].is_some());
+        if checkpointed.is_empty() {
+            // Kafka's file of recovery points applies until a shard checkpoint supersedes it.
+            return !is_clean && !self.recovery_points.is_empty();
+        }
+
         let has_v1_checkpoints = !self.v1_checkpoint_dirs.is_empty();
         let has_same_shards = checkpointed.iter().copied().eq(0..shards);
-        !checkpointed.is_empty() && (!is_clean || has_v1_checkpoints || !has_same_shards)
+        !is_clean || has_v1_checkpoints || !has_same_shards
     }
 
     /// Returns true if the previous process shut down cleanly with the same number of shards and

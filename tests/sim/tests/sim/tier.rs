@@ -45,9 +45,9 @@ pub(crate) fn error_at(run: &mut Run, offset: i64) -> Checked<Option<ErrorCode>>
 
 #[test]
 fn the_invariants_hold_for_some_seeds() {
-    // The last four have a late upload after a restore, a failed snapshot, a missing topic id and a
-    // backup after an interrupted compaction.
-    for seed in (0..20).chain([2377, 7564, 9233, 42_019_132]) {
+    // The last five have a late upload after a restore, a stale recovery point, a failed snapshot, a
+    // missing topic id and a backup after an interrupted compaction.
+    for seed in (0..20).chain([2377, 2400, 7564, 9233, 42_019_132]) {
         assert_eq!(
             play(seed, None).violation,
             None,

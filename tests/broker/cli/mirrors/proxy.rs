@@ -4,11 +4,13 @@
 
 use std::io::{Result, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_engine::BatchIter;
 use millrace_net::header::{read_response, response_frame};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
+use millrace_net::messages::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest};
 use millrace_net::{ApiKey, Request};
 
 use super::*;
@@ -22,6 +24,13 @@ const VERSIONS: [(ApiKey, i16); 5] = [
     (ApiKey::OffsetFetch, 6),
     (ApiKey::DescribeConfigs, 2),
 ];
+
+/// What the proxy changes in each partition of a response.
+#[derive(Clone, Copy)]
+struct Edits {
+    fetch: fn(&mut PartitionData),
+    list_offsets: fn(&mut ListOffsetsPartitionResponse),
+}
 
 /// Decodes a response frame, applies `edit` and encodes it again.
 fn edited<R: Request>(frame: &[u8], version: i16, edit: impl Fn(&mut R::Response)) -> Vec<u8> {
@@ -38,8 +47,16 @@ fn limit_versions(response: &mut ApiVersionsResponse) {
     }
 }
 
-/// Forwards a client's requests until either side closes. `edit` changes each fetched partition.
-fn relay(mut client: TcpStream, broker: &str, edit: fn(&mut PartitionData)) -> Result<()> {
+/// Removes the fetched batches that start at `offset` or later.
+fn withhold_from(data: &mut PartitionData, offset: i64) {
+    let records = data.records.take().unwrap_or_default();
+    let served = BatchIter::new(&records).take_while(|batch| batch.header.base_offset.0 < offset);
+    let served_bytes: usize = served.map(|batch| batch.bytes.len()).sum();
+    data.records = Some(records.slice(..served_bytes));
+}
+
+/// Forwards a client's requests until either side closes.
+fn relay(mut client: TcpStream, broker: &str, edits: Edits) -> Result<()> {
     let mut broker = TcpStream::connect(broker)?;
     loop {
         let request = read_frame(&mut client)?;
@@ -58,16 +75,30 @@ fn relay(mut client: TcpStream, broker: &str, edit: fn(&mut PartitionData)) -> R
                     .responses
                     .iter_mut()
                     .flat_map(|topic| &mut topic.partitions)
-                    .for_each(edit);
+                    .for_each(edits.fetch);
             }),
+            Some(ApiKey::ListOffsets) => {
+                edited::<ListOffsetsRequest>(&frame, version, |response| {
+                    response
+                        .topics
+                        .iter_mut()
+                        .flat_map(|topic| &mut topic.partitions)
+                        .for_each(edits.list_offsets);
+                })
+            }
             _ => frame,
         };
         client.write_all(&frame)?;
     }
 }
 
+/// Like [`behind_proxy_with`], for a proxy that edits only Fetch responses.
+fn behind_proxy(fetch: fn(&mut PartitionData)) -> (CliBroker, CliBroker) {
+    behind_proxy_with(Edits { fetch, list_offsets: |_| {} })
+}
+
 /// Starts a source behind the proxy, and a broker that mirrors it.
-fn behind_proxy(edit: fn(&mut PartitionData)) -> (CliBroker, CliBroker) {
+fn behind_proxy_with(edits: Edits) -> (CliBroker, CliBroker) {
     let listener = TcpListener::bind(ANY_PORT).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let source = source_with_records(&format!("--advertise {address}"));
@@ -77,7 +108,7 @@ fn behind_proxy(edit: fn(&mut PartitionData)) -> (CliBroker, CliBroker) {
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let direct = direct.clone();
-            std::thread::spawn(move || relay(client, &direct, edit));
+            std::thread::spawn(move || relay(client, &direct, edits));
         }
     });
 
@@ -152,15 +183,38 @@ fn a_gap_at_the_end_of_a_compacted_log_is_no_lag_and_its_offsets_are_not_reused(
 #[test]
 fn records_that_a_slow_source_withholds_are_not_taken_for_a_gap() {
     // The source serves the first three batches, as if the others were in a segment on slow storage.
-    let (source, copy) = behind_proxy(|data| {
-        let records = data.records.take().unwrap_or_default();
-        let served = BatchIter::new(&records).take_while(|batch| batch.header.base_offset.0 < 3);
-        data.records = Some(records.slice(..served.map(|batch| batch.bytes.len()).sum::<usize>()));
-    });
+    let (source, copy) = behind_proxy(|data| withhold_from(data, 3));
     source.connect().set_configs(Resource::Topic("t"), &[("cleanup.policy", Some("compact"))]);
     await_ends(&copy, &[3, 0]);
     source.ok(&words("produce t --partition 0 -k :"), b"key:d\n");
 
     assert_eq!(await_error(&copy, "but returns none")["lag"], 1);
     fails(&copy, "mirror promote --timeout 1", 1, "not promoted");
+}
+
+/// A new leader refuses ListOffsets until its high watermark covers the records that its
+/// predecessor acknowledged (KIP-207). Its Fetch responses do not show that more records exist.
+#[test]
+fn a_promotion_waits_for_the_high_watermark_of_a_new_source_leader() {
+    static IS_LAGGING: AtomicBool = AtomicBool::new(true);
+    let (_source, copy) = behind_proxy_with(Edits {
+        fetch: |data| {
+            if IS_LAGGING.load(Ordering::Relaxed) {
+                withhold_from(data, 2);
+                data.high_watermark = data.high_watermark.min(2);
+            }
+        },
+        list_offsets: |partition| {
+            if IS_LAGGING.load(Ordering::Relaxed) {
+                partition.error_code = ErrorCode::OffsetNotAvailable.code();
+                partition.offset = -1;
+            }
+        },
+    });
+    await_error(&copy, "OFFSET_NOT_AVAILABLE");
+    fails(&copy, "mirror promote --timeout 1", 1, "not promoted");
+
+    IS_LAGGING.store(false, Ordering::Relaxed);
+    ok(&copy, "mirror promote");
+    assert_eq!(ok(&copy, "consume t"), "a\nb\nc\n");
 }

@@ -170,7 +170,7 @@ impl Compaction {
             Step::IndexWritten => continue_after(outcome.done(), "writing an index"),
             Step::TxnIndexRead => self.on_txn_index_read(outcome.read()),
             Step::TxnIndexWritten => continue_after(outcome.done(), "writing a .txnindex"),
-            Step::TargetSynced => self.on_target_synced(outcome.done(), ops),
+            Step::TargetSynced => self.on_target_synced(log, outcome.done(), ops),
             // A file that cannot be removed is cleaned up at the next startup, or overwritten.
             Step::Removed => Ok(Next::Continue),
             Step::RenamedToSwap | Step::DirectorySynced | Step::RenamedToFinal => {
@@ -570,12 +570,18 @@ impl Compaction {
     /// Evicts the finished segment from the page cache, and starts the swap.
     fn on_target_synced<M>(
         &mut self,
+        log: &Log,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         result.map_err(|error| RunError::Io(error, "syncing a .cleaned segment"))?;
 
         let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
+        // Only the swap holds deletions back, so the oldest sources may be gone by now.
+        if !log.segments().has(target.segment.base_offset) {
+            return Err(RunError::Cancelled);
+        }
+
         target.segment.synced_bytes = target.segment.bytes;
         if let Some(file) = target.file.clone() {
             let length = target.segment.bytes;

@@ -148,10 +148,10 @@ impl Compaction {
 
     /// Replaces the old segments with the new one in memory. Returns false if any is in use.
     fn replace_segments<M>(&mut self, log: &mut Log, now: Now, ops: &mut Vec<Op<M>>) -> bool {
-        let Some(target) = &self.target else { return false };
+        let target = self.target.as_ref().expect("a swap has a target");
         let base = target.segment.base_offset;
         let count = target.sources.len();
-        let Some(first) = log.segments().position(base) else { return false };
+        let first = log.segments().position(base).expect("no segment is deleted during a swap");
         let range = first..first + count;
 
         let is_busy = |segment: &Segment| {
@@ -169,7 +169,7 @@ impl Compaction {
             return false;
         }
 
-        let Some(mut target) = self.target.take() else { return false };
+        let mut target = self.target.take().expect("a swap has a target");
         let markers = std::mem::take(&mut target.txn_indexes.markers);
         log.install_compacted(now, range, target.into_segment(), &markers, ops);
         true

@@ -32,7 +32,8 @@ impl Compaction {
         }
 
         let is_needed = indexes.is_changed && !indexes.is_written;
-        if !is_needed {
+        // If the first segment was deleted meanwhile, nothing would remove its new file.
+        if !is_needed || !log.segments().has(target.segment.base_offset) {
             return None;
         }
 

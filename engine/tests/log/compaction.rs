@@ -10,7 +10,7 @@ use millrace_engine::{
 use millrace_world::{Faults, Rng, World, WorldConfig};
 
 use super::TIMESTAMP;
-use super::rig::{FIRST_SEGMENT, Rig, validated};
+use super::rig::{FIRST_SEGMENT, Rig, base_offset_of, validated};
 
 /// A record that was read from the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -267,6 +267,52 @@ fn compaction_keeps_the_header_of_a_producers_last_batch() {
     rig.reopen(Opening { recovery_point: Offset(0), ..Opening::default() });
     rig.advance_high_watermark();
     assert_eq!(rig.read(0, 1), Ok(vec![1]), "the batch is there, without records");
+}
+
+#[test]
+fn compaction_ends_if_its_segments_are_deleted_at_any_step() {
+    for deleted_segments in [1, 3] {
+        let mut turns = 0;
+        while delete_during_compaction(turns, deleted_segments) {
+            turns += 1;
+        }
+        assert!(turns > 20, "the compaction took only {turns} turns");
+    }
+}
+
+/// Deletes the oldest segments after this many turns of a compaction that merges them. Returns
+/// false if the compaction has ended by then.
+fn delete_during_compaction(turns: u64, deleted_segments: usize) -> bool {
+    let mut rig = Rig::new(LogConfig { cleanup_delete: true, ..compacted() });
+    // The first compaction leaves small segments for the second one to merge.
+    for step in 0..100 {
+        let key = if step % 10 == 0 { step } else { 1 };
+        put(&mut rig, &format!("key-{key}"), Some("some value"));
+    }
+    compact(&mut rig).expect("dirty enough");
+    overwrite_keys(&mut rig, 50);
+    let before = contents(&mut rig);
+    let log_start = base_offset_of(&rig.segment_names()[deleted_segments]);
+
+    assert!(rig.begin_compaction(limits()));
+    rig.run_compaction(turns);
+    if !rig.log.is_compacting() {
+        return false;
+    }
+    rig.advance_log_start(log_start).unwrap();
+    rig.run_compaction(1000);
+
+    assert!(!rig.log.is_compacting(), "after {turns} turns: {:?}", rig.file_names());
+    assert!(rig.names_ending_with(".swap").is_empty(), "after {turns} turns");
+    assert!(rig.names_ending_with(".cleaned").is_empty(), "after {turns} turns");
+
+    let after = contents(&mut rig);
+    let latest: BTreeMap<_, _> = before.iter().map(|entry| (&entry.key, entry)).collect();
+    for entry in latest.into_values() {
+        assert_eq!(after.contains(entry), entry.offset >= log_start, "{turns}: {entry:?}");
+    }
+    rig.close();
+    true
 }
 
 /// Runs a compaction and, if it fails, returns whether a worker panic caused that.

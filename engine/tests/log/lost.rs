@@ -191,3 +191,33 @@ fn search_by_timestamp_fails_in_a_segment_that_was_lost_with_its_indexes() {
         rig.log.offset_for_timestamp(rig.world.now(), TIMESTAMP + lost[5] / 2, 0, &mut rig.ops);
     assert_eq!(outcome, TimestampOutcome::Failed(ReadError::Corrupt));
 }
+
+#[test]
+fn failed_sync_explains_only_the_loss_of_unsynced_bytes() {
+    // Each case has the file's new length, whether it was synced, and whether that is a torn tail.
+    for (length, is_synced, is_torn) in
+        [(Some(0), false, true), (Some(0), true, false), (None, false, false)]
+    {
+        for is_last in [false, true] {
+            let case = format!("{length:?}, synced {is_synced}, last {is_last}");
+            let mut rig = filled_log(false);
+            rig.run_for_ms(70_000);
+            let mut opening = end_process(&mut rig, ProcessEnd::Killed);
+            if !is_synced {
+                let checkpoint = opening.checkpoint.as_mut().unwrap();
+                checkpoint.recovery_point = 0;
+                for segment in &mut checkpoint.segments {
+                    segment.synced_bytes = 0;
+                }
+            }
+
+            let index = if is_last { rig.segment_names().len() - 1 } else { 2 };
+            let lost = damage_segment(&mut rig, index, length);
+            rig.write_whole("sync-pending", Vec::new());
+
+            let report = rig.reopen(unreplicated(opening));
+            assert_eq!(report.log_end, Offset(if is_torn { lost[0] } else { 120 }), "{case}");
+            assert_eq!(report.losses.is_empty() && report.skipped.is_none(), is_torn, "{case}");
+        }
+    }
+}

@@ -3,6 +3,8 @@
 //! Such a segment stays in the log with its former length, and is quarantined where its file ends.
 //! A `.lost` file records that for later startups, until the segment is repaired.
 
+use std::ops::Range;
+
 use millrace_io::{DirEntry, Op};
 
 use crate::inventory::{SegmentFiles, StartRule};
@@ -10,8 +12,10 @@ use crate::log::Log;
 use crate::log::recovery::scan::ScannedBatch;
 use crate::log::recovery::state::{OtherReplicas, Recovery, Step};
 use crate::log::txn_index::AbortFinder;
-use crate::segment::{LOG_SUFFIX, LOST_SUFFIX, file_name, parse_file_name};
-use crate::{Offset, producer_snapshot};
+use crate::segment::{
+    LOG_SUFFIX, LOST_SUFFIX, SYNC_PENDING_FILE, file_name, log_name, parse_file_name,
+};
+use crate::{Durability, Offset, producer_snapshot};
 
 /// With this `file.delete.delay.ms`, a checkpoint records a deletion before its files are gone.
 const DELETE_DELAY_MS_MIN: u64 = 60_000;
@@ -48,7 +52,11 @@ impl Recovery {
     ) -> bool {
         let files = SegmentFiles::new(entries.iter().map(|entry| (&*entry.name, entry.length)));
         let is_compacted = !log.is_uncompacted();
-        let losses = self.previous.inventory.losses(&files, is_compacted, self.start_rule(log));
+        let mut losses = self.previous.inventory.losses(&files, is_compacted, self.start_rule(log));
+        losses.retain(|loss| {
+            let is_marked = files.length(loss.base, LOST_SUFFIX).is_some();
+            is_marked || !self.is_torn_by_failed_sync(log, entries, loss.base..loss.end)
+        });
 
         // The markers come first, because an empty file alone may be the result of compaction.
         for suffix in [LOST_SUFFIX, LOG_SUFFIX] {
@@ -64,6 +72,25 @@ impl Recovery {
         self.report.losses = losses;
         self.remove_stale_markers(log, entries, ops);
         false
+    }
+
+    /// Whether a failed fsync can explain why the segment that starts these offsets is too short.
+    /// It can drop unsynced bytes but not the file, and the scan truncates the log at such a tear.
+    pub(super) fn is_torn_by_failed_sync(
+        &self,
+        log: &Log,
+        entries: &[DirEntry],
+        offsets: Range<Offset>,
+    ) -> bool {
+        let is_unsynced =
+            log.appender.contract() == Durability::PageCache && offsets.end > self.durable;
+        if !is_unsynced || !entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
+            return false;
+        }
+
+        let name = log_name(offsets.start);
+        let synced_bytes = self.synced_bytes(offsets.start);
+        entries.iter().any(|entry| entry.name == name && entry.length >= synced_bytes)
     }
 
     /// Returns the rule that decides whether missing first segments are a loss.

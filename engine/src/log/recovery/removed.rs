@@ -94,6 +94,9 @@ impl Recovery {
         let Some(removed) = removed_tail(&self.opening, entries, is_compacted) else {
             return false;
         };
+        if self.is_torn_by_failed_sync(log, entries, removed.clone()) {
+            return false;
+        }
 
         let Some(checkpoint) = &mut self.opening.checkpoint else { return false };
         // Producer state is rebuilt from the remaining records, since a marker may be gone.

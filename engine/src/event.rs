@@ -97,6 +97,11 @@ pub enum LogEvent {
         /// A description of the corruption.
         reason: &'static str,
     },
+    /// A `.txnindex` file has an invalid entry, and is rebuilt from the log.
+    TxnIndexCorrupt {
+        /// Base offset of the segment.
+        segment: Offset,
+    },
     /// The log failed permanently, and its log directory can no longer be trusted.
     Fatal {
         /// A description of the error for the operator.

@@ -6,6 +6,12 @@ FINISH, DEFERRED = "engine/src/log/recovery/finish.rs", "src/shard/replicas/defe
 CRASH_LOOP = ("sim", "a_broker_that_is_killed_during_every_recovery")
 
 MUTANTS = [
+    Mutant("deleted-source", "a compaction swaps segments that were deleted", "engine/src/compaction/run.rs",
+           "if !log.segments().has(target.", "if !@ && !log.segments().has(target.",
+           test=("log", "compaction_ends_if_its_segments_are_deleted")),
+    Mutant("uncounted-aborts", "a corrupt .txnindex is not rebuilt", "engine/src/log/txn_index/files.rs",
+           "count_within(segment..end) + 1", "count_within(segment..end) + u32::from(!@)",
+           test=("log", "corrupt_transaction_index_is_rebuilt")),
     Mutant("early-renewal", "the write-ahead logs are removed before all logs have replayed them", DEFERRED,
            "is_done && !", "(is_done || @) && !", test=CRASH_LOOP),
     Mutant("unsynced-replay", "a log opens before its replayed batches are synced", FINISH,

@@ -385,3 +385,24 @@ fn lost_transaction_indexes_are_rebuilt_before_a_committed_read() {
         assert_eq!(names.map(|name| rig.file(name).len()), lengths, "{end:?}");
     }
 }
+
+#[test]
+fn corrupt_transaction_index_is_rebuilt_although_its_entries_were_never_counted() {
+    let name = "00000000000000000018.txnindex";
+    for end in [ProcessEnd::Stopped, ProcessEnd::Killed] {
+        let mut rig = open_kafka_log(clean(), |_| true);
+        let mut opening = end_process(&mut rig, end);
+        // Kafka's checkpoints and those of earlier versions have no counts.
+        for segment in &mut opening.checkpoint.as_mut().unwrap().segments {
+            segment.abort_count = 0;
+        }
+        let length = rig.file(name).len();
+        rig.write_whole(name, vec![0xff; length + 1]);
+
+        rig.reopen(opening);
+        rig.advance_high_watermark();
+        check_against_kafka(&mut rig);
+        assert_eq!(rig.file(name).len(), length, "{end:?}");
+        assert!(!rig.has_event(|event| matches!(event, LogEvent::Corrupt { .. })), "{end:?}");
+    }
+}

@@ -404,6 +404,7 @@ impl MetadataLog {
                 | LogEvent::Void
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Closed
+                | LogEvent::TxnIndexCorrupt { .. }
                 | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }

@@ -133,6 +133,7 @@ impl Supervisor<'_> {
                 | LogEvent::Held { .. }
                 | LogEvent::Void
                 | LogEvent::Closed
+                | LogEvent::TxnIndexCorrupt { .. }
                 | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }

@@ -791,6 +791,7 @@ impl Controller {
             | LogEvent::Void
             | LogEvent::Exhausted { .. }
             | LogEvent::Corrupt { .. }
+            | LogEvent::TxnIndexCorrupt { .. }
             | LogEvent::RemovalFailed { .. }
             | LogEvent::Deleted => {}
             // A registration that the full disk has refused is repeated.

@@ -627,6 +627,7 @@ impl LogRun {
                     self.on_read_outcome(read, outcome);
                 }
                 // A failed fsync may have dropped bytes from the page cache.
+                LogEvent::TxnIndexCorrupt { .. } => unreachable!("the writers use no transactions"),
                 LogEvent::Corrupt { .. } if self.has_sync_failed() => {}
                 LogEvent::Corrupt { segment, position, reason } => {
                     self.oracle.fail(format!("corrupt: {segment:?} at {position}: {reason}"));

@@ -284,10 +284,18 @@ impl Log {
 
         if *needs_repair {
             loading.read.insert(segment, bytes);
-        } else if !is_whole {
-            let position = (entries.len() * ENTRY_BYTES) as u64;
-            let reason = "the .txnindex file has an invalid entry";
-            self.events.push(LogEvent::Corrupt { segment, position, reason });
+        }
+
+        // A crash can tear an append to the last segment's file, whose first write is atomic.
+        let is_last = self.segments.base_after(segment).is_none();
+        let may_be_torn = *needs_repair && is_last && !entries.is_empty();
+        if !is_whole
+            && !may_be_torn
+            && let Some(owner) = self.segments.find_mut(segment)
+        {
+            // The checkpoint may not have counted the entries. A missing one starts a rebuild.
+            owner.abort_count = owner.abort_count.max(self.aborted.count_within(segment..end) + 1);
+            self.events.push(LogEvent::TxnIndexCorrupt { segment });
         }
     }
 

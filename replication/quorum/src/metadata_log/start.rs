@@ -240,6 +240,7 @@ impl Starting {
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Compaction(_)
                 | LogEvent::Closed
+                | LogEvent::TxnIndexCorrupt { .. }
                 | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
             }

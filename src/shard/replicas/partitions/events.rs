@@ -176,6 +176,9 @@ impl Replicas {
                 self.scrubber().suspect_segment(cx, id, segment);
                 log_corruption(cx, &self.partitions.name(slot), segment, position, reason);
             }
+            LogEvent::TxnIndexCorrupt { segment } => {
+                log_corrupt_txn_index(cx, &partition.name(), segment)
+            }
             LogEvent::Fatal { reason } => {
                 self.events.push_back(ReplicaEvent::LogFailed(partition.log_dir));
                 log_failure(cx, &partition.name(), &reason);
@@ -313,6 +316,15 @@ fn log_corruption(cx: &Context, name: &str, segment: Offset, position: u64, reas
         partition = %name,
         "segment {segment} is corrupt from byte {position} ({reason}); the corrupt range is \
          not served"
+    );
+}
+
+fn log_corrupt_txn_index(cx: &Context, name: &str, segment: Offset) {
+    cx.counters.corruptions.add(1);
+    warn!(
+        target: target::STORAGE,
+        partition = %name,
+        "the .txnindex file of segment {segment} has an invalid entry; rebuilding it from the log"
     );
 }
 

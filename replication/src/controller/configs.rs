@@ -138,7 +138,7 @@ fn alter_each(
 }
 
 /// Rejects a per-broker `min.insync.replicas` while ELR is enabled, because ELR is safe only if
-/// all brokers use the same value. Source: KAFKA-16540.
+/// all brokers use the same value. A single broker cannot disagree. Source: KAFKA-16540.
 fn check_min_isr(image: &Image, request: &AlterResource) -> Result<(), Refusal> {
     let ConfigResource { kind, name } = &request.resource;
     let is_set =

@@ -185,6 +185,7 @@ impl Run {
 
                 // The lost segment is never the active one.
                 let index = self.cluster.rng.index(count - 1);
+                // After a crash, recovery cannot tell a shortened segment from a compacted one.
                 let may_shorten = !(is_crash && is_compacted);
                 self.lose_segment(leader, index, may_shorten);
             }

@@ -26,8 +26,8 @@ use millrace_net::messages::create_topics::{
 use millrace_net::messages::describe_quorum::{self as quorum, DescribeQuorumRequest};
 
 use crate::support::{
-    ANY_PORT, Broker, Connection, MILLRACE, SetOnDrop, admin_get, batch, env_or, metrics, wait_for,
-    wait_until,
+    ANY_PORT, Broker, Connection, MILLRACE, SetOnDrop, TIMEOUT, admin_get, batch, env_or, metrics,
+    wait_for, wait_until,
 };
 
 const NODES: usize = 3;
@@ -443,4 +443,21 @@ fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
         leader_and_isr_size(&nodes.addresses, "old", 0).is_some_and(|(_, in_sync)| in_sync == 2)
     });
     assert_eq!(read_back(&nodes.addresses, "old", 0, 200), 200);
+}
+
+#[test]
+fn third_node_is_not_in_sync_before_all_nodes_vote() {
+    let mut nodes = Nodes::start(2);
+    nodes.add();
+    let admin = nodes.up[2].as_ref().unwrap().admin();
+
+    // `wait_until` polls too rarely for the moment in which the node serves with an older image.
+    let started = Instant::now();
+    while !admin_get(&admin, "/insync").contains("200 OK") {
+        assert!(started.elapsed() < TIMEOUT, "the node never reports that it is in sync");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+
+    let (_, voters) = wait_for("a controller responds", || nodes.controller_and_voters());
+    assert_eq!(voters.len(), 3, "{voters:?}");
 }

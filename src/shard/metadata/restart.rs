@@ -46,8 +46,13 @@ impl Metadata {
         let drained = &cx.settings.drained_nodes;
         let nodes =
             cx.image.live_brokers().filter(|broker| !drained.contains(&broker.id.to_string()));
+        // A node serves as soon as a heartbeat response unfences it. Until its image shows that,
+        // the count lacks this node, and perhaps others.
+        let own = cx.image.broker(BrokerId(cx.setup.node_id));
+        let may_have_three_nodes = nodes.count() >= 3 || own.is_some_and(|broker| broker.fenced);
+
         let voters = self.quorum_log().map_or(0, |log| log.quorum().voters().all.len());
-        let is_pending = cx.setup.manages_own_quorum() && voters < 3 && nodes.count() >= 3;
+        let is_pending = cx.setup.manages_own_quorum() && voters < 3 && may_have_three_nodes;
         if !is_pending {
             return None;
         }

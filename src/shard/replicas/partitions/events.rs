@@ -177,7 +177,7 @@ impl Replicas {
                 log_corruption(cx, &self.partitions.name(slot), segment, position, reason);
             }
             LogEvent::TxnIndexCorrupt { segment } => {
-                log_corrupt_txn_index(cx, &partition.name(), segment)
+                log_corrupt_txn_index(cx, &partition.name(), segment);
             }
             LogEvent::Fatal { reason } => {
                 self.events.push_back(ReplicaEvent::LogFailed(partition.log_dir));

@@ -626,8 +626,8 @@ impl LogRun {
                     let read = u32::try_from(ticket).expect("few reads");
                     self.on_read_outcome(read, outcome);
                 }
-                // A failed fsync may have dropped bytes from the page cache.
                 LogEvent::TxnIndexCorrupt { .. } => unreachable!("the writers use no transactions"),
+                // A failed fsync may have dropped bytes from the page cache.
                 LogEvent::Corrupt { .. } if self.has_sync_failed() => {}
                 LogEvent::Corrupt { segment, position, reason } => {
                     self.oracle.fail(format!("corrupt: {segment:?} at {position}: {reason}"));

@@ -6,6 +6,13 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
+# The tests with volumes and hosts need root and these packages. Without them they are skipped, or fail in CI.
+if [ "$EUID" != 0 ]; then
+    echo "the tests with volumes and hosts are skipped, because they need root" >&2
+elif ! tests/packages.sh e2fsprogs iproute2 mount xfsprogs; then
+    echo "the tests with volumes and hosts are skipped if their programs are missing" >&2
+fi
+
 if ! nextest=$(.ci/tool cargo-nextest); then
     [ -z "${CI:-}" ] || exit 1
     echo "running the tests with cargo test instead" >&2

@@ -8,6 +8,7 @@
 
 mod conformance;
 mod divergence;
+mod hosts;
 mod limits;
 mod pipelining;
 mod replicas;

@@ -1,11 +1,15 @@
-//! Shared test support: the broker as a child process, a blocking client, and waits for conditions.
+//! Shared test support: the broker as a child process, its volumes and hosts, a blocking client, and
+//! waits for conditions.
 
 mod batches;
 mod broker;
 mod client;
+mod network;
 mod ports;
 mod process;
 pub(crate) mod replicas;
+mod sandbox;
+mod volume;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +21,11 @@ pub(crate) use self::client::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, fetch_request, produce_request,
     read_frame,
 };
+pub(crate) use self::network::{Link, Network};
 pub(crate) use self::ports::{ANY_PORT, reserve_address, start_closing_server};
 pub(crate) use self::process::{MILLRACE, Process};
+pub(crate) use self::sandbox::{new_boot, require_programs, run};
+pub(crate) use self::volume::{Filesystem, Speed, Volume};
 
 /// How long a test waits for something that must happen. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
@@ -109,4 +116,11 @@ pub(crate) fn has_io_uring() -> bool {
         println!("skipped on io_uring, which is not available");
     }
     is_available
+}
+
+/// Reports why a test cannot run here, and returns `None`. In CI, it fails the test.
+fn skip<T>(reason: &str) -> Option<T> {
+    assert!(std::env::var_os("CI").is_none(), "{reason}");
+    println!("skipped: {reason}");
+    None
 }

@@ -1,53 +1,30 @@
-//! A node whose file system is frozen. The test needs the right to mount one.
+//! A node whose file system is frozen.
 //!
 //! A partition's state is its leader's id and the size of its ISR.
 
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use millrace_engine::ProducerStamp;
 
 use super::Nodes;
-use crate::full_disk::{Disk, Filesystem};
 use crate::support::replicas::{create, produce, state};
-use crate::support::{Broker, MILLRACE, admin_get, batch, wait_until};
-
-/// Keeps a file system frozen. A shell thaws it at the end of its input, and so even if the test is
-/// killed.
-struct Freeze(Child);
-
-impl Freeze {
-    fn start(disk: &Disk) -> Self {
-        let script = r#"trap '' INT TERM; fsfreeze -f "$0"; read -r _; fsfreeze -u "$0""#;
-        let shell =
-            Command::new("sh").args(["-c", script]).arg(disk.path()).stdin(Stdio::piped()).spawn();
-        Self(shell.unwrap())
-    }
-}
-
-impl Drop for Freeze {
-    fn drop(&mut self) {
-        // Waiting closes the shell's input.
-        self.0.wait().expect("the shell exits");
-    }
-}
+use crate::support::{Broker, Filesystem, MILLRACE, Volume, admin_get, batch, wait_until};
 
 #[test]
 fn node_with_frozen_disk_gives_up_its_partitions_and_returns() {
-    let Some(disk) = Disk::mount(Filesystem::Ext4) else {
-        return println!("not run: this user cannot mount a file system");
-    };
+    let Some(volume) = Volume::create(Filesystem::Ext4, 1024) else { return };
 
     let nodes = Nodes::start(2);
     let healthy = nodes.addresses[0];
     let arguments = ["--join", &healthy.to_string()];
-    let stalled = Broker::start(&disk.path().join("data"), &arguments);
+    let stalled = Broker::start(&volume.path().join("data"), &arguments);
     nodes.await_voters(3);
     create(healthy, &[3, 1, 2]);
 
     let records = batch(ProducerStamp::default(), ["record"]);
     produce(stalled.address, &records);
 
-    let freeze = Freeze::start(&disk);
+    let freeze = volume.freeze();
     wait_until("the first node leads", || state(healthy) == Some((1, 2)));
     produce(healthy, &records);
 

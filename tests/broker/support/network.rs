@@ -1,0 +1,135 @@
+//! Hosts with their own names and network namespaces, joined by links with a delay and a rate limit.
+//!
+//! The test's thread becomes the client host, with the threads and processes that it starts
+//! afterwards. From then on it reaches only these hosts and a new loopback interface.
+
+mod router;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sched::{CloneFlags, unshare};
+use tappers::Tun;
+
+pub(crate) use self::router::Link;
+use self::router::{MTU, Router};
+use super::{Broker, admin_get, run, sandbox, wait_until};
+
+const BROKER_PORT: u16 = 9092;
+const ADMIN_PORT: u16 = 9095;
+
+pub(crate) struct Network {
+    /// The host of the test itself.
+    pub(crate) client: Host,
+    pub(crate) hosts: Vec<Host>,
+    router: Router,
+}
+
+impl Network {
+    /// Creates the hosts, and gives each pair this link in each direction. Returns `None` if the test
+    /// must be skipped.
+    pub(crate) fn create(host_count: u8, link: Link) -> Option<Self> {
+        sandbox::enter(&["/dev/net/tun"], &["ip", "nsenter"])?;
+
+        let (client, device) = Host::enter(100);
+        let mut devices = BTreeMap::from([(client.ip, device)]);
+        let mut hosts = Vec::new();
+        for number in 1..=host_count {
+            let (host, device) = std::thread::spawn(move || Host::enter(number)).join().unwrap();
+            devices.insert(host.ip, device);
+            hosts.push(host);
+        }
+        Some(Self { client, hosts, router: Router::start(devices, link) })
+    }
+
+    /// Changes the link in one direction.
+    pub(crate) fn set_link(&self, from: &Host, to: &Host, link: Link) {
+        self.router.set_link(from.ip, to.ip, link);
+    }
+
+    /// Returns the addresses of the brokers on all hosts, as a list for `--join` or for a client.
+    pub(crate) fn bootstrap(&self) -> String {
+        let addresses = self.hosts.iter().map(|host| host.address(BROKER_PORT));
+        addresses.collect::<Vec<_>>().join(",")
+    }
+
+    /// Starts a node on each host with the same `--join` list, and waits until all are in sync.
+    pub(crate) fn start_cluster(
+        &self,
+        program: &str,
+        directories: &[PathBuf],
+        arguments: &[&str],
+    ) -> Vec<Broker> {
+        let bootstrap = self.bootstrap();
+        let arguments = [&["--join", &bootstrap], arguments].concat();
+
+        // A new node waits for the others before it serves.
+        let brokers: Vec<Broker> = std::thread::scope(|scope| {
+            let starts: Vec<_> = std::iter::zip(&self.hosts, directories)
+                .map(|(host, dir)| scope.spawn(|| host.start_broker(program, dir, &arguments)))
+                .collect();
+            starts.into_iter().map(|start| start.join().unwrap()).collect()
+        });
+
+        for broker in &brokers {
+            wait_until("the node is in sync", || {
+                admin_get(&broker.admin(), "/insync").starts_with("HTTP/1.1 200")
+            });
+        }
+        brokers
+    }
+}
+
+pub(crate) struct Host {
+    pub(crate) ip: Ipv4Addr,
+    /// Each kind of namespace, and the file that keeps it alive.
+    namespaces: [(&'static str, File); 2],
+}
+
+impl Host {
+    /// Moves this thread to the new host `host<number>`, and returns it with its network device.
+    fn enter(number: u8) -> (Self, Tun) {
+        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).unwrap();
+        std::fs::write("/proc/sys/kernel/hostname", format!("host{number}")).unwrap();
+        let namespaces = ["net", "uts"]
+            .map(|kind| (kind, File::open(format!("/proc/thread-self/ns/{kind}")).unwrap()));
+
+        // RFC 5737 reserves this range for examples.
+        let ip = Ipv4Addr::new(192, 0, 2, number);
+        let device = Tun::new().unwrap();
+        for arguments in [
+            "link set lo up",
+            &format!("link set tun0 mtu {MTU} txqueuelen 10000 up"),
+            &format!("address add {ip}/24 dev tun0"),
+        ] {
+            run(Command::new("ip").args(arguments.split(' ')));
+        }
+        (Self { ip, namespaces }, device)
+    }
+
+    /// Returns a command that runs `program` on this host.
+    pub(crate) fn command(&self, program: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        for (kind, file) in &self.namespaces {
+            command.arg(format!("--{kind}=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+        }
+        command.arg(program);
+        command
+    }
+
+    /// Starts a broker on the standard ports of this host.
+    pub(crate) fn start_broker(&self, program: &str, dir: &Path, arguments: &[&str]) -> Broker {
+        let admin = self.address(ADMIN_PORT);
+        let arguments = [&["--admin", &admin], arguments].concat();
+        Broker::try_start(self.command(program), &self.address(BROKER_PORT), dir, &arguments)
+            .expect("the broker starts")
+    }
+
+    fn address(&self, port: u16) -> String {
+        SocketAddr::from((self.ip, port)).to_string()
+    }
+}

@@ -7,6 +7,8 @@
 //! ─▶ truncate, rewrite indexes ─▶ Ready
 //! ```
 //!
+//! `recovery/decision.rs` has the rules as tables, and `Stage` in `recovery/state.rs` the phases.
+//!
 //! - The scan starts at the last index entry before the recovery point, or before the newest
 //!   producer state if that is older. It does not read the whole log.
 //! - At or above the recovery point, the first incomplete or invalid batch ends the log. The file
@@ -25,6 +27,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod damage;
+mod decision;
 pub(crate) mod finish;
 mod leftovers;
 pub(crate) mod listing;
@@ -54,7 +57,9 @@ use crate::log::epochs::StoredEpochs;
 use crate::log::offsets::Offsets;
 use crate::log::recovery::changes::{change_since, has_swap};
 use crate::log::recovery::leftovers::remove_leftovers;
-use crate::log::recovery::state::{Failure, Opening, Previous, Progress, Recovery, Step};
+use crate::log::recovery::state::{
+    Contents, Failure, Opening, Previous, Progress, Recovery, Stage, Step,
+};
 use crate::log::retention::start_marker::{StartMarker, start_markers};
 use crate::log::roll::tip::Tip;
 use crate::log::sync::pass::SyncPass;
@@ -63,7 +68,7 @@ use crate::log::{Log, Phase};
 use crate::producer_state::ProducerState;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
-use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, file_name, log_name};
+use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, file_name, log_name};
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
 pub use crate::log::recovery::report::DirectoryChange;
@@ -98,9 +103,7 @@ impl Log {
                 .checkpoint
                 .as_ref()
                 .is_some_and(|checkpoint| !checkpoint.segments.is_empty());
-        let is_tiered = self.spec.config.tier.is_some();
-        let recovery =
-            Recovery { previous, is_tiered, ..Recovery::new(opening, self.appender.contract()) };
+        let recovery = Recovery::new(self, opening, previous);
         self.phase = Phase::Opening(Box::new(recovery));
 
         if has_clean_checkpoint {
@@ -267,7 +270,7 @@ impl Log {
             self.report_exhausted("opening the log", error);
             recovery.restart_later();
         }
-        if recovery.is_exhausted {
+        if recovery.is_abandoned() {
             self.phase = Phase::Opening(recovery);
             return;
         }
@@ -283,6 +286,7 @@ impl Log {
         }
 
         let result = recovery.on_step_completed(self, now, step, outcome, ops);
+        let result = result.map(|stage| recovery.stage = stage);
         self.phase = Phase::Opening(recovery);
         if let Err(failure) = result {
             self.fail(failure.describe(&self.spec.dir));
@@ -304,21 +308,17 @@ impl Log {
     /// once nothing is in flight. Returns whether the recovery is paused.
     fn pause_recovery(&mut self, now: Now) -> bool {
         let Phase::Opening(recovery) = &mut self.phase else { return false };
-        if recovery.is_exhausted && recovery.retry_at.is_none() && self.in_flight_ops.is_empty() {
-            recovery.retry_at = Some(now.mono.plus_ms(SPACE_RETRY_MS));
-            recovery.file = None;
-            recovery.scanner = None;
-            recovery.swap = None;
-            recovery.replay = None;
+        if matches!(recovery.stage, Stage::Draining) && self.in_flight_ops.is_empty() {
+            recovery.stage = Stage::Paused(now.mono.plus_ms(SPACE_RETRY_MS));
             self.segments.clear();
         }
-        recovery.is_exhausted
+        recovery.is_abandoned()
     }
 
     /// Restarts a paused recovery once its retry time has passed.
     pub(super) fn maybe_recover_again<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let Phase::Opening(recovery) = &mut self.phase else { return };
-        if recovery.retry_at.is_none_or(|retry_at| now.mono < retry_at) {
+        if recovery.retry_at().is_none_or(|retry_at| now.mono < retry_at) {
             return;
         }
 
@@ -377,26 +377,48 @@ impl Recovery {
         outcome: Outcome,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        match step {
+        match (self.take_stage(), step) {
+            (stage, Step::Ended) => outcome.done().map(|()| stage).map_err(Failure::Io),
             // The checkpoint was not usable, so recovery needs the details of all files.
-            Step::QuickListed => {
+            (stage @ Stage::Listing(_), Step::QuickListed) => {
                 log.list_directory(ops);
-                Ok(())
+                Ok(stage)
             }
-            Step::Listed => self.on_listed(log, now, outcome.listed(), ops),
-            Step::Replay => self.on_replay(log, outcome, ops).map_err(Failure::Replay),
-            Step::Epochs => self.on_epochs_read(log, outcome.read(), ops),
-            Step::Snapshot => self.on_snapshot_read(log, outcome.read(), ops),
-            Step::OffsetIndex => self.on_offset_index(log, outcome.read(), ops),
-            Step::TimeIndex => self.on_time_index(log, outcome.read(), ops),
-            Step::File => self.on_file_opened(log, outcome.opened(), ops),
-            Step::Bytes => self.on_bytes(log, outcome.read(), ops),
-            Step::Rewritten => self.on_rewritten(log, outcome.done(), ops),
-            Step::SwapFile => self.on_swap_opened(log, outcome.opened(), ops),
-            Step::SwapBytes => self.on_swap_bytes(log, outcome.read(), ops),
-            Step::SwapTxnIndex(base) => self.on_swap_txn_index(log, base, outcome.read(), ops),
-            Step::Rebased => self.on_rebase_step(outcome.done()),
-            Step::Ended => outcome.done().map_err(Failure::Io),
+            (Stage::Listing(prepared), Step::Listed) => {
+                self.on_listed(log, prepared, now, outcome.listed(), ops)
+            }
+            (Stage::Replaying(prepared, replay), Step::Replay) => {
+                self.on_replay(log, prepared, replay, outcome, ops).map_err(Failure::Replay)
+            }
+            (Stage::Swapping(prepared, mut swap), Step::Swap(step)) => {
+                swap.on_step_completed(log, step, outcome, ops)?;
+                Ok(Stage::Swapping(prepared, swap))
+            }
+            (Stage::Changing(prepared), Step::Rebased) => rebase::on_step(prepared, outcome.done()),
+            (Stage::Loading(contents), Step::Epochs) => {
+                self.on_epochs_read(log, contents, outcome.read(), ops)
+            }
+            (Stage::Loading(contents), Step::Snapshot) => {
+                self.on_snapshot_read(log, contents, outcome.read(), ops)
+            }
+            // An index that cannot be read is rebuilt by the scan.
+            (Stage::Seeking(contents, mut first), Step::OffsetIndex) => {
+                first.offset_index = outcome.read().unwrap_or_default();
+                first.read_index(log, Step::TimeIndex, TIME_INDEX_SUFFIX, ops);
+                Ok(Stage::Seeking(contents, first))
+            }
+            (Stage::Seeking(contents, mut first), Step::TimeIndex) => {
+                first.time_index = outcome.read().unwrap_or_default();
+                Ok(self.on_indexes_read(log, contents, first, ops))
+            }
+            (Stage::Scanning(scan), Step::File) => {
+                self.on_file_opened(log, scan, outcome.opened(), ops)
+            }
+            (Stage::Scanning(scan), Step::Bytes) => self.on_bytes(log, scan, outcome.read(), ops),
+            (Stage::Scanning(scan), Step::Rewritten) => {
+                self.on_rewritten(log, scan, outcome.done(), ops)
+            }
+            (_, step) => unreachable!("a stage ended before its step {step:?}"),
         }
     }
 
@@ -404,13 +426,14 @@ impl Recovery {
     fn on_epochs_read<M>(
         &mut self,
         log: &mut Log,
+        mut contents: Box<Contents>,
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         // An invalid epoch file is rebuilt from the scanned batches and the checkpoint, if there is
         // one. A device error fails recovery instead, because the file may be readable later.
         let result = unless_device_failed(result)?;
-        self.epoch_file = match result {
+        contents.epoch_file = match result {
             Err(error) if error.kind == IoErrorKind::NotFound => None,
             result => Some(result.unwrap_or_default()),
         };
@@ -418,15 +441,15 @@ impl Recovery {
         // If the log is being reopened, the epochs in memory may be newer than the file.
         let keeps_epochs = self.opening.truncated_at.is_some() && log.epochs.latest().is_some();
         if !keeps_epochs {
-            self.load_epochs(log);
+            self.load_epochs(log, &contents);
         }
-        self.choose_producers(log, ops)
+        self.choose_producers(log, contents, ops)
     }
 
     /// Loads the leader epochs from their file and from the checkpoint.
-    fn load_epochs(&self, log: &mut Log) {
+    fn load_epochs(&self, log: &mut Log, contents: &Contents) {
         let checkpoint = self.opening.checkpoint.as_ref();
-        let Some(Ok(epochs)) = self.epoch_file.as_deref().map(read_epochs) else {
+        let Some(Ok(epochs)) = contents.epoch_file.as_deref().map(read_epochs) else {
             if let Some(checkpoint) = checkpoint {
                 log.epochs.restore_from_checkpoint(&checkpoint.epochs);
             }
@@ -450,23 +473,28 @@ impl Recovery {
     }
 
     /// Selects the newest usable producer state, from the checkpoint or a snapshot file.
-    fn choose_producers<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
-        let limit = self.producers_limit;
+    fn choose_producers<M>(
+        &mut self,
+        log: &mut Log,
+        mut contents: Box<Contents>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let limit = contents.producers_limit;
         log.producers = ProducerState::default();
         log.aborted = AbortedTxns::unloaded();
-        self.snapshots.retain(|offset| *offset <= limit);
-        let newest_file = self.snapshots.last().copied();
+        contents.snapshots.retain(|offset| *offset <= limit);
+        let newest_file = contents.snapshots.last().copied();
 
         // A snapshot newer than the checkpoint may be the only usable state, because the records
         // between the two may have been deleted.
         if let Some(checkpoint) = &self.opening.checkpoint
-            && let Some(offset) = self.checkpointed_producers()
+            && let Some(offset) = self.checkpointed_producers(&contents)
             && newest_file.is_none_or(|newest| offset >= newest)
             && let Ok(producers) = producer_snapshot::decode(&checkpoint.producers)
         {
             log.producers = producers;
-            self.producers_from = offset;
-            return self.begin_scan(log, ops);
+            contents.producers_from = offset;
+            return self.begin_scan(log, contents, ops);
         }
 
         if let Some(offset) = newest_file {
@@ -476,7 +504,7 @@ impl Recovery {
                 path,
                 length_max: SMALL_FILE_BYTES_MAX,
             });
-            return Ok(());
+            return Ok(Stage::Loading(contents));
         }
 
         // No stored state exists. After a clean shutdown none is assumed to be needed. Otherwise it
@@ -484,19 +512,19 @@ impl Recovery {
         let segment =
             if self.opening.is_clean { log.segments.last() } else { log.segments.first() };
         let base = segment.map_or(Offset(0), |segment| segment.base_offset);
-        self.producers_from = base.min(limit);
-        self.salvage_producers(log, ops);
-        self.begin_scan(log, ops)
+        contents.producers_from = base.min(limit);
+        self.salvage_producers(log, &contents, ops);
+        self.begin_scan(log, contents, ops)
     }
 
     /// Derives the producer state at the first segment's base offset, which has no snapshot, from
     /// the state before the log was truncated. The result is stored as that snapshot, because the
     /// earlier records are deleted and the later snapshots are about to be removed.
-    fn salvage_producers<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+    fn salvage_producers<M>(&self, log: &mut Log, contents: &Contents, ops: &mut Vec<Op<M>>) {
         let first = log.segments[0].base_offset;
         // The limit is the log's new end. A log that now ends below its start no longer continues
         // the earlier batches, so its producers are forgotten.
-        let end_reaches_start = first.max(log.offsets.log_start()) <= self.producers_limit;
+        let end_reaches_start = first.max(log.offsets.log_start()) <= contents.producers_limit;
         log.producers = match &self.previous.producers {
             Some(later) if end_reaches_start => later.before(first),
             Some(_) | None => ProducerState::default(),
@@ -514,22 +542,23 @@ impl Recovery {
     fn on_snapshot_read<M>(
         &mut self,
         log: &mut Log,
+        mut contents: Box<Contents>,
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         // A device error must not delete a snapshot that may be readable later.
         let result = unless_device_failed(result)?;
-        let offset = self.snapshots.pop().unwrap_or_default();
+        let offset = contents.snapshots.pop().unwrap_or_default();
 
         let decoded = result.ok().and_then(|bytes| producer_snapshot::decode(&bytes).ok());
         let Some(producers) = decoded else {
             log.remove_quietly(log.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX)), ops);
-            return self.choose_producers(log, ops);
+            return self.choose_producers(log, contents, ops);
         };
 
         log.producers = producers;
-        self.producers_from = offset;
-        self.begin_scan(log, ops)
+        contents.producers_from = offset;
+        self.begin_scan(log, contents, ops)
     }
 }
 

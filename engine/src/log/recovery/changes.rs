@@ -15,6 +15,7 @@ use millrace_io::DirEntry;
 
 use crate::Offset;
 use crate::checkpoint::PartitionCheckpoint;
+use crate::log::recovery::decision::Shutdown;
 use crate::log::recovery::report::{DirectoryChange, SegmentChange};
 use crate::log::recovery::state::Recovery;
 use crate::segment::{LOG_SUFFIX, SWAP_SUFFIX, parse_file_name};
@@ -62,17 +63,15 @@ impl Recovery {
     pub(super) fn on_changed(&mut self, change: DirectoryChange, entries: &[DirEntry]) {
         self.report.change = Some(change);
         self.opening.is_clean = false;
-        // The shutdown was clean, so the page cache holds no data that the disk lacks.
-        self.rewrites = false;
 
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let last = checkpoint.segments.last().map(|last| (Offset(last.base_offset), last.bytes));
         // The checkpoint's end offset is still valid if the last segment is unchanged.
-        if logs(entries).next_back() == last {
-            self.recovery_point = Offset(checkpoint.written);
+        self.evidence.shutdown = if logs(entries).next_back() == last {
+            Shutdown::OlderSegmentsChanged
         } else {
-            self.forget_end(entries);
-        }
+            Shutdown::EndChanged(self.forget_end(entries))
+        };
         self.forget_start(entries);
     }
 
@@ -83,7 +82,7 @@ impl Recovery {
         let Some(checkpoint) = &self.opening.checkpoint else { return };
         let Some(last) = checkpoint.segments.last().filter(|last| last.bytes > 0) else { return };
         // Unsynced bytes are guaranteed only within one boot, and only if no fsync may have failed.
-        let expected_bytes = if self.opening.is_same_boot && !self.is_sync_pending {
+        let expected_bytes = if self.opening.is_same_boot && !self.evidence.is_sync_pending {
             last.bytes
         } else if checkpoint.recovery_point > last.base_offset {
             last.synced_bytes
@@ -108,20 +107,18 @@ impl Recovery {
         }
         self.report.change = Some(change);
 
-        self.forget_end(entries);
+        self.evidence.shortened_to = Some(self.forget_end(entries));
         self.forget_start(entries);
     }
 
-    /// Discards the checkpoint's view of the log's end. Only the last segment is scanned, because a
-    /// copy may have been taken during a write.
-    fn forget_end(&mut self, entries: &[DirEntry]) {
-        let last = logs(entries).rfind(|(_, length)| *length > 0);
-        self.recovery_point = last.map_or(Offset(0), |(base, _)| base);
-        self.durable = Offset(0);
+    /// Discards the checkpoint's view of the log's end. Returns the last segment with data, which
+    /// must be scanned because a copy may have been taken during a write.
+    fn forget_end(&mut self, entries: &[DirEntry]) -> Offset {
         if let Some(checkpoint) = &mut self.opening.checkpoint {
             // This marks the checkpoint's producer state as unusable.
             checkpoint.producers_offset = -1;
         }
+        logs(entries).rfind(|(_, length)| *length > 0).map_or(Offset(0), |(base, _)| base)
     }
 
     /// Discards a log start offset that retention set, because an older segment may have been

@@ -10,30 +10,34 @@ use crate::index::{offset_entries_before, valid_offset_bytes};
 use crate::leader_epoch::LeaderEpochs;
 use crate::log::recovery::lost::create_empty_file;
 use crate::log::recovery::report::TailTruncated;
-use crate::log::recovery::scan::{Scanner, TruncationReason};
-use crate::log::recovery::state::{Progress, Recovery, Step};
+use crate::log::recovery::scan::TruncationReason;
+use crate::log::recovery::state::{
+    Contents, Finish, FirstSegment, Progress, Recovery, Scan, Stage, Step,
+};
 use crate::log::sync::BACKGROUND_SYNC_MS;
 use crate::log::txn_index::AbortedTxns;
 use crate::log::{Log, Phase};
 use crate::segment::{LOG_SUFFIX, LazyFile, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, Segment, file_name};
 
-impl Recovery {
+impl Scan {
     /// Returns the end offset of the last indexed batch in the segment being scanned.
     fn indexed_end(&self, base: Offset) -> Offset {
         // Only the index of the first scanned segment was read.
-        if self.index != self.first_scanned {
+        if self.index != self.first.index {
             return base;
         }
 
-        let valid_bytes =
-            valid_offset_bytes(&self.offset_index, self.file_length(base).unwrap_or(0));
-        let (_, last) = offset_entries_before(&self.offset_index[..valid_bytes], u32::MAX);
+        let valid_bytes = valid_offset_bytes(
+            &self.first.offset_index,
+            self.contents.file_length(base).unwrap_or(0),
+        );
+        let (_, last) = offset_entries_before(&self.first.offset_index[..valid_bytes], u32::MAX);
         last.map_or(base, |last| base.plus(i64::from(last.relative) + 1))
     }
 
     /// Truncates the data after the last batch of a sealed segment. The next segment starts exactly
     /// at that batch's end, so the data is from a failed write whose truncation a power loss undid.
-    pub(super) fn trim_sealed<M>(&mut self, log: &mut Log, position: u64, ops: &mut Vec<Op<M>>) {
+    pub(super) fn trim_sealed<M>(&self, log: &mut Log, position: u64, ops: &mut Vec<Op<M>>) {
         log.segments[self.index].is_truncated = true;
         if let Some(file) = self.file.clone() {
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Truncate {
@@ -43,18 +47,36 @@ impl Recovery {
             });
         }
     }
+}
 
-    /// Truncates the segment being scanned at `position` and deletes all later segments.
+impl Contents {
+    /// Removes the producer snapshots beyond the log end offset, and records the newest one between
+    /// two base offsets, which the next snapshot replaces.
+    pub(super) fn drop_stale_files<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        for offset in &self.all_snapshots {
+            if *offset > log.offsets.log_end() {
+                let path = log.spec.dir.join(file_name(*offset, SNAPSHOT_SUFFIX));
+                log.remove_durably(path, ops);
+            } else if !log.segments.has(*offset) {
+                log.snapshots.restore_loose(*offset);
+            }
+        }
+    }
+}
+
+impl Recovery {
+    /// Truncates the segment being scanned at `position`, deletes all later ones and ends the scan.
     pub(super) fn truncate_tail<M>(
         &mut self,
         log: &mut Log,
+        mut scan: Scan,
         position: u64,
         reason: TruncationReason,
         ops: &mut Vec<Op<M>>,
-    ) {
-        let dropped = log.segments.remove(self.index + 1..);
-        let segment = &mut log.segments[self.index];
-        let file_bytes = self.file_length(segment.base_offset).unwrap_or(0);
+    ) -> Progress {
+        let dropped = log.segments.remove(scan.index + 1..);
+        let segment = &mut log.segments[scan.index];
+        let file_bytes = scan.contents.file_length(segment.base_offset).unwrap_or(0);
         let dropped_bytes: u64 = dropped.iter().map(|segment| segment.bytes).sum();
         let bytes = file_bytes.saturating_sub(position) + dropped_bytes;
 
@@ -63,13 +85,13 @@ impl Recovery {
         let last = dropped.iter().rfind(|segment| segment.bytes > 0);
         let former_end = last
             .map_or(Offset(0), |last| last.base_offset)
-            .max(self.scanner.as_ref().map_or(Offset(0), Scanner::torn_end))
-            .max(self.indexed_end(segment.base_offset));
+            .max(scan.scanner.torn_end())
+            .max(scan.indexed_end(segment.base_offset));
         let records = u64::try_from(former_end.0 - log.offsets.written().0).unwrap_or(0);
         self.report.truncation =
             Some(TailTruncated { segment: segment.base_offset, position, bytes, records, reason });
 
-        if let Some(file) = self.file.take() {
+        if let Some(file) = scan.file.take() {
             segment.file = LazyFile::Open(file.clone());
             segment.is_truncated = true;
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Truncate {
@@ -79,6 +101,7 @@ impl Recovery {
             });
         }
         self.delete_segments(log, dropped, ops);
+        self.end_scan(log, scan, ops)
     }
 
     /// Removes the files of segments that are no longer part of the log.
@@ -93,16 +116,23 @@ impl Recovery {
     }
 
     /// Finishes the scan once the end of the log is known.
-    pub(super) fn end_scan<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
-        if self.producers_from > log.offsets.written() {
+    pub(super) fn end_scan<M>(
+        &mut self,
+        log: &mut Log,
+        scan: Scan,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        let Scan { mut contents, mut first, .. } = scan;
+        if contents.producers_from > log.offsets.written() {
             // The producer state covers batches that were lost, so retry with an older state.
-            self.producers_limit = log.offsets.written();
+            contents.producers_limit = log.offsets.written();
             self.previous.producers = Some(std::mem::take(&mut log.producers));
             log.segments.close_files();
-            return self.choose_producers(log, ops);
+            return self.choose_producers(log, contents, ops);
         }
 
-        if log.offsets.written().max(log.offsets.log_start()) < self.recovery_point {
+        if log.offsets.written().max(log.offsets.log_start()) < self.evidence.plan().recovery_point
+        {
             self.report.missing_from = Some(log.offsets.written());
         }
 
@@ -110,20 +140,22 @@ impl Recovery {
         let log_start = log.offsets.log_start();
         let is_truncated_below_segments =
             self.opening.truncated_at == Some(log_start) && log_start < log.segments[0].base_offset;
-        if log_start > log.offsets.written() || is_truncated_below_segments {
+        let lacks_segment_file = log_start > log.offsets.written() || is_truncated_below_segments;
+        if lacks_segment_file {
             self.restart_at_log_start(log, ops);
+            first.index = 0;
         }
         log.offsets.discard_unwritten();
 
-        self.apply_inventory(log, ops);
+        self.apply_inventory(log, &contents, ops);
         let has_aborts = log.segments.iter().any(|segment| segment.abort_count > 0);
-        log.aborted.end_recovery(self.has_txn_indexes || has_aborts, self.opening.is_clean);
+        log.aborted.end_recovery(contents.has_txn_indexes || has_aborts, self.opening.is_clean);
 
-        log.epochs.end_recovery(log.offsets.log_end(), self.epoch_file.as_ref());
+        log.epochs.end_recovery(log.offsets.log_end(), contents.epoch_file.as_ref());
 
         self.restore_offsets(log);
-        self.drop_stale_files(log, ops);
-        self.store_indexes(log, ops);
+        contents.drop_stale_files(log, ops);
+        self.store_indexes(log, &first, ops);
         if !self.opening.is_clean {
             // A crashed process may have preallocated blocks, which are freed when the log is idle.
             let active = log.segments.active_mut();
@@ -132,16 +164,19 @@ impl Recovery {
             active.reservation.revoke_guarantee();
         }
 
-        if !self.has_metadata {
+        if !contents.has_metadata {
             log.write_partition_metadata(ops);
         }
         // A missing file with at most one epoch is written by the next append or when the log is
         // idle.
-        if self.epoch_file.is_some() || log.epochs.entries().len() > 1 {
+        if contents.epoch_file.is_some() || log.epochs.entries().len() > 1 {
             log.maybe_write_epochs(ops);
         }
-        self.is_finishing = true;
-        Ok(())
+        Ok(Stage::Finishing(Finish {
+            first_scanned: first.index,
+            lacks_segment_file,
+            is_directory_synced: false,
+        }))
     }
 
     /// Derives the other offsets from the end of the log.
@@ -152,24 +187,28 @@ impl Recovery {
         }
 
         let high_watermark = self.opening.high_watermark.max(local_start);
-        let durable = if self.opening.is_clean { log.offsets.log_end() } else { self.durable };
+        let durable = if self.opening.is_clean {
+            log.offsets.log_end()
+        } else {
+            self.evidence.plan().durable
+        };
         log.offsets.end_recovery(high_watermark, durable);
     }
 
     /// Writes the indexes of the scanned segments, and marks the segments that need a sync.
-    fn store_indexes<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
-        if !self.is_sync_pending {
+    fn store_indexes<M>(&self, log: &mut Log, first: &FirstSegment, ops: &mut Vec<Op<M>>) {
+        if !self.evidence.is_sync_pending {
             // An index that needs no truncation needs no sync either.
-            let first = &mut log.segments[self.first_scanned];
-            first.offset_index.keep_stored(&self.offset_index);
-            first.time_index.keep_stored(&self.time_index);
+            let segment = &mut log.segments[first.index];
+            segment.offset_index.keep_stored(&first.offset_index);
+            segment.time_index.keep_stored(&first.time_index);
         }
 
         for index in 0..log.segments.len() {
             if log.segment_end(index) > log.offsets.durable() {
                 log.segments[index].synced_bytes = 0;
             }
-            if index >= self.first_scanned {
+            if index >= first.index {
                 log.truncate_indexes(log.segments[index].base_offset, ops);
             }
         }
@@ -189,21 +228,6 @@ impl Recovery {
             log.epochs.restore(LeaderEpochs::new());
         }
         log.aborted = AbortedTxns::unloaded();
-        self.first_scanned = 0;
-        self.lacks_segment_file = true;
-    }
-
-    /// Removes the producer snapshots beyond the log end offset, and records the newest one between
-    /// two base offsets, which the next snapshot replaces.
-    pub(super) fn drop_stale_files<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
-        for offset in &self.all_snapshots {
-            if *offset > log.offsets.log_end() {
-                let path = log.spec.dir.join(file_name(*offset, SNAPSHOT_SUFFIX));
-                log.remove_durably(path, ops);
-            } else if !log.segments.has(*offset) {
-                log.snapshots.restore_loose(*offset);
-            }
-        }
     }
 
     /// Returns the synced length of the active segment, if the log can wait for its next regular
@@ -211,12 +235,12 @@ impl Recovery {
     ///
     /// A log that recovery has changed cannot wait. Neither can a compacted one, which may be a
     /// coordinator's log with a record whose demanded sync the crash prevented.
-    fn synced_if_intact(&self, log: &Log) -> Option<u64> {
+    fn synced_if_intact(&self, log: &Log, finish: Finish) -> Option<u64> {
         let config = &log.spec.config;
         let active = log.segments.active();
         let needs_prompt_sync =
-            self.is_directory_synced || self.is_sync_pending || active.is_truncated;
-        let is_intact = log.segments.is_active(self.first_scanned)
+            finish.is_directory_synced || self.evidence.is_sync_pending || active.is_truncated;
+        let is_intact = log.segments.is_active(finish.first_scanned)
             && log.offsets.durable() >= active.base_offset
             && !needs_prompt_sync;
         if log.offsets.durable() == log.offsets.written() {
@@ -246,29 +270,33 @@ impl Log {
             return;
         }
 
-        let Recovery { is_finishing, lists_again, .. } = **recovery;
-        let is_swapping = recovery.swap.is_some();
-        if is_finishing && !self.repair_txn_indexes(ops) {
+        if let Stage::Finishing(finish) = recovery.stage {
+            if self.repair_txn_indexes(ops) {
+                self.sync_and_open(finish, now, ops);
+            }
             return;
         }
 
-        if lists_again {
-            self.with_recovery(|_, recovery| recovery.lists_again = false);
-            self.list_directory(ops);
-        } else if is_swapping {
-            self.with_recovery(|log, recovery| recovery.continue_swap(log, ops));
-        } else if is_finishing {
-            self.sync_and_open(now, ops);
-        }
+        self.with_recovery(|log, recovery| {
+            if let Stage::Swapping(_, swap) = &mut recovery.stage
+                && swap.advance(log, ops)
+            {
+                return;
+            }
+            if let Stage::Swapping(prepared, _) | Stage::Changing(prepared) = recovery.stage {
+                recovery.stage = Stage::Listing(prepared);
+                log.list_directory(ops);
+            }
+        });
     }
 
     /// Starts the next sync that a recovered log needs, or opens the log if none is left.
-    fn sync_and_open<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+    fn sync_and_open<M>(&mut self, finish: Finish, now: Now, ops: &mut Vec<Op<M>>) {
         // Without this sync, a power loss could restore removed data after its offsets were reused.
         if self.sync.take_directory_dirty() {
             let path = self.spec.dir.clone();
             self.submit_recovery_op(Step::Ended, ops, |token| Op::SyncDir { token, path });
-            self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
+            self.update_finish(|finish| finish.is_directory_synced = true);
             return;
         }
 
@@ -279,20 +307,20 @@ impl Log {
 
         // Periodic checkpoints are not synced, so only the name of its segment preserves the offset
         // of an empty log. The file is created after the removal of the old segments is durable.
-        if recovery.lacks_segment_file && !self.directory.is_missing() {
-            self.with_recovery(|_, recovery| recovery.lacks_segment_file = false);
+        if finish.lacks_segment_file && !self.directory.is_missing() {
+            self.update_finish(|finish| finish.lacks_segment_file = false);
             let base = self.segments.active().base_offset;
             create_empty_file(self, base, LOG_SUFFIX, ops);
             return;
         }
 
         let report = recovery.report.clone();
-        let is_directory_synced = recovery.is_directory_synced;
-        let synced_bytes = recovery.synced_if_intact(self);
+        let is_directory_synced = finish.is_directory_synced;
+        let synced_bytes = recovery.synced_if_intact(self, finish);
 
         // If the contract requires fsync, records that a crashed process acknowledged are synced
         // before the log opens. Otherwise the high watermark would briefly move backwards.
-        let is_strict = recovery.is_sync_pending
+        let is_strict = recovery.evidence.is_sync_pending
             || !recovery.opening.tails.is_empty()
             || self.appender.contract() != Durability::PageCache;
         if is_strict && self.offsets.has_unsynced() {
@@ -330,7 +358,7 @@ impl Log {
         self.sync.request();
         self.maybe_sync(now, ops);
         if self.sync.is_running() {
-            self.with_recovery(|_, recovery| recovery.is_directory_synced = true);
+            self.update_finish(|finish| finish.is_directory_synced = true);
         }
         if !self.in_flight_ops.is_empty() {
             return true;
@@ -353,6 +381,15 @@ impl Log {
             self.write_snapshot(self.offsets.written(), ops);
         }
         self.delete_below_log_start(ops);
+    }
+
+    /// Records a step of the last stage, unless the attempt has been abandoned.
+    fn update_finish(&mut self, update: impl FnOnce(&mut Finish)) {
+        if let Phase::Opening(recovery) = &mut self.phase
+            && let Stage::Finishing(finish) = &mut recovery.stage
+        {
+            update(finish);
+        }
     }
 
     /// Runs a step with the recovery state temporarily taken out of the log.

@@ -8,9 +8,13 @@ use crate::in_flight::Pending;
 use crate::index::{OffsetIndex, TimeIndex};
 use crate::log::Log;
 use crate::log::offsets::Offsets;
+use crate::log::recovery::changes::logs;
+use crate::log::recovery::damage::inferred_sync_point;
 use crate::log::recovery::leftovers::remove_leftovers;
 use crate::log::recovery::removed::check_not_missing;
-use crate::log::recovery::state::{Failure, Progress, Recovery, Step};
+use crate::log::recovery::state::{
+    Contents, Failure, Finish, Prepared, Progress, Recovery, Stage, Step,
+};
 use crate::log::recovery::{INDEXED_FROM_BYTES, SMALL_FILE_BYTES_MAX};
 use crate::log::retention::start_marker::{StartMarker, start_markers};
 use crate::log::txn_index::{self, AbortedTxns};
@@ -26,6 +30,7 @@ impl Recovery {
     pub(super) fn on_listed<M>(
         &mut self,
         log: &mut Log,
+        mut prepared: Prepared,
         now: Now,
         result: Result<Vec<DirEntry>, IoError>,
         ops: &mut Vec<Op<M>>,
@@ -45,28 +50,30 @@ impl Recovery {
         }
 
         // Each of these steps changes the files, after which the directory is listed again.
-        if self.begin_replay(log, &entries, ops) || self.begin_swap(log, &entries, ops) {
-            return Ok(());
+        if self.begin_replay(log, &mut prepared, &entries, ops) {
+            return Ok(Stage::Replaying(prepared, None));
         }
-        if self.rebase(log, &entries, ops) {
-            return Ok(());
+        if let Some(swap) = self.begin_swap(log, &entries, ops) {
+            return Ok(Stage::Swapping(prepared, swap));
         }
-        check_not_missing(&self.opening, &entries)?;
-        if self.skip_removed_offsets(log, now, &entries, ops) {
-            return Ok(());
+        if self.rebase(log, &mut prepared, &entries, ops) {
+            return Ok(Stage::Changing(prepared));
         }
-        if self.mark_losses(log, &entries, ops) {
-            return Ok(());
+        check_not_missing(&self.opening, self.copies(log), &entries)?;
+        if self.skip_removed_offsets(log, now, &entries, ops)
+            || self.mark_losses(log, &entries, ops)
+        {
+            return Ok(Stage::Changing(prepared));
         }
 
         self.report.orphan_files += remove_leftovers(log, &entries, ops);
-        self.read_listing(log, &entries);
+        let contents = self.read_listing(log, &entries);
         self.apply_start_marker(log, &entries, ops);
-        self.drop_below_log_start(log, ops);
+        self.drop_below_log_start(log, &contents, ops);
         self.drop_empty_segments(log, ops);
         self.drop_orphan_indexes(log, &entries, ops);
         if log.segments.is_empty() {
-            return self.begin_empty(log, now, ops);
+            return Ok(self.begin_empty(log, &contents, now, ops));
         }
 
         let path = log.spec.dir.join(LEADER_EPOCH_FILE);
@@ -75,22 +82,14 @@ impl Recovery {
             path,
             length_max: SMALL_FILE_BYTES_MAX,
         });
-        Ok(())
+        Ok(Stage::Loading(Box::new(contents)))
     }
 
-    /// Derives the recovery point, the segments and the log start offset from the final listing.
-    fn read_listing(&mut self, log: &mut Log, entries: &[DirEntry]) {
-        self.snapshots.extend(snapshots(entries));
-        self.all_snapshots.clone_from(&self.snapshots);
-        self.has_metadata = entries.iter().any(|entry| entry.name == PARTITION_METADATA_FILE);
-        self.has_txn_indexes = entries.iter().any(txn_index::has_entries);
-
-        self.infer_point(entries);
-        if let Some(end) = self.opening.truncated_at {
-            self.recovery_point = self.recovery_point.min(end);
-        }
+    /// Completes the evidence from the final listing, and derives the segments and the log start.
+    fn read_listing(&mut self, log: &mut Log, entries: &[DirEntry]) -> Contents {
+        self.evidence.inferred = inferred_sync_point(entries);
         if entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
-            self.on_sync_pending();
+            self.evidence.is_sync_pending = true;
             log.sync_marker.on_present();
         }
         self.detect_shortened_log(entries);
@@ -101,6 +100,16 @@ impl Recovery {
             log_start = log_start.max(Offset(checkpoint.log_start));
         }
         log.offsets.restore_log_start(log_start);
+
+        Contents {
+            lengths: logs(entries).collect(),
+            snapshots: snapshots(entries).collect(),
+            all_snapshots: snapshots(entries).collect(),
+            producers_limit: self.opening.truncated_at.unwrap_or(Offset(i64::MAX)),
+            has_metadata: entries.iter().any(|entry| entry.name == PARTITION_METADATA_FILE),
+            has_txn_indexes: entries.iter().any(txn_index::has_entries),
+            ..Contents::default()
+        }
     }
 
     /// Raises the log start offset to the newest valid start marker, and removes all others.
@@ -122,9 +131,10 @@ impl Recovery {
     /// durable.
     ///
     /// Segments that are needed to rebuild the producer state are kept until the log is open.
-    fn drop_below_log_start<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
-        let producers_end = self.all_snapshots.iter().max().copied();
-        let producers_end = producers_end.max(self.checkpointed_producers()).unwrap_or_default();
+    fn drop_below_log_start<M>(&self, log: &mut Log, contents: &Contents, ops: &mut Vec<Op<M>>) {
+        let producers_end = contents.all_snapshots.iter().max().copied();
+        let producers_end =
+            producers_end.max(self.checkpointed_producers(contents)).unwrap_or_default();
         let limit = log.offsets.log_start().min(producers_end);
 
         let bases = log.segments.iter().map(|segment| segment.base_offset);
@@ -155,8 +165,8 @@ impl Recovery {
         let first_with_data = log.segments.iter().find(|segment| segment.bytes > 0);
         let has_bytes = first_with_data.is_some();
         let after_gap = first_with_data.or(log.segments.last());
-        let is_front_lost =
-            after_gap.is_some_and(|segment| segment.base_offset > self.recovery_point);
+        let is_front_lost = after_gap
+            .is_some_and(|segment| segment.base_offset > self.evidence.plan().recovery_point);
         let keeps_first = log.spec.config.cleanup_compact || is_front_lost;
 
         let mut dropped = Vec::new();
@@ -202,25 +212,31 @@ impl Recovery {
     }
 
     /// Starts an empty log at the checkpointed start offset, for a directory without segments.
-    fn begin_empty<M>(&mut self, log: &mut Log, now: Now, ops: &mut Vec<Op<M>>) -> Progress {
+    fn begin_empty<M>(
+        &self,
+        log: &mut Log,
+        contents: &Contents,
+        now: Now,
+        ops: &mut Vec<Op<M>>,
+    ) -> Stage {
         let start = log.offsets.log_start();
         log.segments = SegmentList::from(vec![Segment::empty(start, now.wall.0)]);
         log.offsets = Offsets::empty_at(start);
         // A power loss may have restored snapshots of offsets that will now be reused.
-        self.drop_stale_files(log, ops);
+        contents.drop_stale_files(log, ops);
 
-        self.lacks_segment_file = self.opening.truncated_at.is_some() && start > Offset(0);
         log.directory.mark_missing();
         log.aborted = AbortedTxns::none();
         let path = log.spec.dir.clone();
         let token = log.in_flight_ops.register(Pending::DirectoryCreated);
         ops.push(Op::MakeDir { token, path, is_new: false });
-        self.is_finishing = true;
-        Ok(())
+
+        let lacks_segment_file = self.opening.truncated_at.is_some() && start > Offset(0);
+        Stage::Finishing(Finish { lacks_segment_file, ..Finish::default() })
     }
 
     /// Returns the directory's segments in ascending order, with their state from the checkpoint.
-    fn listed_segments(&mut self, entries: &[DirEntry]) -> SegmentList {
+    fn listed_segments(&self, entries: &[DirEntry]) -> SegmentList {
         // An index file of 4 GiB or more counts as missing.
         let length_of = |base: Offset, suffix: &str| {
             let name = file_name(base, suffix);
@@ -253,7 +269,6 @@ impl Recovery {
                 segment.first_timestamp = checkpoint.first();
             }
 
-            self.lengths.push((base, entry.length));
             segments.push(segment);
         }
 

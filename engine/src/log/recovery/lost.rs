@@ -9,8 +9,9 @@ use millrace_io::{DirEntry, Op};
 
 use crate::inventory::{SegmentFiles, StartRule};
 use crate::log::Log;
+use crate::log::recovery::decision::{Missing, Remedy};
 use crate::log::recovery::scan::ScannedBatch;
-use crate::log::recovery::state::{OtherReplicas, Recovery, Step};
+use crate::log::recovery::state::{Contents, OtherReplicas, Recovery, Step};
 use crate::log::txn_index::AbortFinder;
 use crate::segment::{
     LOG_SUFFIX, LOST_SUFFIX, SYNC_PENDING_FILE, file_name, log_name, parse_file_name,
@@ -22,20 +23,20 @@ const DELETE_DELAY_MS_MIN: u64 = 60_000;
 
 impl Recovery {
     /// Counts a scanned abort marker that is too new for the inventory.
-    pub(super) fn count_abort(&mut self, batch: &ScannedBatch<'_>) {
+    pub(super) fn count_abort(&self, contents: &mut Contents, batch: &ScannedBatch<'_>) {
         let header = &batch.header;
         if !header.is_transactional() || header.base_offset < self.previous.inventory.end {
             return;
         }
 
-        let finder = self.abort_finder.get_or_insert_with(|| {
+        let finder = contents.abort_finder.get_or_insert_with(|| {
             let checkpoint = self.opening.checkpoint.as_ref();
             let producers = checkpoint
                 .and_then(|checkpoint| producer_snapshot::decode(&checkpoint.producers).ok());
             AbortFinder::after(&producers.unwrap_or_default())
         });
         let aborted = finder.add_batch(header, batch.bytes.unwrap_or_default());
-        self.recent_aborts.extend(aborted.map(|txn| txn.last_offset));
+        contents.recent_aborts.extend(aborted.map(|txn| txn.last_offset));
     }
 
     pub(super) fn is_lost(&self, base: Offset) -> bool {
@@ -60,11 +61,12 @@ impl Recovery {
 
         // The markers come first, because an empty file alone may be the result of compaction.
         for suffix in [LOST_SUFFIX, LOG_SUFFIX] {
+            let mut has_created = false;
             for loss in losses.iter().filter(|loss| files.length(loss.base, suffix).is_none()) {
                 create_empty_file(log, loss.base, suffix, ops);
-                self.lists_again = true;
+                has_created = true;
             }
-            if self.lists_again {
+            if has_created {
                 return true;
             }
         }
@@ -82,8 +84,8 @@ impl Recovery {
         entries: &[DirEntry],
         offsets: Range<Offset>,
     ) -> bool {
-        let is_unsynced =
-            log.appender.contract() == Durability::PageCache && offsets.end > self.durable;
+        let is_unsynced = log.appender.contract() == Durability::PageCache
+            && offsets.end > self.evidence.plan().durable;
         if !is_unsynced || !entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
             return false;
         }
@@ -125,32 +127,36 @@ impl Recovery {
     /// Handles missing data in a sealed segment that is newer than the checkpoint. Unless a reboot
     /// explains it, that is no torn tail, and the later segments may be the only copy of theirs.
     ///
-    /// Returns true if the segment at `base` is marked as lost and recovery starts again.
+    /// Returns true if the segment at `base` is marked as lost, so that recovery must start again.
     pub(super) fn mark_recent_loss<M>(
         &mut self,
         log: &mut Log,
+        index: usize,
         base: Offset,
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let is_loss = self.previous.inventory.has_all_writes
-            && !self.is_sync_pending
-            && self.opening.other_replicas != OtherReplicas::Complete
-            && !log.spec.config.is_mirrored
-            && log.segments.has_data_after(self.index)
+            && !self.evidence.is_sync_pending
+            && self.copies(log).remedy(Missing::RecentData) == Remedy::MarkLost
+            && log.segments.has_data_after(index)
             && self.previous.last_marked < Some(base);
 
         if is_loss {
             self.previous.last_marked = Some(base);
             create_empty_file(log, base, LOST_SUFFIX, ops);
-            self.restart_later();
         }
         is_loss
     }
 
     /// Gives the scanned segments what the inventory knows and their files do not show.
-    pub(super) fn apply_inventory<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+    pub(super) fn apply_inventory<M>(
+        &mut self,
+        log: &mut Log,
+        contents: &Contents,
+        ops: &mut Vec<Op<M>>,
+    ) {
         self.quarantine_losses(log, ops);
-        self.restore_abort_counts(log);
+        self.restore_abort_counts(log, contents);
         self.restore_modification_times(log);
     }
 
@@ -179,7 +185,7 @@ impl Recovery {
     }
 
     /// Sets the least number of entries that each segment's transaction index must have.
-    fn restore_abort_counts(&self, log: &mut Log) {
+    fn restore_abort_counts(&self, log: &mut Log, contents: &Contents) {
         for segment in &mut log.segments {
             let recorded = self.previous.inventory.segment(segment.base_offset);
             // A segment that has shrunk may have lost markers, so its old count does not apply.
@@ -187,7 +193,7 @@ impl Recovery {
             segment.abort_count = recorded.map_or(0, |recorded| recorded.abort_count);
         }
 
-        for marker in self.recent_aborts.range(log.segments[0].base_offset..) {
+        for marker in contents.recent_aborts.range(log.segments[0].base_offset..) {
             let index = log.segments.index_of(*marker);
             log.segments[index].abort_count += 1;
         }

@@ -10,14 +10,15 @@ use millrace_io::{DirEntry, IoError, IoErrorKind, Op};
 use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
 use crate::log::Log;
 use crate::log::recovery::changes::logs;
-use crate::log::recovery::state::{Failure, Recovery, Step};
+use crate::log::recovery::state::{Failure, Prepared, Progress, Recovery, Stage, Step};
 use crate::segment::{SNAPSHOT_SUFFIX, file_name, log_name, parse_file_name};
 
 impl Recovery {
     /// Starts the next step and returns true, if one is left. The directory is then listed again.
     pub(super) fn rebase<M>(
-        &mut self,
+        &self,
         log: &mut Log,
+        prepared: &mut Prepared,
         entries: &[DirEntry],
         ops: &mut Vec<Op<M>>,
     ) -> bool {
@@ -28,7 +29,7 @@ impl Recovery {
             (log_name(tier.offset), Bytes::new()),
         ];
 
-        if let Some((name, content)) = files.into_iter().nth(self.rebase_steps) {
+        if let Some((name, content)) = files.into_iter().nth(prepared.rebase_steps) {
             let path = log.spec.dir.join(name);
             log.submit_recovery_op(Step::Rebased, ops, |token| Op::WriteWhole {
                 token,
@@ -55,19 +56,16 @@ impl Recovery {
         }
 
         log.sync.mark_directory_dirty();
-        self.rebase_steps += 1;
-        self.lists_again = true;
+        prepared.rebase_steps += 1;
         true
     }
+}
 
-    /// Handles the result of a step. A full disk only delays the log.
-    pub(super) fn on_rebase_step(&mut self, result: Result<(), IoError>) -> Result<(), Failure> {
-        match result {
-            Err(error) if error.kind == IoErrorKind::NoSpace => {
-                self.restart_later();
-                Ok(())
-            }
-            result => result.map_err(Failure::Io),
-        }
+/// Handles the result of a step. A full disk only delays the log.
+pub(super) fn on_step(prepared: Prepared, result: Result<(), IoError>) -> Progress {
+    match result {
+        Ok(()) => Ok(Stage::Changing(prepared)),
+        Err(error) if error.kind == IoErrorKind::NoSpace => Ok(Stage::Draining),
+        Err(error) => Err(Failure::Io(error)),
     }
 }

@@ -1,12 +1,5 @@
 //! Opens a log whose last segments, or whose whole directory, were removed while the broker was
-//! down.
-//!
-//! | Missing files | Other replicas | Result |
-//! | --- | --- | --- |
-//! | anything | complete, or the object store | the log opens with what remains and fetches the rest |
-//! | the directory or all its files | lagging or none | not opened: a disk may be unmounted |
-//! | the last segments | lagging | the log opens with what remains |
-//! | the last segments | none | the log continues at its former end |
+//! down. `Copies::remedy` decides whether it continues at its former end.
 //!
 //! Consumers have committed the removed offsets, and would skip new records that got them again. So
 //! an empty batch, like those that compaction leaves, takes the place of the removed records.
@@ -20,17 +13,20 @@ use millrace_io::{DirEntry, Now, Op};
 use crate::builder::{BatchBuilder, BatchSpec};
 use crate::log::Log;
 use crate::log::recovery::changes::logs;
-use crate::log::recovery::state::{Failure, Opening, OtherReplicas, Progress, Recovery, Step};
+use crate::log::recovery::decision::{Copies, Missing, Remedy};
+use crate::log::recovery::state::{Failure, Opening, Recovery, Step};
 use crate::partition_metadata::PARTITION_METADATA_FILE;
 use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, log_name, parse_file_name};
 use crate::{LeaderEpoch, Offset};
 
 /// Refuses to treat the only complete copy of a partition as empty because its directory is.
-pub(super) fn check_not_missing(opening: &Opening, entries: &[DirEntry]) -> Progress {
+pub(super) fn check_not_missing(
+    opening: &Opening,
+    copies: Copies,
+    entries: &[DirEntry],
+) -> Result<(), Failure> {
     let end = opening.expected_end();
-    let is_needed = opening.other_replicas != OtherReplicas::Complete
-        && !opening.has_stored_copy
-        && end > Offset(0);
+    let is_needed = copies.remedy(Missing::Directory) == Remedy::Refuse && end > Offset(0);
     let has_files = logs(entries).next().is_some()
         || entries.iter().any(|entry| entry.name == PARTITION_METADATA_FILE);
     if is_needed && !has_files { Err(Failure::Missing { end }) } else { Ok(()) }
@@ -83,10 +79,7 @@ impl Recovery {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let is_done = self.report.skipped.is_some();
-        if is_done
-            || self.opening.has_stored_copy
-            || self.opening.other_replicas != OtherReplicas::None
-        {
+        if is_done || self.copies(log).remedy(Missing::LastSegments) != Remedy::SkipOffsets {
             return false;
         }
 
@@ -137,7 +130,6 @@ impl Recovery {
         }
 
         self.report.skipped = Some(removed);
-        self.lists_again = true;
         log.sync.mark_directory_dirty();
         true
     }

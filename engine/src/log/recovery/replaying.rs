@@ -4,7 +4,7 @@ use millrace_io::{DirEntry, IoError, Op, OpenMode};
 
 use crate::in_flight::Outcome;
 use crate::log::Log;
-use crate::log::recovery::state::{Recovery, Step};
+use crate::log::recovery::state::{Prepared, Recovery, Stage, Step};
 use crate::segment::{LOG_SUFFIX, log_name, parse_file_name};
 use crate::wal::replay::Replay;
 
@@ -14,12 +14,13 @@ impl Recovery {
     pub(super) fn begin_replay<M>(
         &mut self,
         log: &mut Log,
+        prepared: &mut Prepared,
         entries: &[DirEntry],
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let outcome = &mut self.report.replayed;
-        while let Some(tail) = self.opening.tails.get(self.tails_begun) {
-            self.tails_begun += 1;
+        while let Some(tail) = self.opening.tails.get(prepared.tails_begun) {
+            prepared.tails_begun += 1;
             let segment = tail.entries[0].target.segment;
             let names = entries.iter().filter_map(|entry| parse_file_name(&entry.name));
             let last =
@@ -38,10 +39,7 @@ impl Recovery {
         }
 
         self.opening.is_clean &= self.opening.tails.is_empty();
-        // Restored batches need a sync even if they were durable once.
-        if let Some(offset) = outcome.restored_from {
-            self.durable = self.durable.min(offset);
-        }
+        self.evidence.restored_from = outcome.restored_from;
         false
     }
 
@@ -49,17 +47,19 @@ impl Recovery {
     pub(super) fn on_replay<M>(
         &mut self,
         log: &mut Log,
+        prepared: Prepared,
+        mut replay: Option<Replay>,
         outcome: Outcome,
         ops: &mut Vec<Op<M>>,
-    ) -> Result<(), IoError> {
-        let request = match (&mut self.replay, outcome) {
+    ) -> Result<Stage, IoError> {
+        let request = match (&mut replay, outcome) {
             (None, opened) => {
-                let tail = self.opening.tails[self.tails_begun - 1].clone();
+                let tail = self.opening.tails[prepared.tails_begun - 1].clone();
                 let segment = tail.entries[0].target.segment;
                 // After a clean shutdown, the synced bytes may be those of another program.
                 let synced = if self.opening.is_clean { 0 } else { self.synced_bytes(segment) };
                 let (file, file_bytes) = opened.opened()?;
-                let replay = self.replay.insert(Replay::new(tail, file, file_bytes, synced));
+                let replay = replay.insert(Replay::new(tail, file, file_bytes, synced));
                 replay.next_chunk(&mut self.report.replayed)
             }
             (Some(replay), Outcome::Read(read)) => {
@@ -71,12 +71,11 @@ impl Recovery {
             }
         };
 
-        if let Some(request) = request {
-            log.submit_recovery_op(Step::Replay, ops, |token| request.into_op(token));
-        } else {
-            self.replay = None;
+        let Some(request) = request else {
             log.list_directory(ops);
-        }
-        Ok(())
+            return Ok(Stage::Listing(prepared));
+        };
+        log.submit_recovery_op(Step::Replay, ops, |token| request.into_op(token));
+        Ok(Stage::Replaying(prepared, replay))
     }
 }

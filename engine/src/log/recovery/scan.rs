@@ -182,6 +182,16 @@ impl Scanner {
         self.position == self.end
     }
 
+    /// Returns whether the header of an invalid batch was parsed.
+    pub(crate) const fn has_torn_header(&self) -> bool {
+        self.torn.is_some()
+    }
+
+    /// Returns whether a search has already started where the scan stopped.
+    pub(crate) fn is_searched(&self) -> bool {
+        self.truncation.is_some_and(|(position, _)| self.searched_from == Some(position))
+    }
+
     /// Returns the byte range that the scan needs next, or its result.
     pub(crate) fn want(&self) -> ScanStep {
         if let Some((position, reason)) = self.truncation {
@@ -196,35 +206,40 @@ impl Scanner {
         ScanStep::Read { position: self.position, length }
     }
 
-    /// Skips the batch whose CRC mismatch stopped the scan, if it ends at or below
-    /// `recovery_point`.
-    ///
-    /// Returns its position and header, or `None` if the scan did not stop for that reason.
-    pub(crate) fn skip_bad_batch(&mut self, recovery_point: Offset) -> Option<(u64, BatchHeader)> {
+    /// Returns the position and header of the batch whose CRC mismatch stopped the scan, if it ends
+    /// at or below `recovery_point`.
+    pub(crate) fn bad_batch(&self, recovery_point: Offset) -> Option<(u64, BatchHeader)> {
         let Some((_, TruncationReason::Crc)) = self.truncation else { return None };
         let (position, header) = *self.crc_mismatches.first()?;
-        let end = position + header.bytes_total() as u64;
-        if header.next_offset() > recovery_point.min(self.limit) || end > self.end {
-            return None;
-        }
+        let is_whole = position + header.bytes_total() as u64 <= self.end;
+        (is_whole && header.next_offset() <= recovery_point.min(self.limit))
+            .then_some((position, header))
+    }
+
+    /// Skips and returns the result of [`Self::bad_batch`].
+    pub(crate) fn skip_bad_batch(&mut self, recovery_point: Offset) -> Option<(u64, BatchHeader)> {
+        let (position, header) = self.bad_batch(recovery_point)?;
 
         self.crc_mismatches.clear();
         self.truncation = None;
         self.is_torn = false;
-        self.position = end;
+        self.position = position + header.bytes_total() as u64;
         self.next_offset = header.next_offset();
         self.expected = self.next_offset;
         Some((position, header))
     }
 
-    /// Handles a batch that is out of order because the previous batch has a corrupt base offset,
-    /// which no CRC covers. The scan resumes with the offset that was expected before that batch.
-    ///
-    /// Returns the position of the corrupt batch and the expected offset.
+    /// Detects a batch that is out of order because the previous batch has a corrupt base offset,
+    /// which no CRC covers. Returns the position of the corrupt batch and its expected offset.
+    pub(crate) fn offset_jump(&self) -> Option<(u64, Offset)> {
+        let Some((_, TruncationReason::Order)) = self.truncation else { return None };
+        self.jump.filter(|(_, expected)| self.out_of_order >= *expected)
+    }
+
+    /// Returns the result of [`Self::offset_jump`], and resumes the scan with the expected offset.
     pub(crate) fn undo_offset_jump(&mut self) -> Option<(u64, Offset)> {
-        let Some((position, TruncationReason::Order)) = self.truncation else { return None };
-        let (corrupt_position, expected) =
-            self.jump.filter(|(_, expected)| self.out_of_order >= *expected)?;
+        let (corrupt_position, expected) = self.offset_jump()?;
+        let (position, _) = self.truncation?;
 
         self.jump = None;
         self.truncation = None;
@@ -234,23 +249,14 @@ impl Scanner {
         Some((corrupt_position, expected))
     }
 
-    /// Starts a search for the next valid batch after the point where the scan stopped. Returns
-    /// false if that point was already searched or `scope` does not apply.
-    pub(crate) fn search(&mut self, scope: Scope) -> bool {
-        let Some((from, reason)) = self.truncation else { return false };
-        if self.searched_from.replace(from) == Some(from) {
-            return false;
-        }
+    /// Starts a search for the next valid batch after the point where the scan stopped.
+    pub(crate) fn search(&mut self, scope: Scope) {
+        let (from, reason) = self.truncation.expect("the scan has stopped");
+        self.searched_from = Some(from);
 
         let holes = if scope == Scope::All { None } else { Some(Holes::from(from)) };
         // A seemingly torn batch really ends where a running CRC, from 0, matches its stored one.
-        let crcs = match (scope, self.torn) {
-            (Scope::WholeBatch, Some(torn)) if reason == TruncationReason::Torn => {
-                Some((torn.crc, 0))
-            }
-            (Scope::WholeBatch, _) => return false,
-            (Scope::UntilHole | Scope::All, _) => None,
-        };
+        let crcs = self.torn.filter(|_| scope == Scope::WholeBatch).map(|torn| (torn.crc, 0));
 
         self.search = Some(Search { from, reason, holes, crcs });
         self.truncation = None;
@@ -259,7 +265,6 @@ impl Scanner {
         self.expected = self.next_offset;
         self.is_torn = false;
         self.crc_mismatches.clear();
-        true
     }
 
     /// Extends the scan to `end` because the file has grown.

@@ -10,6 +10,8 @@ use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::config::Durability;
 use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
+use crate::log::Log;
+use crate::log::recovery::decision::{Copies, Evidence, Shutdown};
 use crate::log::recovery::report::RecoveryReport;
 use crate::log::recovery::scan::Scanner;
 use crate::log::txn_index::AbortFinder;
@@ -168,58 +170,81 @@ pub(crate) enum Step {
     File,
     Bytes,
     Rewritten,
-    SwapFile,
-    SwapBytes,
-    SwapTxnIndex(Offset),
+    Swap(SwapStep),
     Rebased,
     /// A change to the files after which nothing has to be done.
     Ended,
 }
 
+/// The operation that the installation of `.swap` files is waiting for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SwapStep {
+    File,
+    Bytes,
+    TxnIndex(Offset),
+}
+
 /// The state of a recovery in progress.
 #[derive(Debug)]
-#[expect(clippy::struct_field_names, reason = "the recovery point is Kafka's term")]
 pub(crate) struct Recovery {
     pub(super) opening: Opening,
     pub(super) previous: Previous,
+    pub(super) evidence: Evidence,
     pub(super) report: RecoveryReport,
+    /// Whether the log start offset may lie below the first segment.
+    pub(super) is_tiered: bool,
+    pub(super) stage: Stage,
+}
+
+/// The phases of a recovery, in their order. A step takes the state and returns the next one.
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// The directory is being listed. Each of the next three stages leads back here.
+    Listing(Prepared),
+    /// A write-ahead log is being replayed. The replay exists once its segment is open.
+    Replaying(Prepared, Option<Replay>),
+    /// The `.swap` files of a compaction are being installed.
+    Swapping(Prepared, Box<Swap>),
+    /// Files are being created, replaced or removed.
+    Changing(Prepared),
+    /// The leader epochs and the producer state are being read.
+    Loading(Box<Contents>),
+    /// The indexes that locate the start of the scan are being read.
+    Seeking(Box<Contents>, FirstSegment),
+    Scanning(Box<Scan>),
+    /// Only writes and syncs remain.
+    Finishing(Finish),
+    /// The attempt was abandoned, and its operations are still in flight.
+    Draining,
+    /// The next attempt starts at this time.
+    Paused(Mono),
+}
+
+/// The progress of the changes that precede the final listing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Prepared {
+    /// The number of `opening.tails` whose replay has begun.
+    pub(super) tails_begun: usize,
+    /// The number of steps that `rebase.rs` has started.
+    pub(super) rebase_steps: usize,
+}
+
+/// What recovery has found in the directory. It is kept when the scan starts again.
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    /// Lengths of the `.log` files.
+    pub(super) lengths: Vec<(Offset, u64)>,
     /// Offsets of the snapshot files that may still be tried, ascending.
     pub(super) snapshots: Vec<Offset>,
     /// The offsets of all snapshot files.
     pub(super) all_snapshots: Vec<Offset>,
-    /// Lengths of the `.log` files.
-    pub(super) lengths: Vec<(Offset, u64)>,
     /// The offset up to which the producer state is loaded. The scan rebuilds the rest.
     pub(super) producers_from: Offset,
     /// The highest usable offset for producer state. It is lowered if the log turns out to end
     /// below the state that was loaded.
     pub(super) producers_limit: Offset,
-    /// The offset below which all data must exist, on disk or in this boot's page cache.
-    pub(super) recovery_point: Offset,
-    /// The offset below which all data was synced.
-    pub(super) durable: Offset,
-    /// Whether scanned data is rewritten, because its pages may be clean but not on disk.
-    pub(super) rewrites: bool,
-    /// Whether the `sync-pending` file shows an fsync of this boot that is not known to have
-    /// succeeded.
-    pub(super) is_sync_pending: bool,
-    /// The data that was read and is being rewritten.
-    pub(super) rewriting: Bytes,
-    /// The index of the first scanned segment. `index` is the current one.
-    pub(super) first_scanned: usize,
-    pub(super) index: usize,
-    /// The position at which the current segment's scan began.
-    pub(super) start: u64,
-    /// The content of the first scanned segment's index files.
-    pub(super) offset_index: Bytes,
-    pub(super) time_index: Bytes,
     /// The content of the leader epoch file, or `None` if the file does not exist.
     pub(super) epoch_file: Option<Bytes>,
-    /// The number of `opening.tails` whose replay has begun.
-    pub(super) tails_begun: usize,
-    pub(super) replay: Option<Replay>,
-    pub(super) file: Option<FileRef>,
-    pub(super) scanner: Option<Scanner>,
     /// Whether the directory has a `partition.metadata` file.
     pub(super) has_metadata: bool,
     /// Whether the directory has transaction indexes.
@@ -228,90 +253,101 @@ pub(crate) struct Recovery {
     pub(super) recent_aborts: BTreeSet<Offset>,
     /// Finds those markers during the scan.
     pub(super) abort_finder: Option<AbortFinder>,
-    /// Whether the scan has ended, so that only writes and syncs remain.
-    pub(super) is_finishing: bool,
+}
+
+impl Contents {
+    /// Returns the length that a segment's file had in the listing.
+    pub(super) fn file_length(&self, base: Offset) -> Option<u64> {
+        self.lengths.iter().find(|(other, _)| *other == base).map(|(_, length)| *length)
+    }
+}
+
+/// The first scanned segment, with the content of its index files.
+#[derive(Debug, Default)]
+pub(super) struct FirstSegment {
+    pub(super) index: usize,
+    pub(super) offset_index: Bytes,
+    pub(super) time_index: Bytes,
+}
+
+/// The scan of one segment.
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub(super) contents: Box<Contents>,
+    pub(super) first: FirstSegment,
+    /// The index of the segment.
+    pub(super) index: usize,
+    /// The position at which the scan began.
+    pub(super) start: u64,
+    pub(super) scanner: Scanner,
+    /// The segment's file, from its open until the log takes it.
+    pub(super) file: Option<FileRef>,
+    /// The data that was read and is being rewritten.
+    pub(super) rewriting: Bytes,
+}
+
+/// What remains to be done after the scan.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Finish {
+    /// The index of the first scanned segment.
+    pub(super) first_scanned: usize,
     /// Whether the log was emptied, and the file of its only segment has yet to be created.
     pub(super) lacks_segment_file: bool,
     /// Whether a directory sync has been started, which makes all its current entries durable.
     pub(super) is_directory_synced: bool,
-    /// The `.swap` files that must be installed before the scan.
-    pub(super) swap: Option<Box<Swap>>,
-    /// Whether files are being replaced, so that the directory must be listed again.
-    pub(super) lists_again: bool,
-    /// The number of steps that `rebase.rs` has started.
-    pub(super) rebase_steps: usize,
-    /// Whether the log start offset may lie below the first segment.
-    pub(super) is_tiered: bool,
-    /// Whether file descriptors or memory ran out, so that in-flight operations are draining.
-    pub(super) is_exhausted: bool,
-    /// When recovery restarts. It is set once those operations have completed.
-    pub(super) retry_at: Option<Mono>,
 }
 
 impl Recovery {
-    pub(crate) fn new(opening: Opening, contract: Durability) -> Self {
+    pub(crate) fn new(log: &Log, opening: Opening, previous: Previous) -> Self {
         let checkpoint = opening.checkpoint.as_ref();
-        // Within one boot, the page cache still has the data that was written but not synced.
-        let is_cached = opening.is_same_boot && contract == Durability::PageCache;
-        let written = match checkpoint {
-            Some(checkpoint) if is_cached => checkpoint.written,
-            Some(_) | None => 0,
+        let synced = Offset(checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point));
+        let evidence = Evidence {
+            shutdown: if opening.is_clean { Shutdown::Clean } else { Shutdown::Crash },
+            requires_sync: log.appender.contract() != Durability::PageCache,
+            is_cached: opening.is_same_boot,
+            is_sync_pending: false,
+            synced: synced.max(opening.recovery_point),
+            written: Offset(checkpoint.map_or(0, |checkpoint| checkpoint.written)),
+            inferred: Offset(0),
+            restored_from: None,
+            truncated_at: opening.truncated_at,
+            shortened_to: None,
         };
-        let synced = checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
-        let durable = opening.recovery_point.max(Offset(synced));
-        let recovery_point = durable.max(Offset(written));
-        // Even a checkpoint from another boot may have been followed by a process on this one.
-        let rewrites = contract != Durability::PageCache && !opening.is_clean;
 
         Self {
-            previous: Previous::default(),
-            report: RecoveryReport::default(),
-            snapshots: Vec::new(),
-            all_snapshots: Vec::new(),
-            lengths: Vec::new(),
-            producers_from: Offset(0),
-            producers_limit: opening.truncated_at.unwrap_or(Offset(i64::MAX)),
-            recovery_point,
-            durable,
-            rewrites,
-            is_sync_pending: false,
-            rewriting: Bytes::new(),
-            first_scanned: 0,
-            index: 0,
-            start: 0,
-            offset_index: Bytes::new(),
-            time_index: Bytes::new(),
-            epoch_file: None,
-            tails_begun: 0,
-            replay: None,
-            file: None,
-            scanner: None,
-            has_metadata: false,
-            has_txn_indexes: false,
-            recent_aborts: BTreeSet::new(),
-            abort_finder: None,
-            is_finishing: false,
-            is_directory_synced: false,
-            swap: None,
-            lists_again: false,
-            lacks_segment_file: false,
-            rebase_steps: 0,
-            is_tiered: false,
-            is_exhausted: false,
-            retry_at: None,
             opening,
+            previous,
+            evidence,
+            report: RecoveryReport::default(),
+            is_tiered: log.spec.config.tier.is_some(),
+            stage: Stage::Listing(Prepared::default()),
         }
     }
 
     /// Schedules a restart, usually for lack of file descriptors, memory or disk space. Recovery
-    /// releases its resources once nothing is in flight, and starts again a second later.
+    /// starts again a second after its last operation has completed.
     pub(crate) fn restart_later(&mut self) {
-        self.is_exhausted = true;
+        if !self.is_abandoned() {
+            self.stage = Stage::Draining;
+        }
     }
 
-    /// Returns the length that a segment's file had in the listing.
-    pub(super) fn file_length(&self, base: Offset) -> Option<u64> {
-        self.lengths.iter().find(|(other, _)| *other == base).map(|(_, length)| *length)
+    /// Returns whether this attempt only waits for the next one.
+    pub(super) const fn is_abandoned(&self) -> bool {
+        matches!(self.stage, Stage::Draining | Stage::Paused(_))
+    }
+
+    /// Takes the state for a step, whose result replaces it.
+    pub(super) const fn take_stage(&mut self) -> Stage {
+        std::mem::replace(&mut self.stage, Stage::Draining)
+    }
+
+    pub(super) fn copies(&self, log: &Log) -> Copies {
+        Copies {
+            replicas: self.opening.other_replicas,
+            is_stored: self.opening.has_stored_copy,
+            is_mirrored: log.spec.config.is_mirrored,
+        }
     }
 
     pub(crate) fn checkpointed_segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
@@ -322,7 +358,7 @@ impl Recovery {
     /// Returns the number of bytes of a segment that are known to be on disk.
     pub(crate) fn synced_bytes(&self, base: Offset) -> u64 {
         match self.checkpointed_segment(base) {
-            Some(segment) if self.durable > base => segment.synced_bytes,
+            Some(segment) if self.evidence.plan().durable > base => segment.synced_bytes,
             Some(_) | None => 0,
         }
     }
@@ -337,37 +373,28 @@ pub(crate) enum Failure {
     Format { segment: Offset, position: u64, magic: i8 },
 }
 
-pub(crate) type Progress = Result<(), Failure>;
+/// The stage that follows a step.
+pub(super) type Progress = Result<Stage, Failure>;
 
 impl Recovery {
     /// Returns when a paused recovery restarts.
     pub(crate) const fn retry_at(&self) -> Option<Mono> {
-        self.retry_at
+        if let Stage::Paused(retry_at) = self.stage { Some(retry_at) } else { None }
     }
 
     /// Returns the offset of the checkpoint's producer state, if that state is usable.
-    pub(crate) fn checkpointed_producers(&self) -> Option<Offset> {
+    pub(super) fn checkpointed_producers(&self, contents: &Contents) -> Option<Offset> {
         let offset = Offset(self.opening.checkpoint.as_ref()?.producers_offset);
-        (offset >= Offset(0) && offset <= self.producers_limit).then_some(offset)
-    }
-
-    /// Stops trusting this boot's page cache, because an fsync may have failed.
-    pub(crate) fn on_sync_pending(&mut self) {
-        self.is_sync_pending = true;
-        self.rewrites = true;
-        self.recovery_point = self.durable;
+        (offset >= Offset(0) && offset <= contents.producers_limit).then_some(offset)
     }
 
     /// Returns where the scan must start: at the recovery point, or at the producer state if that
     /// is older.
-    pub(crate) fn scan_from(&self) -> Offset {
+    pub(super) fn scan_from(&self, contents: &Contents) -> Offset {
         if self.opening.is_clean {
-            return self.producers_from;
+            return contents.producers_from;
         }
-        if self.rewrites {
-            return self.durable.min(self.producers_from);
-        }
-        self.recovery_point.min(self.producers_from)
+        self.evidence.plan().verify_from.min(contents.producers_from)
     }
 }
 

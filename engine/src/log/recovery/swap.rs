@@ -10,12 +10,13 @@
 //! contains. Millrace writes this index in place, and Kafka may already have renamed its own.
 
 use bytes::Bytes;
-use millrace_io::{DirEntry, FileRef, IoError, IoErrorKind, Op, OpenMode};
+use millrace_io::{DirEntry, IoError, IoErrorKind, Op, OpenMode};
 
 use crate::Offset;
+use crate::in_flight::Outcome;
 use crate::log::Log;
 use crate::log::recovery::scan::{ScanStep, Scanner};
-use crate::log::recovery::state::{Failure, Progress, Recovery, Step, Swap, SwapScan};
+use crate::log::recovery::state::{Failure, Recovery, Step, Swap, SwapScan, SwapStep};
 use crate::log::txn_index::files::FILE_BYTES_MAX;
 use crate::log::txn_index::{AbortedTxn, ENTRY_BYTES};
 use crate::segment::{
@@ -24,13 +25,13 @@ use crate::segment::{
 };
 
 impl Recovery {
-    /// Starts installing the `.swap` files. Returns false if there are none.
+    /// Starts installing the `.swap` files. Returns `None` if there are none.
     pub(super) fn begin_swap<M>(
         &mut self,
         log: &mut Log,
         entries: &[DirEntry],
         ops: &mut Vec<Op<M>>,
-    ) -> bool {
+    ) -> Option<Box<Swap>> {
         let parsed = || {
             let files = entries.iter().filter(|entry| !entry.is_dir);
             files.filter_map(|entry| Some((entry, parse_file_name(&entry.name)?)))
@@ -65,40 +66,36 @@ impl Recovery {
             swap.names.push(entry.name.clone());
         }
 
-        if has_swap_files {
-            self.swap = Some(Box::new(swap));
-        }
-        has_swap_files
+        has_swap_files.then(|| Box::new(swap))
     }
+}
 
+impl Swap {
     /// Starts the next step once no operation is in flight. The steps are to scan each `.log.swap`
-    /// file, to remove the segments that those cover, to rename the files and to list the directory
-    /// again.
-    pub(super) fn continue_swap<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
-        let Some(swap) = self.swap.as_mut() else {
-            debug_assert!(false, "no swap is in progress");
-            return;
-        };
-
-        if let Some((base, _)) = swap.unread.last() {
+    /// file, to remove the segments that those cover, and to rename the files. Returns false if
+    /// none is left.
+    pub(super) fn advance<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> bool {
+        if let Some((base, _)) = self.unread.last() {
             let path = log.spec.dir.join(swap_name(*base, LOG_SUFFIX));
             let mode = OpenMode::Read;
-            log.submit_recovery_op(Step::SwapFile, ops, |token| Op::Open { token, path, mode });
-            return;
+            log.submit_recovery_op(Step::Swap(SwapStep::File), ops, |token| Op::Open {
+                token,
+                path,
+                mode,
+            });
+            return true;
         }
 
-        if !swap.is_removed {
-            swap.is_removed = true;
-            if swap.remove_covered(log, ops) {
-                return;
+        if !self.is_removed {
+            self.is_removed = true;
+            if self.remove_covered(log, ops) {
+                return true;
             }
         }
 
-        let names = std::mem::take(&mut swap.names);
+        let names = std::mem::take(&mut self.names);
         if names.is_empty() {
-            self.swap = None;
-            log.list_directory(ops);
-            return;
+            return false;
         }
 
         for name in names {
@@ -106,51 +103,45 @@ impl Recovery {
             let to = log.spec.dir.join(name.trim_end_matches(SWAP_SUFFIX));
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Rename { token, from, to });
         }
+        true
     }
 
-    pub(super) fn on_swap_opened<M>(
+    pub(super) fn on_step_completed<M>(
         &mut self,
         log: &mut Log,
-        result: Result<(FileRef, u64), IoError>,
+        step: SwapStep,
+        outcome: Outcome,
         ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        let (file, _) = result.map_err(Failure::Io)?;
-        if let Some(swap) = self.swap.as_mut()
-            && let Some((base, length)) = swap.unread.pop()
-        {
-            swap.scan = Some(SwapScan { base, file, scanner: Scanner::new(0, length, base) });
-        }
-        self.scan_swap(log, ops)
-    }
-
-    /// Scans the next part of a `.swap` file, and collects its markers for `on_swap_txn_index`.
-    pub(super) fn on_swap_bytes<M>(
-        &mut self,
-        log: &mut Log,
-        result: Result<Bytes, IoError>,
-        ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        let bytes = result.map_err(Failure::Io)?;
-        if let Some(Swap { scan: Some(scan), markers, .. }) = self.swap.as_deref_mut() {
-            scan.scanner.feed(&bytes, &mut |batch| {
-                if batch.header.is_control() {
-                    markers.push(batch.header.base_offset);
-                }
-            });
-        }
-        self.scan_swap(log, ops)
+    ) -> Result<(), Failure> {
+        let scan = match step {
+            SwapStep::File => {
+                let (file, _) = outcome.opened().map_err(Failure::Io)?;
+                let (base, length) = self.unread.pop().expect("the last unread file was opened");
+                SwapScan { base, file, scanner: Scanner::new(0, length, base) }
+            }
+            SwapStep::Bytes => {
+                let mut scan = self.scan.take().expect("a scan requested the bytes");
+                scan.scanner.feed(&outcome.read().map_err(Failure::Io)?, &mut |batch| {
+                    if batch.header.is_control() {
+                        self.markers.push(batch.header.base_offset);
+                    }
+                });
+                scan
+            }
+            SwapStep::TxnIndex(base) => return self.on_txn_index(log, base, outcome.read(), ops),
+        };
+        self.continue_scan(log, scan, ops)
     }
 
     /// Removes the entries whose markers the scanned `.swap` file lacks from its `.txnindex`.
-    pub(super) fn on_swap_txn_index<M>(
+    fn on_txn_index<M>(
         &mut self,
         log: &mut Log,
         base: Offset,
         result: Result<Bytes, IoError>,
         ops: &mut Vec<Op<M>>,
-    ) -> Progress {
-        let markers = self.swap.as_mut().map(|swap| std::mem::take(&mut swap.markers));
-        let markers = markers.unwrap_or_default();
+    ) -> Result<(), Failure> {
+        let markers = std::mem::take(&mut self.markers);
         let bytes = match result {
             Err(error) if error.kind == IoErrorKind::NotFound => return Ok(()),
             read => read.map_err(Failure::Io)?,
@@ -171,19 +162,18 @@ impl Recovery {
     }
 
     /// Continues scanning a `.swap` file to find its end offset.
-    fn scan_swap<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
-        let Some(swap) = self.swap.as_mut() else {
-            return Ok(());
-        };
-        let Some(SwapScan { base, file, scanner }) = swap.scan.take() else {
-            return Ok(());
-        };
-
+    fn continue_scan<M>(
+        &mut self,
+        log: &mut Log,
+        scan: SwapScan,
+        ops: &mut Vec<Op<M>>,
+    ) -> Result<(), Failure> {
+        let SwapScan { base, file, scanner } = scan;
         match scanner.want() {
             ScanStep::Read { position, length } => {
                 let read = file.clone();
-                swap.scan = Some(SwapScan { base, file, scanner });
-                log.submit_recovery_op(Step::SwapBytes, ops, |token| Op::Read {
+                self.scan = Some(SwapScan { base, file, scanner });
+                log.submit_recovery_op(Step::Swap(SwapStep::Bytes), ops, |token| Op::Read {
                     token,
                     file: read,
                     position,
@@ -193,12 +183,12 @@ impl Recovery {
             }
             ScanStep::End { truncation: None, .. } => {
                 let end = scanner.next_offset();
-                let within = swap.existing.iter().filter(|other| **other >= base && **other < end);
-                swap.covered.extend(within);
+                let within = self.existing.iter().filter(|other| **other >= base && **other < end);
+                self.covered.extend(within);
 
                 let path = log.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
                 let read = |token| Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX };
-                log.submit_recovery_op(Step::SwapTxnIndex(base), ops, read);
+                log.submit_recovery_op(Step::Swap(SwapStep::TxnIndex(base)), ops, read);
                 Ok(())
             }
             // A `.swap` file is synced before it is renamed, so this cannot be a torn write.
@@ -207,9 +197,7 @@ impl Recovery {
             }
         }
     }
-}
 
-impl Swap {
     /// Removes the files of replaced segments, except those that a `.swap` file will overwrite.
     /// Returns whether there are any.
     fn remove_covered<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) -> bool {

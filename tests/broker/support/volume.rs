@@ -84,6 +84,9 @@ impl Volume {
 
         let disk = Arc::new(Mutex::new(Disk::new(image)));
         fuse::serve(Arc::clone(&disk), &root.join("disk"));
+        // On Linux 6.12 and older, a loop device takes the cached size, which is 0 before this call.
+        assert_eq!(root.join("disk").metadata().unwrap().len(), size_mib << 20);
+
         let (cleanup, device) = Cleanup::start(ATTACH, REMOVE, root.to_str().unwrap());
         let volume = Self { filesystem, path: root.join("mount"), device, disk, _cleanup: cleanup };
 

@@ -1,10 +1,10 @@
 //! Cold reads: data that may not be in the page cache is prefetched before it is served.
 //!
-//! `sendfile` blocks the shard on a page that is not resident. Only the end of the active segment
-//! is assumed to be resident, and any other read first runs [`millrace_io::Op::Prefetch`], which is
-//! cheap for a cached range and also covers the next small reads.
-//! Offsets below the *hot mark* are expected to be on disk only, so the
-//! size of their reads is limited too.
+//! The driver pauses a send at a range that is not resident, and loads one range after the other.
+//! A read therefore first runs [`millrace_io::Op::Prefetch`], unless it is at the end of the active
+//! segment. That loads a fetch's partitions concurrently, is cheap for a cached range and also
+//! covers the next small reads. Offsets below the *hot mark* are expected to be on disk only, so
+//! the size of their reads is limited too.
 
 use std::collections::VecDeque;
 

@@ -4,6 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, types};
@@ -155,12 +156,24 @@ fn measure_ring(
     let mut inline = 0;
     let mut ring_ns = Vec::new();
     for _ in 0..SMALL_WRITES {
+        // Most appends of a broker change their file's timestamp, for which XFS needs a worker
+        // unless it is mounted with `lazytime`. Writes within one clock tick would hide that.
+        if inline > 0 {
+            await_timestamp_tick();
+        }
+
         let start = sys::mono();
         inline += usize::from(write_by_ring(ring, file, chunk, position)?);
         ring_ns.push(sys::mono().since(start));
         position += chunk.len() as u64;
     }
     Some((inline * 2 > SMALL_WRITES, median(ring_ns)))
+}
+
+/// Sleeps until the clock of file timestamps has advanced, which it does once per timer tick.
+fn await_timestamp_tick() {
+    let tick = rustix::time::clock_getres(rustix::time::ClockId::RealtimeCoarse);
+    std::thread::sleep(Duration::try_from(tick).unwrap_or_default() + Duration::from_millis(1));
 }
 
 /// Measures the CPU time of large writes, alternating between the two paths. The kernel worker must

@@ -422,6 +422,7 @@ impl Shared {
             BackgroundTask::Write { file, position, chunks } => {
                 let fd = handle(&file).as_fd();
                 let result = write(fd, &chunks, position);
+                handle(&file).pace_background_write(position, files::bytes_of(&chunks));
                 Outcome::Wrote(chunks, result.map_err(|error| sys::io_error(&error)))
             }
         }
@@ -502,7 +503,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("pieces");
         let pool = BufferPool::new(1 << 20);
-        let file_pool = Arc::new(crate::FilePool::new(2, pool.clone()));
+        let file_pool = Arc::new(crate::FilePool::new(2, pool.clone(), None));
         // The pool has no threads. Once it is closed, files are closed on the calling thread.
         file_pool.close();
         let open = |mode| files::open(&path, mode, Arc::clone(&file_pool)).expect("a file").0;

@@ -75,13 +75,17 @@ impl Hierarchy {
 /// Returns the memory that this process may use, in bytes: the limit of its control group, or else
 /// the machine's memory.
 pub fn memory_limit() -> Option<u64> {
-    let installed = number_after(Path::new("/proc/meminfo"), "MemTotal:").map(|kib| kib * 1024);
     let limit = Hierarchy::of("memory").and_then(|hierarchy| hierarchy.memory_limit());
-    installed.into_iter().chain(limit).min()
+    installed_memory().into_iter().chain(limit).min()
+}
+
+/// Returns the machine's memory in bytes.
+pub(crate) fn installed_memory() -> Option<u64> {
+    number_after(Path::new("/proc/meminfo"), "MemTotal:").map(|kib| kib * 1024)
 }
 
 /// Reads the number that follows `name` at the start of a line.
-fn number_after(file: &Path, name: &str) -> Option<u64> {
+pub(crate) fn number_after(file: &Path, name: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()

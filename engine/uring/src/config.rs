@@ -45,13 +45,13 @@ impl std::fmt::Display for Backend {
 /// Selects how appends are performed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AppendPolicy {
-    /// Appends use io_uring if it completes writes inline (XFS, btrfs). Otherwise they use a direct
-    /// system call, provided the write is small and the file has not been slow.
+    /// Appends use io_uring if it completes writes inline. Otherwise they use a direct system call,
+    /// provided the write is small and the disk has room.
     #[default]
     Auto,
     /// Appends always use a direct system call on the shard's thread.
     Inline,
-    /// Appends always use io_uring, or a helper thread with epoll.
+    /// Appends use io_uring, or a helper thread with epoll and on a congested disk.
     Ring,
 }
 

@@ -1,33 +1,34 @@
 //! The driver of one shard. It performs operations, waits once per turn and returns completions.
 
 mod backend;
+mod file_io;
 mod inline_turn;
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use millrace_io::deadlines::earliest;
-use millrace_io::{BufferPool, Completion, FileRef, ListenerId, Mono, Now, Op, ShardId, Token};
+use millrace_io::{BufferPool, Completion, ListenerId, Mono, Now, Op, ShardId, Token};
 use millrace_tcp::SocketBuffers;
 
 use self::backend::ActiveBackend;
+use self::file_io::SleepDetector;
 use crate::alarm::Alarm;
 use crate::background::BackgroundTask;
-use crate::config::{AppendPolicy, DriverConfig};
+use crate::config::DriverConfig;
 use crate::connect::connect;
 use crate::connection::{Connection, NO_LISTENER, Target};
 use crate::counters::Counters;
-use crate::file_pool::{Chore, Job, Task};
-use crate::files::{self, handle};
+use crate::file_pool::{Job, Task};
+use crate::files::{bytes_of, handle};
 use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
 use crate::helpers::Helpers;
 use crate::mesh::{Envelope, MeshEnd};
 use crate::oversubscription::Oversubscription;
 use crate::store_pool::StorePool;
-use crate::waker::Inbox;
+use crate::waker::{Inbox, SocketEvent};
 use crate::{clock, sys};
 
 /// The driver of one shard. [`crate::ShardResources::into_driver`] creates it on the shard's
@@ -52,8 +53,9 @@ pub struct Driver<M> {
     alarm: Alarm,
     shared: Shared,
     connections: Vec<Connection>,
-    /// Outgoing connections that are established but not yet adopted.
-    connected: Vec<(Token, Connection)>,
+    socket_events: Vec<SocketEvent>,
+    /// See [`Self::take_saturated_disk_rate`].
+    saturated_disk_rate: Option<u64>,
     /// The number of consecutive turns that did not poll the kernel because work was pending.
     unpolled: u32,
     polled_at: Mono,
@@ -72,6 +74,7 @@ pub(crate) struct Shared {
     pub(crate) pool: BufferPool,
     /// The jobs for helper threads that this turn has collected.
     pub(crate) jobs: Vec<Job>,
+    sleep_detector: SleepDetector,
 }
 
 impl<M: Send> Driver<M> {
@@ -98,9 +101,18 @@ impl<M: Send> Driver<M> {
             oversubscription,
             backend,
             alarm,
-            shared: Shared { config, counters, inbox, helpers, pool, jobs: Vec::new() },
+            shared: Shared {
+                config,
+                counters,
+                inbox,
+                helpers,
+                pool,
+                jobs: Vec::new(),
+                sleep_detector: SleepDetector::default(),
+            },
             connections: Vec::new(),
-            connected: Vec::new(),
+            socket_events: Vec::new(),
+            saturated_disk_rate: None,
             unpolled: 0,
             polled_at: Mono(0),
             yields_from: Mono(0),
@@ -308,22 +320,14 @@ impl<M: Send> Driver<M> {
     /// connections with the backend.
     #[inline(never)]
     fn collect_pending(&mut self, completions: &mut Vec<Completion<M>>) {
-        self.shared.inbox.drain(completions, &mut self.connected);
-        while let Some((token, connection)) = self.connected.pop() {
-            let before = completions.len();
-            match &mut self.backend {
-                ActiveBackend::Epoll(epoll) => {
-                    epoll.adopt(connection, completions, &self.shared.counters);
+        self.shared.inbox.drain(completions, &mut self.socket_events);
+        while let Some(event) = self.socket_events.pop() {
+            match event {
+                SocketEvent::Connected(token, connection) => {
+                    self.adopt_outgoing(token, connection, completions)
                 }
-                ActiveBackend::Uring(uring) => uring.adopt(connection, completions),
+                SocketEvent::Loaded(socket) => self.backend.resume_send(socket),
             }
-            // An outgoing connection is reported as `Connected`, not as `Accepted`.
-            let result = match completions.drain(before..).next() {
-                Some(Completion::Accepted { socket, .. }) => Ok(socket),
-                // The backend reports nothing if it cannot register the socket.
-                _ => Err(sys::io_error(&sys::errno(libc::ENOMEM))),
-            };
-            completions.push(Completion::Connected { token, result });
         }
 
         self.mesh.drain(completions, &mut self.connections, &self.shared.counters);
@@ -338,6 +342,28 @@ impl<M: Send> Driver<M> {
                 ActiveBackend::Uring(uring) => uring.adopt(connection, completions),
             }
         }
+    }
+
+    fn adopt_outgoing(
+        &mut self,
+        token: Token,
+        connection: Connection,
+        completions: &mut Vec<Completion<M>>,
+    ) {
+        let before = completions.len();
+        match &mut self.backend {
+            ActiveBackend::Epoll(epoll) => {
+                epoll.adopt(connection, completions, &self.shared.counters);
+            }
+            ActiveBackend::Uring(uring) => uring.adopt(connection, completions),
+        }
+        // An outgoing connection is reported as `Connected`, not as `Accepted`.
+        let result = match completions.drain(before..).next() {
+            Some(Completion::Accepted { socket, .. }) => Ok(socket),
+            // The backend reports nothing if it cannot register the socket.
+            _ => Err(sys::io_error(&sys::errno(libc::ENOMEM))),
+        };
+        completions.push(Completion::Connected { token, result });
     }
 
     /// Polls the kernel and handles its events. The shard sleeps only if it has no work at all.
@@ -407,20 +433,15 @@ impl<M: Send> Driver<M> {
                 shared.in_background(token, BackgroundTask::Read { file, position, length });
             }
             Op::WriteBackground { token, file, position, chunks } => {
-                shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
+                shared.counters.write_bytes.add(bytes_of(&chunks));
                 shared.in_background(token, BackgroundTask::Write { file, position, chunks });
             }
-            Op::Sync { token, file } => {
-                shared.counters.syncs.bump();
-                match backend.ring_for(&file) {
-                    None => shared.queue_job(token, Task::Sync(file)),
-                    Some(uring) => uring.sync(token, file),
-                }
-            }
+            Op::Sync { token, file } => self.sync(token, file),
             Op::Writeback { file, position, length } => {
-                shared.counters.other_calls.bump();
-                let pool = Arc::clone(handle(&file).pool());
-                pool.chore(Chore::Writeback { file, position, length });
+                if let Some(device) = handle(&file).device() {
+                    shared.counters.other_calls.bump();
+                    device.request_writeback(file.id(), position + length);
+                }
             }
             Op::DropCache { file, position, length } => {
                 shared.counters.other_calls.bump();
@@ -503,68 +524,6 @@ impl<M: Send> Driver<M> {
             self.mesh.send(to, Envelope::MessageBatch(message_batch), &self.shared.counters);
         }
     }
-
-    /// Reads cached data immediately, and uncached data asynchronously.
-    fn read(
-        &mut self,
-        token: Token,
-        file: FileRef,
-        position: u64,
-        length: u32,
-        completions: &mut Vec<Completion<M>>,
-    ) {
-        let shared = &mut self.shared;
-        if let Some(data) = shared.read_cached(&file, position, length) {
-            completions.push(Completion::Read { token, result: Ok(data) });
-            return;
-        }
-
-        match self.backend.ring_for(&file) {
-            None => shared.queue_job(token, Task::Read { file, position, length }),
-            Some(uring) => uring.read(token, file, position, length),
-        }
-    }
-
-    fn write(
-        &mut self,
-        token: Token,
-        file: FileRef,
-        position: u64,
-        chunks: Vec<Bytes>,
-        completions: &mut Vec<Completion<M>>,
-    ) {
-        let shared = &mut self.shared;
-        if let Some(result) = shared.try_write_inline(&self.backend, &file, position, &chunks) {
-            completions.push(Completion::Wrote { token, chunks, result });
-            return;
-        }
-
-        shared.counters.write_bytes.add(bytes_of(&chunks) as u64);
-        match self.backend.ring_for(&file) {
-            None => {
-                shared.counters.write_helper.bump();
-                shared.queue_job(token, Task::Write { file, position, chunks });
-            }
-            Some(uring) => uring.write(token, file, position, chunks),
-        }
-    }
-
-    fn prefetch(
-        &mut self,
-        token: Token,
-        file: FileRef,
-        position: u64,
-        length: u64,
-        completions: &mut Vec<Completion<M>>,
-    ) {
-        if self.shared.is_cached(&file, position, length) {
-            completions.push(Completion::Done { token, result: Ok(()) });
-            return;
-        }
-
-        let task = Task::Prefetch { file, position, length };
-        self.shared.queue_job(token, task);
-    }
 }
 
 /// The maximum number of consecutive turns that skip polling the kernel because completions are
@@ -604,75 +563,4 @@ impl Shared {
         self.counters.other_calls.bump();
         self.helpers.in_background(&self.inbox, token, task);
     }
-
-    /// Reads a range if all of it is in the page cache.
-    pub(crate) fn read_cached(&self, file: &FileRef, position: u64, length: u32) -> Option<Bytes> {
-        let length = length as usize;
-        let handle = handle(file);
-        let mut buffer = self.pool.take(length);
-        while buffer.len() < length {
-            self.counters.read_calls.bump();
-            let rest = length - buffer.len();
-            let at = position + buffer.len() as u64;
-            let vec = buffer.as_mut_vec();
-            let read = match sys::read_append_cached(handle.as_fd(), vec, rest, at) {
-                // tmpfs does not support RWF_NOWAIT, and has no disk to wait for.
-                Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-                    sys::read_append(handle.as_fd(), vec, rest, at)
-                }
-                other => other,
-            };
-            match read {
-                Ok(0) => break,
-                Ok(_) => {}
-                // The range is not cached, or the slow path will hit the same error and report it.
-                Err(_) => return None,
-            }
-        }
-
-        self.counters.read_bytes.add(buffer.len() as u64);
-        Some(buffer.freeze())
-    }
-
-    /// Returns whether the whole range is in the page cache.
-    fn is_cached(&self, file: &FileRef, position: u64, length: u64) -> bool {
-        self.counters.other_calls.bump();
-        files::is_cached(handle(file), position, length)
-    }
-
-    /// Writes with a direct system call if the append policy allows it. Returns `None` if it does not.
-    fn try_write_inline(
-        &self,
-        backend: &ActiveBackend,
-        file: &FileRef,
-        position: u64,
-        chunks: &[Bytes],
-    ) -> Option<Result<(), millrace_io::IoError>> {
-        let bytes = bytes_of(chunks);
-        let start = clock::mono();
-        let is_inline = match self.config.append_policy {
-            AppendPolicy::Auto => backend.prefers_inline(file, bytes, &self.config, start),
-            AppendPolicy::Inline => true,
-            AppendPolicy::Ring => false,
-        };
-        let handle = handle(file);
-        // The shard must never block on a file of an isolated pool.
-        if !is_inline || handle.pool().is_isolated() {
-            return None;
-        }
-
-        let mut calls = 0;
-        let result = files::write_all_counting(handle.as_fd(), chunks, position, &mut calls);
-        self.counters.write_calls.add(calls);
-        self.counters.write_bytes.add(bytes as u64);
-        if handle.record_write(start, clock::mono()) {
-            self.counters.write_slow.bump();
-        }
-        Some(result.map_err(|error| sys::io_error(&error)))
-    }
-}
-
-#[inline]
-fn bytes_of(chunks: &[Bytes]) -> usize {
-    chunks.iter().map(Bytes::len).sum()
 }

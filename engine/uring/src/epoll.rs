@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 use std::{io, mem};
 
 use millrace_io::slab::Slab;
@@ -23,11 +24,13 @@ use crate::low_mark::LowMark;
 use crate::receive_buffers::ReceiveBuffers;
 use crate::send::{Cork, SendStep, Sending};
 use crate::sys::Events;
+use crate::waker::Inbox;
 use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(crate) struct Epoll {
     instance: OwnedFd,
+    inbox: Arc<Inbox>,
     events: Events,
     sockets: Slab<Socket, u32>,
     listeners: Vec<Listener>,
@@ -68,6 +71,8 @@ struct Socket {
     /// most one delivery per turn.
     delivered_in_turn: u64,
     sending: Option<Sending>,
+    /// Whether the send waits for a helper thread to load a file range.
+    is_loading: bool,
     cork: Cork,
     reported_eof: bool,
     reported_error: bool,
@@ -82,18 +87,15 @@ pub(crate) enum Receive {
 }
 
 impl Epoll {
-    pub(crate) fn new(
-        config: &DriverConfig,
-        waker: BorrowedFd<'_>,
-        alarm: &Alarm,
-    ) -> io::Result<Self> {
+    pub(crate) fn new(config: &DriverConfig, inbox: Arc<Inbox>, alarm: &Alarm) -> io::Result<Self> {
         let instance = sys::epoll_create()?;
-        for waker in alarm.fd().into_iter().chain([waker]) {
+        for waker in alarm.fd().into_iter().chain([inbox.waker.event.as_fd()]) {
             sys::epoll_add(instance.as_fd(), waker, EventFlags::IN | EventFlags::ET, WAKER)?;
         }
 
         Ok(Self {
             instance,
+            inbox,
             events: Events(Vec::with_capacity(EVENTS_MAX)),
             sockets: Slab::new(u32::MAX),
             listeners: Vec::new(),
@@ -136,6 +138,7 @@ impl Epoll {
             low_mark: self.low_mark,
             delivered_in_turn: 0,
             sending: None,
+            is_loading: false,
             cork: Cork::default(),
             reported_eof: false,
             reported_error: false,
@@ -197,6 +200,14 @@ impl Epoll {
         if let Some(socket) = self.sockets.get_mut(key) {
             assert!(socket.sending.is_none(), "one send per socket at a time");
             socket.sending = Some(Sending::new(chunks));
+            self.enqueue(key);
+        }
+    }
+
+    pub(crate) fn resume_send(&mut self, socket: SocketId) {
+        let key = key_of(socket);
+        if let Some(socket) = self.sockets.get_mut(key) {
+            socket.is_loading = false;
             self.enqueue(key);
         }
     }
@@ -330,7 +341,13 @@ impl Epoll {
                 }
             }
 
-            socket.advance_send(socket_id(key), &mut self.joined, completions, counters);
+            socket.advance_send(
+                socket_id(key),
+                &mut self.joined,
+                &self.inbox,
+                completions,
+                counters,
+            );
             self.enqueue(key);
         }
     }
@@ -411,7 +428,7 @@ impl Socket {
     fn has_work(&self) -> bool {
         let receives = !matches!(self.receive, Receive::Stopped) && !self.reported_eof;
         (receives && self.readable && !self.reported_error)
-            || (self.sending.is_some() && self.writable)
+            || (self.sending.is_some() && self.writable && !self.is_loading)
     }
 
     /// Receives once. Returns whether a completion was delivered.
@@ -515,10 +532,11 @@ impl Socket {
         &mut self,
         id: SocketId,
         joined: &mut Vec<u8>,
+        inbox: &Arc<Inbox>,
         completions: &mut Vec<Completion<M>>,
         counters: &Counters,
     ) {
-        if !self.writable {
+        if !self.writable || self.is_loading {
             return;
         }
         let Some(sending) = &mut self.sending else {
@@ -532,6 +550,10 @@ impl Socket {
             }
             SendStep::Blocked => self.writable = false,
             SendStep::Yielded => {}
+            SendStep::Uncached => {
+                sending.load(id, inbox, counters);
+                self.is_loading = true;
+            }
             SendStep::Failed(reason) => self.report_error(id, reason, completions),
         }
     }

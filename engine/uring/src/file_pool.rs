@@ -1,11 +1,14 @@
 //! A small thread pool for file operations that can block.
 //!
-//! There are two classes of job: *quick* (open, rename, fsync and so on) and *cold* (reads from
-//! disk). Cold jobs use at most half of the threads, so a backfill never delays an fsync or an
-//! open. Opens run before other quick jobs, because they are short and a partition's first record
-//! waits for its segment but not for the other files.
+//! There are three classes of job:
 //!
-//! Channels cannot express these priorities and that limit, so all queues share one lock.
+//! - *Urgent* jobs are opens and writes, for which an append waits. They run first, and one thread
+//!   is always left for them, so a queue of fsyncs never pauses producers.
+//! - *Cold* jobs are reads from disk. They use at most half of the other threads, so a backfill
+//!   never delays an fsync.
+//! - *Ordinary* jobs are all others, such as a rename or an fsync.
+//!
+//! Channels cannot express these priorities and limits, so all queues share one lock.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,11 +19,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use millrace_io::spare::Spare as _;
-use millrace_io::{BufferPool, Details, FileRef, OpenMode, Token};
+use millrace_io::{BufferPool, Details, FileRef, OpenMode, SocketId, Token};
 
-use crate::files::{self, handle, slices};
-use crate::sys;
+use crate::device::Device;
+use crate::files::{self, handle};
 use crate::waker::{Inbox, JobResult, Outcome};
+use crate::{clock, sys};
 
 /// A task and the destination of its result.
 #[derive(Debug)]
@@ -38,6 +42,8 @@ pub(crate) enum Task {
     Write { file: FileRef, position: u64, chunks: Vec<Bytes> },
     Sync(FileRef),
     Prefetch { file: FileRef, position: u64, length: u64 },
+    // This is a prefetch for which a send waits.
+    Load { socket: SocketId, file: FileRef, position: u64, length: u64 },
     Allocate { file: FileRef, position: u64, length: u64 },
     Truncate { file: FileRef, length: u64 },
     ReadWhole(PathBuf, u32),
@@ -50,43 +56,46 @@ pub(crate) enum Task {
     List(PathBuf, Details),
 }
 
-/// A job that produces no completion.
-#[derive(Debug)]
-pub(crate) enum Chore {
-    Close(OwnedFd),
-    Writeback { file: FileRef, position: u64, length: u64 },
-}
-
 /// The job queues of one directory's helper threads.
 #[derive(Debug)]
 pub struct FilePool {
     queue: Mutex<Queue>,
     work: Condvar,
     buffers: BufferPool,
-    cold_max: usize,
+    /// The number of threads that may run other jobs than urgent ones.
+    shared_threads: usize,
+    device: Option<Arc<Device>>,
     is_isolated: AtomicBool,
     syncs: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    opens: VecDeque<Job>,
-    quick: VecDeque<Job>,
+    urgent: VecDeque<Job>,
+    ordinary: VecDeque<Job>,
     cold: VecDeque<Job>,
-    chores: VecDeque<Chore>,
+    closes: VecDeque<OwnedFd>,
+    /// The number of running jobs that are not urgent.
+    shared_running: usize,
     cold_running: usize,
     closing: bool,
 }
 
 impl FilePool {
-    /// Creates the queues for `threads` threads, each of which must call [`Self::run`].
-    pub(crate) fn new(threads: usize, buffers: BufferPool) -> Self {
-        assert!(threads >= 2, "each class of job needs a thread");
+    /// Creates the queues for `shared_threads` threads and one more, each of which must call
+    /// [`Self::run`].
+    pub(crate) fn new(
+        shared_threads: usize,
+        buffers: BufferPool,
+        device: Option<Arc<Device>>,
+    ) -> Self {
+        assert!(shared_threads >= 2, "each class of job needs a thread");
         Self {
             queue: Mutex::default(),
             work: Condvar::new(),
             buffers,
-            cold_max: threads / 2,
+            shared_threads,
+            device,
             is_isolated: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
         }
@@ -100,6 +109,25 @@ impl FilePool {
 
     pub(crate) fn is_isolated(&self) -> bool {
         self.is_isolated.load(Ordering::Relaxed)
+    }
+
+    /// Returns the disk of a log directory. tmpfs has none, and neither has the metadata log, whose
+    /// writes never wait for those of clients.
+    #[inline]
+    pub(crate) fn device(&self) -> Option<&Device> {
+        self.device.as_deref()
+    }
+
+    /// Runs a small synced write on the pool's disk. Its duration shows congestion that other
+    /// programs cause, so it should run about once a second.
+    pub fn probe<T>(&self, synced_write: impl FnOnce() -> T) -> T {
+        let started_at = clock::mono();
+        let result = synced_write();
+        if let Some(device) = self.device() {
+            device.record_latency(clock::mono().since(started_at));
+            device.refresh_kernel_limit();
+        }
+        result
     }
 
     /// Returns the number of completed fsyncs of the pool's files.
@@ -123,19 +151,18 @@ impl FilePool {
         let mut queue = self.lock();
         for job in jobs {
             count += 1;
-            if matches!(job.task, Task::Read { .. } | Task::Prefetch { .. }) {
+            if matches!(job.task, Task::Read { .. } | Task::Prefetch { .. } | Task::Load { .. }) {
                 queue.cold.push_back(job);
-            } else if matches!(job.task, Task::Open(..)) {
-                queue.opens.push_back(job);
+            } else if matches!(job.task, Task::Open(..) | Task::Write { .. }) {
+                queue.urgent.push_back(job);
             } else {
-                queue.quick.push_back(job);
+                queue.ordinary.push_back(job);
             }
         }
         drop(queue);
 
-        // There are at least `2 * cold_max` threads. Waking more threads than there are jobs is
-        // wasteful.
-        if count < 2 * self.cold_max {
+        // Waking more threads than there are jobs is wasteful.
+        if count < self.shared_threads {
             for _ in 0..count {
                 self.work.notify_one();
             }
@@ -144,16 +171,20 @@ impl FilePool {
         }
     }
 
-    /// Queues a job that produces no completion. A closed pool runs it on the calling thread.
-    pub(crate) fn chore(&self, chore: Chore) {
+    pub(crate) fn submit_one(&self, inbox: &Arc<Inbox>, token: Token, task: Task) {
+        self.submit(std::iter::once(Job { inbox: Arc::clone(inbox), token, task }));
+    }
+
+    /// Closes a file on one of the threads, or on the calling thread if the pool is closed.
+    pub(crate) fn close_file(&self, fd: OwnedFd) {
         let mut queue = self.lock();
         if queue.closing {
             drop(queue);
-            run_chore(chore);
+            close(fd);
             return;
         }
 
-        queue.chores.push_back(chore);
+        queue.closes.push_back(fd);
         drop(queue);
         self.work.notify_one();
     }
@@ -166,32 +197,51 @@ impl FilePool {
     pub(crate) fn run(self: Arc<Self>) {
         let mut queue = self.lock();
         loop {
-            if let Some(job) = queue.opens.pop_front().or_else(|| queue.quick.pop_front()) {
+            let may_share = queue.shared_running < self.shared_threads;
+            // One read always runs, or a long queue of fsyncs would stop all consumers.
+            let cold_max = if queue.ordinary.is_empty() { self.shared_threads / 2 } else { 1 };
+
+            if let Some(job) = queue.urgent.pop_front() {
                 drop(queue);
                 self.run_job(job);
                 queue = self.lock();
-            } else if queue.cold_running < self.cold_max
+            } else if may_share
+                && queue.cold_running < cold_max
                 && let Some(job) = queue.cold.pop_front()
             {
                 queue.cold_running += 1;
-                drop(queue);
-                self.run_job(job);
-                queue = self.lock();
+                queue = self.run_shared(queue, || self.run_job(job));
                 queue.cold_running -= 1;
-            } else if let Some(chore) = queue.chores.pop_front() {
-                drop(queue);
-                run_chore(chore);
-                queue = self.lock();
+            } else if may_share && let Some(fd) = queue.closes.pop_front() {
+                // The broker already counts this descriptor, and a deleted file's space, as free.
+                queue = self.run_shared(queue, || close(fd));
+            } else if may_share && let Some(job) = queue.ordinary.pop_front() {
+                queue = self.run_shared(queue, || self.run_job(job));
             } else if queue.closing {
                 return;
             } else {
-                queue.opens.release_spare();
-                queue.quick.release_spare();
+                queue.urgent.release_spare();
+                queue.ordinary.release_spare();
                 queue.cold.release_spare();
-                queue.chores.release_spare();
+                queue.closes.release_spare();
                 queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
             }
         }
+    }
+
+    /// Runs a job that is not urgent, without the lock.
+    fn run_shared<'a>(
+        &'a self,
+        mut queue: MutexGuard<'a, Queue>,
+        job: impl FnOnce(),
+    ) -> MutexGuard<'a, Queue> {
+        queue.shared_running += 1;
+        drop(queue);
+        job();
+
+        let mut queue = self.lock();
+        queue.shared_running -= 1;
+        queue
     }
 
     fn run_job(self: &Arc<Self>, job: Job) {
@@ -214,14 +264,17 @@ impl FilePool {
                 Outcome::Read(read.map_err(|error| sys::io_error(&error)))
             }
             Task::Write { file, position, chunks } => {
-                let fd = handle(&file).as_fd();
-                let result = files::write_all(fd, &chunks, position);
+                let handle = handle(&file);
+                let started_at = clock::mono();
+                let result = files::write_all(handle.as_fd(), &chunks, position);
+                handle.end_offloaded_write(position, files::bytes_of(&chunks), started_at);
                 Outcome::Wrote(chunks, result.map_err(|error| sys::io_error(&error)))
             }
-            Task::Sync(file) => {
-                let result = sys::sync_data(handle(&file).as_fd());
-                self.count_sync();
-                done(result)
+            Task::Sync(file) => done(files::sync(handle(&file))),
+            Task::Load { socket, file, position, length } => {
+                // The send meets the same error, and reports it.
+                drop(files::prefetch(handle(&file), position, length));
+                Outcome::Loaded(socket)
             }
             Task::Prefetch { file, position, length } => {
                 done(files::prefetch(handle(&file), position, length))
@@ -260,23 +313,8 @@ fn ignore_unsupported(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// The maximum range of one writeback request. A shard that wakes on the same CPU may have to wait
-/// for the call.
-const WRITEBACK_BYTES: u64 = 1 << 20;
-
-/// Runs a chore. Errors are ignored, because nothing depends on the result.
-fn run_chore(chore: Chore) {
-    match chore {
-        Chore::Close(fd) => {
-            drop(fd);
-            // The free slot restores the reserved descriptor, if a connection has taken that.
-            files::keep_spare();
-        }
-        Chore::Writeback { file, position, length } => {
-            for (position, length) in slices(position, position + length, WRITEBACK_BYTES) {
-                files::yield_to_shards();
-                drop(sys::start_writeback(handle(&file).as_fd(), position, length));
-            }
-        }
-    }
+fn close(fd: OwnedFd) {
+    drop(fd);
+    // The free slot restores the reserved descriptor, if a connection has taken that.
+    files::keep_spare();
 }

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
@@ -16,23 +16,27 @@ use bytes::Bytes;
 use millrace_io::{BufferPool, Details, DirEntry, FileRef, Mono, OpenMode};
 
 use crate::append_method::{AppendMethod, append_method};
-use crate::file_pool::{Chore, FilePool};
+use crate::clock;
+use crate::counters::Counters;
+use crate::device::Device;
+use crate::device::dirty::DirtyRange;
+use crate::file_pool::FilePool;
+use crate::residency::Residency;
 use crate::sys::{self, FsKind};
 
 /// The open file behind a [`FileRef`].
 #[derive(Debug)]
 pub struct FileHandle {
+    id: u64,
     /// This is `None` only during `drop`.
     fd: Option<OwnedFd>,
     fs: FsKind,
     append_method: AppendMethod,
-    /// The number of consecutive slow inline writes.
-    slow_streak: AtomicU32,
-    /// After repeated slow writes, writes do not run inline until this monotonic time, in
-    /// nanoseconds.
-    slow_until: AtomicU64,
+    /// The written data that counts towards the device's backlog.
+    dirty: Mutex<DirtyRange>,
+    residency: Residency,
     bytes_at_open: u64,
-    /// The bytes that must be prefetched without the disk before [`is_cached`] applies again.
+    /// The bytes that must be prefetched without the disk before the file is no longer cold.
     cold_bytes: AtomicU64,
     /// Whether most of the file was cached before its first background read. See
     /// [`FileHandle::begin_background_reads`].
@@ -41,6 +45,13 @@ pub struct FileHandle {
     ahead: AtomicU64,
     /// The pool also closes the file. That can be slow, because it frees a deleted file's blocks.
     pool: Arc<FilePool>,
+}
+
+/// The state of a file when its fsync began.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SyncStart {
+    dirty_end: u64,
+    at: Mono,
 }
 
 impl FileHandle {
@@ -54,25 +65,72 @@ impl FileHandle {
         self.fs
     }
 
-    /// Records the duration of an inline write and returns whether it was slow. A single slow write
-    /// may only mean that the thread was preempted, whereas an overloaded disk also slows the next
-    /// one.
-    pub(crate) fn record_write(&self, start: Mono, end: Mono) -> bool {
-        if end.since(start) <= SLOW_NS {
-            self.slow_streak.store(0, Ordering::Relaxed);
-            return false;
-        }
+    /// Returns the disk whose backlog includes this file. See [`FilePool::device`].
+    #[inline]
+    pub(crate) fn device(&self) -> Option<&Device> {
+        self.pool.device()
+    }
 
-        let streak = self.slow_streak.load(Ordering::Relaxed) + 1;
-        // A file on tmpfs has no disk to wait for, so its writes always stay inline.
-        if streak < SLOW_STREAK || self.fs == FsKind::Tmpfs {
-            self.slow_streak.store(streak, Ordering::Relaxed);
-            return true;
-        }
+    #[inline]
+    pub(crate) fn dirty(&self) -> MutexGuard<'_, DirtyRange> {
+        self.dirty.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 
-        self.slow_streak.store(0, Ordering::Relaxed);
-        self.slow_until.store(end.0.saturating_add(SLOW_MEMORY_NS), Ordering::Relaxed);
-        true
+    /// Adds a write to the disk's backlog. [`Self::end_write`] must follow, even if the write fails.
+    #[inline]
+    pub(crate) fn begin_write(&self, bytes: u64) {
+        if let Some(device) = self.device() {
+            device.admit(bytes);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn end_write(&self, position: u64, bytes: u64, now: Mono) {
+        self.residency.on_written(position, bytes, now);
+        self.dirty().add(position, bytes);
+    }
+
+    /// Ends a write that io_uring or a helper thread has performed.
+    pub(crate) fn end_offloaded_write(&self, position: u64, bytes: u64, started_at: Mono) {
+        let now = clock::mono();
+        self.end_write(position, bytes, now);
+        if let Some(device) = self.device() {
+            device.record_latency(now.since(started_at));
+        }
+    }
+
+    /// Records a write of compaction, a move or the tier. If the disk is short of room, the calling
+    /// thread waits for its own data, so that it cannot take the backlog from producers.
+    pub(crate) fn pace_background_write(&self, position: u64, bytes: u64) {
+        let Some(device) = self.device() else { return };
+        device.admit(bytes);
+        self.dirty().add(position, bytes);
+
+        if device.is_nearly_full(0) {
+            device.drain(self);
+        }
+    }
+
+    pub(crate) fn begin_sync(&self) -> SyncStart {
+        SyncStart { dirty_end: self.dirty().end, at: clock::mono() }
+    }
+
+    /// Removes what an fsync has covered from the disk's backlog, even if it has failed.
+    pub(crate) fn end_sync(&self, start: SyncStart) {
+        self.pool.count_sync();
+        let synced = self.dirty().take_until(start.dirty_end);
+        if let Some(device) = self.device() {
+            device.record_latency(clock::mono().since(start.at));
+            device.on_stored(synced.bytes);
+        }
+    }
+
+    /// Returns whether a shard can read a range without waiting for the disk.
+    #[inline]
+    pub(crate) fn is_cached(&self, position: u64, length: u64, counters: &Counters) -> bool {
+        self.fs == FsKind::Tmpfs
+            || length == 0
+            || self.residency.contains(self.as_fd(), position, length, counters)
     }
 
     /// Prepares the file for its first background read. If most of the file is cached, it has other
@@ -84,7 +142,9 @@ impl FileHandle {
             let parts = slices(0, self.bytes_at_open, CACHESTAT_BYTES);
             let pages = parts.map(|(position, length)| {
                 yield_unless_saturated();
-                sys::cached_pages(self.as_fd(), position, length).unwrap_or(0)
+                sys::cached_pages(self.as_fd(), position, length)
+                    .or_else(|_| sys::loaded_pages(self.as_fd(), position, length))
+                    .unwrap_or(0)
             });
             pages.sum::<u64>() > self.bytes_at_open / sys::page_bytes() as u64 / 2
         });
@@ -118,21 +178,10 @@ impl FileHandle {
     pub(crate) fn is_cold(&self) -> bool {
         self.cold_bytes.load(Ordering::Relaxed) > 0
     }
-
-    /// Returns whether repeated slow writes still keep the file's writes off the shard's thread.
-    #[inline]
-    pub(crate) fn is_slow(&self, now: Mono) -> bool {
-        now.0 < self.slow_until.load(Ordering::Relaxed)
-    }
 }
 
 /// A system call that takes longer than this counts as having blocked the shard.
 pub(crate) const SLOW_NS: u64 = 1_000_000;
-/// The number of consecutive slow writes that moves a file off the inline path.
-const SLOW_STREAK: u32 = 2;
-/// How long a slow file stays off the inline path. This outlasts a writeback burst or a journal
-/// commit, but one stall does not reduce throughput permanently.
-const SLOW_MEMORY_NS: u64 = 500_000_000;
 
 /// The readahead distance of background reads.
 const AHEAD_BYTES: u64 = 1 << 20;
@@ -201,8 +250,12 @@ impl AsRawFd for FileHandle {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
+        let dirty_bytes = self.dirty().bytes;
+        if let Some(device) = self.device() {
+            device.remove_file(self.id, dirty_bytes);
+        }
         if let Some(fd) = self.fd.take() {
-            self.pool.chore(Chore::Close(fd));
+            self.pool.close_file(fd);
         }
     }
 }
@@ -230,25 +283,34 @@ pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Resu
         if mode == OpenMode::Create { create_options(path) } else { OpenOptions::new() };
     options.read(true).write(mode != OpenMode::Read);
     let file = without_spare(|| options.open(path))?;
+    // A read would otherwise update the access time, for which it can wait for the journal. Only
+    // the file's owner may turn that off.
+    let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
 
     let metadata = file.metadata()?;
     let length = metadata.len();
     let fs = sys::fs_info(file.as_fd())?.kind;
-    let handle = FileHandle {
+    let id = FILES.fetch_add(1, Ordering::Relaxed);
+    let handle = Arc::new(FileHandle {
+        id,
         fd: Some(file.into()),
         fs,
         append_method: append_method(metadata.dev(), fs),
-        slow_streak: AtomicU32::new(0),
-        slow_until: AtomicU64::new(0),
+        dirty: Mutex::default(),
+        residency: Residency::default(),
         bytes_at_open: length,
         cold_bytes: AtomicU64::new(0),
         cached: OnceLock::new(),
         ahead: AtomicU64::new(0),
         pool,
-    };
+    });
 
-    let id = FILES.fetch_add(1, Ordering::Relaxed);
-    Ok((FileRef::new(id, Arc::new(handle)), length))
+    if mode != OpenMode::Read
+        && let Some(device) = handle.device()
+    {
+        device.add_file(id, Arc::downgrade(&handle));
+    }
+    Ok((FileRef::new(id, handle), length))
 }
 
 /// The next file ID of this process.
@@ -375,24 +437,24 @@ pub(crate) fn write_all_counting(
 /// The maximum number of slices that are gathered on the stack.
 const PARTS_SMALL: usize = 64;
 
-/// Returns whether a whole range is in the page cache, if the kernel can report that cheaply. A
-/// range on tmpfs always is.
-///
-/// While prefetches need the disk, no range of the file counts as cached. The kernel also counts
-/// pages that its readahead is still loading, and the thread that touches them first starts the next
-/// readahead. Both would fall to the shard.
-pub(crate) fn is_cached(handle: &FileHandle, position: u64, length: u64) -> bool {
-    if handle.fs() == FsKind::Tmpfs || length == 0 {
-        return true;
-    }
-    let pages = pages_of(position, length, sys::page_bytes() as u64);
-    !handle.is_cold()
-        && sys::cached_pages(handle.as_fd(), position, length).is_ok_and(|cached| cached >= pages)
+#[inline]
+pub(crate) fn bytes_of(chunks: &[Bytes]) -> u64 {
+    chunks.iter().map(Bytes::len).sum::<usize>() as u64
 }
 
-/// Returns the number of pages that a non-empty range covers.
-const fn pages_of(position: u64, length: u64, page_bytes: u64) -> u64 {
-    (position + length - 1) / page_bytes - position / page_bytes + 1
+/// Calls `fdatasync`, blocking.
+pub(crate) fn sync(handle: &FileHandle) -> io::Result<()> {
+    // An fsync queues all dirty data at once, and the metadata log's next fsync would wait for it.
+    if let Some(device) = handle.device()
+        && device.is_nearly_full(0)
+    {
+        device.drain(handle);
+    }
+
+    let start = handle.begin_sync();
+    let result = sys::sync_data(handle.as_fd());
+    handle.end_sync(start);
+    result
 }
 
 /// Loads a range into the page cache, blocking. Any part beyond the end of the file is ignored.
@@ -413,6 +475,8 @@ pub(crate) fn prefetch(handle: &FileHandle, position: u64, length: u64) -> io::R
             Err(error) => return Err(error),
         }
     }
+
+    handle.residency.on_loaded(position, done);
 
     // The file counts as cold until enough bytes have been prefetched without the disk.
     let used_disk = sys::thread_blocks_read() > blocks_before;
@@ -605,11 +669,5 @@ mod tests {
         for (from, until) in [(0, 0), (100, 100), (7, 7), (9, 8), (900, 100)] {
             assert!(split(from, until).is_empty(), "{from} to {until}");
         }
-    }
-
-    #[test]
-    fn a_range_is_counted_in_pages_of_the_given_size() {
-        assert_eq!([4 << 10, 64 << 10].map(|page| pages_of(0, 64 << 10, page)), [16, 1]);
-        assert_eq!([4 << 10, 64 << 10].map(|page| pages_of(1, 64 << 10, page)), [17, 2]);
     }
 }

@@ -3,6 +3,8 @@
 //! Each log directory has its own [`FilePool`], so a stalled disk holds only its own threads. The
 //! metadata log has another, so the quorum never waits in a queue with the files of clients.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{io, mem, thread};
@@ -12,12 +14,16 @@ use millrace_io::{BufferPool, FileRef, Token, Work, WorkClass};
 
 use crate::background::{Background, BackgroundTask};
 use crate::config::DriverConfig;
+use crate::device::{Device, KernelLimit};
 use crate::file_pool::{FilePool, Job, Task};
 use crate::files::{self, handle};
+use crate::sys::{self, FsKind};
 use crate::waker::Inbox;
 
 /// The size of the pool for the metadata log, and of the pool for all remaining paths.
-const SMALL_POOL_THREADS: usize = 4;
+const SMALL_POOL_THREADS: usize = 3;
+/// The most threads that start writeback on one disk.
+const WRITEBACK_THREADS_MAX: usize = 16;
 
 /// Stops the threads when dropped, after they have finished the queued jobs.
 #[derive(Debug)]
@@ -26,6 +32,8 @@ pub(crate) struct Helpers {
     pools: Vec<Arc<FilePool>>,
     /// Directories with their pools. A directory precedes those that contain it.
     routes: Vec<(PathBuf, Arc<FilePool>)>,
+    /// The disks of the log directories, by their device numbers.
+    devices: BTreeMap<u64, Arc<Device>>,
     threads: Vec<thread::JoinHandle<()>>,
     background: Background,
     /// Runs the computations that requests wait for.
@@ -39,20 +47,24 @@ impl Helpers {
         let mut helpers = Self {
             pools: Vec::new(),
             routes: Vec::new(),
+            devices: BTreeMap::new(),
             threads: Vec::new(),
             background: Background::start(buffers.clone())?,
             requests: Background::start_awaited(buffers.clone())?,
             handshakes: Background::start_awaited(buffers.clone())?,
         };
         // The first pool has no route, and takes all remaining paths.
-        helpers.start_pool(SMALL_POOL_THREADS, buffers)?;
+        helpers.start_pool(SMALL_POOL_THREADS, buffers, None)?;
 
+        helpers.start_devices(config)?;
         for dir in &config.log_dirs {
-            let pool = helpers.start_pool(config.helper_threads, buffers)?;
+            let device =
+                device_number(dir).and_then(|number| helpers.devices.get(&number).cloned());
+            let pool = helpers.start_pool(config.helper_threads, buffers, device)?;
             helpers.routes.push((dir.clone(), pool));
         }
         if !config.metadata_dirs.is_empty() {
-            let pool = helpers.start_pool(SMALL_POOL_THREADS, buffers)?;
+            let pool = helpers.start_pool(SMALL_POOL_THREADS, buffers, None)?;
             pool.set_isolated(true);
             let routes = config.metadata_dirs.iter().map(|dir| (dir.clone(), Arc::clone(&pool)));
             helpers.routes.extend(routes);
@@ -63,11 +75,33 @@ impl Helpers {
         Ok(helpers)
     }
 
-    fn start_pool(&mut self, threads: usize, buffers: &BufferPool) -> io::Result<Arc<FilePool>> {
-        let pool = Arc::new(FilePool::new(threads, buffers.clone()));
+    fn start_devices(&mut self, config: &DriverConfig) -> io::Result<()> {
+        let numbers: BTreeSet<u64> =
+            config.log_dirs.iter().filter_map(|dir| device_number(dir)).collect();
+        for &number in &numbers {
+            let device = Arc::new(Device::new(KernelLimit::new(number, numbers.len() as u64)));
+            self.devices.insert(number, Arc::clone(&device));
+
+            for _ in 0..(config.helper_threads / 2).clamp(2, WRITEBACK_THREADS_MAX) {
+                let device = Arc::clone(&device);
+                let thread = thread::Builder::new().name("millrace-flush".to_owned());
+                self.threads.push(thread.spawn(move || device.run_writeback())?);
+            }
+        }
+        Ok(())
+    }
+
+    fn start_pool(
+        &mut self,
+        threads: usize,
+        buffers: &BufferPool,
+        device: Option<Arc<Device>>,
+    ) -> io::Result<Arc<FilePool>> {
+        let pool = Arc::new(FilePool::new(threads, buffers.clone(), device));
         self.pools.push(Arc::clone(&pool));
 
-        for _ in 0..threads {
+        // The additional thread is for urgent jobs.
+        for _ in 0..=threads {
             let pool = Arc::clone(&pool);
             let name = format!("millrace-file-{}", self.threads.len());
             self.threads.push(thread::Builder::new().name(name).spawn(move || pool.run())?);
@@ -86,6 +120,7 @@ impl Helpers {
             | Task::Write { file, .. }
             | Task::Sync(file)
             | Task::Prefetch { file, .. }
+            | Task::Load { file, .. }
             | Task::Allocate { file, .. }
             | Task::Truncate { file, .. } => handle(file).pool(),
             Task::Open(path, _)
@@ -131,8 +166,19 @@ impl Helpers {
     }
 }
 
+/// Returns the device number of a directory, or `None` if it is on tmpfs or unavailable.
+fn device_number(dir: &Path) -> Option<u64> {
+    if sys::fs_info_at(dir).ok()?.kind == FsKind::Tmpfs {
+        return None;
+    }
+    Some(dir.metadata().ok()?.dev())
+}
+
 impl Drop for Helpers {
     fn drop(&mut self) {
+        for device in self.devices.values() {
+            device.close();
+        }
         for pool in &self.pools {
             pool.close();
         }

@@ -1,13 +1,18 @@
 //! Performs a resumable send with direct system calls: `sendmsg` for bytes and `sendfile` for file
 //! ranges. A short response with small file ranges is copied and sent with one call instead.
+//!
+//! A send pauses at a range that is not in the page cache, until a helper thread has loaded it.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd as _, BorrowedFd};
+use std::sync::Arc;
 
-use millrace_io::{Chunk, CloseReason, TlsStep};
+use millrace_io::{Chunk, CloseReason, FileRef, SocketId, TlsStep, Token};
 
 use crate::counters::Counters;
+use crate::file_pool::Task;
 use crate::files::{SLOW_NS, handle};
+use crate::waker::Inbox;
 use crate::{clock, sys};
 
 /// A send in progress.
@@ -19,6 +24,9 @@ pub(crate) struct Sending {
     offset: usize,
     /// Whether the send has yet to start.
     is_new: bool,
+    /// Whether a helper thread has loaded the next piece. It is then sent without a check, which on
+    /// some filesystems never succeeds.
+    is_loaded: bool,
 }
 
 /// Whether the kernel holds back a socket's partial packets (TCP_CORK).
@@ -52,6 +60,8 @@ pub(crate) enum SendStep {
     Blocked,
     /// The send has used its share of the turn, and the socket may accept more.
     Yielded,
+    /// The next piece is not in the page cache. See [`Sending::load`].
+    Uncached,
     /// The connection has failed.
     Failed(CloseReason),
 }
@@ -64,7 +74,7 @@ impl Drop for Sending {
 
 impl Sending {
     pub(crate) const fn new(chunks: Vec<Chunk>) -> Self {
-        Self { chunks, index: 0, offset: 0, is_new: true }
+        Self { chunks, index: 0, offset: 0, is_new: true, is_loaded: false }
     }
 
     /// Returns the remaining data if it is one in-memory chunk.
@@ -113,8 +123,12 @@ impl Sending {
                 }
                 Chunk::Bytes(_) => self.send_bytes(socket, counters),
                 Chunk::File { file, .. } => {
-                    // Sending from disk may block, so other requests get to run between smaller
-                    // pieces.
+                    let (_, position, length) = self.file_piece();
+                    let is_loaded = std::mem::take(&mut self.is_loaded);
+                    if !is_loaded && !handle(file).is_cached(position, length as u64, counters) {
+                        return SendStep::Uncached;
+                    }
+                    // Other requests get to run between smaller pieces of a backfill.
                     if handle(file).is_cold() {
                         share = share.min(COLD_SHARE_BYTES);
                     }
@@ -141,6 +155,29 @@ impl Sending {
         }
     }
 
+    /// Has a helper thread load the piece at which the send has paused, and notify `inbox`.
+    #[cold]
+    pub(crate) fn load(&mut self, socket: SocketId, inbox: &Arc<Inbox>, counters: &Counters) {
+        /// The result goes to the driver, which needs no token.
+        const NO_TOKEN: Token = Token { owner: 0, seq: 0 };
+
+        let (file, position, length) = self.file_piece();
+        let task = Task::Load { socket, file: file.clone(), position, length: length as u64 };
+        handle(file).pool().submit_one(inbox, NO_TOKEN, task);
+        counters.helper_jobs.bump();
+        self.is_loaded = true;
+    }
+
+    /// Returns the file, the position and the length of the rest of the current piece. The current
+    /// chunk must be a file range.
+    fn file_piece(&self) -> (&FileRef, u64, usize) {
+        let Some(Chunk::File { file, position, length }) = self.chunks.get(self.index) else {
+            unreachable!("the caller saw a range of a file here");
+        };
+        let end = (self.offset + 1).next_multiple_of(PIECE_BYTES).min(*length as usize);
+        (file, position + self.offset as u64, end - self.offset)
+    }
+
     /// Copies all chunks into `joined` if that costs less than `sendfile`. Returns whether it did.
     fn join(&self, joined: &mut Vec<u8>, counters: &Counters) -> bool {
         let ranges = self.chunks.iter().filter(|chunk| matches!(chunk, Chunk::File { .. })).count();
@@ -157,9 +194,14 @@ impl Sending {
                 true
             }
             // After a failed or short read, `sendfile` meets the same error and reports it.
-            Chunk::File { file, position, .. } => {
-                let read = sys::read_append(handle(file).as_fd(), joined, chunk.len(), *position)
-                    .unwrap_or(0);
+            Chunk::File { file, position, length } => {
+                let handle = handle(file);
+                if !handle.is_cached(*position, u64::from(*length), counters) {
+                    return false;
+                }
+
+                let read =
+                    sys::read_append(handle.as_fd(), joined, chunk.len(), *position).unwrap_or(0);
                 counters.read_calls.bump();
                 counters.read_bytes.add(read as u64);
                 read == chunk.len()
@@ -264,11 +306,8 @@ impl Sending {
         share: usize,
         counters: &Counters,
     ) -> io::Result<usize> {
-        let Some(Chunk::File { file, position, length }) = self.chunks.get(self.index) else {
-            unreachable!("the caller saw a range of a file here");
-        };
-        let position = position + self.offset as u64;
-        let length = (*length as usize - self.offset).min(share);
+        let (file, position, length) = self.file_piece();
+        let length = length.min(share);
 
         counters.sendfile_calls.bump();
         let start = clock::mono();
@@ -303,6 +342,8 @@ fn send(
 const JOINED_BYTES_PER_RANGE: usize = 20 * 1024;
 /// The largest send that is copied.
 const JOINED_BYTES_MAX: usize = 128 * 1024;
+/// The most bytes of a file range that are checked or loaded at a time.
+const PIECE_BYTES: usize = 2 * 1024 * 1024;
 /// The maximum that one socket may send per turn.
 const SEND_SHARE_BYTES: usize = 4 * 1024 * 1024;
 /// The same for a consumer that reads from disk, so that other requests run between its pieces.

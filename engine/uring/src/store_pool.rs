@@ -108,6 +108,7 @@ fn run(client: &StoreClient, jobs: &Receiver<Job>) {
             Task::Compute(work) => Outcome::Computed(Ok(work.run())),
             Task::Write { file, position, chunks } => {
                 let result = write(&file, position, &chunks);
+                handle(&file).pace_background_write(position, files::bytes_of(&chunks));
                 Outcome::Wrote(chunks, result.map_err(|error| sys::io_error(&error)))
             }
         };

@@ -6,14 +6,17 @@
 //! The calls go through `rustix`. `libc` serves those that it lacks, such as `preadv2` into
 //! uninitialized memory, and the clocks, which tests shift with libfaketime.
 
+mod page_cache;
 mod poll;
 mod process;
 mod socket;
 mod tls;
 
+pub use page_cache::cached_pages;
+pub(crate) use page_cache::{loaded_pages, page_counts, write_back_whole_file};
 pub use poll::{Poller, Ready};
 pub(crate) use process::{
-    ThreadClock, become_preemptible, set_niceness, thread_blocks_read, thread_cpu_ns,
+    ThreadClock, become_preemptible, set_niceness, thread_blocks_read, thread_cpu_ns, thread_sleeps,
 };
 pub use process::{
     Usage, allowed_cpus, become_idle, become_realtime, block_stop_signals, confine_thread,
@@ -159,7 +162,8 @@ pub fn read_append(
 }
 
 /// Like [`read_append`], but reads only from the page cache. It fails with EAGAIN if the first page
-/// is not cached, and with EOPNOTSUPP on filesystems such as tmpfs.
+/// is not cached, and with EOPNOTSUPP on filesystems such as tmpfs. On Linux 5.9 and 5.10, a result
+/// of 0 does not prove the end of the file.
 pub fn read_append_cached(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
@@ -306,23 +310,6 @@ pub fn advise(fd: BorrowedFd<'_>, position: u64, length: u64, advice: Advice) ->
     };
     Ok(rustix::fs::fadvise(fd, position, NonZeroU64::new(length), advice)?)
 }
-
-/// Returns the number of cached pages in a range, including dirty ones. It fails with ENOSYS before
-/// Linux 6.5.
-pub fn cached_pages(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<u64> {
-    let range = [position, length];
-    // The counts are of cached, dirty, writeback, evicted and recently evicted pages.
-    let mut counts = [0_u64; 5];
-    // SAFETY: both arrays have the layout the call documents (all fields u64) and outlive it.
-    let result = unsafe {
-        libc::syscall(SYS_CACHESTAT, fd.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0)
-    };
-    check_long(result)?;
-    Ok(counts[0])
-}
-
-/// The number of `cachestat`, which is the same on all architectures.
-const SYS_CACHESTAT: libc::c_long = 451;
 
 /// The filesystem types that the append policy distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

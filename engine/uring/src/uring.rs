@@ -18,6 +18,7 @@
 //! stale, and they are ignored.
 
 mod buffers;
+mod file_io;
 mod flight;
 mod raw;
 mod ring;
@@ -34,19 +35,17 @@ use bytes::Bytes;
 use io_uring::cqueue;
 use millrace_io::slab::Slab;
 use millrace_io::{
-    BufferPool, Chunk, CloseReason, Completion, FileRef, ListenerId, Mono, SocketId, SocketLimit,
-    Token,
+    BufferPool, Chunk, CloseReason, Completion, ListenerId, Mono, SocketId, SocketLimit,
 };
 
 pub(crate) use self::buffers::ProvidedBuffers;
-use self::flight::{Flight, Writing};
+use self::flight::Flight;
 pub(crate) use self::ring::build;
 use self::ring::{Batching, Ring};
 use crate::alarm::Alarm;
 use crate::config::DriverConfig;
 use crate::connection::{ACCEPT_PAUSE_MS, Connection, Key, Origin, Target, key_of, socket_id};
 use crate::counters::Counters;
-use crate::files::Cursor;
 use crate::low_mark::LowMark;
 use crate::send::{Cork, SendStep, Sending};
 use crate::waker::Inbox;
@@ -67,6 +66,8 @@ pub(crate) struct Uring {
     ready: VecDeque<Key>,
     /// The number of sends that the shard has requested in this turn.
     sends: usize,
+    /// The number of file reads in flight.
+    reads: usize,
     /// The buffer in which a send joins its small file ranges.
     joined: Vec<u8>,
     /// The vectors of finished writes, for reuse.
@@ -134,6 +135,8 @@ enum SendState {
     Direct(Sending),
     /// The send uses direct system calls and is waiting for socket buffer space.
     Blocked(Sending),
+    /// The send is waiting for a helper thread to load a file range.
+    Loading(Sending),
 }
 
 /// A turn with fewer sends uses direct system calls. The ring would need a call of its own to report
@@ -179,6 +182,7 @@ impl Uring {
             listeners: Vec::new(),
             ready: VecDeque::new(),
             sends: 0,
+            reads: 0,
             joined: Vec::new(),
             spare_vectors: Vec::new(),
             pool,
@@ -325,29 +329,6 @@ impl Uring {
         self.sockets.len()
     }
 
-    /// Reads uncached data asynchronously.
-    pub(crate) fn read(&mut self, token: Token, file: FileRef, position: u64, length: u32) {
-        self.counters.read_ring.bump();
-        let length = length as usize;
-        let buffer = self.pool.take(length);
-        self.ring.launch(Flight::Read { token, file, position, length, buffer });
-    }
-
-    pub(crate) fn write(&mut self, token: Token, file: FileRef, position: u64, chunks: Vec<Bytes>) {
-        self.counters.write_ring.bump();
-        let mut cursor = Cursor::default();
-        // This skips leading empty chunks.
-        cursor.advance(&chunks, 0);
-
-        let vectors = self.spare_vectors.pop().unwrap_or_default();
-        let writing = Writing { token, file, chunks, cursor, position, vectors };
-        self.ring.launch(Flight::Write(writing));
-    }
-
-    pub(crate) fn sync(&mut self, token: Token, file: FileRef) {
-        self.ring.launch(Flight::Sync { token, file });
-    }
-
     /// Submits the queued operations before the turn's wait.
     pub(crate) fn submit(&mut self) {
         self.buffers.replenish();
@@ -464,7 +445,7 @@ impl Uring {
             Flight::ReceiveInto { .. }
             | Flight::Send { .. }
             | Flight::Writable { .. }
-            | Flight::Read { .. }
+            | Flight::Read(_)
             | Flight::Write(_)
             | Flight::Sync { .. } => {
                 let punted = self.ring.was_punted(key);
@@ -490,34 +471,16 @@ impl Uring {
                 self.on_sent(socket, sending, result, completions);
             }
             Flight::Writable { socket, .. } => self.on_writable(socket),
-            Flight::Read { token, file, position, length, mut buffer } => {
+            Flight::Read(reading) => {
                 self.counters.punts.add(u64::from(punted));
-                let result = match result {
-                    Ok(count) => {
-                        // SAFETY: the flight gave the spare capacity to the kernel, which has
-                        // written `count` bytes to it.
-                        unsafe { sys::grow(buffer.as_mut_vec(), count) };
-                        self.counters.read_bytes.add(count as u64);
-                        // A short read is continued until the file ends.
-                        if count > 0 && buffer.len() < length {
-                            let flight = Flight::Read { token, file, position, length, buffer };
-                            self.ring.launch(flight);
-                            return;
-                        }
-                        Ok(buffer.freeze())
-                    }
-                    Err(error) => Err(sys::io_error(&error)),
-                };
-                completions.push(Completion::Read { token, result });
+                self.on_read(reading, result, completions);
             }
             Flight::Write(writing) => {
                 self.counters.punts.add(u64::from(punted));
                 self.on_wrote(writing, result, completions);
             }
-            Flight::Sync { token, file } => {
-                crate::files::handle(&file).pool().count_sync();
-                let result = result.map(drop).map_err(|error| sys::io_error(&error));
-                completions.push(Completion::Done { token, result });
+            Flight::Sync { token, file, start } => {
+                self.on_synced(token, &file, start, result, completions)
             }
             Flight::Waker { .. }
             | Flight::Accept { .. }
@@ -530,36 +493,18 @@ impl Uring {
     fn on_writable(&mut self, key: Key) {
         let Some(socket) = self.sockets.get_mut(key) else { return };
         socket.flights -= 1;
-        if let SendState::Blocked(sending) = mem::replace(&mut socket.send, SendState::Idle) {
+        self.resume_send(socket_id(key));
+    }
+
+    pub(crate) fn resume_send(&mut self, socket: SocketId) {
+        let key = key_of(socket);
+        let Some(socket) = self.sockets.get_mut(key) else { return };
+        if let SendState::Blocked(sending) | SendState::Loading(sending) =
+            mem::replace(&mut socket.send, SendState::Idle)
+        {
             socket.send = SendState::Direct(sending);
         }
         self.enqueue(key);
-    }
-
-    /// Completes a write, or continues it if it was short.
-    fn on_wrote<M>(
-        &mut self,
-        mut writing: Writing,
-        result: io::Result<usize>,
-        completions: &mut Vec<Completion<M>>,
-    ) {
-        let result = match result {
-            Ok(count) => {
-                writing.cursor.advance(&writing.chunks, count);
-                writing.position += count as u64;
-                let is_short = writing.cursor.chunk < writing.chunks.len();
-                if count > 0 && is_short {
-                    self.ring.launch(Flight::Write(writing));
-                    return;
-                }
-                if is_short { Err(sys::io_error(&io::ErrorKind::WriteZero.into())) } else { Ok(()) }
-            }
-            Err(error) => Err(sys::io_error(&error)),
-        };
-
-        let Writing { token, chunks, vectors, .. } = writing;
-        self.spare_vectors.push(vectors);
-        completions.push(Completion::Wrote { token, chunks, result });
     }
 
     fn on_accepted(&mut self, listener: u16, result: i32, connections: &mut Vec<Connection>) {
@@ -720,7 +665,12 @@ impl Uring {
                     self.launch_send(key, sending);
                 }
             }
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN)) => {
+            Err(error)
+                if matches!(
+                    error.raw_os_error(),
+                    Some(libc::EINTR | libc::EAGAIN | libc::ECANCELED)
+                ) =>
+            {
                 self.launch_send(key, sending);
             }
             Err(error) => {
@@ -853,7 +803,10 @@ impl Uring {
         let Some(socket) = self.sockets.get_mut(key) else { return false };
         let mut sending = match mem::replace(&mut socket.send, SendState::Idle) {
             SendState::Direct(sending) => sending,
-            other @ (SendState::Idle | SendState::InFlight | SendState::Blocked(_)) => {
+            other @ (SendState::Idle
+            | SendState::InFlight
+            | SendState::Blocked(_)
+            | SendState::Loading(_)) => {
                 socket.send = other;
                 return false;
             }
@@ -878,6 +831,11 @@ impl Uring {
             SendStep::Yielded => {
                 socket.send = SendState::Direct(sending);
                 true
+            }
+            SendStep::Uncached => {
+                sending.load(socket_id(key), &self.inbox, &self.counters);
+                socket.send = SendState::Loading(sending);
+                false
             }
             SendStep::Blocked => {
                 socket.send = SendState::Blocked(sending);

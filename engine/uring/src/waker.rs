@@ -5,7 +5,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use millrace_io::{Completion, Computed, DirEntry, FileRef, IoError, Token};
+use millrace_io::{Completion, Computed, DirEntry, FileRef, IoError, SocketId, Token};
 
 use crate::connection::Connection;
 use crate::parking::Parking;
@@ -73,11 +73,11 @@ impl Inbox {
         self.pending.load(Ordering::Acquire)
     }
 
-    /// Moves the pending results into `completions` and established connections into `connected`.
+    /// Moves the pending results into `completions`, and those for the driver into `events`.
     pub(crate) fn drain<M>(
         &self,
         completions: &mut Vec<Completion<M>>,
-        connected: &mut Vec<(Token, Connection)>,
+        events: &mut Vec<SocketEvent>,
     ) {
         // The load avoids the costlier swap when nothing is pending.
         if !self.has_more() || !self.pending.swap(false, Ordering::AcqRel) {
@@ -87,7 +87,7 @@ impl Inbox {
         for done in self.results().drain(..) {
             match done.into_completion() {
                 Ok(completion) => completions.push(completion),
-                Err(connection) => connected.push(connection),
+                Err(event) => events.push(event),
             }
         }
 
@@ -121,14 +121,26 @@ pub(crate) enum Outcome {
     Stored(Box<millrace_io::StoreResult>),
     /// An outgoing connection that the shard has yet to adopt.
     Connected(Result<Connection, IoError>),
+    /// The file range for which this socket's send waits is in the page cache.
+    Loaded(SocketId),
+}
+
+/// A result that the driver must handle itself. See [`Outcome`].
+#[derive(Debug)]
+pub(crate) enum SocketEvent {
+    Connected(Token, Connection),
+    Loaded(SocketId),
 }
 
 impl JobResult {
-    /// Returns the completion, or a connection that must be adopted first.
-    fn into_completion<M>(self) -> Result<Completion<M>, (Token, Connection)> {
+    /// Returns the completion, or an event for the driver.
+    fn into_completion<M>(self) -> Result<Completion<M>, SocketEvent> {
         let token = self.token;
         Ok(match self.outcome {
-            Outcome::Connected(Ok(connection)) => return Err((token, connection)),
+            Outcome::Connected(Ok(connection)) => {
+                return Err(SocketEvent::Connected(token, connection));
+            }
+            Outcome::Loaded(socket) => return Err(SocketEvent::Loaded(socket)),
             Outcome::Connected(Err(error)) => Completion::Connected { token, result: Err(error) },
             Outcome::Opened(result) => Completion::Opened { token, result },
             Outcome::Read(result) => Completion::Read { token, result },

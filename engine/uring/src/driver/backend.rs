@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use millrace_io::{BufferPool, Chunk, FileRef, Mono, SocketId, SocketLimit};
+use millrace_io::{BufferPool, Chunk, FileRef, SocketId, SocketLimit};
 
 use crate::alarm::Alarm;
 use crate::append_method::AppendMethod;
@@ -12,10 +12,10 @@ use crate::config::{Backend, DriverConfig};
 use crate::connection::{Connection, Target};
 use crate::counters::Counters;
 use crate::epoll::Epoll;
-use crate::files::handle;
-use crate::sys;
+use crate::files::{FileHandle, handle};
 use crate::uring::Uring;
 use crate::waker::Inbox;
+use crate::{clock, sys};
 
 #[derive(Debug)]
 pub(super) enum ActiveBackend {
@@ -34,7 +34,7 @@ impl ActiveBackend {
         wakers: &[Arc<Inbox>],
         counters: &Arc<Counters>,
     ) -> io::Result<Self> {
-        let epoll = || Epoll::new(config, inbox.waker.event.as_fd(), alarm);
+        let epoll = || Epoll::new(config, Arc::clone(inbox), alarm);
         let uring = || {
             let inbox = Arc::clone(inbox);
             let wakers = Arc::from(wakers);
@@ -52,37 +52,33 @@ impl ActiveBackend {
     }
 
     /// Returns whether a write should use a direct system call. With epoll, the alternative is a
-    /// helper thread, which pays off only for a slow file. With io_uring, the alternative is the
+    /// helper thread, which pays off only on a busy disk. With io_uring, the alternative is the
     /// ring, which completes writes inline on some filesystems and passes them to a worker on
     /// others.
+    #[inline]
     pub(super) fn prefers_inline(
         &self,
-        file: &FileRef,
-        bytes: usize,
+        handle: &FileHandle,
+        bytes: u64,
         config: &DriverConfig,
-        now: Mono,
     ) -> bool {
-        let handle = handle(file);
-        if handle.is_slow(now) {
-            return false;
-        }
-
         match self {
             Self::Epoll(_) => true,
             Self::Uring(_) => match handle.append_method() {
                 AppendMethod::Ring => false,
-                AppendMethod::SmallByCall => bytes <= config.inline_write_bytes_max,
+                AppendMethod::SmallByCall => bytes <= config.inline_write_bytes_max as u64,
                 AppendMethod::Call => true,
             },
         }
     }
 
-    /// Returns the ring that performs the I/O of a file, or `None` if helper threads do.
+    /// Returns the ring that performs the I/O of a file, or `None` if helper threads do. A congested
+    /// disk would occupy the ring's workers, which the other disks need.
     pub(super) fn ring_for(&mut self, file: &FileRef) -> Option<&mut Uring> {
-        match self {
-            Self::Uring(uring) if !handle(file).pool().is_isolated() => Some(uring),
-            Self::Uring(_) | Self::Epoll(_) => None,
-        }
+        let Self::Uring(uring) = self else { return None };
+        let pool = handle(file).pool();
+        let is_congested = pool.device().is_some_and(|device| device.is_congested(clock::mono()));
+        if pool.is_isolated() || is_congested { None } else { Some(uring) }
     }
 
     /// Wakes another shard.
@@ -123,6 +119,14 @@ impl ActiveBackend {
         match self {
             Self::Epoll(epoll) => epoll.send(socket, chunks),
             Self::Uring(uring) => uring.send(socket, chunks),
+        }
+    }
+
+    /// Continues a send whose file range has been loaded, unless the socket was closed meanwhile.
+    pub(super) fn resume_send(&mut self, socket: SocketId) {
+        match self {
+            Self::Epoll(epoll) => epoll.resume_send(socket),
+            Self::Uring(uring) => uring.resume_send(socket),
         }
     }
 

@@ -118,7 +118,7 @@ fn perform_immediate<M: Send>(
                 Completion::Read { token, result: Ok(data) }
             }
             Op::Prefetch { token, ref file, position, length } => {
-                if !shared.is_cached(file, position, length) {
+                if shared.needs_prefetch(file, position, length) {
                     return Some(op);
                 }
                 Completion::Done { token, result: Ok(()) }

@@ -161,6 +161,11 @@ pub(crate) fn thread_blocks_read() -> libc::c_long {
     rusage(libc::RUSAGE_THREAD).ru_inblock
 }
 
+/// Returns how often the calling thread has given up its CPU in order to wait.
+pub(crate) fn thread_sleeps() -> libc::c_long {
+    rusage(libc::RUSAGE_THREAD).ru_nvcsw
+}
+
 fn rusage(who: libc::c_int) -> libc::rusage {
     // SAFETY: an all-zero rusage is a valid value of its plain integers.
     let mut raw = unsafe { std::mem::zeroed::<libc::rusage>() };

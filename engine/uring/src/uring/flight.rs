@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
-use millrace_io::{FileRef, PooledBuffer, Token};
+use millrace_io::{FileRef, Mono, PooledBuffer, Token};
 
 use super::buffers::GROUP;
 use crate::connection::{Key, Target};
-use crate::files::{Cursor, handle};
+use crate::files::{Cursor, SyncStart, handle};
 use crate::send::Sending;
 use crate::sys;
 
@@ -32,11 +32,21 @@ pub(crate) enum Flight {
     /// A poll for space in the socket's send buffer.
     Writable { socket: Key, fd: Rc<OwnedFd> },
     /// A read of a file range.
-    Read { token: Token, file: FileRef, position: u64, length: usize, buffer: PooledBuffer },
+    Read(Reading),
     /// A write to a file.
     Write(Writing),
     /// An `fdatasync`.
-    Sync { token: Token, file: FileRef },
+    Sync { token: Token, file: FileRef, start: SyncStart },
+}
+
+/// A read in flight.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    pub(crate) token: Token,
+    pub(crate) file: FileRef,
+    pub(crate) position: u64,
+    pub(crate) length: u32,
+    pub(crate) buffer: PooledBuffer,
 }
 
 /// A write in flight.
@@ -46,8 +56,10 @@ pub(crate) struct Writing {
     pub(crate) file: FileRef,
     pub(crate) chunks: Vec<Bytes>,
     pub(crate) cursor: Cursor,
-    /// The file position of the bytes at `cursor`.
     pub(crate) position: u64,
+    /// The number of bytes before `cursor`.
+    pub(crate) written: u64,
+    pub(crate) started_at: Mono,
     pub(crate) vectors: Vec<libc::iovec>,
 }
 
@@ -85,12 +97,14 @@ impl Flight {
             Self::Writable { fd, .. } => {
                 opcode::PollAdd::new(types::Fd(fd.as_raw_fd()), libc::POLLOUT as u32).build()
             }
-            Self::Read { file, position, length, buffer, .. } => {
+            Self::Read(Reading { file, position, length, buffer, .. }) => {
                 let fd = types::Fd(handle(file).as_raw_fd());
-                let position = *position + buffer.len() as u64;
-                let missing = *length - buffer.len();
-                let (address, length) = destination(buffer, missing);
-                opcode::Read::new(fd, address, length).offset(position).build()
+                let (address, length) = destination(buffer, *length as usize);
+                // Without a worker, the shard would start the readahead, which can sleep.
+                opcode::Read::new(fd, address, length)
+                    .offset(*position)
+                    .build()
+                    .flags(squeue::Flags::ASYNC)
             }
             Self::Write(writing) => writing.entry(),
             Self::Sync { file, .. } => {
@@ -112,7 +126,9 @@ impl Writing {
         }
 
         let count = u32::try_from(self.vectors.len()).expect("at most IOV_MAX");
-        opcode::Writev::new(fd, self.vectors.as_ptr(), count).offset(self.position).build()
+        opcode::Writev::new(fd, self.vectors.as_ptr(), count)
+            .offset(self.position + self.written)
+            .build()
     }
 }
 

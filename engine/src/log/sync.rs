@@ -22,6 +22,9 @@ pub(crate) const BACKGROUND_SYNC_BYTES: u64 = 256 << 20;
 /// The longest time in milliseconds that data stays unsynced under the page-cache contract.
 pub(crate) const BACKGROUND_SYNC_MS: u64 = 60_000;
 
+/// Background syncs are spread over this many seconds. The logs of one second share journal commits.
+const STAGGER_SECONDS: u64 = 30;
+
 impl Log {
     /// Requires the next appended record to be synced before it is committed, even under the
     /// page-cache contract. Later records wait for that sync too.
@@ -198,12 +201,25 @@ impl Log {
     /// Returns the deadline for syncing the written data, or `None` if there is no such data or a
     /// running pass or held batches must be finished first.
     pub(super) fn sync_deadline(&self) -> Option<Mono> {
-        let delay_ms = self.spec.config.flush_ms.min(BACKGROUND_SYNC_MS);
         if self.sync.is_running() || self.held.written_bytes() > 0 {
             return None;
         }
 
-        self.sync.deadline(delay_ms)
+        self.sync.deadline(|dirty_since| {
+            let periodic = self.staggered(dirty_since.plus_ms(BACKGROUND_SYNC_MS));
+            periodic.min(dirty_since.plus_ms(self.spec.config.flush_ms))
+        })
+    }
+
+    /// Returns the start of this log's last second for a background sync that is not after `latest`.
+    /// Logs that a producer began to write together would otherwise always sync together.
+    fn staggered(&self, latest: Mono) -> Mono {
+        // The owner differs within a shard, and the partition's last digit between shards.
+        let digit = self.spec.dir.as_os_str().as_encoded_bytes().last().copied().unwrap_or(0);
+        let phase = u64::from(self.spec.owner) + 6 * u64::from(digit);
+
+        let second = latest.0 / 1_000_000_000;
+        Mono((second - (second + phase) % STAGGER_SECONDS) * 1_000_000_000)
     }
 
     /// Fails the log after an fsync error. A retry would prove nothing, because the kernel may have
@@ -253,9 +269,9 @@ impl Log {
 
         self.offsets.advance_durable(synced_end);
         self.cover.advance(self.offsets.durable());
-        // Data written during the pass keeps the older timestamp. Syncing it early is harmless,
-        // whereas syncing it late would violate `flush.ms`.
-        if !self.cover.has_uncovered(self.offsets.durable()) {
+        if self.cover.has_uncovered(self.offsets.durable()) {
+            self.sync.mark_data_dirty_since_pass();
+        } else {
             self.sync.mark_data_clean();
         }
     }

@@ -80,6 +80,12 @@ impl SyncPass {
         self.dirty_since.get_or_insert(now);
     }
 
+    /// Records that only the writes during the last pass are not durable. If they kept the age of
+    /// older data, a busy log on a slow disk would sync without a pause.
+    pub(crate) const fn mark_data_dirty_since_pass(&mut self) {
+        self.dirty_since = Some(self.began);
+    }
+
     /// Records that all such writes are durable.
     pub(crate) const fn mark_data_clean(&mut self) {
         self.dirty_since = None;
@@ -90,11 +96,11 @@ impl SyncPass {
         self.dirty_since = offsets.has_unsynced().then_some(now);
     }
 
-    /// Returns when a pass is due if data may stay unsynced for `delay_ms`. It is never before the
-    /// retry time.
+    /// Returns when a pass is due, which `due_at` derives from the time of the oldest unsynced
+    /// write. It is never before the retry time.
     #[inline]
-    pub(crate) fn deadline(&self, delay_ms: u64) -> Option<Mono> {
-        self.dirty_since.map(|since| since.plus_ms(delay_ms)).max(self.retry_at)
+    pub(crate) fn deadline(&self, due_at: impl FnOnce(Mono) -> Mono) -> Option<Mono> {
+        self.dirty_since.map(due_at).max(self.retry_at)
     }
 
     pub(crate) const fn retry_at(&self) -> Option<Mono> {

@@ -213,7 +213,7 @@ impl Server {
         let cpus = PinnedCpus::claim(shards, machine.cpus);
         let memory = Arc::new(memory::budgets(&loaded, shards));
         let driver = driver_config(&loaded, shards, &cpus, &memory, &directories);
-        let observations = Arc::new(Observations::new(&directories));
+        let observations = Arc::new(Observations::new(&directories, shards));
         let launch = Arc::new(Launch {
             loaded,
             machine: machine.clone(),

@@ -459,6 +459,9 @@ impl Shard {
                 ReplicaEvent::Readable(id) => self.coordinators().on_readable(id),
                 ReplicaEvent::Resigned(id) => self.coordinators().on_resigned(id),
                 ReplicaEvent::InTransaction(id) => self.coordinators().record_open_transaction(id),
+                ReplicaEvent::Evicted(id, deleted) => {
+                    self.coordinators().on_records_deleted(id, deleted)
+                }
                 ReplicaEvent::Truncated(id) => self.supervisor().await_checkpoint(id),
                 ReplicaEvent::LogFailed(dir) => self.supervisor().on_log_failed(dir),
                 ReplicaEvent::Assigned => self.mirrors().apply_image(),
@@ -597,6 +600,14 @@ impl Shard {
     pub fn set_disk_space(&mut self, space: Vec<Option<DiskSpace>>) {
         self.cx.disk_space = space;
         self.supervisor().avoid_read_only_dirs();
+        self.replicas.check_space_soon(&self.cx);
+    }
+
+    /// Sets the budget of each log directory, before the first turn. Directories on one file system
+    /// must share theirs, and [`Self::set_disk_space`] must follow each measurement.
+    pub fn set_disk_budgets(&mut self, budgets: Vec<Arc<millrace_engine::DiskBudget>>) {
+        assert_eq!(budgets.len(), self.cx.setup.log_dirs.len());
+        self.cx.disk_budgets = budgets;
     }
 
     /// Reports which disks and shards make no progress. The next turn of shard 0 acts on it.

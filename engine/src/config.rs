@@ -58,6 +58,9 @@ pub struct LogConfig {
     pub retention_ms: Option<u64>,
     /// `retention.bytes`, if size limits retention.
     pub retention_bytes: Option<u64>,
+    /// `millrace.retention.min.ms`: the age below which retention by disk deletes no record. With
+    /// `None`, it deletes none at all.
+    pub retention_min_ms: Option<u64>,
     /// Whether `cleanup.policy` lists `delete`: only then retention deletes segments.
     pub cleanup_delete: bool,
     /// Whether `cleanup.policy` lists `compact`.
@@ -137,6 +140,7 @@ impl Default for LogConfig {
             index_interval_bytes: 4096,
             retention_ms: Some(7 * DAY_MS),
             retention_bytes: None,
+            retention_min_ms: Some(0),
             cleanup_delete: true,
             cleanup_compact: false,
             min_dirty_ratio_ppm: 500_000,

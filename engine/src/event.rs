@@ -149,6 +149,8 @@ pub enum DeletionCause {
     Store,
     /// The records were only in a tier that has been disabled.
     TierRemoved,
+    /// The disk has reached `millrace.retention.disk.percent`.
+    RetentionDisk,
 }
 
 /// Why a batch was not appended.

@@ -51,6 +51,7 @@ pub(crate) enum Pending {
     Reserved {
         base: Offset,
         end: u64,
+        length: u64,
     },
     Trimmed {
         base: Offset,

@@ -68,6 +68,7 @@ use millrace_io::{IoError, Now, Op, OpenMode};
 use crate::cold::Prefetcher;
 use crate::compaction::{Compaction, CompactionOffsets};
 use crate::config::{Durability, LogConfig, LogSpec};
+use crate::disk_budget::DiskClaim;
 use crate::event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 use crate::in_flight::{InFlightOps, Pending, is_exhausted};
 use crate::log::activity::Activity;
@@ -107,6 +108,7 @@ pub struct Log {
     tip: Tip,
     next_segment: NextSegment,
     storage: Storage,
+    disk: DiskClaim,
     pacing: FlushPacing,
     held: LazyHeld,
     sync: SyncPass,
@@ -197,6 +199,7 @@ impl Log {
             tip: Tip::default(),
             next_segment: NextSegment::None,
             storage: Storage::Healthy,
+            disk: DiskClaim::default(),
             pacing: FlushPacing::default(),
             held: LazyHeld::default(),
             sync: SyncPass::default(),

@@ -18,6 +18,7 @@ pub(crate) struct RuntimeSettings {
     pub telemetry_series_max: usize,
     pub balancer: balancer::Settings,
     pub move_bytes_per_second: u64,
+    pub retention_disk_percent: Option<u64>,
     pub scrub_interval_ms: u64,
     pub scrub_bytes_per_second: u64,
     pub group_metrics_interval_ms: u64,
@@ -62,6 +63,10 @@ impl RuntimeSettings {
             balancer: balancer_settings(view),
             move_bytes_per_second: view
                 .unsigned(setting!("replica.alter.log.dirs.io.max.bytes.per.second")),
+            retention_disk_percent: Some(
+                view.unsigned(setting!("millrace.retention.disk.percent")),
+            )
+            .filter(|percent| *percent > 0),
             scrub_interval_ms: view.number(setting!("millrace.scrub.interval.ms")).unsigned_abs(),
             scrub_bytes_per_second: view
                 .number(setting!("millrace.scrub.bytes.per.second"))

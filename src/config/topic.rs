@@ -55,6 +55,8 @@ pub struct TopicConfig {
     pub retention_ms: i64,
     /// `retention.bytes`, per partition; -1 is unlimited.
     pub retention_bytes: i64,
+    /// `millrace.retention.min.ms`; -1 is unlimited.
+    pub retention_min_ms: i64,
     /// `local.retention.ms`; -2 is the total retention.
     pub local_retention_ms: i64,
     /// `local.retention.bytes`; -2 is the total retention.
@@ -139,6 +141,7 @@ impl TopicConfig {
             retention_bytes: topic.number(key!("retention.bytes")),
             local_retention_ms: topic.number(key!("local.retention.ms")),
             local_retention_bytes: topic.number(key!("local.retention.bytes")),
+            retention_min_ms: topic.number(key!("millrace.retention.min.ms")),
             copy_lag_ms: topic.number(key!("remote.copy.lag.ms")),
             copy_lag_bytes: topic.number(key!("remote.copy.lag.bytes")),
             is_copy_disabled: topic.flag(key!("remote.log.copy.disable")),

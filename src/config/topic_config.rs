@@ -5,7 +5,7 @@ use millrace_engine::{
     Codec, CompressionPolicy, Durability, Keys, LogConfig, Strictness, TierConfig, TimestampType,
     ValidationRules,
 };
-use millrace_replication::controller::{mirror, tier};
+use millrace_replication::controller::{is_internal_topic, mirror, tier};
 use millrace_replication::{BrokerId, Image};
 
 use crate::config::{self, TopicConfig, View, setting};
@@ -54,6 +54,9 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> EngineConfig
         log.retention_ms = None;
         log.retention_bytes = None;
     }
+    if log.is_mirrored || is_internal_topic(topic) {
+        log.retention_min_ms = None;
+    }
 
     EngineConfig {
         log,
@@ -79,6 +82,7 @@ fn log_config(view: &View<'_>, config: &TopicConfig) -> LogConfig {
         index_interval_bytes: u32::try_from(config.index_interval_bytes).unwrap_or(0),
         retention_ms: limit(config.retention_ms),
         retention_bytes: limit(config.retention_bytes),
+        retention_min_ms: limit(config.retention_min_ms),
         cleanup_delete: config.cleanup_policy.delete,
         cleanup_compact: config.cleanup_policy.compact,
         min_dirty_ratio_ppm: config.min_cleanable_dirty_ratio_ppm,

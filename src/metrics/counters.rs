@@ -265,6 +265,16 @@ counters! {
     Counter fetch_partition_reads,
     /// Logs that cannot be written because the disk is full.
     Gauge disk_full,
+    /// Times that retention by disk has deleted records of a replica.
+    Counter retention_disk_deletions,
+    /// Records that retention by disk has deleted.
+    Counter retention_disk_deleted_records,
+    /// Bytes of the records that retention by disk has deleted.
+    Counter retention_disk_deleted_bytes,
+    /// Bytes of local copies of tiered records that retention by disk has dropped.
+    Counter retention_disk_offloaded_bytes,
+    /// Records that were deleted unread while retention by disk is on, counted for each group by its coordinator.
+    Counter retention_disk_unread_records,
     /// Times that a log or a listener had to wait for file descriptors or memory.
     Counter exhausted,
     /// Corrupt ranges that were found and quarantined.

@@ -38,10 +38,11 @@ impl ShardSlots {
     /// failed.
     pub(super) fn run(
         &self,
-        shard: Shard,
+        mut shard: Shard,
         mut driver: Driver<MessageBatch>,
     ) -> Result<(), ServerError> {
         let id = driver.shard();
+        shard.set_disk_budgets(self.observations.budgets(shard.setup().log_dirs.len()));
         let observations = Arc::clone(&self.observations);
         *self.lock(id) = Some(ShardSlot { shard, observations, reported_version: 0 });
         if self.all.len() > 1 {

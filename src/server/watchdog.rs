@@ -1,16 +1,19 @@
 //! The threads that examine the disks and the shards, so that no shard has to wait for either.
 //!
-//! Each directory has a thread that measures its free space and probes its disk with a synced write.
-//! That thread hangs with the disk. The watchdog's own thread only reads counters, and passes them
-//! to the [`StallDetector`].
+//! Each directory has a thread that probes its disk with a synced write, and hangs with the disk.
+//! Each file system has another that measures its free space, which must not wait for that sync.
+//! The watchdog's own thread only reads counters, and passes them to the [`StallDetector`].
 
 #![expect(clippy::disallowed_methods, reason = "these threads sleep, and no shard waits for them")]
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
+use millrace_engine::{DiskBudget, SpaceLevel};
 use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
 use tracing::warn;
 
@@ -21,8 +24,10 @@ use crate::logging::target;
 use crate::setup::{LogDir, Setup};
 use crate::shard::{DiskSpace, Shard};
 
-/// The interval between two measurements while the stall detection is disabled.
+/// The longest interval between two measurements.
 const MEASURE_MS: u64 = 1_000;
+/// The shortest interval between two measurements that a [`DiskBudget`] requests.
+const MEASURE_MS_MIN: u64 = 2;
 
 /// The latest results of all threads, which the shards read between their turns.
 #[derive(Debug)]
@@ -30,6 +35,56 @@ pub(super) struct Observations {
     version: AtomicU64,
     /// The lock is never held during a system call.
     latest: Mutex<Snapshot>,
+    /// The budget of each directory.
+    budgets: Vec<Arc<DiskBudget>>,
+    /// The file systems whose threads have not started yet.
+    meters: Mutex<Vec<SpaceMeter>>,
+}
+
+/// Measures the free space of one file system.
+#[derive(Debug)]
+struct SpaceMeter {
+    /// The directories on the file system, with their indexes.
+    dirs: Vec<(usize, LogDir)>,
+    budget: Arc<DiskBudget>,
+    requests: Receiver<()>,
+}
+
+impl SpaceMeter {
+    /// Measures periodically and on request, until `observations` is dropped.
+    fn run(&self, observations: &Weak<Observations>, shards: &[ShardMonitor]) {
+        loop {
+            thread::sleep(Duration::from_millis(MEASURE_MS_MIN));
+            let _ = self.requests.recv_timeout(Duration::from_millis(MEASURE_MS));
+            let Some(observations) = observations.upgrade() else { return };
+
+            let previous = self.budget.usage();
+            self.measure(&observations);
+
+            let usage = self.budget.usage();
+            if usage.level != previous.level || usage.level == SpaceLevel::Full {
+                shards.iter().for_each(ShardMonitor::wake);
+            } else if usage.is_scarce() || previous.is_scarce() {
+                shards[0].wake();
+            }
+        }
+    }
+
+    fn measure(&self, observations: &Observations) {
+        let mut space = None;
+        self.budget.measure(|| {
+            // The path of an unmounted directory leads to another file system.
+            let mut mounted = self.dirs.iter().filter(|(_, dir)| !is_unmounted(dir));
+            space = mounted.find_map(|(_, dir)| space_of(dir));
+            space.map(|space| (space.bytes_total, space.bytes_usable))
+        });
+
+        for (index, dir) in &self.dirs {
+            // One mount of a file system may be read-only while another is not.
+            let space = if self.dirs.len() == 1 { space } else { space_of(dir) };
+            observations.update(|latest| latest.dirs[*index].space = space);
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -44,24 +99,46 @@ struct Measurement {
     is_unmounted: bool,
 }
 
-impl Measurement {
-    fn take(dir: &LogDir) -> Self {
-        let info = if dir.failure.is_none() { sys::fs_info_at(&dir.path).ok() } else { None };
-        let space = info.map(|info| DiskSpace {
-            bytes_total: info.bytes_total,
-            bytes_usable: info.bytes_free,
-            is_read_only: info.is_read_only,
-        });
-        Self { space, is_unmounted: is_unmounted(dir) }
-    }
+fn space_of(dir: &LogDir) -> Option<DiskSpace> {
+    let info = if dir.failure.is_none() { sys::fs_info_at(&dir.path).ok() } else { None };
+    info.map(|info| DiskSpace {
+        bytes_total: info.bytes_total,
+        bytes_usable: info.bytes_free,
+        is_read_only: info.is_read_only,
+    })
 }
 
 impl Observations {
     /// Measures the directories once, so that the first turn of each shard knows their space.
-    pub(super) fn new(directories: &Directories) -> Self {
-        let dirs = directories.all().map(Measurement::take).collect();
+    pub(super) fn new(directories: &Directories, shards: u16) -> Self {
+        let mut dirs: Vec<Measurement> = Vec::new();
+        let mut budgets = Vec::new();
+        let mut meters = BTreeMap::new();
+        for (index, dir) in directories.all().enumerate() {
+            let space = space_of(dir);
+            dirs.push(Measurement { space, is_unmounted: is_unmounted(dir) });
+
+            // Project quotas give the directories of one device sizes of their own.
+            let device = dir.identity.map(|(device, _)| device);
+            let meter =
+                meters.entry((device, space.map(|space| space.bytes_total))).or_insert_with(|| {
+                    let (sender, requests) = mpsc::sync_channel(1);
+                    let budget = Arc::new(DiskBudget::new(shards, sender));
+                    budget.measure(|| space.map(|space| (space.bytes_total, space.bytes_usable)));
+                    SpaceMeter { dirs: Vec::new(), budget, requests }
+                });
+            meter.dirs.push((index, dir.clone()));
+            budgets.push(Arc::clone(&meter.budget));
+        }
+
+        let meters = Mutex::new(meters.into_values().collect());
         let latest = Mutex::new(Snapshot { dirs, stalls: Arc::default() });
-        Self { version: AtomicU64::new(1), latest }
+        Self { version: AtomicU64::new(1), latest, budgets, meters }
+    }
+
+    /// Returns the budgets of the first `count` directories.
+    pub(super) fn budgets(&self, count: usize) -> Vec<Arc<DiskBudget>> {
+        self.budgets[..count].to_vec()
     }
 
     /// Returns a number above 0 that increases with each update.
@@ -99,6 +176,13 @@ pub(super) fn start<R>(
     locks: &[Arc<DirectoryLock>],
     observations: &Arc<Observations>,
 ) -> io::Result<()> {
+    for meter in observations.meters.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        let observations = Arc::downgrade(observations);
+        let monitors = shards.monitors();
+        let run = move || meter.run(&observations, &monitors);
+        thread::Builder::new().name("millrace-space".to_owned()).spawn(run)?;
+    }
+
     let timeout = StallTimeout::of(setup);
     let mut locks = locks.iter();
     let mut disks = Vec::new();
@@ -116,11 +200,13 @@ pub(super) fn start<R>(
         let interval_ms = timeout.map_or(MEASURE_MS, StallTimeout::probe_ms);
         let mut was_failing = false;
         repeat("millrace-disk", interval_ms, observations, move |observations| {
-            if let Some(lock) = lock.as_ref().and_then(std::sync::Weak::upgrade) {
-                let measurement = Measurement::take(&dir);
-                observations.update(|latest| latest.dirs[index] = measurement);
+            if let Some(lock) = lock.as_ref().and_then(Weak::upgrade) {
+                let is_unmounted = is_unmounted(&dir);
+                if observations.lock().dirs[index].is_unmounted != is_unmounted {
+                    observations.update(|latest| latest.dirs[index].is_unmounted = is_unmounted);
+                }
 
-                if timeout.is_some() && !measurement.is_unmounted {
+                if timeout.is_some() && !is_unmounted {
                     // A disk that returns an error is not stalled. The logs handle their own errors.
                     let result = lock.probe_disk();
                     if !was_failing && let Err(error) = &result {

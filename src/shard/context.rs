@@ -48,7 +48,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use millrace_engine::LeaderEpoch;
+use millrace_engine::{DiskBudget, LeaderEpoch};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
@@ -152,6 +152,8 @@ pub(crate) struct Context {
     pub directory_ids: Vec<Option<Uuid>>,
     /// The capacity of each log directory, where the server has measured it.
     pub disk_space: Vec<Option<DiskSpace>>,
+    /// The budget of each log directory. Without budgets, logs write until the disk refuses.
+    pub disk_budgets: Vec<Arc<DiskBudget>>,
     pub health: NodeHealth,
     /// The index in [`Setup::dirs`] of the directory with the metadata log (shard 0 only).
     pub metadata_dir: usize,
@@ -195,6 +197,7 @@ impl Context {
             has_peers: is_member,
             directory_ids: Vec::new(),
             disk_space: Vec::new(),
+            disk_budgets: Vec::new(),
             health: NodeHealth::default(),
             metadata_dir: 0,
             outbox: Outbox::new(setup.shards),

@@ -19,6 +19,7 @@ mod runtime;
 pub(crate) mod shares;
 mod transactions;
 pub(crate) mod transactions_topic;
+mod unread;
 
 pub(crate) use groups::{coordinator_of, coordinators};
 pub(crate) use transactions::transaction_coordinator_of;
@@ -73,6 +74,8 @@ pub(crate) enum CoordinatorMessage {
     RequestWatermarks { number: u64, partitions: Vec<PartitionId> },
     /// The log start offset and the high watermark of each requested partition that exists.
     Watermarks { number: u64, watermarks: Vec<(PartitionId, Range<i64>)> },
+    /// These offsets of a partition were deleted while retention by disk is on.
+    RecordsDeleted(PartitionId, Range<i64>),
     /// Requests that the receiver measure the memory of its group members.
     MeasureGroups,
     /// A share session was opened, which shard 0 counts.
@@ -84,6 +87,8 @@ pub(crate) enum CoordinatorMessage {
 /// Work in flight, other than the runtime's reads and appends.
 #[derive(Debug)]
 enum Pending {
+    /// The leader of a partition is asked for its log start offset.
+    RemoteStart(PartitionId),
     /// A group coordinator's snapshot is being read.
     GroupLoad(Instance),
     /// A group coordinator's snapshot is being written.
@@ -117,6 +122,7 @@ pub(crate) struct Coordinators {
     /// The partition whose snapshot is being written. The shard writes one at a time.
     snapshotting: Option<PartitionId>,
     lag: LagRounds,
+    remote_starts: unread::RemoteStarts,
     txns: Runtime<TxnCoordinator>,
     transactions: Transactions,
     remotes: Remotes,
@@ -132,6 +138,7 @@ impl Coordinators {
             group_memory: GroupMemory::default(),
             snapshotting: None,
             lag: LagRounds::default(),
+            remote_starts: unread::RemoteStarts::default(),
             txns: Runtime::new(),
             transactions: Transactions::default(),
             remotes: Remotes::default(),
@@ -309,6 +316,7 @@ impl CoordinatorsMut<'_> {
             Some(Pending::GroupShareState(instance, group, partition)) => {
                 self.on_group_share_state(instance, &group, partition, response);
             }
+            Some(Pending::RemoteStart(id)) => self.on_remote_start(id, &response),
             Some(Pending::ShareProgress(key)) => self.on_share_progress(&key, response),
             Some(Pending::Marker { partition, end, requester }) => {
                 self.on_marker_appended(partition, end, &response);
@@ -373,6 +381,7 @@ impl CoordinatorsMut<'_> {
             CoordinatorMessage::RequestWatermarks { number, partitions } => {
                 self.report_watermarks(from, number, &partitions);
             }
+            CoordinatorMessage::RecordsDeleted(id, offsets) => self.report_unread(id, &offsets),
             CoordinatorMessage::Watermarks { number, watermarks } => {
                 self.on_watermarks(number, watermarks);
             }

@@ -26,6 +26,7 @@ mod repair;
 mod reports;
 mod scrub;
 mod shortage;
+mod space;
 mod status;
 pub(crate) mod throttles;
 mod topic_tally;
@@ -40,7 +41,7 @@ pub(crate) use partitions::{Partition, refuse};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use millrace_engine::{Offset, Shedding};
+use millrace_engine::{DeletedRecords, Offset, Shedding};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, FileRef, IoError, Mono, Token};
 use millrace_replication::BrokerId;
@@ -77,6 +78,8 @@ enum Timer {
     Log(u32),
     /// Retention is enforced.
     Retention,
+    /// The latest measurements of the disks are evaluated.
+    Space,
     /// Idle producers are expired.
     ProducerExpiry,
     /// The background scrub continues.
@@ -103,6 +106,8 @@ enum Timer {
 
 #[derive(Debug)]
 pub(crate) enum ReplicaMessage {
+    /// A step of retention by disk.
+    Space(space::SpaceMessage),
     /// A log of the sender is compacted up to an offset.
     Cleaned(CleanerKey, Offset),
     /// File descriptors are scarce, so the receiver closes the files that it can do without.
@@ -143,6 +148,8 @@ pub(crate) enum ReplicaEvent {
     InTransaction(PartitionId),
     /// The partition's log was truncated, and takes no role until a new checkpoint is durable.
     Truncated(PartitionId),
+    /// Retention by disk has deleted records, or may have done so on the partition's leader.
+    Evicted(PartitionId, DeletedRecords),
     /// A log in this log directory has failed.
     LogFailed(usize),
     /// The periodic check found this many replicas of the shard outside their ISR.
@@ -176,6 +183,7 @@ pub(crate) struct Replicas {
     moves: Moves,
     open_files: OpenFiles,
     shortage: Shortage,
+    space: space::Space,
     deadlines: Deadlines<Timer>,
     events: VecDeque<ReplicaEvent>,
 }
@@ -205,6 +213,7 @@ impl Replicas {
             moves: Moves::default(),
             open_files: OpenFiles::default(),
             shortage: Shortage::default(),
+            space: space::Space::default(),
             deadlines: Deadlines::default(),
             events: VecDeque::new(),
         }
@@ -260,6 +269,7 @@ impl Replicas {
         self.compactions().begin(cx);
         self.scrubber().schedule(cx);
         self.begin_tiering(cx);
+        self.check_space_soon(cx);
 
         self.events.push_back(ReplicaEvent::Assigned);
     }
@@ -319,6 +329,7 @@ impl Replicas {
             ReplicaMessage::ShedFiles(shedding) => {
                 self.open_files.shed(cx, &mut self.partitions, shedding);
             }
+            ReplicaMessage::Space(message) => self.on_space_message(cx, message),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
         }
     }
@@ -329,6 +340,7 @@ impl Replicas {
         match timer {
             Timer::Log(slot) => self.on_log_due(cx, slot),
             Timer::Retention => self.enforce_retention(cx),
+            Timer::Space => self.on_space_due(cx),
             Timer::ProducerExpiry => {
                 self.partitions.expire_producers(cx);
                 self.schedule_producer_expiry(cx);

@@ -132,6 +132,8 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("millrace.drained.nodes", "of a cluster: tests/interop/python/quorums.py"),
     ("millrace.group.metrics.interval.ms", "tests/broker/cli/groups.rs"),
     ("millrace.group.metrics.max", "tests/broker/cli/groups.rs"),
+    ("millrace.retention.disk.percent", "tests/sim/tests/sim/disk_space.rs"),
+    ("millrace.retention.min.ms", "tests/sim/tests/sim/disk_space.rs"),
     ("millrace.topic.metrics.max", "tests/broker/monitoring.rs"),
     ("millrace.producer.ids.max", "tests/broker/restart.rs"),
     ("millrace.scrub.bytes.per.second", "tests/broker/corrupt.rs"),

@@ -30,7 +30,7 @@ use crate::config::Durability;
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Outcome, Pending};
 use crate::log::append::queue::{Ack, AppendOutcome, Queued};
-use crate::log::append::storage::Storage;
+use crate::log::append::storage::{Source, Storage};
 use crate::log::{Log, Phase};
 use crate::producer_state::{Admission, BatchMetadata, ProducerError};
 use crate::validate::ValidatedBatch;
@@ -58,7 +58,7 @@ impl Log {
         batch: &ValidatedBatch,
         ticket: u64,
     ) -> Result<AppendOutcome, AppendError> {
-        let mut admitted = self.admit(batch);
+        let mut admitted = self.admit(batch, Source::Producer);
         // Only the leader checks the size, because `segment.bytes` may be lowered before a replica
         // gets the batch.
         if admitted.is_ok() && batch.bytes.len() as u64 > u64::from(self.spec.config.segment_bytes)
@@ -89,10 +89,7 @@ impl Log {
         let stamped = batch.stamp(base_offset, self.spec.leader_epoch, now.wall);
         let log_append_time_ms = batch.log_append_time(now.wall).0;
         let header = stamped.header;
-        let queued_count = self.appender.queued_count();
-        let rolls =
-            self.tip.must_roll(now, &header, &self.spec, self.segments.active(), queued_count);
-        self.tip.advance(now, &header, rolls);
+        let rolls = self.place_batch(now, &header);
         self.offsets.assign_until(header.next_offset());
 
         let undo = self.producers.entry(header.producer_id).map(|entry| self.appender.boxed(entry));
@@ -103,6 +100,20 @@ impl Log {
         let ack = Ack { ticket, base_offset, end: self.offsets.log_end(), log_append_time_ms };
         self.appender.push(now.mono, Queued { stamped, bytes, rolls, undo }, ack);
         Ok(AppendOutcome::Queued { base_offset, last_offset: header.last_offset() })
+    }
+
+    /// Counts the space of a batch that is being queued, and returns whether it starts a segment.
+    #[inline]
+    pub(super) fn place_batch(&mut self, now: Now, header: &crate::BatchHeader) -> bool {
+        let bytes = header.bytes_total() as u64;
+        self.disk.charge(bytes);
+
+        let queued_count = self.appender.queued_count();
+        let rolls =
+            self.tip.must_roll(now, header, &self.spec, self.segments.active(), queued_count)
+                || self.must_roll_for_disk(bytes);
+        self.tip.advance(now, header, rolls);
+        rolls
     }
 
     /// Returns whether an operation in flight appends new batches to this log's segment.
@@ -127,7 +138,7 @@ impl Log {
 
     /// Checks whether the log can accept the batch in its current state.
     #[inline]
-    pub(super) fn admit(&self, batch: &ValidatedBatch) -> Result<(), AppendError> {
+    pub(super) fn admit(&self, batch: &ValidatedBatch, source: Source) -> Result<(), AppendError> {
         match self.phase {
             Phase::Running => {}
             Phase::Opening(_) => return Err(AppendError::NotReady),
@@ -137,6 +148,11 @@ impl Log {
             }
         }
         if self.storage != Storage::Healthy {
+            return Err(AppendError::NoSpace);
+        }
+        if !self.disk.admits(batch.bytes.len() as u64)
+            && !self.is_exempt_from_budget(&batch.header, source)
+        {
             return Err(AppendError::NoSpace);
         }
 
@@ -258,6 +274,7 @@ impl Log {
             self.offsets.advance_written(header.next_offset());
             bytes += header.bytes_total();
         }
+        self.disk.settle(bytes as u64);
         bytes
     }
 

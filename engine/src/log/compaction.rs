@@ -90,7 +90,7 @@ impl Log {
     }
 
     /// Cancels the compaction, unless it is already swapping segments.
-    pub(crate) fn cancel_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+    pub fn cancel_compaction<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         if let Some(run) = &mut self.compaction {
             run.cancel();
         }
@@ -188,6 +188,7 @@ impl Log {
         let old = self.segments.replace(range, segment);
         // The first segment's files are overwritten by the final renames instead.
         for segment in old.iter().skip(1) {
+            self.deletions.count_freeing(segment.bytes, &self.in_flight_ops);
             self.deletions.delete_replaced(
                 now.mono,
                 segment.base_offset,

@@ -17,6 +17,7 @@ use millrace_io::{Now, Op};
 use crate::builder::NO_TIMESTAMP;
 use crate::event::AppendError;
 use crate::log::append::queue::{Ack, Queued};
+use crate::log::append::storage::Source;
 use crate::log::recovery::state::{Opening, PendingTruncation, TierEnd};
 use crate::log::roll::tip::Tip;
 use crate::log::{Log, Phase};
@@ -47,7 +48,7 @@ impl Log {
         if self.pending_truncation.is_some() {
             return Err(AppendError::NotReady);
         }
-        self.admit(batch)?;
+        self.admit(batch, Source::Leader)?;
 
         let header = batch.header;
         let base_offset = header.base_offset;
@@ -62,10 +63,7 @@ impl Log {
 
         self.activity.record_append(now.mono);
         let stamped = batch.stamp(base_offset, header.leader_epoch, now.wall);
-        let queued_count = self.appender.queued_count();
-        let rolls =
-            self.tip.must_roll(now, &header, &self.spec, self.segments.active(), queued_count);
-        self.tip.advance(now, &header, rolls);
+        let rolls = self.place_batch(now, &header);
         self.offsets.assign_until(header.next_offset());
 
         let undo = self.producers.entry(header.producer_id).map(|entry| self.appender.boxed(entry));

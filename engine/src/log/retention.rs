@@ -2,10 +2,12 @@
 //!
 //! - Only whole segments below the high watermark are deleted, oldest first.
 //! - A deleted segment's files are renamed to `.deleted` immediately and removed after
-//!   `file.delete.delay.ms`. Readers that hold the file open are not affected.
+//!   `file.delete.delay.ms`, or at once if space is scarce. Readers that hold the file open are not
+//!   affected.
 //! - The time and size rules are Kafka's (`UnifiedLog.deleteOldSegments`).
 
 pub(crate) mod deletions;
+pub(crate) mod disk;
 pub(crate) mod start_marker;
 
 use std::path::PathBuf;
@@ -82,6 +84,25 @@ impl Log {
         self.delete_oldest_segments(count, ops);
     }
 
+    /// Counts the leading segments whose records are all deleted, which may include the active one.
+    fn obsolete_count(&self) -> usize {
+        let is_obsolete = |index: &usize| {
+            self.segment_end(*index) <= self.offsets.log_start() && self.is_removable(*index)
+        };
+        (0..self.segments.len()).take_while(is_obsolete).count()
+    }
+
+    /// Like [`Self::delete_below_log_start`], but first rolls an active segment that is obsolete.
+    fn delete_obsolete_segments<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let count = self.obsolete_count();
+        if count == self.segments.len() {
+            self.maybe_roll_for_retention(now, ops);
+        }
+        if count > 0 {
+            self.delete_below_log_start(ops);
+        }
+    }
+
     /// Deletes the segments whose deletion had to wait for a compaction swap.
     pub(super) fn resume_after_swap<M>(&mut self, ops: &mut Vec<Op<M>>) {
         if std::mem::take(&mut self.deletions.is_drop_waiting) && self.accepts_writes() {
@@ -101,6 +122,7 @@ impl Log {
         // The marker is missing if its write has failed, or if tiering was enabled since.
         self.deletions.start_marker.forget_failure();
         self.maybe_mark_start(ops);
+        self.delete_obsolete_segments(now, ops);
 
         // The leader expires tiered records in the tier. Only a read-only tier can run out of them.
         let config = &self.spec.config;
@@ -206,7 +228,7 @@ impl Log {
     pub(super) fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
         let is_quiet = self.appender.is_idle()
             && !self.next_segment.is_pending()
-            && self.storage == Storage::Healthy
+            && matches!(self.storage, Storage::Healthy | Storage::Full { .. })
             && !matches!(self.segments.active().file, LazyFile::Opening)
             && self.offsets.log_end() == self.offsets.written();
         if !is_quiet {
@@ -258,9 +280,14 @@ impl Log {
             return;
         }
 
+        let is_scarce = self.disk.usage().is_scarce();
         for segment in self.segments.remove(..count) {
-            let mode =
-                if segment.bytes > 0 { DeletionMode::Rename } else { DeletionMode::RenameEmpty };
+            let mode = match segment.bytes {
+                _ if is_scarce => DeletionMode::Remove,
+                0 => DeletionMode::RenameEmpty,
+                _ => DeletionMode::Rename,
+            };
+            self.deletions.count_freeing(segment.bytes, &self.in_flight_ops);
             self.deletions.enqueue(segment.base_offset, mode);
         }
         let first = self.segments[0].base_offset;
@@ -343,6 +370,15 @@ impl Log {
             ),
         }
         self.delete_next_segment(ops);
+
+        // A full disk may have refused the empty segment whose name records the log's end.
+        if self.is_running()
+            && self.segments.len() == 1
+            && self.segments.active().bytes == 0
+            && base < self.segments.active().base_offset
+        {
+            self.open_segment(0, ops);
+        }
     }
 
     /// Removes a file immediately if renaming it failed. That includes a missing file, whose

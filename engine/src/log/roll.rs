@@ -124,6 +124,11 @@ impl Log {
 
     /// Frees the blocks preallocated after a segment's end.
     pub(super) fn maybe_trim<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
+        // A fixed reserve outlasts idleness and restarts, because the disk may fill meanwhile.
+        let is_rolling = self.appender.next_write_rolls() == Some(true);
+        if self.spec.config.reserve_bytes > 0 && self.segments.is_active_base(base) && !is_rolling {
+            return;
+        }
         let Some(segment) = self.segments.find_mut(base) else {
             return;
         };
@@ -199,14 +204,15 @@ impl Log {
         let Some(file) = active.file.get().cloned() else {
             return;
         };
-        if end <= position {
+        if end <= position || !self.disk.try_preallocate(end - position) {
             return;
         }
 
         active.reservation.begin_reserve();
         let base = active.base_offset;
-        let token = self.in_flight_ops.register(Pending::Reserved { base, end });
-        ops.push(Op::Allocate { token, file, position, length: end - position });
+        let length = end - position;
+        let token = self.in_flight_ops.register(Pending::Reserved { base, end, length });
+        ops.push(Op::Allocate { token, file, position, length });
     }
 
     /// Handles a finished preallocation. One that failed for lack of space is not retried until the

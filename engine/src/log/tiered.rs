@@ -145,7 +145,8 @@ impl Log {
         // A timestamp in the future must not keep an uploaded segment on the disk.
         let expired = self.expired_count(now, tier.local_retention_ms, now.wall.0, ops);
         let count = expired.max(self.oversize_count(tier.local_retention_bytes));
-        Some(self.segment_end(count.checked_sub(1)?))
+        let evicted = self.pending_offload().map(|offload| offload.end.min(self.high_watermark()));
+        count.checked_sub(1).map(|last| self.segment_end(last)).max(evicted)
     }
 
     /// Deletes the segments below `end`, whose records must be in the tier. The log start offset
@@ -178,6 +179,9 @@ impl Log {
             self.write_snapshot(self.offsets.written(), ops);
         } else {
             self.delete_oldest_segments(count.min(active), ops);
+            if let Some(offload) = &mut self.deletions.offload {
+                offload.since = now.mono;
+            }
             if count > active {
                 // The active segment is in the tier too. After a roll, a later call deletes it.
                 self.maybe_roll_for_retention(now, ops);

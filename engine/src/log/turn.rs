@@ -84,7 +84,10 @@ impl Log {
             Pending::DirectorySynced => self.on_directory_synced(now, outcome.done()),
             Pending::SyncMarked => self.on_sync_marked(now, outcome.done(), ops),
             Pending::SyncUnmarked => self.on_sync_unmarked(ops),
-            Pending::Reserved { base, end } => self.on_reserved(base, end, outcome.done(), ops),
+            Pending::Reserved { base, end, length } => {
+                self.disk.settle(length);
+                self.on_reserved(base, end, outcome.done(), ops);
+            }
             Pending::IndexOpened(flush) => flush.on_opened(self, outcome.opened(), ops),
             Pending::IndexTruncated(flush, file) => {
                 flush.on_truncated(self, file, outcome.done(), ops);

@@ -27,6 +27,16 @@ pub struct GroupReport {
 }
 
 impl GroupCoordinator {
+    /// Returns each group that has committed an offset in a partition, with that offset.
+    pub fn positions(&self, topic: &str, index: i32) -> impl Iterator<Item = (&str, i64)> {
+        let image = &self.cx.image;
+        self.groups.values().filter_map(move |group| {
+            let commit = group.offsets.get(topic, index)?;
+            is_current(image, topic, commit)
+                .then(|| (&*group.name, position(image, topic, index, commit)))
+        })
+    }
+
     /// Adds groups to `reports` in id order until `series_left` reaches zero. Each group and each
     /// of its partitions uses one series. Returns the number of series that were omitted.
     ///

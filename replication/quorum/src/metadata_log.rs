@@ -12,6 +12,7 @@
 //! never has to roll state back. Like a partition log, this type consumes completions and emits
 //! operations. It does not handle sockets.
 
+mod full_disk;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,9 +23,11 @@ use millrace_engine::{
     AppendError, LeaderEpoch, Log, LogConfig, LogEvent, Offset, ProducerRules, ReadOutcome,
     ReadRequest, ValidatedBatch,
 };
+use millrace_io::deadlines::earliest;
 use millrace_io::{Completion, IoError, Mono, Now, Op, Token};
 use millrace_replication::BrokerId;
 
+use self::full_disk::{ElectionWrite, ParkedAppend};
 use crate::election::FILE_NAME;
 use crate::message::{
     Address, Batch, Fault, LogEnd, Request, Response, ResponseBody, ResponseStatus,
@@ -156,6 +159,8 @@ pub struct MetadataLog {
     /// The responses whose records are not in the file yet, each with its first offset.
     unwritten: Vec<(i64, PendingReply)>,
     last_read: u32,
+    election_write: Option<ElectionWrite>,
+    parked_append: Option<ParkedAppend>,
     events: Vec<Event>,
 }
 
@@ -177,11 +182,20 @@ impl MetadataLog {
 
     /// Returns when [`Self::on_time`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
-        self.quorum.next_deadline().into_iter().chain(self.log.next_deadline()).min()
+        let election = self.election_write.as_ref().and_then(ElectionWrite::retry_at);
+        let append = self.parked_append.as_ref().map(|append| append.retry_at);
+        earliest([self.quorum.next_deadline(), self.log.next_deadline(), election, append])
     }
 
     /// Processes the timeouts that have expired.
     pub fn on_time<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        if let Some(write) = &mut self.election_write {
+            write.on_time(now.mono, ops);
+        }
+        if let Some(append) = self.parked_append.take_if(|append| append.retry_at <= now.mono) {
+            ops.push(append.into_op());
+        }
+
         self.log.on_timer(now, ops);
         let mut events = Vec::new();
         self.log.take_events(&mut events);
@@ -278,7 +292,18 @@ impl MetadataLog {
     /// Handles the completion of one of this log's operations. No other completions may be passed.
     pub fn on_completion<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, completion: Completion<M>) {
         let files_owner = self.spec.files_owner;
-        if let Completion::Done { token, result } = &completion
+        if let Completion::Done { token, .. }
+        | Completion::Opened { token, .. }
+        | Completion::Wrote { token, .. } = &completion
+            && token.owner == files_owner
+            && token.seq == SEQ_ELECTION
+        {
+            let write = self.election_write.as_mut().expect("the write has started the operation");
+            if let Some(result) = write.on_completion(now.mono, completion, ops) {
+                self.election_write = None;
+                self.on_file_done(now, ops, SEQ_ELECTION, result);
+            }
+        } else if let Completion::Done { token, result } = &completion
             && token.owner == files_owner
         {
             self.on_file_done(now, ops, token.seq, *result);
@@ -287,6 +312,8 @@ impl MetadataLog {
         {
             // A failed read yields a response without records, and the follower fetches again.
             self.respond_to_read(token.seq, result.clone().unwrap_or_default());
+        } else if let Some(append) = ParkedAppend::of(now.mono, &self.log, &completion) {
+            self.parked_append = Some(append);
         } else {
             let mut events = Vec::new();
             self.log.on_completion(now, completion, ops, &mut events);
@@ -465,7 +492,9 @@ impl MetadataLog {
             Action::Store(election) => {
                 let text = election.to_json(self.quorum.voters());
                 let path = self.spec.directory.join(FILE_NAME);
-                ops.push(self.write_whole(SEQ_ELECTION, path, Bytes::from(text)));
+                let token = Token { owner: self.spec.files_owner, seq: SEQ_ELECTION };
+                debug_assert!(self.election_write.is_none(), "the quorum awaits each write");
+                self.election_write = Some(ElectionWrite::begin(token, path, text.into(), ops));
             }
             Action::TruncateTo(end) => {
                 self.held.retain(|batch| batch.base_offset < end);

@@ -478,6 +478,10 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Principals of other nodes whose identity differs from this node's, as User:NAME, separated by semicolons.";
     "millrace.producer.ids.max" Int Some("1000000"), Between(1, 4_000_000), ClusterWide, Used,
         "Maximum number of producer IDs that one partition tracks; each takes about 400 bytes. At the limit, new producers are rejected until others expire.";
+    "millrace.retention.disk.percent" Int Some("0"), Between(0, 99), ClusterWide, Used,
+        "Keeps the use of each disk below this percentage, by dropping local copies of tiered records and then deleting the oldest records of the heaviest topics. 0 disables retention by disk.";
+    "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
+        "Time after its write during which retention by disk does not delete a record, in milliseconds. -1 exempts the topic. It does not limit retention.ms or retention.bytes.";
     "millrace.scrub.bytes.per.second" Long Some("8388608"), AtLeast(0), ClusterWide, Used,
         "Maximum rate at which the background scrub reads segments to verify them, in bytes per second. A repair is not limited. 0 disables the scrub and its repairs.";
     "millrace.scrub.interval.ms" Long Some("604800000"), AtLeast(100), ClusterWide, Used,

@@ -60,6 +60,8 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Whether records carry the producer's timestamp (CreateTime) or the broker's (LogAppendTime).";
     "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
         "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
+    "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
+        "Time after its write during which retention by disk does not delete a record, in milliseconds. -1 exempts the topic. It does not limit retention.ms or retention.bytes.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
         "What is validated before a batch is stored: full parses every record, as Kafka does; header checks only the header and the checksum, and stores records that consumers cannot parse.";
     "min.cleanable.dirty.ratio" Double Some("0.5"), Fraction(0.0, 1.0), ClusterWide, Used,

@@ -76,6 +76,7 @@ impl CoordinatorsMut<'_> {
         }
         self.cx.counters.group_members.publish(Arc::new(members.into_reports()));
         self.refresh_share_progress();
+        self.poll_remote_starts(&reports);
 
         let requests = lag_requests(self.cx, &reports);
         self.state.lag.number += 1;

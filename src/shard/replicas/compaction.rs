@@ -349,6 +349,19 @@ impl CompactionsMut<'_> {
             return;
         }
 
+        // A compaction frees space only at its end, and may use most of the headroom until then.
+        if written > 0
+            && let Some(partition) = self.partitions.at_mut(slot)
+            && let Some(budget) = cx.disk_budgets.get(partition.log_dir)
+        {
+            budget.record_written(cx.id, written);
+            if !budget.has_room_for(written) {
+                warn!(target: target::CLEANER, partition = partition.name(), "compaction is deferred: the disk is full");
+                partition.log.cancel_compaction(cx.now, &mut cx.ops);
+                self.partitions.touch(slot);
+            }
+        }
+
         self.state.owed_bytes = self.state.owed_bytes.saturating_add(read + written);
         if let Some(running) = &mut self.state.running {
             running.is_stalled = false;

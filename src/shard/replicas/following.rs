@@ -708,7 +708,7 @@ fn stays_out_of_isr(
     let own_id = BrokerId(cx.setup.node_id);
     partitions
         .get(id)
-        .is_some_and(|partition| !partition.has_failed() && reports.is_unwritable(partition))
+        .is_some_and(|partition| !partition.has_failed() && reports.is_unwritable(cx, partition))
         && cx.partition_metadata(id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
 }
 

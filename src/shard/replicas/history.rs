@@ -35,6 +35,7 @@ impl Partition {
             DeletionCause::RetentionSize => "the log is larger than retention.bytes",
             DeletionCause::Requested if &*self.topic == SHARE_STATE_TOPIC => "they are obsolete",
             DeletionCause::Requested => "a client has sent DeleteRecords",
+            DeletionCause::RetentionDisk => "the disk has reached millrace.retention.disk.percent",
             DeletionCause::Leader => "the leader has deleted them",
             DeletionCause::TierRetention => "the tier exceeds retention.ms or retention.bytes",
             DeletionCause::Store => "the log in the object store starts after them",
@@ -57,6 +58,25 @@ impl Partition {
             retention_ms = if is_retention { config.retention_ms } else { None },
             retention_bytes = if is_retention { config.retention_bytes } else { None },
             "deleted records because {reason}"
+        );
+    }
+
+    /// Logs and counts the local copies that were dropped since the log had `previous_bytes`.
+    pub(super) fn log_offload(&self, cx: &Context, previous_bytes: u64) {
+        let bytes = previous_bytes.saturating_sub(self.log.size_bytes());
+        if bytes == 0 {
+            return;
+        }
+
+        cx.counters.retention_disk_offloaded_bytes.add(bytes);
+        info!(
+            target: target::STORAGE,
+            partition = self.name(),
+            event = "local_copies_dropped",
+            bytes,
+            below_offset = self.log.local_start_offset().0,
+            "dropped local copies of tiered records because the disk has reached \
+             millrace.retention.disk.percent"
         );
     }
 

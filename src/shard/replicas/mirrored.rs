@@ -50,6 +50,11 @@ impl Replicas {
         ticket: Ticket,
     ) -> bool {
         let Some(partition) = self.partitions.touch_id(id) else { return false };
+        // A mirror is a producer, and must not use the headroom that followers get.
+        if partition.is_full() {
+            return false;
+        }
+
         for (index, batch) in batches.iter().enumerate() {
             let is_last = index + 1 == batches.len();
             let request = if is_last { ticket.request } else { NO_REQUEST };

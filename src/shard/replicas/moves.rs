@@ -466,6 +466,7 @@ impl Replicas {
                 let destination = &cx.setup.log_dirs[to];
                 let from = std::mem::replace(&mut partition.log_dir, to);
                 partition.log.relocate(&destination.path);
+                partition.join_disk_budget(cx);
                 if cx.setup.storage.wal_bytes > 0 {
                     partition.log.offer_wal(destination.keeps_reservations);
                 }

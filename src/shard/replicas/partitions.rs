@@ -20,6 +20,7 @@ use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
 use millrace_net::ErrorCode;
+use millrace_replication::controller::is_internal_topic;
 use millrace_replication::visits;
 use millrace_transactions::Producer;
 use tracing::warn;
@@ -56,6 +57,8 @@ enum Readiness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Health {
     Working,
+    /// Only the headroom of the disk is left, which the log may not use.
+    AtHeadroom,
     /// The log has run out of disk space.
     Full,
     /// The log or its directory has failed. This lasts until the next startup.
@@ -129,7 +132,12 @@ impl Partition {
 
     /// Whether the log has run out of disk space.
     pub(super) const fn is_full(&self) -> bool {
-        matches!(self.health, Health::Full)
+        matches!(self.health, Health::AtHeadroom | Health::Full)
+    }
+
+    /// Whether the log refuses producers, although its disk has not refused a write.
+    pub(super) const fn is_at_headroom(&self) -> bool {
+        matches!(self.health, Health::AtHeadroom)
     }
 
     /// Whether a truncation of the log is in progress or has failed partway.
@@ -443,6 +451,34 @@ impl Partitions {
         cx.counters.disk_full.set(self.full);
     }
 
+    /// Records whether a log's disk has only its headroom left. Returns whether the health changed.
+    pub(super) fn set_at_headroom(
+        &mut self,
+        cx: &Context,
+        slot: u32,
+        is_at_headroom: bool,
+    ) -> bool {
+        let Some(partition) = self.at(slot) else { return false };
+        let health = match partition.health {
+            Health::Working if is_at_headroom && !is_internal_topic(&partition.topic) => {
+                Health::AtHeadroom
+            }
+            Health::AtHeadroom if !is_at_headroom => Health::Working,
+            Health::Working | Health::AtHeadroom | Health::Full | Health::Failed => return false,
+        };
+
+        self.set_health(cx, slot, health);
+        true
+    }
+
+    /// Iterates over the partitions whose files are being deleted.
+    pub(super) fn being_deleted(&self) -> impl Iterator<Item = &Partition> {
+        self.slab
+            .iter()
+            .map(|(_, partition)| partition.as_ref())
+            .filter(|partition| partition.is_deleted)
+    }
+
     /// Adds a partition. `make` receives the token owner and creates the log.
     pub(super) fn add(
         &mut self,
@@ -460,7 +496,7 @@ impl Partitions {
             log.offer_wal(cx.setup.dir(log_dir).keeps_reservations);
         }
 
-        let partition = Partition {
+        let mut partition = Partition {
             id,
             topic,
             log_dir,
@@ -481,6 +517,7 @@ impl Partitions {
             is_deleted: false,
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
         };
+        partition.join_disk_budget(cx);
 
         let key = self.slab.insert(Box::new(partition));
         assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
@@ -807,6 +844,7 @@ impl Replicas {
     pub(super) fn enforce_retention(&mut self, cx: &mut Context) {
         self.check_invariants();
         self.partitions.enforce_retention(cx);
+        self.space.on_retention_begun();
 
         let next = cx.now.mono.plus_ms(cx.setup.storage.retention_check_ms);
         self.deadlines.add(next, Timer::Retention);

@@ -9,6 +9,7 @@ use millrace_engine::Log;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
+use millrace_replication::controller::is_internal_topic;
 use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaReport};
 use tracing::{info, warn};
 
@@ -27,6 +28,19 @@ const CHECK_MS_MAX: u64 = 1_000;
 const SOON_MS: u64 = 20;
 /// A disk with less usable space is treated as full, bytes.
 const USABLE_BYTES_MIN: u64 = 1 << 20;
+/// A leader at its disk's headroom stays this long, ms. Its followers meanwhile learn the high
+/// watermark, and those whose disks are full too leave first.
+const HANDOVER_MS: u64 = 1_000;
+/// How long the controller has to remove a replica at its disk's headroom from the ISR, ms.
+const ESCALATION_MS: u64 = 5_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Escalation {
+    #[default]
+    None,
+    At(Mono),
+    Done,
+}
 
 /// The state of reporting on one shard.
 #[derive(Debug, Default)]
@@ -35,6 +49,10 @@ pub(crate) struct Reports {
     check_at: Option<Mono>,
     /// The log directories that are full or read-only, by index.
     unwritable_dirs: BTreeSet<usize>,
+    /// Those among them that have failed a write for lack of space.
+    refusing_dirs: BTreeSet<usize>,
+    dirs_changed_at: Mono,
+    escalation: Escalation,
     /// The last message to shard 0 was not empty.
     has_reported: bool,
     /// The last check found all replicas in sync. Any change other than an append resets this.
@@ -96,11 +114,63 @@ impl Reports {
             || measured_unwritable(cx).next().is_some()
     }
 
-    /// Whether appends to the replica would fail.
-    pub(super) fn is_unwritable(&self, partition: &Partition) -> bool {
-        partition.has_failed()
-            || partition.is_full()
-            || self.unwritable_dirs.contains(&partition.log_dir)
+    /// Whether the replica belongs outside the ISR, because appends to it would fail.
+    pub(super) fn is_unwritable(&self, cx: &Context, partition: &Partition) -> bool {
+        let dir = partition.log_dir;
+        if partition.has_failed() || partition.is_full() && !partition.is_at_headroom() {
+            return true;
+        }
+        if !self.unwritable_dirs.contains(&dir) {
+            return false;
+        }
+        if measured_unwritable(cx).any(|other| other == dir) {
+            return true;
+        }
+
+        if partition.is_at_headroom() {
+            self.makes_way(cx, partition)
+        } else {
+            // A log that the disk has refused speaks for the others. Internal topics continue in
+            // the headroom, so that groups can still commit offsets.
+            self.refusing_dirs.contains(&dir) && !is_internal_topic(&partition.topic)
+        }
+    }
+
+    /// Whether a replica at its disk's headroom leaves the partition to the others. Equal disks
+    /// fill together, and an ISR below its minimum would only stop reads and transactions too.
+    fn makes_way(&self, cx: &Context, partition: &Partition) -> bool {
+        let (Some(replica), Some(metadata)) =
+            (&partition.replica, cx.partition_metadata(partition.id))
+        else {
+            return false;
+        };
+        let is_in_isr = metadata.isr.contains(&BrokerId(cx.setup.node_id));
+        if metadata.isr.len() - usize::from(is_in_isr) < replica.min_isr {
+            return false;
+        }
+
+        if replica.is_leading() {
+            // A successor reports no end offset until all that it has inherited is committed.
+            let log = &partition.log;
+            log.high_watermark() == log.log_end_offset()
+                && self.dirs_changed_at.plus_ms(HANDOVER_MS) <= cx.now.mono
+        } else {
+            !is_in_isr || !cx.disk_budgets[partition.log_dir].usage().admits_followers()
+        }
+    }
+
+    /// Has the broker fenced once if the controller ignores its reports, as Apache Kafka does.
+    fn escalate(&mut self, cx: &mut Context, is_making_way: bool) {
+        let now = cx.now.mono;
+        self.escalation = match self.escalation {
+            _ if !is_making_way => Escalation::None,
+            Escalation::None => Escalation::At(now.plus_ms(ESCALATION_MS)),
+            Escalation::At(deadline) if deadline <= now => {
+                cx.send(ShardId(0), ReplicaNotice::FencingNeeded);
+                Escalation::Done
+            }
+            Escalation::At(_) | Escalation::Done => self.escalation,
+        };
     }
 
     /// Whether any log directory is full or read-only.
@@ -122,6 +192,14 @@ impl Reports {
             .filter_map(|partition| self.report_of(cx, partition, rebuilds, has_new_disks))
             .collect();
 
+        let is_making_way = !cx.setup.manages_own_quorum()
+            && reports.iter().any(|report| {
+                let id = PartitionId { topic: report.topic, index: report.partition };
+                report.condition == Condition::Unwritable
+                    && partitions.get(id).is_some_and(Partition::is_at_headroom)
+            });
+        self.escalate(cx, is_making_way);
+
         // An empty message withdraws the previous reports.
         let had_reported = std::mem::replace(&mut self.has_reported, !reports.is_empty());
         if had_reported || !reports.is_empty() {
@@ -131,12 +209,16 @@ impl Reports {
 
     /// Updates the set of full or read-only log directories. Shard 0 logs each change.
     fn find_unwritable_dirs(&mut self, cx: &Context, partitions: &Partitions) {
-        let full = partitions
-            .iter()
-            .filter(|partition| partition.is_full())
-            .map(|partition| partition.log_dir);
+        let full: Vec<_> = partitions.iter().filter(|partition| partition.is_full()).collect();
+        let refused = full.iter().filter(|partition| !partition.is_at_headroom());
+        self.refusing_dirs = refused.map(|partition| partition.log_dir).collect();
+
+        let full = full.iter().map(|partition| partition.log_dir);
         let dirs: BTreeSet<usize> = measured_unwritable(cx).chain(full).collect();
         let previous = std::mem::replace(&mut self.unwritable_dirs, dirs.clone());
+        if dirs != previous {
+            self.dirs_changed_at = cx.now.mono;
+        }
         if cx.id != ShardId(0) {
             return;
         }
@@ -179,7 +261,7 @@ impl Reports {
             if is_wiped { Condition::Wiped } else { Condition::Candidate }
         } else if is_stable && is_ahead {
             Condition::AheadOfLeader
-        } else if self.is_unwritable(partition)
+        } else if self.is_unwritable(cx, partition)
             && metadata.isr.len() > 1
             && metadata.isr.contains(&BrokerId(cx.setup.node_id))
         {

@@ -7,6 +7,7 @@ use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Pending, is_exhausted, is_transient};
 use crate::log::Log;
 use crate::log::append::storage::Storage;
+use crate::log::roll::RESERVE_FROM_BYTES;
 use crate::log::roll::next::NextSegment;
 use crate::log::roll::tip::Tip;
 
@@ -56,6 +57,7 @@ impl Log {
             self.producers.record_rejected(&header);
         }
 
+        self.disk.settle_all();
         self.offsets.discard_unwritten();
         self.aborted.truncate(self.offsets.log_end());
         self.epochs.truncate_from_end(self.offsets.log_end());
@@ -185,6 +187,10 @@ impl Log {
                 let retry_at = now.mono.plus_ms(SPACE_RETRY_MS);
                 self.storage = Storage::Truncating { retry_at };
             }
+            // The probe would take the headroom.
+            Storage::Full { .. } if !self.disk.admits(SPACE_PROBE_BYTES) => {
+                self.storage = Storage::Full { retry_at: now.mono.plus_ms(SPACE_RETRY_MS) };
+            }
             Storage::Full { retry_at } => self.probe(retry_at, ops),
             Storage::Healthy | Storage::Truncating { .. } | Storage::Probing { .. } => {}
         }
@@ -194,6 +200,7 @@ impl Log {
     fn probe<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
         self.storage = Storage::Probing { retry_at };
         let length = match self.spec.config.reserve_bytes {
+            0 if self.disk.may_use_headroom() => RESERVE_FROM_BYTES,
             0 => SPACE_PROBE_BYTES,
             bytes => bytes,
         };

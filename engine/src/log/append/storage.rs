@@ -19,3 +19,10 @@ pub(crate) enum Storage {
         retry_at: Mono,
     },
 }
+
+/// Where a batch comes from, which decides how much of a disk's headroom it may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Producer,
+    Leader,
+}

@@ -30,6 +30,17 @@ pub(crate) struct Deletions {
     pub(super) renamed_directory: Option<PathBuf>,
     /// The marker for which the deletions of a tiered log wait.
     pub(crate) start_marker: StartMarker,
+    /// The size of the segments that were dropped since no file was last waiting for its removal.
+    freeing_bytes: u64,
+    pub(crate) offload: Option<Box<Offload>>,
+}
+
+/// A request of retention by disk to drop the local copies of tiered segments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Offload {
+    pub(crate) end: Offset,
+    /// When the request was made or last made progress.
+    pub(crate) since: Mono,
 }
 
 impl Deletions {
@@ -40,6 +51,27 @@ impl Deletions {
 
     pub(crate) const fn is_in_flight(&self) -> bool {
         self.is_in_flight
+    }
+
+    /// Returns an upper bound of the dropped bytes whose files still exist.
+    pub(super) fn freeing_bytes(&self, in_flight_ops: &InFlightOps) -> u64 {
+        let is_removing = self.is_in_flight
+            || !self.segments.is_empty()
+            || !self.delayed.is_empty()
+            || in_flight_ops.any(|pending| matches!(pending, Pending::Housekeeping));
+        if is_removing { self.freeing_bytes } else { 0 }
+    }
+
+    /// Counts a segment whose deletion is about to be queued.
+    pub(crate) fn count_freeing(&mut self, bytes: u64, in_flight_ops: &InFlightOps) {
+        self.freeing_bytes = self.freeing_bytes(in_flight_ops) + bytes;
+    }
+
+    /// Makes all `.deleted` files due.
+    pub(super) fn end_delays(&mut self, now: Mono) {
+        for (deadline, _) in &mut self.delayed {
+            *deadline = now.min(*deadline);
+        }
     }
 
     /// Returns the stored paths, which change when the log moves to another directory.

@@ -34,6 +34,11 @@ impl Tip {
         self.bytes
     }
 
+    /// Returns whether the next batch follows in `segment`, so that no roll is queued.
+    pub(crate) fn is_in(&self, segment: &Segment) -> bool {
+        self.base == segment.base_offset
+    }
+
     /// Adds a queued batch to the projected state of the active segment, or of a new one if
     /// `rolls` is true.
     #[inline]

@@ -411,6 +411,8 @@ impl Starting {
             reading: BTreeMap::new(),
             unwritten: Vec::new(),
             last_read: 0,
+            election_write: None,
+            parked_append: None,
             events: self.snapshot.map(|id| Event::Loaded(id, content)).into_iter().collect(),
         };
         log.execute_actions(now, ops);

@@ -8,7 +8,7 @@ use millrace_io::ticket::REQUESTS_MAX;
 use millrace_share::{ShareKey, StateOperation, StateRequest};
 use millrace_wire::Uuid;
 
-use crate::shard::context::{OwnerResponse, Recipient};
+use crate::shard::context::{OwnerResponse, PartitionId, Recipient};
 use crate::shard::coordinators::{CoordinatorsMut, Pending};
 
 #[derive(Debug, Default)]
@@ -23,6 +23,18 @@ struct Entry {
 pub(in crate::shard::coordinators) struct Progress(BTreeMap<ShareKey, Entry>);
 
 impl Progress {
+    /// Returns each share group with a known offset in a partition, with that offset.
+    pub(in crate::shard::coordinators) fn positions(
+        &self,
+        id: PartitionId,
+    ) -> impl Iterator<Item = (&str, i64)> {
+        let entries = self
+            .0
+            .iter()
+            .filter(move |(key, _)| key.topic == id.topic && key.partition == id.index);
+        entries.filter_map(|(key, entry)| Some((&*key.group, entry.offset?)))
+    }
+
     /// Returns the offset from which a share partition's lag counts, if it is known.
     pub(in crate::shard::coordinators) fn look_up(
         &mut self,

@@ -279,7 +279,16 @@ impl Active {
         completion: Completion<MessageBatch>,
     ) {
         if let Completion::Wrote { chunks, result: Ok(()), .. } = &completion {
-            cx.counters.log_dir_move_bytes.add(chunks.iter().map(|chunk| chunk.len() as u64).sum());
+            let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+            cx.counters.log_dir_move_bytes.add(bytes);
+
+            // Producers may have filled the destination since the move began.
+            if let Some(budget) = cx.disk_budgets.get(self.future.dir) {
+                budget.record_written(cx.id, bytes);
+                if !budget.has_room_for(bytes) {
+                    self.end = Some(End::Failed("its disk is full".to_owned()));
+                }
+            }
         }
 
         let next = match (self.stage, completion) {
@@ -368,6 +377,8 @@ pub(super) struct NoSpace {
 pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoSpace> {
     let free =
         cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
+    let headroom = cx.disk_budgets.get(dir).map_or(0, |budget| budget.usage().headroom_bytes());
+    let free = free.saturating_sub(headroom);
     let needed = log.size_bytes();
     if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }
 }

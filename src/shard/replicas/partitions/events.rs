@@ -154,6 +154,7 @@ impl Replicas {
             LogEvent::LogStartAdvanced(deleted) => {
                 partition.log_deleted_records(deleted);
                 let id = partition.id;
+                self.report_eviction(cx, id, deleted);
                 self.followers.activate(id);
                 self.assign_to_tier(cx, id);
                 self.partitions.is_changed = true;

@@ -346,7 +346,13 @@ impl Replicas {
             && let Some(key) = tiering.tier.next_due()
         {
             match self.partitions.touch_id(key).filter(|partition| partition.is_open()) {
-                Some(partition) => tiering.tier.advance(key, &mut partition.log, &mut cx.ops),
+                Some(partition) => {
+                    let bytes = partition.log.is_evicting().then(|| partition.log.size_bytes());
+                    tiering.tier.advance(key, &mut partition.log, &mut cx.ops);
+                    if let Some(bytes) = bytes {
+                        partition.log_offload(cx, bytes);
+                    }
+                }
                 None => tiering.tier.remove(cx.now, key),
             }
             self.update_tier_wait(cx, key);

@@ -1,0 +1,332 @@
+//! Tracks the free space of one file system between two measurements, for all shards.
+//!
+//! Producers must leave the *headroom* free, in which elections, offset commits and deletions keep
+//! working. They can fill it long before the next measurement, so every append is counted:
+//!
+//! ```text
+//! spare = measured free space - headroom - (admitted since, or unwritten at, the measurement)
+//! ```
+//!
+//! A shard counts in a cache line of its own, and adds up the counts of all shards only when it
+//! reaches its allowance. That also requests a measurement, so these follow the rate of writes.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use millrace_io::ShardId;
+
+/// How much space a disk has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpaceLevel {
+    /// There is enough space, or its amount is unknown.
+    #[default]
+    Ample,
+    /// The disk is nearly full, so logs release the space that holds no records.
+    Low,
+    /// Only the headroom is left, and producers are refused.
+    Full,
+}
+
+/// A disk is low on space below this many times its headroom.
+const LOW_HEADROOMS: u64 = 3;
+
+/// The latest measurement of a disk, with the thresholds that follow from it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskUsage {
+    /// The size of the file system, or 0 if it is unknown.
+    pub total_bytes: u64,
+    /// The space that the broker may still use.
+    pub free_bytes: u64,
+    /// The level of that space.
+    pub level: SpaceLevel,
+    /// The percentage below which retention keeps the disk, if it does.
+    pub percent_max: Option<u64>,
+    /// The number of measurements so far.
+    pub measurements: u64,
+}
+
+impl DiskUsage {
+    /// Returns the space that producers must leave free.
+    pub fn headroom_bytes(&self) -> u64 {
+        (self.total_bytes / 200).clamp(4 << 20, 256 << 20).min(self.total_bytes / 16)
+    }
+
+    /// Returns whether followers may still append. They get half of the headroom, in which they
+    /// copy what their leaders had accepted, so that those records become readable.
+    pub fn admits_followers(&self) -> bool {
+        self.free_bytes > self.headroom_bytes() / 2
+    }
+
+    /// Returns how much retention by disk must free. It starts a margin below its percentage,
+    /// because producers continue while it deletes.
+    pub fn excess_bytes(&self) -> u64 {
+        let Some(percent) = self.percent_max else { return 0 };
+
+        let margin = (self.total_bytes / 50).min(2 << 30);
+        let required = self.total_bytes / 100 * 100_u64.saturating_sub(percent);
+        let wanted = required.max(LOW_HEADROOMS * self.headroom_bytes()) + margin;
+        wanted.saturating_sub(self.free_bytes)
+    }
+
+    /// Returns whether the logs on the disk should free space without delay.
+    pub fn is_scarce(&self) -> bool {
+        self.level != SpaceLevel::Ample || self.excess_bytes() > 0
+    }
+
+    /// Returns whether an active segment should roll before `segment.bytes`. Only whole segments
+    /// can be deleted, so they must be small where space may have to be freed soon.
+    pub(crate) fn limits_segment(&self, bytes: u64, log_bytes: impl FnOnce() -> u64) -> bool {
+        let bytes_min = (self.total_bytes / 512).clamp(1 << 20, 16 << 20);
+        if self.total_bytes == 0 || bytes < bytes_min {
+            return false;
+        }
+
+        bytes >= self.free_bytes / 8
+            || self.percent_max.is_some() && bytes >= (log_bytes() / 4).min(self.total_bytes / 32)
+    }
+
+    fn next_level(&self) -> SpaceLevel {
+        let headroom = self.headroom_bytes();
+        // Without the quarter, each temporary file would make replicas leave and join the ISR.
+        let full_at = headroom + if self.level == SpaceLevel::Full { headroom / 4 } else { 0 };
+
+        if self.free_bytes >= LOW_HEADROOMS * headroom {
+            SpaceLevel::Ample
+        } else if self.free_bytes > full_at {
+            SpaceLevel::Low
+        } else {
+            SpaceLevel::Full
+        }
+    }
+}
+
+/// The running totals of one shard, in bytes. Only that shard writes the first two.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Account {
+    admitted: AtomicU64,
+    /// The admitted bytes that have been written or have failed.
+    settled: AtomicU64,
+    /// The shard needs no lock while `admitted` does not exceed this.
+    allowance: AtomicU64,
+}
+
+/// Adds to a counter that has a single writer, which needs no locked instruction.
+#[inline]
+fn add(counter: &AtomicU64, bytes: u64) {
+    counter.store(counter.load(Relaxed) + bytes, Relaxed);
+}
+
+#[derive(Debug, Default)]
+struct State {
+    usage: DiskUsage,
+    /// The settled bytes of all shards when the measurement began.
+    measured_bytes: u64,
+}
+
+/// The space of one file system, shared by all logs on it.
+#[derive(Debug)]
+pub struct DiskBudget {
+    accounts: Box<[Account]>,
+    /// The lock is never held during a system call.
+    state: Mutex<State>,
+    measurement_requests: SyncSender<()>,
+}
+
+impl DiskBudget {
+    /// Creates a budget that refuses nothing until it is measured. The receiver of
+    /// `measurement_requests` should call [`Self::measure`].
+    pub fn new(shards: u16, measurement_requests: SyncSender<()>) -> Self {
+        let accounts = (0..shards).map(|_| Account::default()).collect();
+        Self { accounts, state: Mutex::default(), measurement_requests }
+    }
+
+    /// Returns the latest measurement.
+    pub fn usage(&self) -> DiskUsage {
+        self.lock().usage
+    }
+
+    /// Sets the percentage of retention by disk.
+    pub fn set_percent_max(&self, percent: Option<u64>) {
+        self.lock().usage.percent_max = percent;
+    }
+
+    /// Requests a measurement ahead of the periodic one.
+    pub fn request_measurement(&self) {
+        // A full channel already holds a request.
+        let _ = self.measurement_requests.try_send(());
+    }
+
+    /// Records the total and the free bytes that `measure` returns. Without them there is no limit.
+    pub fn measure(&self, measure: impl FnOnce() -> Option<(u64, u64)>) {
+        let settled = self.accounts.iter().map(|account| account.settled.load(Relaxed)).sum();
+        let (total_bytes, free_bytes) = measure().unwrap_or_default();
+
+        let mut state = self.lock();
+        state.measured_bytes = settled;
+        state.usage.total_bytes = total_bytes;
+        state.usage.free_bytes = free_bytes;
+        state.usage.level = state.usage.next_level();
+        state.usage.measurements += 1;
+        self.renew_allowances(&state);
+    }
+
+    /// Counts bytes that were written without admission, as by a compaction.
+    pub fn record_written(&self, shard: ShardId, bytes: u64) {
+        let account = &self.accounts[usize::from(shard.0)];
+        add(&account.admitted, bytes);
+        add(&account.settled, bytes);
+
+        if account.admitted.load(Relaxed) > account.allowance.load(Relaxed) {
+            self.request_measurement();
+        }
+    }
+
+    /// Returns whether `bytes` more would leave at least a quarter of the headroom.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        let state = self.lock();
+        self.estimate_free(&state).saturating_sub(state.usage.headroom_bytes() / 4) >= bytes
+    }
+
+    /// Decides on an append that exceeds its shard's allowance. The last batch may reach into the
+    /// headroom, so that a disk that refuses ordinary batches also measures as full.
+    #[cold]
+    fn admits(&self, bytes: u64) -> bool {
+        let state = self.lock();
+        let spare = self.renew_allowances(&state);
+        let usage = state.usage;
+        drop(state);
+
+        if usage.level != SpaceLevel::Full {
+            self.request_measurement();
+        }
+        spare > 0 && bytes.saturating_sub(usage.headroom_bytes() / 2) <= spare
+    }
+
+    /// Divides a part of the spare space among the shards, and returns all of the spare space.
+    fn renew_allowances(&self, state: &State) -> u64 {
+        let usage = &state.usage;
+        let spare = if usage.level == SpaceLevel::Full {
+            0
+        } else {
+            self.estimate_free(state).saturating_sub(usage.headroom_bytes())
+        };
+
+        let mut part = spare / 8;
+        if usage.percent_max.is_some() && usage.total_bytes > 0 {
+            // Retention needs a measurement before producers have used up its margin.
+            part = part.min(usage.headroom_bytes());
+        }
+        for account in &self.accounts {
+            let share = part / self.accounts.len() as u64;
+            account.allowance.store(account.admitted.load(Relaxed) + share, Relaxed);
+        }
+        spare
+    }
+
+    /// Returns the space that is left at least, once all admitted bytes are written.
+    fn estimate_free(&self, state: &State) -> u64 {
+        if state.usage.total_bytes == 0 {
+            return u64::MAX;
+        }
+
+        let admitted: u64 =
+            self.accounts.iter().map(|account| account.admitted.load(Relaxed)).sum();
+        state.usage.free_bytes.saturating_sub(admitted.saturating_sub(state.measured_bytes))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One log's use of a [`DiskBudget`]. The default has no budget and allows everything.
+#[derive(Debug, Default)]
+pub(crate) struct DiskClaim {
+    budget: Option<Arc<DiskBudget>>,
+    /// The admitted bytes of batches and preallocations that are still in flight.
+    unsettled_bytes: u64,
+    shard: u16,
+    may_use_headroom: bool,
+}
+
+impl DiskClaim {
+    pub(crate) const fn new(
+        budget: Arc<DiskBudget>,
+        shard: ShardId,
+        may_use_headroom: bool,
+    ) -> Self {
+        Self { budget: Some(budget), unsettled_bytes: 0, shard: shard.0, may_use_headroom }
+    }
+
+    pub(crate) const fn may_use_headroom(&self) -> bool {
+        self.may_use_headroom
+    }
+
+    pub(crate) fn usage(&self) -> DiskUsage {
+        self.budget.as_ref().map_or_else(DiskUsage::default, |budget| budget.usage())
+    }
+
+    /// Returns whether there is space for an append.
+    #[inline]
+    pub(crate) fn admits(&self, bytes: u64) -> bool {
+        let Some(budget) = &self.budget else { return true };
+        let account = &budget.accounts[usize::from(self.shard)];
+        account.admitted.load(Relaxed) + bytes <= account.allowance.load(Relaxed)
+            || self.may_use_headroom
+            || budget.admits(bytes)
+    }
+
+    /// Returns whether the headroom has space for a follower's append.
+    pub(crate) fn admits_follower(&self, bytes: u64) -> bool {
+        self.budget.as_ref().is_none_or(|budget| {
+            budget.request_measurement();
+            let state = budget.lock();
+            let expected = DiskUsage { free_bytes: budget.estimate_free(&state), ..state.usage };
+            drop(state);
+            expected.admits_followers() && budget.has_room_for(bytes)
+        })
+    }
+
+    /// Counts a preallocation, unless it would bring the disk near [`SpaceLevel::Low`].
+    pub(crate) fn try_preallocate(&mut self, bytes: u64) -> bool {
+        let fits = self.budget.as_ref().is_none_or(|budget| {
+            budget.has_room_for(2 * bytes + LOW_HEADROOMS * budget.usage().headroom_bytes())
+        });
+        if fits {
+            self.charge(bytes);
+        }
+        fits
+    }
+
+    #[inline]
+    pub(crate) fn charge(&mut self, bytes: u64) {
+        if let Some(budget) = &self.budget {
+            self.unsettled_bytes += bytes;
+            add(&budget.accounts[usize::from(self.shard)].admitted, bytes);
+        }
+    }
+
+    /// Records that charged bytes have reached the file system, where a measurement sees them.
+    #[inline]
+    pub(crate) fn settle(&mut self, bytes: u64) {
+        if let Some(budget) = &self.budget {
+            // A failure or a move to another disk may have settled these bytes already.
+            let bytes = bytes.min(self.unsettled_bytes);
+            self.unsettled_bytes -= bytes;
+            add(&budget.accounts[usize::from(self.shard)].settled, bytes);
+        }
+    }
+
+    pub(crate) fn settle_all(&mut self) {
+        self.settle(self.unsettled_bytes);
+    }
+}
+
+impl Drop for DiskClaim {
+    fn drop(&mut self) {
+        self.settle_all();
+    }
+}

@@ -20,6 +20,10 @@ use super::output::{self, Output};
 
 /// The plan shows this reason for a change that no check proposed.
 const TRIED: &str = "requested with --try";
+/// The default journal, in a directory that belongs to root.
+const JOURNAL: &str = "/var/lib/millrace-tuning/tuning.json";
+/// The default journal of earlier versions, in the directory of the service user.
+const EARLIER_JOURNAL: &str = "/var/lib/millrace/tuning.json";
 
 #[derive(Debug, Subcommand)]
 pub enum Tune {
@@ -121,7 +125,7 @@ pub struct Target {
 #[derive(Clone, Debug, Args)]
 pub struct Journal {
     /// The file that records the original values for `rollback`.
-    #[arg(long, value_name = "FILE", default_value = "/var/lib/millrace/tuning.json")]
+    #[arg(long, value_name = "FILE", default_value = JOURNAL)]
     journal: PathBuf,
 }
 
@@ -227,12 +231,19 @@ fn run_verify(
 }
 
 fn run_rollback(journal: &Path) -> Result<(), CliError> {
-    let undone =
-        rollback(&Host::here(), journal).map_err(|error| journal_error(journal, &error))?;
-    if undone.is_empty() {
+    // The earlier journal has the older values, so it comes last.
+    let earlier = (journal == Path::new(JOURNAL)).then_some(Path::new(EARLIER_JOURNAL));
+    let mut count = 0;
+    for path in std::iter::once(journal).chain(earlier) {
+        let undone = rollback(&Host::here(), path).map_err(|error| journal_error(path, &error))?;
+        report(&undone)?;
+        count += undone.len();
+    }
+
+    if count == 0 {
         return output::line("nothing to roll back");
     }
-    report(&undone)
+    Ok(())
 }
 
 /// Prints the findings, including good ones with `all`, and fails if any is a warning or worse.
@@ -354,6 +365,14 @@ fn confirm() -> Result<bool, CliError> {
 }
 
 fn journal_error(path: &Path, error: &JournalError) -> CliError {
-    CliError::refused(format!("{}: {error}; nothing was changed", path.display()))
-        .hint("use --journal FILE to choose another location")
+    let hint = match error {
+        JournalError::Untrusted => {
+            "remove it; to use its values, copy it as root with mode 0600, check the copy, and \
+             pass that to --journal"
+        }
+        JournalError::Io(_) | JournalError::Damaged(_) | JournalError::Exposed(_) => {
+            "use --journal FILE to choose another location"
+        }
+    };
+    CliError::refused(format!("{}: {error}; nothing was changed", path.display())).hint(hint)
 }

@@ -3,15 +3,21 @@
 //! The old values are written to a journal on disk before anything changes, so [`rollback`] works
 //! after a crash at any point. Changes last until the next reboot, after which the journal is
 //! obsolete and is removed.
+//!
+//! A rollback writes what the journal says with the privileges of root. `file` therefore keeps other
+//! users from supplying a journal, and `targets` limits what any journal can change.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::Path;
+mod file;
+mod targets;
+
+use std::io;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::finding::Change;
 use crate::host::{CONGESTION_CONTROL, Host};
+use crate::journal::file::JournalFile;
 
 /// The kernel adds each new default to this list, and never removes it.
 const CONGESTION_CONTROLS_ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
@@ -63,6 +69,12 @@ pub enum JournalError {
     /// The journal's contents are invalid.
     #[error("the journal is corrupt: {0}")]
     Damaged(String),
+    /// The journal may not be the one that the tuner wrote.
+    #[error("the journal is a link or a special file, or a user other than root can write it")]
+    Untrusted,
+    /// Another user could replace a journal below this path.
+    #[error("a user other than root can change {}", .0.display())]
+    Exposed(PathBuf),
 }
 
 /// Applies the changes to kernel files. Changes to systemd units are left to the operator.
@@ -73,7 +85,8 @@ pub fn apply(
     changes: &[Change],
     journal: &Path,
 ) -> Result<Vec<Applied>, JournalError> {
-    let mut originals = read(journal)?;
+    let file = JournalFile::prepare(journal)?;
+    let mut originals = file.read()?;
     let mut writes = Vec::new();
     for change in changes {
         let Change::Write { path, value, twin } = change else { continue };
@@ -81,13 +94,15 @@ pub fn apply(
         if path == CONGESTION_CONTROL {
             originals.record(host, CONGESTION_CONTROLS_ALLOWED, None);
         }
-        originals.record(host, path, twin.as_deref());
+        if targets::is_allowed(host, path, value) {
+            originals.record(host, path, twin.as_deref());
+        }
         writes.push((path, value));
     }
 
-    write(journal, &originals)?;
+    file.write(&originals)?;
     let applied = writes.into_iter().map(|(path, value)| {
-        let refused = host.write(path, value).err().map(|error| error.to_string());
+        let refused = targets::write(host, path, value).err().map(|error| error.to_string());
         Applied { path: path.clone(), value: host.choice(path).unwrap_or_default(), refused }
     });
     Ok(applied.collect())
@@ -95,7 +110,8 @@ pub fn apply(
 
 /// Restores the old values in reverse order, and removes the journal once all are restored.
 pub fn rollback(host: &Host, journal: &Path) -> Result<Vec<Applied>, JournalError> {
-    let originals = read(journal)?;
+    let Some(file) = JournalFile::locate(journal)? else { return Ok(Vec::new()) };
+    let originals = file.read()?;
     let mut undone: Vec<Applied> = Vec::new();
 
     // There are two passes, because restoring one value may change another that was restored before.
@@ -107,42 +123,14 @@ pub fn rollback(host: &Host, journal: &Path) -> Result<Vec<Applied>, JournalErro
             if is_cleared || !host.has(path) || host.choice(path).as_ref() == Some(before) {
                 continue;
             }
-            let refused = host.write(path, before).err().map(|error| error.to_string());
+            let refused = targets::write(host, path, before).err().map(|error| error.to_string());
             undone.retain(|applied| applied.path != *path);
             undone.push(Applied { path: path.clone(), value: before.clone(), refused });
         }
     }
 
-    if undone.iter().all(|applied| applied.refused.is_none()) && journal.exists() {
-        fs::remove_file(journal)?;
+    if undone.iter().all(|applied| applied.refused.is_none()) {
+        file.remove()?;
     }
     Ok(undone)
-}
-
-/// Reads the journal, which is empty if the file does not exist.
-fn read(path: &Path) -> Result<Journal, JournalError> {
-    match fs::read(path) {
-        Ok(bytes) => {
-            serde_json::from_slice(&bytes).map_err(|error| JournalError::Damaged(error.to_string()))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Journal::default()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Replaces the journal atomically and durably.
-fn write(path: &Path, journal: &Journal) -> Result<(), JournalError> {
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
-    let directory = directory.unwrap_or(Path::new("."));
-    fs::create_dir_all(directory)?;
-
-    let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary)?;
-    let text = serde_json::to_vec_pretty(journal);
-    file.write_all(&text.map_err(|error| JournalError::Damaged(error.to_string()))?)?;
-    file.sync_all()?;
-
-    fs::rename(&temporary, path)?;
-    File::open(directory)?.sync_all()?;
-    Ok(())
 }

@@ -55,9 +55,28 @@ pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     };
     findings.push(OPTIONS.finding(current, grade, Vec::new()));
 
+    if disk.filesystem == "xfs" {
+        findings.push(check_timestamps(disk));
+    }
     if let Some(queue) = &disk.queue {
         check_queue(host, queue, findings);
     }
+}
+
+fn check_timestamps(disk: &Disk) -> Finding {
+    const TIMESTAMPS: Recommendation = Recommendation {
+        name: "file timestamps",
+        recommended: "the mount option lazytime",
+        reason: "without it, XFS logs each new modification time, for which io_uring passes the \
+            append to a kernel worker",
+        role: Role::Root,
+    };
+
+    if disk.option(&["lazytime"]).is_some() {
+        return TIMESTAMPS.finding("lazytime", Grade::Good, Vec::new());
+    }
+    let current = format!("xfs at {} without lazytime", disk.mount_point);
+    TIMESTAMPS.finding(current, Grade::Advice, Vec::new())
 }
 
 /// Checks the scheduler, read-ahead and write cache of the device with the sysfs directory `queue`.

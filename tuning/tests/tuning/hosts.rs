@@ -20,7 +20,7 @@ const GOOD: &[(&str, &str)] = &[
     (
         "/proc/self/mountinfo",
         "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
-         30 22 259:3 / /var/lib/millrace rw,noatime - xfs /dev/nvme0n1p3 rw,attr2\n",
+         30 22 259:3 / /var/lib/millrace rw,noatime - xfs /dev/nvme0n1p3 rw,lazytime,attr2\n",
     ),
     ("/sys/dev/block/259:3/queue/scheduler", "[none] mq-deadline bfq\n"),
     ("/sys/dev/block/259:3/queue/read_ahead_kb", "128\n"),
@@ -50,7 +50,7 @@ const GOOD: &[(&str, &str)] = &[
 ];
 
 /// Builds a healthy host in a temporary directory, with the files in `changed` added or replaced.
-fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
+pub(crate) fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
     let root = tempfile::tempdir().expect("a directory");
     let host = Host::at(root.path());
     for (path, text) in GOOD.iter().chain(changed) {
@@ -91,6 +91,7 @@ fn each_fault_causes_exactly_its_finding() {
     const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     let mount = |options: &str| format!("30 22 259:3 / /var/lib/millrace rw - {options}\n");
     let unsafe_mount = mount("ext4 /dev/nvme0n1p3 rw,barrier=0");
+    let default_xfs = mount("xfs /dev/nvme0n1p3 rw,attr2");
     let in_memory = mount("tmpfs tmpfs rw");
     let shared = mount("nfs4 store:/ rw");
     let faults: &[(&str, Grade, &str, &str)] = &[
@@ -107,6 +108,7 @@ fn each_fault_causes_exactly_its_finding() {
         ("read-ahead", Grade::Advice, "/sys/dev/block/259:3/queue/read_ahead_kb", "8192"),
         ("write cache", Grade::Fault, "/sys/dev/block/259:3/queue/write_cache", "write through"),
         ("mount options", Grade::Fault, "/proc/self/mountinfo", &unsafe_mount),
+        ("file timestamps", Grade::Advice, "/proc/self/mountinfo", &default_xfs),
         ("filesystem", Grade::Fault, "/proc/self/mountinfo", &in_memory),
         ("filesystem", Grade::Warning, "/proc/self/mountinfo", &shared),
         ("clock source", Grade::Warning, CLOCK, "hpet"),

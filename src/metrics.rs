@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod counters;
 pub mod details;
 pub mod errors;
+mod filling;
 pub mod findings;
 pub mod group_lag;
 pub mod latency;

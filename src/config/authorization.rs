@@ -8,12 +8,14 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::AuthorizerConfig;
+use millrace_checks::Check;
 use millrace_replication::config_key::parse_bool;
 use millrace_replication::{Principal, SecurityProtocol};
 
 use super::key::{TextKey, setting};
 use super::layers::ConfigError;
 use super::listeners::Listeners;
+use super::security::unauthenticated_listeners;
 use super::view::View;
 
 const CLASS: TextKey = setting!("authorizer.class.name");
@@ -86,6 +88,13 @@ pub(super) fn open_listeners(
          needs that entry for an unauthenticated controller listener; a single Millrace node does not",
         names.join(" and ")
     )]
+}
+
+/// Returns a warning if some listeners authenticate their clients and others do not.
+pub(super) fn mixed_listeners(view: &View<'_>, listeners: &Listeners) -> Option<String> {
+    let bound = listeners.bound.iter().map(|listener| (listener.name.as_str(), listener.protocol));
+    let problem = unauthenticated_listeners(view, bound)?;
+    Some(format!("this node has {problem}. {}", Check::UnauthenticatedListener.remedy()))
 }
 
 #[cfg(test)]

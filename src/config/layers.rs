@@ -10,7 +10,7 @@ use millrace_replication::config_key::{ConfigKey, Status, find_key};
 use millrace_replication::placement::DRAINED_NODES;
 use millrace_text::units::setting_number;
 
-use super::authorization::open_listeners;
+use super::authorization::{mixed_listeners, open_listeners};
 use super::broker::BrokerConfig;
 use super::env;
 use super::jaas_file::JaasFile;
@@ -301,6 +301,7 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
 
     warnings.extend(unknown_listeners(&statics, &config.listeners));
     warnings.extend(without_tls(&statics, &config.listeners));
+    warnings.extend(mixed_listeners(&super::View::of(&statics), &config.listeners));
     warnings.extend(open_listeners(config.authorizer.as_ref(), &config.listeners));
     warnings.extend(super::assumed::missing_security_settings(&super::View::of(&statics), &config));
 

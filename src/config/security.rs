@@ -4,10 +4,13 @@
 //! ([`View::at_listener`]). An unsupported security setting prevents startup, so a listener is
 //! never less secure than its configuration says.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_replication::SecurityProtocol;
+use millrace_tls::ClientAuth;
 
+use super::key::setting;
 use super::layers::ConfigError;
 use super::sasl::SaslConfig;
 use super::tls::TlsConfig;
@@ -46,11 +49,55 @@ impl ListenerSecurity {
     }
 }
 
+/// Whether a listener admits only clients that log in or present a certificate.
+pub(crate) fn authenticates(view: &View<'_>, listener: &str, protocol: SecurityProtocol) -> bool {
+    let requires_certificate = || {
+        let name = view.at_listener(listener, setting!("ssl.client.auth"));
+        name.and_then(|name| ClientAuth::from_name(name.trim())) == Some(ClientAuth::Required)
+    };
+    protocol.has_sasl() || protocol.has_tls() && requires_certificate()
+}
+
+/// Describes the listeners that admit anonymous clients, if another listener does not.
+pub(crate) fn unauthenticated_listeners<'a>(
+    view: &View<'_>,
+    listeners: impl Iterator<Item = (&'a str, SecurityProtocol)>,
+) -> Option<String> {
+    // A listener appears once for each of its sockets.
+    let listeners: BTreeMap<_, _> = listeners.collect();
+    let (closed, open): (Vec<&str>, Vec<&str>) =
+        listeners.keys().partition(|name| authenticates(view, name, listeners[**name]));
+    if closed.is_empty() || open.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "no authentication on listener {}, although it is required on {}",
+        open.join(" and "),
+        closed.join(" and ")
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Statics;
-    use crate::config::setting;
+
+    #[test]
+    fn open_listeners_are_named_only_beside_an_authenticated_one() {
+        let describe = |client_auth| {
+            let statics = Statics::of([("listener.name.c.ssl.client.auth", client_auth)]);
+            let protocols =
+                [SecurityProtocol::Plaintext, SecurityProtocol::Ssl, SecurityProtocol::Ssl];
+            unauthenticated_listeners(
+                &View::of(&statics),
+                ["A", "B", "C"].into_iter().zip(protocols),
+            )
+        };
+
+        assert_eq!(describe("requested"), None);
+        assert!(describe("required").unwrap().contains("listener A and B, although"));
+    }
 
     #[test]
     fn listener_setting_overrides_the_unprefixed_one() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millrace_checks::forecast::Forecast;
 use millrace_net::messages::api_versions::LogDirReport;
 use millrace_replication::control::Voter;
 use millrace_replication::{BrokerId, Image};
@@ -25,4 +26,6 @@ pub struct ClusterView {
     pub voter_lag: Option<i64>,
     /// This node's log directories. The sizes of an offline one are -1.
     pub log_dirs: Vec<LogDirReport>,
+    /// The forecast of each log directory, if its disk is filling.
+    pub disk_forecasts: Vec<Option<Forecast>>,
 }

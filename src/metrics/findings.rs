@@ -1,4 +1,4 @@
-//! The checks that a node makes on itself: its faults and hot shards, with their partitions.
+//! The checks that a node makes on itself: its faults, hot shards, open listeners and filling disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,12 @@ use millrace_net::messages::api_versions::{AffectedPartition, FindingReport};
 use millrace_replication::controller::is_internal_topic;
 use millrace_wire::{PartitionId, Uuid};
 
+use crate::config::security::unauthenticated_listeners;
+use crate::config::topic_config;
 use crate::metrics::counters::{Counter, Counters};
+use crate::metrics::filling;
 use crate::metrics::traffic::{BUSIEST_MAX, sent_rates, traffic};
+use crate::setup::Setup;
 
 type Gauge = fn(&Counters) -> &Counter;
 
@@ -119,6 +123,23 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
         });
     }
     findings
+}
+
+/// Returns the risks that depend on this node's settings: open listeners and disks that are filling.
+pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
+    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let listeners =
+        setup.listeners.iter().map(|listener| (listener.name.as_str(), listener.security.protocol));
+    let open = unauthenticated_listeners(&topic_config::view(setup, &view.image), listeners);
+    let disks = filling::disks(setup, &view, shards);
+
+    let finding = |check: Check, summary| FindingReport {
+        check: check.name().to_owned(),
+        summary,
+        partitions: Vec::new(),
+    };
+    let open = open.map(|summary| finding(Check::UnauthenticatedListener, summary));
+    disks.into_iter().map(|summary| finding(Check::DiskFilling, summary)).chain(open).collect()
 }
 
 fn faulty_partitions(shards: &[&Counters]) -> BTreeMap<Check, BTreeSet<PartitionId>> {

@@ -65,7 +65,7 @@ fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
         is_serving: serving == u64::from(setup.shards),
         certificate_expiry_ms: expiry_ms.unwrap_or(-1),
         faults: findings::faults(shards).map(|(_, summary)| summary).collect(),
-        findings: findings::of_node(shards),
+        findings: [findings::of_node(shards), findings::risks(setup, shards)].concat(),
         ..NodeReport::default()
     }
 }

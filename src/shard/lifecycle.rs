@@ -367,6 +367,7 @@ impl Supervisor<'_> {
     /// Writes the checkpoints, and runs the other periodic work that shares their interval.
     fn on_checkpoint_due(&mut self) {
         self.replicas.tally_topics(self.cx);
+        self.metadata().sample_disks();
         self.metadata().publish_view();
         self.metadata().on_tallied();
         self.begin_checkpoints();

@@ -30,6 +30,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_checks::forecast::DiskHistory;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Slab;
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};
@@ -147,6 +148,8 @@ pub(crate) struct Metadata {
     bootstrap_records: Option<Vec<Record>>,
     observers: Observers,
     probes: Probes,
+    /// The usage of each log directory, which only shard 0 records.
+    disk_histories: Vec<DiskHistory>,
     health: Health,
     identity: Arc<Identity>,
     collected: CollectedReports,
@@ -174,6 +177,7 @@ impl Metadata {
             bootstrap_records: None,
             observers: Observers::default(),
             probes: Probes::default(),
+            disk_histories: Vec::new(),
             health: Health::new(cx),
             identity: Arc::new(Identity::new(seed)),
             collected: CollectedReports::default(),

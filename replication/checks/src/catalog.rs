@@ -130,6 +130,10 @@ checks! {
     CertificateExpiring "certificate-expiring" Warning Cluster,
         "A certificate expires within 30 days.",
         "Replace the listener's key store before then.";
+    UnauthenticatedListener "unauthenticated-listener" Warning Node,
+        "A node has a listener without authentication beside one that requires it.",
+        "Give such a listener SASL or ssl.client.auth=required, remove it, or make sure that only \
+         trusted hosts reach it.";
     LogDirOffline "log-dir-offline" Error Cluster,
         "A log directory is offline.",
         "Read the broker's log, repair or replace the disk, and restart the broker.";
@@ -138,6 +142,9 @@ checks! {
         FREE_SPACE;
     DiskLow "disk-low" Warning Cluster,
         "A disk has less than 10% free.",
+        FREE_SPACE;
+    DiskFilling "disk-filling" Warning Node,
+        "A disk will be full within a day if it keeps filling at its present rate.",
         FREE_SPACE;
     DiskStalled "disk-stalled" Error Node,
         "A disk does not complete writes, so its node has given up its leaderships.",

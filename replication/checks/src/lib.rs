@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod catalog;
+pub mod forecast;
 pub mod rules;
 
 pub use catalog::{Check, Scope, Severity};

@@ -133,10 +133,30 @@ impl Handler<'_> {
 
     /// Runs a request that may be served now. A malformed one closes its connection.
     pub(crate) fn run(&mut self, request: &Request) {
+        if self.network.is_locked_out(self.cx, request.to.client)
+            && request.to.api != ApiKey::ApiVersions
+        {
+            return self.refuse_locked_out(request);
+        }
+
         // These responses would lead the client back here. It tries another broker instead.
         let is_misleading = self.cx.health.condition == NodeCondition::Outdated
             && matches!(request.to.api, ApiKey::Metadata | ApiKey::FindCoordinator);
         if is_misleading || self.handle_if_authorized(request).is_err() {
+            self.refuse_frame(request.to.client, &request.frame);
+        }
+    }
+
+    /// Refuses an anonymous peer. The connection is closed if the API has no response for that.
+    #[cold]
+    fn refuse_locked_out(&mut self, request: &Request) {
+        // A node that stops during startup may not have found its quorum, so its peers must retry.
+        if !self.cx.is_serving() {
+            return self.refuse_frame(request.to.client, &request.frame);
+        }
+
+        self.network.report_lockout(self.cx, request.to.client, request.to.api);
+        if self.refuse_unauthorized(request).is_err() {
             self.refuse_frame(request.to.client, &request.frame);
         }
     }

@@ -34,7 +34,17 @@ impl Metadata {
             return Responder::default();
         };
 
-        let is_node = network.is_node_connection(cx, to);
+        let mut is_node = network.is_node_connection(cx, to);
+        if is_node && network.is_locked_out(cx, to.client) {
+            is_node = false;
+            // Such a caller may keep an empty node from creating a second cluster. Without the id
+            // that it expects here, it can neither stop another node nor draw it into its cluster.
+            if !cx.is_member() && caller.has_voters && !caller.cluster_id.is_empty() {
+                let caller = Caller { expected_id: -1, ..caller.clone() };
+                cx.send(ShardId(0), MetadataNotice::Probed(caller));
+            }
+        }
+
         let is_same_cluster = *caller.cluster_id == *cx.cluster_id;
         // While the inter-broker listener changes, nodes also connect to the other listeners.
         if !is_node && !is_same_cluster {

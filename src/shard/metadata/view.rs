@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millrace_checks::forecast::DiskHistory;
 use millrace_io::ShardId;
 use millrace_net::messages::api_versions::LogDirReport;
 use millrace_quorum::{Quorum, RoleName};
@@ -14,6 +15,20 @@ use crate::shard::context::Context;
 use crate::shard::metadata::MetadataMut;
 
 impl MetadataMut<'_> {
+    /// Records the usage of the disks for their forecasts, if this is shard 0.
+    pub(crate) fn sample_disks(&mut self) {
+        let cx = &*self.cx;
+        if cx.id != ShardId(0) {
+            return;
+        }
+
+        self.state.disk_histories.resize_with(cx.setup.log_dirs.len(), DiskHistory::default);
+        for (dir, history) in self.state.disk_histories.iter_mut().enumerate() {
+            let LogDirReport { free, size, .. } = log_dir(cx, dir);
+            history.record(cx.now.mono.0 / 1_000_000, free, size);
+        }
+    }
+
     /// Publishes the view, if this is shard 0.
     pub(crate) fn publish_view(&self) {
         let cx = &*self.cx;
@@ -25,6 +40,7 @@ impl MetadataMut<'_> {
             id: Arc::clone(&cx.cluster_id),
             image: Arc::clone(&cx.image),
             log_dirs: (0..cx.setup.log_dirs.len()).map(|dir| log_dir(cx, dir)).collect(),
+            disk_forecasts: self.state.disk_histories.iter().map(DiskHistory::forecast).collect(),
             ..ClusterView::default()
         };
 

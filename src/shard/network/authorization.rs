@@ -7,6 +7,7 @@
 //!
 //! An unauthorized client gets the same response whether or not the resource exists.
 
+mod anonymous;
 pub(crate) mod nodes;
 
 use std::cell::RefCell;

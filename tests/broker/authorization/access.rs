@@ -19,9 +19,9 @@ use crate::support::{
     with_settings,
 };
 
-const AUTHORIZER: &str =
+pub(super) const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-const LOGIN: [&str; 3] = [
+pub(super) const LOGIN: [&str; 3] = [
     "sasl.enabled.mechanisms=PLAIN",
     "sasl.mechanism.inter.broker.protocol=PLAIN",
     "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
@@ -51,7 +51,10 @@ fn start(dir: &Path, listeners: &str, settings: &[&str], extra_arguments: &[&str
 }
 
 /// Whether the node responds to an empty request instead of closing the connection.
-fn responds<R: Request + Default>(connect: &dyn Fn() -> Connection, version: i16) -> bool {
+pub(super) fn responds<R: Request + Default>(
+    connect: &dyn Fn() -> Connection,
+    version: i16,
+) -> bool {
     connect().request(&R::default(), version).is_ok()
 }
 

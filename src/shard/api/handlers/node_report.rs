@@ -34,6 +34,7 @@ impl Handler<'_> {
         });
         let may = |operation| self.network.may_cluster(to.client, operation);
         let is_allowed = self.network.has_logged_in(to.client)
+            && !self.network.is_locked_out(self.cx, to.client)
             && match kind {
                 // DescribeLogDirs names all partitions with the same permission.
                 ReportKind::Health => may(Operation::Describe),

@@ -24,7 +24,7 @@ use crate::shard::network::client::Client;
 use crate::shard::network::reply::ReplyTo;
 
 /// The setting that lists the principals of nodes that do not share this node's identity.
-const NODE_PRINCIPALS: &str = "millrace.node.principals";
+pub(super) const NODE_PRINCIPALS: &str = "millrace.node.principals";
 
 /// Whether a connection is treated as one from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +45,7 @@ impl Network {
         let Some((client, listener)) = self.clients.get(key).zip(self.listener_of(cx, key)) else {
             return NodeAccess::WrongListener;
         };
+        // A peer that is locked out is refused when its request runs, after startup has decided.
         if self.is_on_controller_listener(cx, key) {
             return NodeAccess::Granted;
         }
@@ -66,6 +67,7 @@ impl Network {
                 && self.access_by_identity(cx, key, client, listener) == NodeAccess::Granted;
         is_granted
             && self.has_logged_in(key)
+            && !self.is_locked_out(cx, key)
             && self.may_cluster_quietly(key, Operation::ClusterAction)
     }
 
@@ -138,9 +140,8 @@ impl Network {
     /// Whether the operator has declared the principal a node, by the setting or through the
     /// authorizer. `allow.everyone.if.no.acl.found` declares nothing.
     fn is_declared_node(&self, cx: &Context, key: Key, client: &Client) -> bool {
-        let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
         let cluster = ResourceKind::Cluster.named(CLUSTER_NAME);
-        listed.split(';').any(|principal| principal.trim() == client.principal.as_str())
+        is_listed_node(cx, &client.principal)
             || self.with_requester(key, super::DENY_WITHOUT_AUTHORIZER, |authorizer, requester| {
                 authorizer.allows_explicitly(requester, Operation::ClusterAction, cluster)
             })
@@ -221,6 +222,12 @@ fn is_node_listener(cx: &Context, name: &str) -> bool {
     let voters = cx.image.quorum().voters.as_ref();
     let voters = voters.and_then(|value| read_kraft_voters(value).ok()).unwrap_or_default();
     voters.iter().filter_map(|voter| voter.endpoints.first()).any(|(listener, ..)| listener == name)
+}
+
+/// Whether `millrace.node.principals` lists a principal.
+pub(super) fn is_listed_node(cx: &Context, principal: &Principal) -> bool {
+    let listed = cx.setup.statics.get(NODE_PRINCIPALS).unwrap_or_default();
+    listed.split(';').any(|entry| entry.trim() == principal.as_str())
 }
 
 /// Whether this node logs in to other nodes as `principal`.

@@ -1,0 +1,121 @@
+//! Reports the disks that will be full soon, except those whose growth retention will end in time.
+
+use millrace_checks::forecast::{Forecast, HORIZON_S};
+use millrace_engine::LogConfig;
+use millrace_net::messages::api_versions::ReplicaReport;
+
+use crate::config::topic_config;
+use crate::metrics::cluster::ClusterView;
+use crate::metrics::counters::Counters;
+use crate::setup::Setup;
+
+/// How fast some replicas grow, and by how much more their retention lets them.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Growth {
+    bytes_per_s: u64,
+    bytes_max: u64,
+}
+
+/// Returns a summary of each disk that is filling.
+pub(super) fn disks(setup: &Setup, view: &ClusterView, shards: &[&Counters]) -> Vec<String> {
+    let mut summaries = Vec::new();
+    for (index, (dir, forecast)) in view.log_dirs.iter().zip(&view.disk_forecasts).enumerate() {
+        let Some(Forecast { bytes_per_s, full_in_s }) = *forecast else { continue };
+
+        // Retention does not limit what other programs write to the disk.
+        let logs = growth_on_disk(setup, view, shards, index);
+        if logs.bytes_per_s >= bytes_per_s / 2 && logs.bytes_max < unsigned(dir.free) {
+            continue;
+        }
+
+        let time = match full_in_s {
+            ..120 => format!("{full_in_s} seconds"),
+            120..7_200 => format!("{} minutes", full_in_s / 60),
+            7_200.. => format!("{} hours", full_in_s / 3_600),
+        };
+        summaries.push(format!(
+            "a disk that will be full in about {time}: that of {} fills by {} MB per minute",
+            dir.path,
+            bytes_per_s.saturating_mul(60).div_ceil(1_000_000)
+        ));
+    }
+    summaries
+}
+
+/// Sums the growth of the replicas that share the file system of log directory `dir`.
+fn growth_on_disk(setup: &Setup, view: &ClusterView, shards: &[&Counters], dir: usize) -> Growth {
+    let device = |dir: usize| Some(setup.log_dirs.get(dir)?.identity?.0);
+    let is_on_disk = |replica: &&ReplicaReport| {
+        usize::try_from(replica.log_dir_index).is_ok_and(|other| device(other) == device(dir))
+    };
+
+    let mut sum = Growth::default();
+    let tallies: Vec<_> = shards.iter().map(|shard| shard.topics.read()).collect();
+    for (id, share) in tallies.iter().flat_map(|tally| &tally.topics) {
+        // The topic may have been deleted since the tally.
+        let Some(topic) = view.image.topic_by_id(*id) else { continue };
+        let config = topic_config::resolve(setup, &view.image, &topic.name).log;
+        for replica in share.replicas.iter().filter(is_on_disk) {
+            let growth = growth_of(replica, &config, setup.storage.retention_check_ms);
+            sum.bytes_per_s = sum.bytes_per_s.saturating_add(growth.bytes_per_s);
+            sum.bytes_max = sum.bytes_max.saturating_add(growth.bytes_max);
+        }
+    }
+    sum
+}
+
+/// Estimates a replica's growth within the time that a forecast covers.
+fn growth_of(replica: &ReplicaReport, config: &LogConfig, check_ms: u64) -> Growth {
+    // A follower counts only its records, so their mean size gives its rate.
+    let size = unsigned(replica.size);
+    let records = unsigned(replica.log_end.saturating_sub(replica.log_start)).max(1);
+    let record_bytes = size.saturating_add(unsigned(replica.offloaded_size)) / records;
+    let bytes_per_s = match unsigned(replica.bytes_in_rate) {
+        0 => unsigned(replica.records_rate).saturating_mul(record_bytes),
+        rate => rate,
+    };
+    let written_in = |ms: u64| bytes_per_s.saturating_mul(ms) / 1_000;
+
+    // Local retention is left out, because it deletes nothing while uploads fail.
+    let limits = config.retention_bytes.into_iter().chain(config.retention_ms.map(written_in));
+    let retained = if config.cleanup_delete { limits.min() } else { None };
+    // Retention deletes whole segments, at intervals and after a delay.
+    let size_max = retained
+        .unwrap_or(u64::MAX)
+        .saturating_add(written_in(config.segment_ms).min(config.segment_bytes.into()))
+        .saturating_add(written_in(check_ms.saturating_add(config.file_delete_delay_ms)));
+
+    let bytes_max = size_max.saturating_sub(size).min(written_in(HORIZON_S * 1_000));
+    Growth { bytes_per_s, bytes_max }
+}
+
+fn unsigned(value: i64) -> u64 {
+    u64::try_from(value).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_bounds_the_growth_of_a_follower() {
+        let replica =
+            ReplicaReport { size: 1_000, log_end: 100, records_rate: 1, ..Default::default() };
+        for (retention_bytes, retention_ms, cleanup_delete, bytes_max) in [
+            (Some(5_000), None, true, 4_520),
+            (Some(5_000), Some(200_000), true, 1_520),
+            (Some(5_000), None, false, 864_000),
+            (None, None, true, 864_000),
+        ] {
+            let config = LogConfig {
+                segment_bytes: 500,
+                retention_ms,
+                retention_bytes,
+                cleanup_delete,
+                file_delete_delay_ms: 1_000,
+                ..LogConfig::default()
+            };
+            assert_eq!(growth_of(&replica, &config, 1_000), Growth { bytes_per_s: 10, bytes_max });
+        }
+    }
+}

@@ -31,6 +31,8 @@ pub enum OpenPurpose {
     Append,
     /// A roll, a sync, an index flush or a compaction needs the file, and closes one when it ends.
     Maintenance,
+    /// The file is the empty segment of a new log, and no request is waiting for it.
+    Creation,
 }
 
 impl Log {
@@ -48,9 +50,22 @@ impl Log {
             OpenPurpose::Maintenance
         } else if base == self.segments.active().base_offset && !self.appender.is_idle() {
             OpenPurpose::Append
+        } else if self.segments.len() == 1 && self.segments.active().bytes == 0 {
+            OpenPurpose::Creation
         } else {
             OpenPurpose::Read
         })
+    }
+
+    /// Returns whether the log is being opened.
+    pub const fn is_opening(&self) -> bool {
+        matches!(self.phase, Phase::Opening(_))
+    }
+
+    /// Returns whether the log is working to open, close or delete its files. It cannot shed any
+    /// of them until that ends.
+    pub fn is_in_transition(&self) -> bool {
+        !self.is_running() && !self.in_flight_ops.is_empty()
     }
 
     /// Returns whether the log holds resources that it would release when idle.

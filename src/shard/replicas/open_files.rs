@@ -3,11 +3,14 @@
 //! Every `Op::Open` passes through here at the end of its turn. If the budget has no room, a
 //! partition's open waits while all shards close idle files, so its log only sees a slow operation.
 //! The files of other components, such as the metadata log, never wait for the budget.
+//!
+//! A log that is opening or closing holds files that it cannot shed, so such logs could wait for
+//! each other forever. One of them at a time may therefore use the shard's part of the reserve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use millrace_engine::{OpenPurpose, Shedding};
+use millrace_engine::{Log, OpenPurpose, Shedding};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{
     Completion, FileRef, IoError, IoErrorKind, Mono, Op, OpenMode, Token, WeakFileRef,
@@ -30,8 +33,10 @@ const SCARCE_MS: u64 = 500;
 const ATTEMPTS_MAX: u32 = 100;
 /// A read fails after this time, because its own fetch may hold the files that it waits for.
 const READ_WAIT_MS: u64 = 500;
-/// Any other open fails if no waiting open has got a descriptor for this long.
+/// A write or a recovery fails if no waiting open has got a descriptor for this long.
 const WRITE_STALL_MS: u64 = 10_000;
+/// A new log leaves the descriptors to requests for this long, and then waits like an append.
+const CREATION_YIELD_MS: u64 = 60_000;
 
 #[derive(Debug)]
 struct Open {
@@ -40,6 +45,35 @@ struct Open {
     mode: OpenMode,
     attempts: u32,
     requested_at: Mono,
+}
+
+/// What an open is for, which decides how much of the budget it may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Demand {
+    /// The file does not belong to a partition's log.
+    Component,
+    /// A running log needs the file.
+    Running(OpenPurpose),
+    /// The log is being opened, and keeps files open afterwards.
+    Recovery,
+    /// The log is being closed or deleted, which frees its files.
+    Release,
+}
+
+impl Open {
+    fn demand(&self, now: Mono, partitions: &Partitions) -> Demand {
+        let Some(log) = log_of(partitions, self.token.owner) else { return Demand::Component };
+        match log.open_purpose(self.token) {
+            // A constant load must not delay a new log forever.
+            Some(OpenPurpose::Creation) if now >= self.requested_at.plus_ms(CREATION_YIELD_MS) => {
+                Demand::Running(OpenPurpose::Append)
+            }
+            Some(purpose) => Demand::Running(purpose),
+            None if log.is_running() => Demand::Component,
+            None if log.is_opening() => Demand::Recovery,
+            None => Demand::Release,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +85,8 @@ pub(super) struct OpenFiles {
     in_flight: BTreeMap<Token, Open>,
     /// The opens that wait for a descriptor, oldest first. Their owners bound their number.
     waiting: Vec<Open>,
+    /// The token owner of the log that may use the reserve while it opens or closes.
+    reserve_holder: Option<u32>,
     /// When a waiting open was last submitted.
     progress_at: Mono,
     retry_at: Option<Mono>,
@@ -69,6 +105,23 @@ impl OpenFiles {
         budget.remove_files(before - self.counted.len());
         // Waiting until the list has grown by an eighth keeps the average cost of an open constant.
         self.recount_at = self.counted.len() + self.counted.len() / 8;
+    }
+
+    /// Returns whether an open may be submitted now. It lends the reserve to a log that needs it.
+    fn admit(&mut self, cx: &Context, owner: u32, demand: Demand) -> bool {
+        let budget = &cx.setup.shared.descriptors;
+        if has_room(budget, demand) || self.reserve_holder == Some(owner) {
+            return true;
+        }
+
+        // Recoveries pause while the files of earlier ones are still in the reserve.
+        let may_borrow =
+            demand == Demand::Release || demand == Demand::Recovery && !budget.is_exceeded();
+        let is_lent = may_borrow && self.reserve_holder.is_none();
+        if is_lent {
+            self.reserve_holder = Some(owner);
+        }
+        is_lent
     }
 
     fn submit(&mut self, cx: &mut Context, mut open: Open) {
@@ -100,9 +153,17 @@ impl OpenFiles {
         let new_ops: Vec<_> =
             cx.ops.extract_if(first_op.., |op| matches!(op, Op::Open { .. })).collect();
 
+        let holder = self.reserve_holder.and_then(|owner| log_of(partitions, owner));
+        if holder.is_some_and(Log::is_in_transition) {
+            // A long recovery is no stall, because its end frees descriptors.
+            self.progress_at = now;
+        } else {
+            self.reserve_holder = None;
+        }
+
         if std::mem::take(&mut self.is_retry_due) {
             for open in std::mem::take(&mut self.waiting) {
-                if has_room(&cx.setup.shared.descriptors, purpose_of(partitions, open.token)) {
+                if self.admit(cx, open.token.owner, open.demand(now, partitions)) {
                     self.progress_at = now;
                     self.submit(cx, open);
                 } else {
@@ -114,17 +175,19 @@ impl OpenFiles {
         for op in new_ops {
             let Op::Open { token, path, mode } = op else { unreachable!("only opens are taken") };
             let open = Open { token, path, mode, attempts: 0, requested_at: now };
-            let purpose = purpose_of(partitions, token);
-            // An open without a purpose may use the reserve, so it need not queue.
-            let is_next = purpose.is_none() || self.waiting.is_empty();
-            if is_next && has_room(&cx.setup.shared.descriptors, purpose) {
+            let demand = open.demand(now, partitions);
+            // An open that may use the reserve need not queue.
+            let is_next = self.waiting.is_empty()
+                || demand == Demand::Component
+                || self.reserve_holder == Some(token.owner);
+            if is_next && self.admit(cx, token.owner, demand) {
                 self.submit(cx, open);
             } else {
                 self.delay_open(cx, deadlines, open);
             }
         }
 
-        // Recovering logs do not wait for the budget, so they can exceed it quickly.
+        // Files in the reserve are closed without waiting for the next check.
         if now >= self.check_at || cx.setup.shared.descriptors.is_exceeded() {
             self.check_at = now.plus_ms(SCARCE_MS);
             if cx.setup.shared.descriptors.is_scarce() {
@@ -195,13 +258,17 @@ impl OpenFiles {
 
     /// Whether an open has waited too long for a descriptor and must fail.
     fn is_stalled(&self, cx: &Context, partitions: &Partitions, open: &Open) -> bool {
-        let purpose = purpose_of(partitions, open.token);
-        let deadline = if purpose == Some(OpenPurpose::Read) {
-            open.requested_at.plus_ms(READ_WAIT_MS)
-        } else {
-            open.requested_at.max(self.progress_at).plus_ms(WRITE_STALL_MS)
+        let demand = open.demand(cx.now.mono, partitions);
+        let deadline = match demand {
+            Demand::Running(OpenPurpose::Read) => open.requested_at.plus_ms(READ_WAIT_MS),
+            Demand::Running(OpenPurpose::Append | OpenPurpose::Maintenance) | Demand::Recovery => {
+                open.requested_at.max(self.progress_at).plus_ms(WRITE_STALL_MS)
+            }
+            Demand::Running(OpenPurpose::Creation) | Demand::Component | Demand::Release => {
+                return false;
+            }
         };
-        cx.now.mono >= deadline && !has_room(&cx.setup.shared.descriptors, purpose)
+        cx.now.mono >= deadline && !has_room(&cx.setup.shared.descriptors, demand)
     }
 
     /// Closes the files that this shard's logs can do without.
@@ -220,23 +287,23 @@ impl OpenFiles {
     }
 }
 
-/// Returns whether the budget admits another file. Reads leave room for appends, and appends for
-/// the work that lets a log close a file.
-fn has_room(budget: &Descriptors, purpose: Option<OpenPurpose>) -> bool {
+/// Returns whether the budget admits another file. New and recovering logs leave room for reads,
+/// reads for appends, and appends for the work that lets a log close a file.
+fn has_room(budget: &Descriptors, demand: Demand) -> bool {
+    let sixteenths_left = match demand {
+        Demand::Component => return true,
+        Demand::Running(OpenPurpose::Maintenance) | Demand::Release => 0,
+        Demand::Running(OpenPurpose::Append) => 1,
+        Demand::Running(OpenPurpose::Read) => 2,
+        Demand::Running(OpenPurpose::Creation) | Demand::Recovery => 3,
+    };
     let files_max = budget.files_max();
-    let headroom = files_max.div_ceil(16);
-    match purpose {
-        None => true,
-        Some(OpenPurpose::Maintenance) => budget.files() < files_max,
-        Some(OpenPurpose::Append) => budget.files() + headroom < files_max,
-        Some(OpenPurpose::Read) => budget.files() + 2 * headroom < files_max,
-    }
+    budget.files() + sixteenths_left * files_max.div_ceil(16) < files_max
 }
 
-/// Returns why a partition opens a file, or `None` if the open may use the reserve.
-fn purpose_of(partitions: &Partitions, token: Token) -> Option<OpenPurpose> {
-    let slot = token.owner.checked_sub(LOG_OWNER_BASE)?;
-    partitions.at(slot)?.log.open_purpose(token)
+/// Returns the log of a token's owner, if that is a partition.
+fn log_of(partitions: &Partitions, owner: u32) -> Option<&Log> {
+    Some(&partitions.at(owner.checked_sub(LOG_OWNER_BASE)?)?.log)
 }
 
 impl Replicas {

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use millrace::descriptors::Descriptors;
+use millrace::metrics::report::ReportKind;
 use millrace::setup::{LogDir, Setup};
 use millrace::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_io::{Completion, Mono, Op, ShardId};
+use millrace_net::messages::api_versions::FindingReport;
 use millrace_world::{Next, Rng, World, WorldConfig};
 
 use crate::group_log;
@@ -70,6 +73,8 @@ pub struct Machine {
     pub is_promoting: bool,
     /// The number of broker processes that have been started.
     pub incarnations: u32,
+    /// The `RLIMIT_NOFILE` of the next process. The machine does not enforce it.
+    pub descriptors_max: Option<usize>,
     /// The number of fsyncs that had failed when this process started.
     sync_failures_before: u64,
 }
@@ -108,6 +113,7 @@ impl Machine {
             turns: 0,
             is_promoting: false,
             incarnations: 0,
+            descriptors_max: None,
             sync_failures_before: 0,
         };
 
@@ -132,6 +138,7 @@ impl Machine {
         let dir = |path| LogDir { keeps_reservations, ..LogDir::at(path, self.boot_id) };
         setup.log_dirs = self.log_dirs.iter().map(dir).collect();
         setup.storage.wal_bytes = self.wal_bytes;
+        setup.shared.descriptors = Descriptors::new(self.descriptors_max, self.shard_count).into();
         // Tiny budgets send batches to the worker thread, and a batch on which it panics is refused.
         if self.incarnations % 3 == 2 && self.world.faults().worker_panic == 0 {
             setup.shared.memory = Arc::new(setup::tiny_memory(self.shard_count));
@@ -332,6 +339,14 @@ impl Machine {
         for shard in &mut self.shards {
             shard.set_disk_space(space.to_vec());
         }
+    }
+
+    /// Returns the problems that the process would report to `doctor`.
+    pub fn findings(&self) -> Vec<FindingReport> {
+        let mut setup = Setup::clone(&self.shards[0].setup());
+        let counters = self.shards.iter().map(|shard| Arc::new(shard.counters().into()));
+        setup.shared.shard_counters = counters.collect();
+        ReportKind::Health.build(&setup).findings
     }
 
     /// Asks the process to stop.

@@ -38,6 +38,7 @@ pub(crate) fn call<R: Request>(machine: &mut Machine, request: &R, version: i16)
     loop {
         run_for(machine, 1);
         if let Some(frame) = link.receive(&mut machine.world) {
+            machine.world.client_close(link.client());
             return link.take::<R>(&frame).expect("readable");
         }
         assert!(!machine.has_finished(), "the broker has exited: {:?}", machine.failure());
@@ -47,13 +48,24 @@ pub(crate) fn call<R: Request>(machine: &mut Machine, request: &R, version: i16)
 
 /// Creates a topic that syncs every record.
 pub(crate) fn create_topic(machine: &mut Machine, name: &str, num_partitions: i32) {
-    let config =
-        CreatableTopicConfig { name: "flush.messages".to_owned(), value: Some("1".to_owned()) };
+    create_topic_with(machine, name, num_partitions, &[("flush.messages", "1")]);
+}
+
+pub(crate) fn create_topic_with(
+    machine: &mut Machine,
+    name: &str,
+    num_partitions: i32,
+    settings: &[(&str, &str)],
+) {
+    let configs = settings.iter().map(|&(name, value)| CreatableTopicConfig {
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
+    });
     let topic = CreatableTopic {
         name: name.to_owned(),
         num_partitions,
         replication_factor: 1,
-        configs: vec![config],
+        configs: configs.collect(),
         ..CreatableTopic::default()
     };
 

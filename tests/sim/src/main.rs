@@ -1,8 +1,8 @@
 //! `millrace-sim`: runs seeds until one finds a violation.
 //!
 //! ```text
-//! cargo run -p millrace-sim --release -- --seeds 1000 --start 0     run seeds 0 to 999
-//! cargo run -p millrace-sim --release -- --time 600                 run new seeds for ten minutes
+//! cargo run -p millrace-sim --profile sim -- --seeds 1000 --start 0     run seeds 0 to 999
+//! cargo run -p millrace-sim --profile sim -- --time 600                 run new seeds for ten minutes
 //!   --broker        one broker with all kinds of clients (the default)
 //!   --log           a single partition log, without the broker
 //!   --cluster       three to five brokers and a controller
@@ -181,7 +181,7 @@ impl Options {
 
 fn print_replay(seed: u64, kind: &str) {
     println!(
-        "replay: cargo run -p millrace-sim --release -- --seeds 1 --start {seed}{kind} --tell"
+        "replay: cargo run -p millrace-sim --profile sim -- --seeds 1 --start {seed}{kind} --tell"
     );
 }
 

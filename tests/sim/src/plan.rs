@@ -159,11 +159,23 @@ pub struct Plan {
     pub plant: Plant,
 }
 
+/// Returns the number of shards, if the seed is one of the few that simulate a large machine.
+///
+/// This takes no random number, and no seed that a test names has one of these residues, so those
+/// seeds keep their runs. The modulus is a prime, which makes it independent of the other choices.
+pub const fn many_shards(seed: u64) -> Option<u16> {
+    match seed % 113 {
+        69 | 78 | 84 => Some(8),
+        91 => Some(64),
+        _ => None,
+    }
+}
+
 impl Plan {
     /// Returns the default plan for a seed.
     pub fn of_seed(seed: u64) -> Self {
         let rng = &mut Rng::new(seed);
-        let shards = [1, 1, 2, 3][rng.index(4)];
+        let few_shards = [1, 1, 2, 3][rng.index(4)];
         let count = 1 + rng.index(3);
         let topics = (0..count).map(|number| topic(rng, &format!("topic-{number}"))).collect();
         let producers = (0..=rng.index(4)).map(|_| producer_profile(rng)).collect();
@@ -173,7 +185,7 @@ impl Plan {
 
         Self {
             seed,
-            shards,
+            shards: many_shards(seed).unwrap_or(few_shards),
             // This takes no random number, so that the other draws of existing seeds stay the same.
             faults: Faults { worker_panic: if seed % 16 == 9 { 10 } else { 0 }, ..faults(rng) },
             topics,

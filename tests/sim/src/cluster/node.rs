@@ -96,7 +96,12 @@ impl Node {
         let mut rng = Rng::new(seed);
         let has_two_shards =
             rng.chance_per_mille(if terms.scenario == Scenario::Sickness { 700 } else { 250 });
-        let shards: u16 = if has_two_shards { 2 } else { 1 };
+        let few_shards = if has_two_shards { 2 } else { 1 };
+        // Some nodes stay small, because the nodes of a cluster need not be equal.
+        let shards = match crate::plan::many_shards(terms.seed) {
+            Some(shards) if index == 0 || seed.is_multiple_of(2) => shards,
+            Some(_) | None => few_shards,
+        };
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
         if is_traced {
             world.trace_mut().enable_log();

@@ -13,7 +13,7 @@ fn assert_clean(terms: fn(u64, Plant) -> Parameters, flag: &str) {
     for seed in 0..SEEDS {
         let outcome = play(terms(seed, Plant::None), None);
         let replay =
-            format!("cargo run -p millrace-sim --release -- --seeds 1 --start {seed} {flag}");
+            format!("cargo run -p millrace-sim --profile sim -- --seeds 1 --start {seed} {flag}");
         assert_eq!(outcome.violation, None, "{replay}");
         acked_count += outcome.acked_count;
     }

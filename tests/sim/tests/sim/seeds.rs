@@ -60,7 +60,7 @@ fn seeds_of_the_whole_broker_find_nothing() {
 
     for seed in (0..SEEDS).chain(SEEDS_FIXED.iter().copied()) {
         let outcome = run_seed(seed);
-        let replay = format!("cargo run -p millrace-sim --release -- --seeds 1 --start {seed}");
+        let replay = format!("cargo run -p millrace-sim --profile sim -- --seeds 1 --start {seed}");
         assert_eq!(outcome.violation, None, "{replay}");
         acked_count += outcome.acked_count;
         compacted_count += outcome.compacted_count;
@@ -97,7 +97,7 @@ fn seeds_of_a_log_alone_find_nothing() {
     for seed in (0..LOG_SEEDS).chain(LOG_SEEDS_FIXED.iter().copied()) {
         let outcome = log_run::run_seed(seed, Plant::None, None);
         let replay =
-            format!("cargo run -p millrace-sim --release -- --log --seeds 1 --start {seed}");
+            format!("cargo run -p millrace-sim --profile sim -- --log --seeds 1 --start {seed}");
         assert_eq!(outcome.violation, None, "{replay}");
     }
 }
@@ -230,7 +230,7 @@ fn an_inverted_transaction_marker_is_found() {
 fn power_losses_find_nothing_but_the_bugs_that_are_planted_in_write_ahead_logs() {
     let play = |plant, seed| run(Plan { plant, ..Plan::of_power_losses(seed) }).violation;
     for seed in 0..SEEDS {
-        let replay = "cargo run -p millrace-sim --release -- --power --seeds 1 --start";
+        let replay = "cargo run -p millrace-sim --profile sim -- --power --seeds 1 --start";
         assert_eq!(play(Plant::None, seed), None, "{replay} {seed}");
     }
 
@@ -245,10 +245,19 @@ fn short_runs_with_transactions_find_nothing() {
     let mut committed = 0;
     for seed in (0..PLANT_SEEDS).chain([TRANSACTION_SEED_FIXED]) {
         let outcome = run(Plan::of_transactions(seed));
-        let replay = "cargo run -p millrace-sim --release -- --transactions --seeds 1 --start";
+        let replay = "cargo run -p millrace-sim --profile sim -- --transactions --seeds 1 --start";
         assert_eq!(outcome.violation, None, "{replay} {seed}");
         committed += outcome.transaction_count;
     }
 
     assert!(committed > 1_000, "{committed} transactions in all were committed");
+}
+
+#[test]
+fn new_seeds_draw_many_shards_and_fixed_seeds_do_not() {
+    let drawn: Vec<_> = (0..200).map(|seed| Plan::of_seed(seed).shards).collect();
+    assert!(drawn.contains(&8) && drawn.contains(&64));
+
+    assert!(SEEDS_FIXED.iter().all(|seed| Plan::of_seed(*seed).shards <= 3));
+    assert!(Plan::of_transactions(TRANSACTION_SEED_FIXED).shards <= 3);
 }

@@ -95,7 +95,7 @@ pub struct PartitionCheckpoint {
 /// The checkpoint of one shard's partitions in one log directory.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardCheckpoint {
-    /// Identifies the log directory during this boot of the machine. While it is unchanged, the
+    /// Identifies the log directory during this mount of its volume. While it is unchanged, the
     /// page cache has not lost any writes. A copy of the directory has a different ID.
     pub cache_id: u128,
     /// The broker epoch when the checkpoint was written. A clean shutdown marker from the same

@@ -106,7 +106,8 @@ impl Directories {
             match locked {
                 Ok(Some(lock)) => {
                     dir.keeps_reservations = keeps_reservations(&dir.path);
-                    dir.cache_id = sync_if_copied(&dir.path, &lock, machine);
+                    sync_if_copied(&dir.path, &lock, machine);
+                    dir.cache_id = cache_id(name, &lock, machine);
                     protect_credentials(&dir.path);
                     locks.push(Arc::new(lock));
                 }
@@ -198,9 +199,20 @@ fn is_transient(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory)
 }
 
-/// Returns the directory's cache id. A directory that was copied or restored is synced in full
-/// first.
-fn sync_if_copied(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 {
+/// Returns the directory's cache id, or one that no other process has if its mount is unknown.
+fn cache_id(name: &str, lock: &DirectoryLock, machine: &Machine) -> u128 {
+    lock.mounted_cache_id(machine.boot_id).unwrap_or_else(|| {
+        info!(
+            target: target::STORAGE,
+            "{name}: the kernel does not identify this mount, so recovery after a crash verifies \
+             all data since the last fsync"
+        );
+        machine.seed.into()
+    })
+}
+
+/// Syncs a directory in full if it was copied or restored.
+fn sync_if_copied(path: &Path, lock: &DirectoryLock, machine: &Machine) {
     let id = lock.cache_id(machine.boot_id).unwrap_or(machine.boot_id);
     // A directory without this file is new, so it is only marked.
     if !path.join(META_PROPERTIES_FILE).exists() {
@@ -214,7 +226,6 @@ fn sync_if_copied(path: &Path, lock: &DirectoryLock, machine: &Machine) -> u128 
             path.display()
         );
     }
-    id
 }
 
 fn log_dir(name: &str) -> LogDir {

@@ -1,5 +1,7 @@
 //! Locks a log directory, because two processes that write to it would corrupt each other's files.
 
+mod mount;
+
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::AsFd;
@@ -21,15 +23,25 @@ pub struct DirectoryLock {
 impl DirectoryLock {
     /// Returns an ID for this directory during the boot `boot_id`. A copy or a restored filesystem
     /// snapshot has a different ID. A directory that was moved or is reached by another path has
-    /// the same ID.
+    /// the same ID, and so has one that was mounted again: see [`Self::mounted_cache_id`].
     pub fn cache_id(&self, boot_id: u128) -> io::Result<u128> {
         let metadata = self.file.metadata()?;
         let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let created = created.map_or(0, |since| since.as_nanos());
 
         let parts = [metadata.dev().into(), metadata.ino().into(), created];
-        let mix = |id: u128, part: u128| (id ^ part).wrapping_mul(MIX).rotate_left(61);
         Ok(parts.into_iter().fold(boot_id, mix))
+    }
+
+    /// Returns an ID that is unchanged only while the page cache has every write to this directory.
+    /// Unlike [`Self::cache_id`], it changes when the filesystem is mounted again.
+    ///
+    /// It is `None` if the mount cannot be identified, or if `boot_id` is 0 for an unknown boot.
+    pub fn mounted_cache_id(&self, boot_id: u128) -> Option<u128> {
+        if boot_id == 0 {
+            return None;
+        }
+        Some(mix(self.cache_id(boot_id).ok()?, mount::identity(&self.file)?))
     }
 
     /// Makes the directory's contents durable, unless that was already done for `cache_id`.
@@ -63,6 +75,10 @@ impl DirectoryLock {
 
 fn format_cache_id(cache_id: u128) -> String {
     format!("{cache_id:032x}")
+}
+
+const fn mix(id: u128, part: u128) -> u128 {
+    (id ^ part).wrapping_mul(MIX).rotate_left(61)
 }
 
 /// An arbitrary odd multiplier for hashing.

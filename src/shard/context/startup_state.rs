@@ -76,13 +76,11 @@ struct Entry {
 
 impl StartupState {
     /// Adds a checkpoint file from log directory `dir`. `cache_id` identifies that directory's page
-    /// cache contents. Version 1 files use the boot id and the log directory paths instead.
+    /// cache contents. Version 1 files have only the boot id, which does not show a new mount.
     pub(crate) fn add_checkpoint(
         &mut self,
         dir: usize,
         cache_id: u128,
-        boot_id: u128,
-        log_dirs: &[String],
         checkpoint: ShardCheckpoint,
     ) {
         let ShardCheckpoint { cache_id: written_cache_id, broker_epoch, partitions } = checkpoint;
@@ -98,10 +96,7 @@ impl StartupState {
             // A version 1 entry holds the full path, and a later one only the directory's name.
             let (key, is_cached) = match directory.rsplit_once('/') {
                 None => ((Some(dir), directory), written_cache_id == cache_id),
-                Some((parent, name)) => {
-                    let is_configured = log_dirs.iter().any(|dir| dir == parent);
-                    ((None, name.to_owned()), is_configured && written_cache_id == boot_id)
-                }
+                Some((_, name)) => ((None, name.to_owned()), false),
             };
             self.checkpoints
                 .insert(key, Entry { topic: Uuid(topic), is_cached, broker_epoch, state });

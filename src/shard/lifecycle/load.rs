@@ -88,7 +88,6 @@ pub(super) async fn load_files(
     });
 
     let mut loaded = Box::new(Loaded { on_disk, bootstrap: None, election: None, snapshot: None });
-    let paths: Vec<_> = setup.log_dirs.iter().map(|dir| dir.path.display().to_string()).collect();
     for (dir, shard, read) in checkpoint_reads {
         // A corrupt checkpoint is ignored, and its partitions are recovered by scanning.
         if let Some(bytes) = optional(read.await, setup.dir(dir), &format!("Checkpoint({shard})"))?
@@ -96,7 +95,7 @@ pub(super) async fn load_files(
         {
             let cache_id = setup.dir(dir).cache_id;
             loaded.on_disk.add_owner(dir, shard, &checkpoint);
-            loaded.on_disk.add_checkpoint(dir, cache_id, setup.host.boot_id, &paths, checkpoint);
+            loaded.on_disk.add_checkpoint(dir, cache_id, checkpoint);
         }
     }
 

@@ -7,9 +7,9 @@ RECOVER = "replication/quorum/src/recover.rs"
 
 MUTANTS = [
     Mutant("wiped-leads", "a replica on a replaced disk is a candidate", RECOVERY,
-           "    state.best_reported(topic, partition, Condition::Candidate)\n",
+           "state.best_reported(topic, partition, Condition::Candidate)?",
            "state.best_reported(topic, partition, Condition::Candidate)"
-           ".or(state.best_reported(topic, partition, Condition::Wiped).filter(|_| @))\n",
+           ".or(state.best_reported(topic, partition, Condition::Wiped).filter(|_| @))?",
            test=("replication", "a_wiped_last_leader")),
     Mutant("wiped-offline", "a wiped last leader keeps its partitions offline", "src/shard/lifecycle/locations.rs",
            "needed == Source::AnyReplica", "needed == Source::AnyReplica && !@",

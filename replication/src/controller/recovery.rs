@@ -2,7 +2,7 @@
 //!
 //! - When every replica that was known to be complete has restarted uncleanly, the best log is elected. The controller
 //!   waits for all replicas to report. After a timeout it chooses among those that did, if the last leader is back.
-//!   A replica on a replaced disk is never elected.
+//!   A replica on a replaced disk is never elected. One with known damage gives way to an intact one that is as long.
 //! - Without eligible leader replicas, the same applies when the last ISR member has restarted uncleanly. The metadata
 //!   cannot record that, so a controller that takes over before the broker is unfenced elects it at once.
 //! - A follower that has committed records which the leader lacks replaces that leader.
@@ -31,6 +31,8 @@ const CHECK_MS: u64 = 400;
 pub(super) struct Reports {
     /// Each report with the broker epoch of its sender.
     by_partition: BTreeMap<PartitionId, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
+    /// The replicas that have reported damage. A candidate does so in an additional, earlier report.
+    damaged: BTreeSet<(PartitionId, BrokerId)>,
     /// Since when an election has waited for missing reports, ms.
     waiting_since: BTreeMap<PartitionId, u64>,
     /// Partitions without a leader whose last ISR member has restarted uncleanly.
@@ -45,6 +47,7 @@ impl ClusterState {
             return;
         }
 
+        self.reports.damaged.retain(|(_, id)| *id != broker);
         self.reports.by_partition.retain(|_, replicas| {
             replicas.remove(&broker);
             !replicas.is_empty()
@@ -56,6 +59,9 @@ impl ClusterState {
                 .partition(key)
                 .is_some_and(|(_, partition)| partition.replicas.contains(&broker))
             {
+                if report.condition == Condition::Damaged {
+                    self.reports.damaged.insert((key, broker));
+                }
                 self.reports.by_partition.entry(key).or_default().insert(broker, (epoch, report));
                 // This makes the next `plan_recovery` evaluate the report at once.
                 self.reports.next_check_ms = 0;
@@ -264,5 +270,17 @@ fn elect_by_logs(
         }
     }
 
-    state.best_reported(topic, partition, Condition::Candidate)
+    let best = state.best_reported(topic, partition, Condition::Candidate)?;
+    let key = PartitionId::new(topic.id, partition.index);
+    let is_damaged = |id| state.reports.damaged.contains(&(key, id));
+    if !is_damaged(best) {
+        return Some(best);
+    }
+
+    // A shorter log is no substitute, because the damaged one may have committed the rest.
+    let (_, best_log) = candidates.iter().find(|(id, _)| *id == best)?;
+    let intact = candidates
+        .iter()
+        .find(|(id, log)| !is_damaged(*id) && log.position() == best_log.position());
+    Some(intact.map_or(best, |(id, _)| *id))
 }

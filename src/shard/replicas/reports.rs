@@ -187,10 +187,20 @@ impl Reports {
         has_new_disks: bool,
     ) {
         self.find_unwritable_dirs(cx, partitions);
-        let reports: Vec<_> = partitions
-            .iter()
-            .filter_map(|partition| self.report_of(cx, partition, rebuilds, has_new_disks))
-            .collect();
+        let mut reports = Vec::new();
+        for partition in partitions.iter() {
+            let Some(report) = self.report_of(cx, partition, rebuilds, has_new_disks) else {
+                continue;
+            };
+            // This comes first, because earlier controllers keep only a replica's last report.
+            if report.condition == Condition::Candidate
+                && partition.log.quarantined_segments().next().is_some()
+            {
+                let log = LogSummary::default();
+                reports.push(ReplicaReport { condition: Condition::Damaged, log, ..report });
+            }
+            reports.push(report);
+        }
 
         let is_making_way = !cx.setup.manages_own_quorum()
             && reports.iter().any(|report| {

@@ -67,6 +67,21 @@ fn the_best_log_leads_when_all_replicas_have_crashed() {
 }
 
 #[test]
+fn a_log_with_a_hole_is_not_elected_if_an_intact_one_is_as_long() {
+    for (intact_end, leader_isr_elr) in [(1000, "3 | 3 | "), (900, "1 | 1 | ")] {
+        let mut cluster = crashed();
+        cluster.start(1);
+        let reports = [Condition::Damaged, Condition::Candidate]
+            .map(|condition| report_of(&cluster, condition, 1000));
+        cluster.state.set_reports(BrokerId(1), cluster.epoch(1), reports.to_vec());
+
+        restart(&mut cluster, 2, 500);
+        restart(&mut cluster, 3, intact_end);
+        assert_eq!(cluster.leader_isr_elr("t"), leader_isr_elr);
+    }
+}
+
+#[test]
 fn a_wiped_last_leader_is_not_elected_and_does_not_hold_up_the_others() {
     for is_third_back in [true, false] {
         let mut cluster = crashed();

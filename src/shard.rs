@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use millrace_engine::Log;
 use millrace_io::deadlines::earliest;
+use millrace_io::reread::PendingReads;
 use millrace_io::spare::Spare as _;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono, Now, Op, ShardId, Token};
@@ -104,6 +105,7 @@ pub struct Shard {
     mirrors: Mirrors,
     api: Api,
     lifecycle: Lifecycle,
+    reads: PendingReads,
 }
 
 impl Shard {
@@ -120,6 +122,7 @@ impl Shard {
             coordinators: Coordinators::new(),
             mirrors: Mirrors::new(),
             lifecycle: Lifecycle::new(cx.setup.shards),
+            reads: PendingReads::default(),
             cx,
         }
     }
@@ -179,6 +182,7 @@ impl Shard {
             self.settle();
         }
 
+        self.reads.record(&self.cx.ops[first_op..]);
         self.replicas.limit_open_files(&mut self.cx, first_op);
         std::mem::swap(&mut self.cx.ops, ops);
         self.cx.outbox.flush(ops);
@@ -258,8 +262,11 @@ impl Shard {
                     self.on_token_completion(token, completion);
                 }
             }
-            Completion::Read { token, .. }
-            | Completion::Wrote { token, .. }
+            Completion::Read { token, ref result } => match self.reads.on_result(token, result) {
+                Some(again) => self.cx.ops.push(again),
+                None => self.on_token_completion(token, completion),
+            },
+            Completion::Wrote { token, .. }
             | Completion::Done { token, .. }
             | Completion::Listed { token, .. }
             | Completion::Stored { token, .. }

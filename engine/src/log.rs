@@ -80,7 +80,7 @@ use crate::log::directory::claim::DirectoryClaim;
 use crate::log::epochs::StoredEpochs;
 use crate::log::offsets::Offsets;
 use crate::log::read::jobs::Reader;
-use crate::log::recovery::state::{Opening, PendingTruncation, Previous, Recovery};
+use crate::log::recovery::state::{DiscardedFiles, Opening, PendingTruncation, Previous, Recovery};
 use crate::log::retention::deletions::Deletions;
 use crate::log::roll::next::NextSegment;
 use crate::log::roll::tip::Tip;
@@ -117,6 +117,7 @@ pub struct Log {
     reader: Reader,
     prefetcher: Prefetcher,
     deletions: Deletions,
+    discarded: Option<Box<DiscardedFiles>>,
     compaction: Option<Box<Compaction>>,
     compacted: CompactionOffsets,
     /// The producer state as of `log_end`, including unwritten batches.
@@ -208,6 +209,7 @@ impl Log {
             reader: Reader::default(),
             prefetcher: Prefetcher::default(),
             deletions: Deletions::default(),
+            discarded: None,
             compaction: None,
             compacted: CompactionOffsets::NONE,
             producers: ProducerState::default(),

@@ -199,6 +199,8 @@ impl IoError {
     /// A host name has no address. The resolver sets no errno, so this value has one that no system
     /// call returns.
     pub const UNRESOLVED: Self = Self { kind: IoErrorKind::Other, errno: -2 };
+    /// A read has ended before the known length of its file.
+    pub const SHORT_READ: Self = Self { kind: IoErrorKind::Device, errno: -3 };
 }
 
 impl std::fmt::Display for IoError {
@@ -206,6 +208,9 @@ impl std::fmt::Display for IoError {
         match self.errno {
             0 => write!(f, "{:?}", self.kind),
             _ if *self == Self::UNRESOLVED => f.write_str("the host name cannot be resolved"),
+            _ if *self == Self::SHORT_READ => {
+                f.write_str("a read ended before the end of the file")
+            }
             errno => std::io::Error::from_raw_os_error(errno).fmt(f),
         }
     }

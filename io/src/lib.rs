@@ -34,6 +34,7 @@ pub mod deadlines;
 mod file;
 mod op;
 pub mod recycle;
+pub mod reread;
 pub mod slab;
 pub mod spare;
 mod store;

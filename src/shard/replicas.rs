@@ -96,6 +96,8 @@ enum Timer {
     Replicas,
     /// The logs that may have lost records are checked.
     Losses,
+    /// A recovery that is still running logs its progress.
+    Recovery,
     /// The backoff of a leader's fetcher is over.
     Follow(BrokerId),
     /// The shard stops waiting for the files of new logs to be created.
@@ -103,6 +105,9 @@ enum Timer {
     /// Idle files are closed, and the opens that wait for a descriptor are retried.
     OpenFiles,
 }
+
+/// The interval at which a long recovery logs its progress.
+pub(crate) const RECOVERY_PROGRESS_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(crate) enum ReplicaMessage {
@@ -352,6 +357,7 @@ impl Replicas {
             Timer::Move => {}
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
             Timer::Replicas => self.on_replicas_due(cx),
+            Timer::Recovery => self.log_recovery_progress(cx),
             Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
             Timer::OpenFiles => self.on_open_files_due(cx, network),

@@ -198,6 +198,7 @@ impl Log {
                     built.bytes = batch.position;
                     built.add_batch(batch.header, interval);
                 };
+                let is_short = bytes.len() < rebuild.scanner.read_length() as usize;
                 rebuild.scanner.feed(&bytes, &mut add_batch);
 
                 // Clients detect a CRC mismatch themselves, so the batches after it are still
@@ -207,6 +208,12 @@ impl Log {
                 {
                     built.bytes = position;
                     built.add_batch(header, interval);
+                }
+
+                if is_short {
+                    // Without this, the rebuild would request the missing bytes forever.
+                    let end = built.bytes;
+                    self.quarantine(base, end, "the file was shortened");
                 }
                 self.advance_rebuilds(ops);
             }

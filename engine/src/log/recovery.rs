@@ -13,11 +13,12 @@
 //!   producer state if that is older. It does not read the whole log.
 //! - At or above the recovery point, the first incomplete or invalid batch ends the log. The file
 //!   is truncated there and later segments are deleted. [`RecoveryReport`] lists what was removed.
+//!   That data is first read again by another path, and its valid batches are set aside.
 //! - Data below the recovery point was reported durable and is never truncated. Damage there is
 //!   kept or quarantined (`recovery/damage.rs`). If no valid data follows an invalid header, the
 //!   log fails and the operator must decide.
-//! - The page cache survives a process crash. Within the same boot of the machine, the checkpoint's
-//!   written end therefore counts as the recovery point.
+//! - The page cache survives a process crash. While the filesystem stays mounted, the checkpoint's
+//!   written end therefore counts as the recovery point, unless a file contradicts it.
 //! - If file descriptors or memory run out, recovery restarts a second later as if the process had
 //!   been killed at that point. Any changes that it has already made are safe to repeat.
 //! - After an fsync that failed or whose result is unknown, the page cache may hold data that the
@@ -28,6 +29,7 @@
 pub(crate) mod changes;
 pub(crate) mod damage;
 mod decision;
+mod discarded;
 pub(crate) mod finish;
 mod leftovers;
 pub(crate) mod listing;
@@ -103,7 +105,8 @@ impl Log {
                 .checkpoint
                 .as_ref()
                 .is_some_and(|checkpoint| !checkpoint.segments.is_empty());
-        let recovery = Recovery::new(self, opening, previous);
+        let is_tiered = self.spec.config.tier.is_some();
+        let recovery = Recovery::new(opening, previous, self.appender.contract(), is_tiered);
         self.phase = Phase::Opening(Box::new(recovery));
 
         if has_clean_checkpoint {
@@ -117,6 +120,17 @@ impl Log {
         } else {
             self.list_directory(ops);
         }
+    }
+
+    /// Returns the bytes that a running recovery has verified, and those that it knows to be left.
+    pub fn recovery_progress(&self) -> Option<(u64, u64)> {
+        let Phase::Opening(recovery) = &self.phase else { return None };
+        let verified = recovery.report.scanned_bytes;
+        let Stage::Scanning(scan) = &recovery.stage else { return Some((verified, 0)) };
+
+        let current = scan.scanner.end().saturating_sub(self.segments[scan.index].bytes);
+        let later: u64 = self.segments[scan.index + 1..].iter().map(|segment| segment.bytes).sum();
+        Some((verified, current + later))
     }
 
     fn list_directory<M>(&mut self, ops: &mut Vec<Op<M>>) {
@@ -281,6 +295,7 @@ impl Log {
             && recovery.open_from_checkpoint(self, now, entries)
         {
             remove_leftovers(self, entries, ops);
+            self.find_discarded(now, entries, ops);
             recovery.remove_stale_markers(self, entries, ops);
             return;
         }
@@ -417,6 +432,9 @@ impl Recovery {
             (Stage::Scanning(scan), Step::Bytes) => self.on_bytes(log, scan, outcome.read(), ops),
             (Stage::Scanning(scan), Step::Rewritten) => {
                 self.on_rewritten(log, scan, outcome.done(), ops)
+            }
+            (Stage::Discarding(discard, step), Step::Discard) => {
+                self.on_discard_step(log, discard, &step, now, outcome, ops)
             }
             (_, step) => unreachable!("a stage ended before its step {step:?}"),
         }

@@ -114,6 +114,7 @@ impl Log {
     ///
     /// If a segment's index has to be loaded first, the check resumes automatically afterwards.
     pub fn enforce_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        self.expire_discarded(now, ops);
         if !matches!(self.phase, Phase::Running) || !self.spec.config.cleanup_delete {
             return;
         }

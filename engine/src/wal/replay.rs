@@ -60,6 +60,8 @@ pub(crate) struct Replay {
     chunk: Range<usize>,
     /// The position of the chunk in the segment.
     position: u64,
+    /// The length of the part of the chunk that lies within the file.
+    stored_bytes: u32,
     /// The content of the chunk, once the segment has been read.
     bytes: Option<Vec<u8>>,
 }
@@ -85,7 +87,15 @@ impl Replay {
     /// Creates a replay of the entries that end after the first `synced` bytes of the segment.
     pub(crate) fn new(tail: Tail, segment: FileRef, segment_bytes: u64, synced: u64) -> Self {
         let first = tail.entries.partition_point(|entry| entry.end() <= synced.min(segment_bytes));
-        Self { tail, segment, segment_bytes, chunk: first..first, position: 0, bytes: None }
+        Self {
+            tail,
+            segment,
+            segment_bytes,
+            chunk: first..first,
+            position: 0,
+            stored_bytes: 0,
+            bytes: None,
+        }
     }
 
     /// Starts the next chunk. Returns `None` if the replay is complete.
@@ -105,6 +115,11 @@ impl Replay {
             length = entry.length.saturating_add(length);
             self.chunk.end += 1;
         }
+
+        // The segment may have lost the end of the chunk.
+        self.stored_bytes =
+            length.min(u32::try_from(self.segment_bytes - self.position).unwrap_or(u32::MAX));
+        let length = self.stored_bytes;
         Some(Request::Read { file: self.segment.clone(), position: self.position, length })
     }
 
@@ -117,6 +132,7 @@ impl Replay {
         // The first read is from the segment. Each later one fetches an entry that differs there.
         let (mut bytes, mut fetched) = match self.bytes.take() {
             Some(bytes) => (bytes, Some(read)),
+            None if read.len() < self.stored_bytes as usize => return Err(IoError::SHORT_READ),
             None => (read.to_vec(), None),
         };
 

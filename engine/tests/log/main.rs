@@ -19,6 +19,7 @@ mod legacy;
 mod lifecycle;
 mod lost;
 mod model;
+mod observations;
 mod producers;
 mod recovery;
 mod recreated_topic;

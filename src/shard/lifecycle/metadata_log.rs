@@ -92,6 +92,7 @@ impl Supervisor<'_> {
                         warn!(
                             target: target::QUORUM,
                             reason = ?truncation.reason,
+                            kept_in = ?report.discarded_files,
                             "truncated {} bytes from the metadata log during recovery",
                             truncation.bytes
                         );

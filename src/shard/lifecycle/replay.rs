@@ -8,12 +8,14 @@ use millrace_engine::wal::is_wal_name;
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::wal::scan::Scanner;
 use millrace_io::FileRef;
+use millrace_io::reread::exact;
 use millrace_io::task::Io;
-use tracing::error;
+use tracing::{error, info};
 
 use crate::logging::target;
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::errors::{StartError, WalError};
+use crate::shard::replicas::RECOVERY_PROGRESS_MS;
 
 /// A WAL that has been scanned to its end.
 pub(super) struct ScannedWal {
@@ -35,9 +37,19 @@ pub(super) async fn scan_wals(io: &Io, paths: Vec<PathBuf>) -> Result<Vec<Scanne
 async fn scan_wal(io: &Io, path: PathBuf) -> Result<ScannedWal, WalError> {
     let (file, file_bytes) = io.open(path.clone()).await.map_err(WalError::Io)?;
     let mut scanner = Scanner::new(file_bytes);
+    let mut logged_at = io.now().mono;
     while let Some((position, length)) = scanner.next_read() {
-        let bytes = io.read(&file, position, length).await.map_err(WalError::Io)?;
+        let bytes = exact(io.read(&file, position, length).await, length).map_err(WalError::Io)?;
         scanner.feed(&bytes).map_err(WalError::Format)?;
+
+        if io.now().mono >= logged_at.plus_ms(RECOVERY_PROGRESS_MS) {
+            logged_at = io.now().mono;
+            info!(
+                target: target::STORAGE,
+                "{}: recovery is scanning the write-ahead log, at byte {position} of {file_bytes}",
+                path.display()
+            );
+        }
     }
 
     if scanner.damaged_groups > 0 {

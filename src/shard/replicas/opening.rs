@@ -64,6 +64,7 @@ impl Replicas {
         self.opener = Opener::new(cx, &on_disk);
         self.moves.adopt(cx, &on_disk);
         self.defer_logs(cx, &on_disk);
+        self.begin_recovery_progress(cx, &on_disk);
         self.open_more(cx);
     }
 

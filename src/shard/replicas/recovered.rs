@@ -3,12 +3,13 @@
 
 use bytes::Bytes;
 use millrace_engine::{Log, Opening, RecoveryReport};
+use millrace_io::Mono;
 use tracing::info;
 
 use crate::logging::target;
-use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::Replicas;
+use crate::shard::context::{Context, Location, PartitionId, StartupState};
 use crate::shard::replicas::losses::may_be_shortened;
+use crate::shard::replicas::{RECOVERY_PROGRESS_MS, Replicas, Timer};
 
 /// A checkpoint is written early once recovery would have to read this many bytes, and at least
 /// [`CHECKPOINT_MULTIPLE`] times the checkpoint's size.
@@ -20,6 +21,10 @@ const SYNCED_WEIGHT: u64 = 4;
 /// Totals of the logs that were recovered and not yet reported.
 #[derive(Debug, Default)]
 pub(super) struct Recovered {
+    /// The number of logs that startup has found for this shard, and of those that are open.
+    found_logs: usize,
+    opened_logs: usize,
+    progress_at: Option<Mono>,
     logs: u64,
     batches: u64,
     bytes: u64,
@@ -48,6 +53,7 @@ impl Recovered {
     }
 
     fn add(&mut self, opening: &Opening, report: &RecoveryReport) {
+        self.opened_logs += 1;
         self.restored += report.replayed.restored;
         if !opening.is_clean {
             self.logs += 1;
@@ -87,6 +93,39 @@ impl Recovered {
 }
 
 impl Replicas {
+    pub(super) fn begin_recovery_progress(&mut self, cx: &Context, on_disk: &StartupState) {
+        let found = on_disk.locations.iter().filter(|(id, location)| {
+            matches!(location, Location::Found(_)) && cx.owner_of(**id) == cx.id
+        });
+        self.recovered.found_logs = found.count();
+        self.schedule_recovery_progress(cx);
+    }
+
+    fn schedule_recovery_progress(&mut self, cx: &Context) {
+        let due = cx.now.mono.plus_ms(RECOVERY_PROGRESS_MS);
+        self.deadlines.reset(&mut self.recovered.progress_at, Some(due), Timer::Recovery);
+    }
+
+    /// Logs how far the logs have been opened, as long as any is opening.
+    pub(super) fn log_recovery_progress(&mut self, cx: &Context) {
+        self.recovered.progress_at = None;
+        let running =
+            self.partitions.iter().filter_map(|partition| partition.log.recovery_progress());
+        let total = running.reduce(|sum, bytes| (sum.0 + bytes.0, sum.1 + bytes.1));
+        let Some((verified, left)) = total else { return };
+
+        let Recovered { found_logs, opened_logs, bytes, .. } = self.recovered;
+        info!(
+            target: target::STORAGE,
+            "shard {} is recovering: {opened_logs} of {} partitions are open, {} bytes were \
+             verified, and at least {left} bytes are left",
+            cx.id.0,
+            found_logs.max(opened_logs + 1),
+            bytes + verified
+        );
+        self.schedule_recovery_progress(cx);
+    }
+
     /// Passes the result of a log's recovery at startup to the parts that it concerns.
     pub(super) fn on_recovered(
         &mut self,
@@ -113,6 +152,7 @@ impl Replicas {
     /// Logs the totals once every log has opened or failed at startup. Returns the partitions that
     /// were not opened.
     pub(crate) fn report_recovery(&mut self, cx: &Context) -> Vec<PartitionId> {
+        self.deadlines.reset(&mut self.recovered.progress_at, None, Timer::Recovery);
         self.recovered.report(cx);
         self.partitions.unrecovered()
     }

@@ -88,8 +88,11 @@ impl Machine {
             is_encrypted: plan.uses_tls,
             ..WorldConfig::new(plan.seed)
         };
+        let mut world = World::new(config);
+        world.shorten_reads(setup::short_reads(plan.seed));
+
         let mut machine = Self {
-            world: World::new(config),
+            world,
             history: plan.transactions.map(|_| History::default()),
             shards: Vec::new(),
             shard_count: plan.shards,

@@ -172,3 +172,8 @@ pub fn setup(
         },
     }
 }
+
+/// Returns the share of reads that end early, per mille. One machine in five has such a kernel.
+pub(crate) const fn short_reads(seed: u64) -> u32 {
+    if seed % 5 == 4 { 300 } else { 0 }
+}

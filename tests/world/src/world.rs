@@ -75,6 +75,8 @@ pub struct World<M> {
     pub(crate) is_encrypted: bool,
     /// The probability that the available bytes of a stream travel in one piece, per mille.
     pub(crate) unsplit: u32,
+    /// The probability that a foreground read ends early, per mille.
+    short_reads: u32,
     /// The longest duration of a turn without a stall.
     turn_ns_max: u64,
     /// The number of failed syncs, whether or not their completions were delivered.
@@ -166,6 +168,7 @@ impl<M> World<M> {
             listening: config.listening,
             is_encrypted: config.is_encrypted,
             unsplit: 600,
+            short_reads: 0,
             turn_ns_max: 20_000,
             sync_failures: 0,
             breaks: Vec::new(),
@@ -420,6 +423,12 @@ impl<M> World<M> {
         self.faults = faults;
     }
 
+    /// Makes this share of [`Op::Read`] end early, as nonblocking reads do on Linux 5.9 and 5.10.
+    /// It is a property of the kernel, so it also applies during recovery and outlasts fault plans.
+    pub const fn shorten_reads(&mut self, per_mille: u32) {
+        self.short_reads = per_mille;
+    }
+
     /// Returns the number of failed syncs. Each was reported unless the process ended first.
     pub const fn sync_failures(&self) -> u64 {
         self.sync_failures
@@ -490,7 +499,15 @@ impl<M> World<M> {
     }
 
     /// Records an operation, and runs it if it concerns a socket. Any other is scheduled.
-    fn submit_one(&mut self, shard: ShardId, op: Op<M>) {
+    fn submit_one(&mut self, shard: ShardId, mut op: Op<M>) {
+        if let Op::Read { length, .. } = &mut op
+            && self.short_reads > 0
+            && self.rng.chance_per_mille(self.short_reads)
+        {
+            let quarters = u32::try_from(self.rng.below(4)).expect("it is below 4");
+            *length = *length / 4 * quarters;
+        }
+
         let op = op.into_foreground();
         self.record_op(shard, &op);
 

@@ -10,7 +10,7 @@ use crate::log::Log;
 use crate::log::recovery::changes::logs;
 use crate::log::recovery::decision::{Damage, Verdict};
 use crate::log::recovery::scan::{ScannedBatch, TruncationReason};
-use crate::log::recovery::state::{Failure, Progress, Recovery, Scan, Stage};
+use crate::log::recovery::state::{Contents, Failure, Progress, Recovery, Scan, Stage};
 use crate::log::sync::BACKGROUND_SYNC_BYTES;
 
 /// A segment followed by this much data must have been synced, even without a checkpoint, because
@@ -63,7 +63,20 @@ impl Recovery {
     ) -> Progress {
         let index = scan.index;
         let base = log.segments[index].base_offset;
-        let recovery_point = self.evidence.plan().recovery_point;
+        let valid_end = scan.scanner.next_offset();
+
+        // A crash of the process leaves only an incomplete batch after the checkpoint.
+        let scanned_from = self.scan_from(&scan.contents);
+        self.evidence.has_mismatch |=
+            reason != TruncationReason::Torn || valid_end < self.evidence.written;
+        if self.scan_from(&scan.contents) < scanned_from {
+            return self.restart_scan(log, scan.contents, ops);
+        }
+
+        // A complete batch without a hole was written, and its offsets must not be assigned again.
+        let plan = self.evidence.plan();
+        let was_written = reason == TruncationReason::Crc && !scan.scanner.is_torn();
+        let recovery_point = if was_written { plan.recovery_point } else { plan.tears_from };
 
         match scan.damage(log, reason, recovery_point).verdict() {
             Verdict::KeepBatch => {
@@ -109,13 +122,27 @@ impl Recovery {
             Verdict::Truncate if self.mark_recent_loss(log, index, base, ops) => {
                 Ok(Stage::Draining)
             }
-            Verdict::Truncate => self.truncate_tail(log, *scan, position, reason, ops),
+            Verdict::Truncate => self.discard_tail(log, *scan, position, reason, ops),
             Verdict::Refuse => Err(if let TruncationReason::Format(magic) = reason {
                 Failure::Format { segment: base, position, magic }
             } else {
                 Failure::Corrupt { segment: base, position }
             }),
         }
+    }
+
+    /// Scans again from an earlier offset, because the data that was skipped may have holes too.
+    fn restart_scan<M>(
+        &mut self,
+        log: &mut Log,
+        mut contents: Box<Contents>,
+        ops: &mut Vec<Op<M>>,
+    ) -> Progress {
+        self.report.damaged_batches = 0;
+        self.report.damaged_from = None;
+        contents.snapshots.clone_from(&contents.all_snapshots);
+        log.segments.close_files();
+        self.choose_producers(log, contents, ops)
     }
 
     /// Records a batch that is kept despite a CRC mismatch.

@@ -3,10 +3,6 @@
 
 use crate::Offset;
 use crate::log::recovery::scan::{Scope, TruncationReason};
-use crate::log::recovery::state::OtherReplicas;
-
-#[cfg(test)]
-mod tests;
 
 /// How the previous process left the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +15,7 @@ pub(super) enum Shutdown {
     Crash,
 }
 
-/// What the checkpoint, the markers and the listing show about a log, before any batch is read.
+/// What the checkpoint, the markers and the files show about a log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evidence {
     pub(super) shutdown: Shutdown,
@@ -41,6 +37,8 @@ pub(super) struct Evidence {
     pub(super) truncated_at: Option<Offset>,
     /// The last segment with data, if the files end earlier than the checkpoint guarantees.
     pub(super) shortened_to: Option<Offset>,
+    /// Whether any file is missing, shorter or damaged in a way that no process crash explains.
+    pub(super) has_mismatch: bool,
 }
 
 /// How far the files are trusted.
@@ -50,6 +48,8 @@ pub(super) struct Plan {
     pub(super) durable: Offset,
     /// The offset below which all data must exist, on disk or in the page cache.
     pub(super) recovery_point: Offset,
+    /// The offset from which a hole or an incomplete batch ends the log.
+    pub(super) tears_from: Offset,
     /// The offset from which every batch is verified after a crash.
     pub(super) verify_from: Offset,
     /// Whether scanned data is rewritten, because its pages may be clean but not on disk.
@@ -71,6 +71,9 @@ impl Evidence {
     /// In the last four rows, the point is at least `inferred` and at most `truncated_at`.
     /// Verification starts there. It starts at the durable end, and rewrites the data, if an fsync
     /// may have failed. A crash under a sync contract can always hide such a failure.
+    ///
+    /// A mismatch ends the trust in the page cache: everything after the synced end is verified, and
+    /// may be torn, as after a power loss.
     pub(super) fn plan(&self) -> Plan {
         let has_other_end =
             self.shortened_to.is_some() || matches!(self.shutdown, Shutdown::EndChanged(_));
@@ -95,8 +98,11 @@ impl Evidence {
         // Even a checkpoint from another mount may have been followed by a process on this one.
         let rewrites =
             self.is_sync_pending || (self.requires_sync && self.shutdown == Shutdown::Crash);
-        let verify_from = if rewrites { durable } else { recovery_point };
-        Plan { durable, recovery_point, verify_from, rewrites }
+        let is_distrusted = self.has_mismatch && self.is_cached && self.shutdown == Shutdown::Crash;
+        let tears_from =
+            if is_distrusted { recovery_point.min(self.synced) } else { recovery_point };
+        let verify_from = if rewrites { durable } else { tears_from };
+        Plan { durable, recovery_point, tears_from, verify_from, rewrites }
     }
 }
 
@@ -108,6 +114,18 @@ pub(super) enum Missing {
     LastSegments,
     /// A sealed segment that is newer than the checkpoint lacks data.
     RecentData,
+}
+
+/// Whether records that a log has lost can be fetched again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OtherReplicas {
+    /// Another replica has all committed records.
+    #[default]
+    Complete,
+    /// There are other replicas, but none is known to have all committed records.
+    Lagging,
+    /// This is the only replica.
+    None,
 }
 
 /// Where else the log's records are.
@@ -250,3 +268,6 @@ impl Damage {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

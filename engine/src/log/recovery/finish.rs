@@ -37,8 +37,9 @@ impl Scan {
 
     /// Truncates the data after the last batch of a sealed segment. The next segment starts exactly
     /// at that batch's end, so the data is from a failed write whose truncation a power loss undid.
-    pub(super) fn trim_sealed<M>(&self, log: &mut Log, position: u64, ops: &mut Vec<Op<M>>) {
+    pub(super) fn trim_sealed<M>(&mut self, log: &mut Log, position: u64, ops: &mut Vec<Op<M>>) {
         log.segments[self.index].is_truncated = true;
+        self.contents.set_file_length(log.segments[self.index].base_offset, position);
         if let Some(file) = self.file.clone() {
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Truncate {
                 token,
@@ -94,6 +95,7 @@ impl Recovery {
         if let Some(file) = scan.file.take() {
             segment.file = LazyFile::Open(file.clone());
             segment.is_truncated = true;
+            scan.contents.set_file_length(segment.base_offset, position);
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Truncate {
                 token,
                 file,

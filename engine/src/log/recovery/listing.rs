@@ -59,7 +59,7 @@ impl Recovery {
         if self.rebase(log, &mut prepared, &entries, ops) {
             return Ok(Stage::Changing(prepared));
         }
-        check_not_missing(&self.opening, self.copies(log), &entries)?;
+        check_not_missing(&self.opening, self.copies(&log.spec.config), &entries)?;
         if self.skip_removed_offsets(log, now, &entries, ops)
             || self.mark_losses(log, &entries, ops)
         {
@@ -67,6 +67,7 @@ impl Recovery {
         }
 
         self.report.orphan_files += remove_leftovers(log, &entries, ops);
+        log.find_discarded(now, &entries, ops);
         let contents = self.read_listing(log, &entries);
         self.apply_start_marker(log, &entries, ops);
         self.drop_below_log_start(log, &contents, ops);
@@ -87,12 +88,18 @@ impl Recovery {
 
     /// Completes the evidence from the final listing, and derives the segments and the log start.
     fn read_listing(&mut self, log: &mut Log, entries: &[DirEntry]) -> Contents {
-        self.evidence.inferred = inferred_sync_point(entries);
+        // A slow disk can be further behind than the inference assumes, and a checkpoint shows it.
+        if self.opening.checkpoint.is_none() {
+            self.evidence.inferred = inferred_sync_point(entries);
+        }
         if entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
             self.evidence.is_sync_pending = true;
             log.sync_marker.on_present();
         }
         self.detect_shortened_log(entries);
+        self.evidence.has_mismatch = self.report.change.is_some()
+            || self.report.skipped.is_some()
+            || !self.report.losses.is_empty();
 
         log.segments = self.listed_segments(entries);
         let mut log_start = self.opening.log_start;

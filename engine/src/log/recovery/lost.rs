@@ -137,7 +137,7 @@ impl Recovery {
     ) -> bool {
         let is_loss = self.previous.inventory.has_all_writes
             && !self.evidence.is_sync_pending
-            && self.copies(log).remedy(Missing::RecentData) == Remedy::MarkLost
+            && self.copies(&log.spec.config).remedy(Missing::RecentData) == Remedy::MarkLost
             && log.segments.has_data_after(index)
             && self.previous.last_marked < Some(base);
 

@@ -79,7 +79,9 @@ impl Recovery {
         ops: &mut Vec<Op<M>>,
     ) -> bool {
         let is_done = self.report.skipped.is_some();
-        if is_done || self.copies(log).remedy(Missing::LastSegments) != Remedy::SkipOffsets {
+        if is_done
+            || self.copies(&log.spec.config).remedy(Missing::LastSegments) != Remedy::SkipOffsets
+        {
             return false;
         }
 

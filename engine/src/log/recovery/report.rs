@@ -1,5 +1,7 @@
 //! The result of opening a log, and the messages that describe it to the operator.
 
+use millrace_io::IoError;
+
 use crate::Offset;
 use crate::inventory::Loss;
 use crate::log::recovery::scan::TruncationReason;
@@ -39,6 +41,10 @@ pub struct RecoveryReport {
     pub change: Option<DirectoryChange>,
     /// The result of replaying the log's entries in write-ahead logs.
     pub replayed: Replayed,
+    /// The names of the files that keep valid batches of the truncated tail.
+    pub discarded_files: Vec<String>,
+    /// The error that prevented such a file, if any.
+    pub discard_error: Option<IoError>,
 }
 
 /// A truncation of the log's tail during recovery.
@@ -104,6 +110,17 @@ impl RecoveryReport {
                 "truncated {} bytes at offset {end} in segment {segment}, {records}: {}",
                 truncation.bytes, truncation.reason
             ));
+        }
+
+        if let Some(name) = self.discarded_files.first() {
+            lines.push(format!(
+                "valid batches after the truncation were set aside in {} file(s) in the partition \
+                 directory, such as {name}; copy them if they are needed, because they expire",
+                self.discarded_files.len()
+            ));
+        }
+        if let Some(error) = self.discard_error {
+            lines.push(format!("the truncated data could not all be set aside: {error}"));
         }
 
         if let Some(from) = self.missing_from {

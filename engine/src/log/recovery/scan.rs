@@ -192,6 +192,29 @@ impl Scanner {
         self.truncation.is_some_and(|(position, _)| self.searched_from == Some(position))
     }
 
+    /// Returns the length of the file.
+    pub(crate) const fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Returns the length of the next read, or 0 if the scan has ended.
+    pub(crate) fn read_length(&self) -> u32 {
+        match self.want() {
+            ScanStep::Read { length, .. } => length,
+            ScanStep::End { .. } => 0,
+        }
+    }
+
+    /// Resumes a stopped scan at the invalid data, as if that had never been read.
+    pub(crate) fn rewind(&mut self) {
+        let (position, _) = self.truncation.take().expect("the scan has stopped");
+        self.position = position;
+        self.expected = self.next_offset;
+        self.large_batch = None;
+        self.is_torn = false;
+        self.crc_mismatches.clear();
+    }
+
     /// Returns the byte range that the scan needs next, or its result.
     pub(crate) fn want(&self) -> ScanStep {
         if let Some((position, reason)) = self.truncation {
@@ -252,6 +275,7 @@ impl Scanner {
     /// Starts a search for the next valid batch after the point where the scan stopped.
     pub(crate) fn search(&mut self, scope: Scope) {
         let (from, reason) = self.truncation.expect("the scan has stopped");
+        self.rewind();
         self.searched_from = Some(from);
 
         let holes = if scope == Scope::All { None } else { Some(Holes::from(from)) };
@@ -259,12 +283,6 @@ impl Scanner {
         let crcs = self.torn.filter(|_| scope == Scope::WholeBatch).map(|torn| (torn.crc, 0));
 
         self.search = Some(Search { from, reason, holes, crcs });
-        self.truncation = None;
-        self.large_batch = None;
-        self.position = from;
-        self.expected = self.next_offset;
-        self.is_torn = false;
-        self.crc_mismatches.clear();
     }
 
     /// Extends the scan to `end` because the file has grown.
@@ -274,7 +292,8 @@ impl Scanner {
 
     /// Processes the bytes that the scan requested, and calls `on_batch` for each batch in order.
     ///
-    /// If `bytes` is shorter than requested, the file is taken to end there.
+    /// If `bytes` is shorter than requested, the file is taken to end there. The caller must have
+    /// confirmed that by another read.
     pub(crate) fn feed(&mut self, bytes: &[u8], on_batch: &mut impl FnMut(ScannedBatch<'_>)) {
         let ScanStep::Read { length, .. } = self.want() else {
             return;

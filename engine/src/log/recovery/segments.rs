@@ -143,6 +143,7 @@ impl Recovery {
             scanner,
             file: None,
             rewriting: Bytes::new(),
+            rereads_from: None,
         }))
     }
 
@@ -168,7 +169,10 @@ impl Recovery {
         match scan.scanner.want() {
             ScanStep::Read { position, length } => {
                 let file = scan.file.clone().expect("a scan has its segment open");
-                let op = |token| Op::Read { token, file, position, length };
+                let op = |token| match scan.rereads_from {
+                    Some(_) => Op::ReadBackground { token, file, position, length },
+                    None => Op::Read { token, file, position, length },
+                };
                 log.submit_recovery_op(Step::Bytes, ops, op);
                 Ok(Stage::Scanning(scan))
             }
@@ -188,6 +192,15 @@ impl Recovery {
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         let bytes = result.map_err(Failure::Io)?;
+        if let ScanStep::Read { position, length } = scan.scanner.want()
+            && bytes.len() < length as usize
+        {
+            // The listing has shown these bytes, so this is not the end of the log.
+            if scan.rereads_from.replace(position).is_some() {
+                return Err(Failure::Io(IoError::SHORT_READ));
+            }
+            return self.continue_scan(log, scan, ops);
+        }
         self.report.scanned_bytes += bytes.len() as u64;
 
         // Data that is not known to be durable is written again before it is scanned.
@@ -236,6 +249,7 @@ impl Recovery {
     ) -> Progress {
         scan.scanner.feed(bytes, &mut |batch| {
             self.on_batch(log, &mut scan.contents, scan.index, &batch);
+            scan.rereads_from = None;
         });
         self.continue_scan(log, scan, ops)
     }
@@ -278,7 +292,7 @@ impl Recovery {
     fn end_segment<M>(
         &mut self,
         log: &mut Log,
-        scan: Box<Scan>,
+        mut scan: Box<Scan>,
         position: u64,
         truncation: Option<TruncationReason>,
         ops: &mut Vec<Op<M>>,
@@ -291,6 +305,12 @@ impl Recovery {
             }
             Some(reason @ TruncationReason::Requested) => {
                 self.truncate_tail(log, *scan, position, reason, ops)
+            }
+            // No verdict rests on one read.
+            Some(_) if !is_lost && scan.rereads_from != Some(position) => {
+                scan.rereads_from = Some(position);
+                scan.scanner.rewind();
+                self.continue_scan(log, scan, ops)
             }
             Some(reason) if !is_lost => self.on_invalid_data(log, scan, position, reason, ops),
             Some(_) | None => self.next_segment(log, *scan, position, ops),
@@ -325,7 +345,7 @@ impl Recovery {
             if self.mark_recent_loss(log, scan.index, log.offsets.written(), ops) {
                 return Ok(Stage::Draining);
             }
-            return self.truncate_tail(log, scan, position, TruncationReason::Gap, ops);
+            return self.discard_tail(log, scan, position, TruncationReason::Gap, ops);
         }
 
         // The segment is sealed, so its largest timestamp goes into the index. The next segment

@@ -1,22 +1,24 @@
 //! The inputs and the state of a recovery.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Mono};
 
 use crate::Offset;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
-use crate::config::Durability;
+use crate::config::{Durability, LogConfig};
 use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
-use crate::log::Log;
 use crate::log::recovery::decision::{Copies, Evidence, Shutdown};
 use crate::log::recovery::report::RecoveryReport;
-use crate::log::recovery::scan::Scanner;
+use crate::log::recovery::scan::{Scanner, TruncationReason};
 use crate::log::txn_index::AbortFinder;
 use crate::producer_state::ProducerState;
 use crate::wal::replay::{Replay, Tail};
+
+pub use crate::log::recovery::decision::OtherReplicas;
 
 /// The information that the caller has about a log before opening it.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +27,8 @@ pub struct Opening {
     pub is_clean: bool,
     /// The log's entry in the shard checkpoint, if there is one.
     pub checkpoint: Option<PartitionCheckpoint>,
-    /// Whether the machine has not rebooted since the checkpoint was written.
+    /// Whether the page cache has survived since the checkpoint was written: the machine has not
+    /// rebooted, and the filesystem has stayed mounted.
     pub is_same_boot: bool,
     /// The offset from `recovery-point-offset-checkpoint`, or 0 if there is none.
     pub recovery_point: Offset,
@@ -60,18 +63,6 @@ pub struct TierEnd {
     pub epochs: LeaderEpochs,
     /// The producer snapshot at `offset`.
     pub producers: Bytes,
-}
-
-/// Whether records that a log has lost can be fetched again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OtherReplicas {
-    /// Another replica has all committed records.
-    #[default]
-    Complete,
-    /// There are other replicas, but none is known to have all committed records.
-    Lagging,
-    /// This is the only replica.
-    None,
 }
 
 /// What the log was like before this recovery. It is kept when the recovery starts again.
@@ -172,6 +163,7 @@ pub(crate) enum Step {
     Rewritten,
     Swap(SwapStep),
     Rebased,
+    Discard,
     /// A change to the files after which nothing has to be done.
     Ended,
 }
@@ -212,6 +204,8 @@ pub(super) enum Stage {
     /// The indexes that locate the start of the scan are being read.
     Seeking(Box<Contents>, FirstSegment),
     Scanning(Box<Scan>),
+    /// The valid batches of a tail are being saved before its truncation.
+    Discarding(Box<Discard>, DiscardStep),
     /// Only writes and syncs remain.
     Finishing(Finish),
     /// The attempt was abandoned, and its operations are still in flight.
@@ -260,6 +254,13 @@ impl Contents {
     pub(super) fn file_length(&self, base: Offset) -> Option<u64> {
         self.lengths.iter().find(|(other, _)| *other == base).map(|(_, length)| *length)
     }
+
+    /// Records a truncation, so that another scan does not expect the removed bytes.
+    pub(super) fn set_file_length(&mut self, base: Offset, length: u64) {
+        if let Some((_, listed)) = self.lengths.iter_mut().find(|(other, _)| *other == base) {
+            *listed = length;
+        }
+    }
 }
 
 /// The first scanned segment, with the content of its index files.
@@ -284,6 +285,46 @@ pub(super) struct Scan {
     pub(super) file: Option<FileRef>,
     /// The data that was read and is being rewritten.
     pub(super) rewriting: Bytes,
+    /// The position of a short read or of invalid data that is being read again. The scan uses
+    /// blocking reads until it has found a batch there.
+    pub(super) rereads_from: Option<u64>,
+}
+
+/// A truncation that waits for its `.discarded` files.
+#[derive(Debug)]
+pub(super) struct Discard {
+    pub(super) scan: Scan,
+    /// The new length of the scanned segment.
+    pub(super) position: u64,
+    pub(super) reason: TruncationReason,
+    /// The part of that segment that is still to be searched or copied.
+    pub(super) unread: Range<u64>,
+    pub(super) copied_bytes: u64,
+    /// The indexes of the segments that are still to be renamed.
+    pub(super) later_segments: Range<usize>,
+    /// The name of the file that is being created.
+    pub(super) name: String,
+}
+
+/// The operation that a [`Discard`] is waiting for. The file is the copy.
+#[derive(Clone, Debug)]
+pub(super) enum DiscardStep {
+    Search,
+    Create,
+    Read(FileRef),
+    Write(FileRef, Bytes),
+    Sync(FileRef),
+    Remove,
+    Rename(usize),
+}
+
+/// The `.discarded` files of a log.
+#[derive(Debug)]
+pub(crate) struct DiscardedFiles {
+    /// The offset at which the log was truncated.
+    pub(super) end: Offset,
+    pub(super) names: Vec<String>,
+    pub(super) expires_at: Mono,
 }
 
 /// What remains to be done after the scan.
@@ -298,12 +339,17 @@ pub(super) struct Finish {
 }
 
 impl Recovery {
-    pub(crate) fn new(log: &Log, opening: Opening, previous: Previous) -> Self {
+    pub(crate) fn new(
+        opening: Opening,
+        previous: Previous,
+        contract: Durability,
+        is_tiered: bool,
+    ) -> Self {
         let checkpoint = opening.checkpoint.as_ref();
         let synced = Offset(checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point));
         let evidence = Evidence {
             shutdown: if opening.is_clean { Shutdown::Clean } else { Shutdown::Crash },
-            requires_sync: log.appender.contract() != Durability::PageCache,
+            requires_sync: contract != Durability::PageCache,
             is_cached: opening.is_same_boot,
             is_sync_pending: false,
             synced: synced.max(opening.recovery_point),
@@ -312,6 +358,7 @@ impl Recovery {
             restored_from: None,
             truncated_at: opening.truncated_at,
             shortened_to: None,
+            has_mismatch: false,
         };
 
         Self {
@@ -319,7 +366,7 @@ impl Recovery {
             previous,
             evidence,
             report: RecoveryReport::default(),
-            is_tiered: log.spec.config.tier.is_some(),
+            is_tiered,
             stage: Stage::Listing(Prepared::default()),
         }
     }
@@ -342,11 +389,11 @@ impl Recovery {
         std::mem::replace(&mut self.stage, Stage::Draining)
     }
 
-    pub(super) fn copies(&self, log: &Log) -> Copies {
+    pub(super) fn copies(&self, config: &LogConfig) -> Copies {
         Copies {
             replicas: self.opening.other_replicas,
             is_stored: self.opening.has_stored_copy,
-            is_mirrored: log.spec.config.is_mirrored,
+            is_mirrored: config.is_mirrored,
         }
     }
 

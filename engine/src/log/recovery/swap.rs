@@ -10,6 +10,7 @@
 //! contains. Millrace writes this index in place, and Kafka may already have renamed its own.
 
 use bytes::Bytes;
+use millrace_io::reread::exact;
 use millrace_io::{DirEntry, IoError, IoErrorKind, Op, OpenMode};
 
 use crate::Offset;
@@ -121,7 +122,8 @@ impl Swap {
             }
             SwapStep::Bytes => {
                 let mut scan = self.scan.take().expect("a scan requested the bytes");
-                scan.scanner.feed(&outcome.read().map_err(Failure::Io)?, &mut |batch| {
+                let bytes = exact(outcome.read(), scan.scanner.read_length());
+                scan.scanner.feed(&bytes.map_err(Failure::Io)?, &mut |batch| {
                     if batch.header.is_control() {
                         self.markers.push(batch.header.base_offset);
                     }

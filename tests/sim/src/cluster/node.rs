@@ -103,6 +103,7 @@ impl Node {
             Some(_) | None => few_shards,
         };
         let mut world = World::new(WorldConfig { shards, ..WorldConfig::new(seed) });
+        world.shorten_reads(setup::short_reads(seed));
         if is_traced {
             world.trace_mut().enable_log();
         }

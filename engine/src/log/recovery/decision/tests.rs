@@ -13,7 +13,7 @@ fn first_match<T: Copy>(rows: &[(bool, T)]) -> T {
 }
 
 fn all_evidence(shutdown: Shutdown) -> impl Iterator<Item = Evidence> {
-    combinations::<7>().map(move |flags| Evidence {
+    combinations::<8>().map(move |flags| Evidence {
         shutdown,
         requires_sync: flags[0],
         is_cached: flags[1],
@@ -24,6 +24,7 @@ fn all_evidence(shutdown: Shutdown) -> impl Iterator<Item = Evidence> {
         restored_from: flags[4].then_some(Offset(10)),
         truncated_at: flags[5].then_some(Offset(60)),
         shortened_to: flags[6].then_some(Offset(40)),
+        has_mismatch: flags[7],
     })
 }
 
@@ -50,13 +51,18 @@ fn plan_follows_its_table_for_all_evidence() {
             (evidence.inferred > Offset(0), 30),
             (true, 20),
         ]));
+        let is_distrusted = evidence.has_mismatch && is_cached && shutdown == Shutdown::Crash;
+        let tears_from = first_match(&[
+            (is_distrusted && recovery_point > Offset(20), Offset(20)),
+            (true, recovery_point),
+        ]);
         let (verify_from, rewrites) = first_match(&[
             (is_sync_pending, (durable, true)),
             (shutdown == Shutdown::Crash && requires_sync, (durable, true)),
-            (true, (recovery_point, false)),
+            (true, (tears_from, false)),
         ]);
 
-        let expected = Plan { durable, recovery_point, verify_from, rewrites };
+        let expected = Plan { durable, recovery_point, tears_from, verify_from, rewrites };
         assert_eq!(evidence.plan(), expected, "{evidence:?}");
         assert!(durable <= verify_from && verify_from <= recovery_point, "{evidence:?}");
     }

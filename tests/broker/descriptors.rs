@@ -101,3 +101,20 @@ fn no_write_is_refused_with_more_partitions_and_clients_than_descriptors() {
     assert!(dir.path().join("t-0/00000000000000000001.log").exists());
     broker.wait_for_log("near its limit on open files");
 }
+
+#[test]
+fn creating_more_partitions_than_descriptors_never_exhausts_them() {
+    const PARTITIONS: i32 = 600;
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start_with_files(256, dir.path(), &["--shards", "1"]);
+    broker.connect().create_topic("t", PARTITIONS, &[]);
+
+    for index in 0..PARTITIONS {
+        let segment = dir.path().join(format!("t-{index}/00000000000000000000.log"));
+        wait_until("the segment exists", || segment.exists());
+    }
+
+    broker.signal("TERM");
+    broker.wait_for_log("stopped cleanly");
+    assert!(!broker.has_logged("errno=24"));
+}

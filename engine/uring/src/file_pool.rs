@@ -26,6 +26,10 @@ use crate::files::{self, handle};
 use crate::waker::{Inbox, JobResult, Outcome};
 use crate::{clock, sys};
 
+/// The most queued closes that an open may overtake. The broker counts their descriptors as free,
+/// so they come out of its reserve.
+const CLOSES_OVERTAKEN_MAX: usize = 8;
+
 /// A task and the destination of its result.
 #[derive(Debug)]
 pub(crate) struct Job {
@@ -200,8 +204,14 @@ impl FilePool {
             let may_share = queue.shared_running < self.shared_threads;
             // One read always runs, or a long queue of fsyncs would stop all consumers.
             let cold_max = if queue.ordinary.is_empty() { self.shared_threads / 2 } else { 1 };
+            let must_close = queue.closes.len() > CLOSES_OVERTAKEN_MAX
+                && queue.urgent.front().is_some_and(|job| matches!(job.task, Task::Open(..)));
 
-            if let Some(job) = queue.urgent.pop_front() {
+            if must_close && let Some(fd) = queue.closes.pop_front() {
+                drop(queue);
+                close(fd);
+                queue = self.lock();
+            } else if let Some(job) = queue.urgent.pop_front() {
                 drop(queue);
                 self.run_job(job);
                 queue = self.lock();

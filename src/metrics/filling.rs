@@ -4,7 +4,7 @@ use millrace_checks::forecast::{Forecast, HORIZON_S};
 use millrace_engine::LogConfig;
 use millrace_net::messages::api_versions::ReplicaReport;
 
-use crate::config::topic_config;
+use crate::config::{setting, topic_config};
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
@@ -18,9 +18,18 @@ struct Growth {
 
 /// Returns a summary of each disk that is filling.
 pub(super) fn disks(setup: &Setup, view: &ClusterView, shards: &[&Counters]) -> Vec<String> {
+    let settings = topic_config::view(setup, &view.image);
+    let percent_max = settings.unsigned(setting!("millrace.retention.disk.percent"));
+
     let mut summaries = Vec::new();
     for (index, (dir, forecast)) in view.log_dirs.iter().zip(&view.disk_forecasts).enumerate() {
         let Some(Forecast { bytes_per_s, full_in_s }) = *forecast else { continue };
+
+        // A disk exceeds this percentage only if retention by disk cannot hold it.
+        let used = unsigned(dir.size).saturating_sub(unsigned(dir.free));
+        if used < unsigned(dir.size) / 100 * percent_max {
+            continue;
+        }
 
         // Retention does not limit what other programs write to the disk.
         let logs = growth_on_disk(setup, view, shards, index);

@@ -38,3 +38,11 @@ fn a_filling_disk_is_reported_unless_retention_will_hold_it() {
     let bounded = [("retention.ms", "-1"), ("retention.bytes", "150000"), ("segment.ms", "60000")];
     assert_eq!(forecast(&[], &bounded), None);
 }
+
+#[test]
+fn retention_by_disk_silences_the_forecast_only_below_its_percentage() {
+    for (percent, is_reported) in [("80", false), ("5", true)] {
+        let settings = [("millrace.retention.disk.percent", percent)];
+        assert_eq!(forecast(&settings, &[("retention.ms", "-1")]).is_some(), is_reported);
+    }
+}

@@ -29,7 +29,9 @@ use millrace_quorum::LogEnd;
 use millrace_quorum::wire::{TOPIC_ID, TOPIC_NAME};
 use millrace_replication::controller::METADATA_VERSION;
 use millrace_replication::{BrokerId, Image, ImageDraft};
+use tracing::warn;
 
+use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::metadata::controller::{replay, snapshot};
 use crate::shard::metadata::registration::Phase;
@@ -81,6 +83,8 @@ pub(super) struct Observer {
     pub(super) is_ahead: bool,
     /// Whether the observer has reached the leader's high watermark at least once.
     pub(super) is_caught_up: bool,
+    /// Whether a controller's denial of access has been logged.
+    has_logged_denial: bool,
 }
 
 impl Default for Observer {
@@ -98,6 +102,7 @@ impl Default for Observer {
             draft: ImageDraft::new(&Image::empty()),
             is_ahead: false,
             is_caught_up: false,
+            has_logged_denial: false,
         }
     }
 }
@@ -335,6 +340,17 @@ impl MetadataMut<'_> {
             && response.as_ref().is_some_and(|response| response.error_code == mismatch)
         {
             return describe_cluster(self.cx, self.network, BROKERS);
+        }
+
+        let denied = ErrorCode::ClusterAuthorizationFailed.code();
+        if response.as_ref().is_some_and(|response| response.error_code == denied)
+            && let Some(member) = &mut self.state.member
+            && !std::mem::replace(&mut member.observer.has_logged_denial, true)
+        {
+            warn!(
+                target: target::CLUSTER,
+                "the controller denies this node access, and its log says why; retrying"
+            );
         }
         let Some(response) = response.filter(|response| response.error_code == 0) else {
             return self.network.reset_channel(self.cx, Channel::Metadata);

@@ -111,6 +111,7 @@ fn a_broker_joins_once_it_is_admitted_and_an_existing_cluster_needs_no_setting()
     let first = site.start_first(&[]);
     let second = site.start("2", CLIENTS, &["node.id=2", "process.roles=broker"]);
     first.wait_for_log("add User:ANONYMOUS to millrace.node.principals");
+    second.wait_for_log("the controller denies this node access");
     assert!(first.stop());
 
     let first = site.start_first(&["millrace.node.principals=User:ANONYMOUS"]);

@@ -635,6 +635,11 @@ impl Shard {
         self.replicas.on_accept_paused(&self.cx);
     }
 
+    /// Reports that a write has to wait for a disk with this rate.
+    pub fn on_disk_saturated(&mut self, bytes_per_second: u64) {
+        self.cx.on_disk_saturated(bytes_per_second);
+    }
+
     /// Whether a request time quota is in force, so that [`Self::record_turn_time`] must be called.
     pub const fn needs_turn_time(&self) -> bool {
         self.network.needs_turn_time()

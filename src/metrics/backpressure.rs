@@ -23,11 +23,13 @@ pub enum Resource {
     Connections,
     /// The limit on open files.
     Descriptors,
+    /// The bandwidth or the IOPS of a disk.
+    Disk,
 }
 
 impl Resource {
     /// All resources, in the order of their discriminants.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::InFlightRequests,
         Self::RequestMemory,
         Self::ResponseMemory,
@@ -38,6 +40,7 @@ impl Resource {
         Self::Decompression,
         Self::Connections,
         Self::Descriptors,
+        Self::Disk,
     ];
 
     /// Returns the value of the `resource` label.
@@ -53,6 +56,7 @@ impl Resource {
             Self::Decompression => "decompression",
             Self::Connections => "connections",
             Self::Descriptors => "descriptors",
+            Self::Disk => "disk",
         }
     }
 
@@ -71,6 +75,7 @@ impl Resource {
             Self::Descriptors => {
                 "the process is near its limit on open files; raise LimitNOFILE (ulimit -n)"
             }
+            Self::Disk => "a disk is slower than its producers",
         }
     }
 }

@@ -12,7 +12,9 @@ use millrace_uring::sys;
 pub(super) fn helper_threads(shards: u16, log_dirs: usize) -> usize {
     /// The limit for all directories together. More threads would only contend for the queues.
     const THREADS_MAX: usize = 256;
-    (2 * (usize::from(shards) + 1)).min(THREADS_MAX / log_dirs.max(1)).max(2)
+    /// Concurrent fsyncs share a journal commit, which a slow disk needs even with one shard.
+    const THREADS_MIN: usize = 8;
+    (2 * (usize::from(shards) + 1)).max(THREADS_MIN).min(THREADS_MAX / log_dirs.max(1)).max(2)
 }
 
 /// The CPUs that this broker's shards are pinned to. No other broker pins to them while this value lives.
@@ -84,7 +86,7 @@ mod tests {
         // The last two cases reach the limit of 256 threads for all directories together.
         let counts =
             [(1, 1), (8, 1), (8, 32), (200, 1)].map(|(shards, dirs)| helper_threads(shards, dirs));
-        assert_eq!(counts, [4, 18, 8, 256]);
+        assert_eq!(counts, [8, 18, 8, 256]);
     }
 
     #[test]

@@ -75,6 +75,9 @@ impl ShardSlots {
             if std::mem::replace(&mut accept_pauses, pauses) != pauses {
                 slot.shard.on_accept_paused();
             }
+            if let Some(bytes_per_second) = driver.take_saturated_disk_rate() {
+                slot.shard.on_disk_saturated(bytes_per_second);
+            }
 
             deadline = slot.step(now, &mut completions, &mut ops);
             if let Some(slot) = guard.take_if(|slot| slot.shard.is_finished()) {

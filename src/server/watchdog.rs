@@ -198,6 +198,7 @@ pub(super) fn start<R>(
 
         let lock = if dir.failure.is_none() { locks.next().map(Arc::downgrade) } else { None };
         let interval_ms = timeout.map_or(MEASURE_MS, StallTimeout::probe_ms);
+        let pool = Arc::clone(&shards.file_pools()[index]);
         let mut was_failing = false;
         repeat("millrace-disk", interval_ms, observations, move |observations| {
             if let Some(lock) = lock.as_ref().and_then(Weak::upgrade) {
@@ -208,7 +209,7 @@ pub(super) fn start<R>(
 
                 if timeout.is_some() && !is_unmounted {
                     // A disk that returns an error is not stalled. The logs handle their own errors.
-                    let result = lock.probe_disk();
+                    let result = pool.probe(|| lock.probe_disk());
                     if !was_failing && let Err(error) = &result {
                         warn!(target: target::STORAGE, "{}: cannot sync a test write: {error}", dir.path.display());
                     }

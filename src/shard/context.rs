@@ -132,7 +132,7 @@ pub(crate) struct Context {
     pub work_ns: usize,
     /// The number of requests that wait for their next slice. See `api/slices.rs`.
     pub sliced_requests: usize,
-    backpressure_log: backpressure::BackpressureLog,
+    backpressure: backpressure::Backpressure,
     pub pool: BufferPool,
     pub random: Random,
     pub counters: Arc<Counters>,
@@ -183,7 +183,7 @@ impl Context {
             ops: Vec::new(),
             work_ns: 0,
             sliced_requests: 0,
-            backpressure_log: backpressure::BackpressureLog::default(),
+            backpressure: backpressure::Backpressure::default(),
             pool: BufferPool::new(setup.shared.memory.shard.free_per_class),
             random: Random::new(shard_seed),
             counters: Arc::default(),

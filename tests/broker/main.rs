@@ -51,6 +51,7 @@ mod restart;
 mod settings;
 mod shard_addresses;
 mod share_fetch;
+mod slow_disk;
 mod start;
 mod stop;
 mod strays;

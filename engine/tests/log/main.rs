@@ -20,6 +20,7 @@ mod lifecycle;
 mod lost;
 mod model;
 mod observations;
+mod periodic_sync;
 mod producers;
 mod recovery;
 mod recreated_topic;

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::sys::{self, FsKind};
 
-/// How appends are performed when io_uring is in use.
+/// How appends are performed when io_uring is in use and the disk has room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendMethod {
     /// All appends use io_uring, which completes them within the call that submits them.

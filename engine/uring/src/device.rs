@@ -46,7 +46,7 @@ const UNMEASURED_BACKLOG_BYTES: u64 = 64 << 20;
 /// An operation that takes longer shows that the disk has a long queue.
 const CONGESTED_LATENCY_NS: u64 = 250_000_000;
 /// How long one sign of congestion counts. This outlasts the interval of the watchdog's probes.
-const CONGESTED_MS: u64 = 2_000;
+const CONGESTED_MS: u64 = 3_000;
 /// After a direct write has blocked a shard, there is none for this multiple of the lost time.
 const BLOCKED_PAUSE_FACTOR: u64 = 200;
 const BLOCKED_PAUSE_NS_MAX: u64 = 30_000_000_000;

@@ -126,7 +126,7 @@ impl Network {
         let was_paused = client.connection.is_paused();
 
         // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
-        let limit = cx.setup.shared.memory.shard.in_flight;
+        let (limit, resource) = in_flight_limit(cx);
         let must_drain = self.request_bytes > limit
             && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
             && !client.is_node;
@@ -135,7 +135,7 @@ impl Network {
 
         if must_drain && !was_paused {
             cx.counters.connections_paused.add(1);
-            cx.report_backpressure(Resource::InFlightRequests);
+            cx.report_backpressure(resource);
         }
 
         // A reservation that has waited is used in any case, or it would be held in vain.
@@ -192,6 +192,19 @@ impl Network {
         });
         true
     }
+}
+
+/// Returns the shard's limit of request bytes without a response, and the resource that sets it.
+#[inline]
+fn in_flight_limit(cx: &Context) -> (usize, Resource) {
+    let memory_bytes = cx.setup.shared.memory.shard.in_flight;
+    let Some(rate) = cx.saturated_disk_rate() else {
+        return (memory_bytes, Resource::InFlightRequests);
+    };
+
+    // One second of requests keeps the disk busy. More would only bring them closer to their timeouts.
+    let disk_bytes = usize::try_from(rate / u64::from(cx.setup.shards)).unwrap_or(usize::MAX);
+    (memory_bytes.min(disk_bytes), Resource::Disk)
 }
 
 /// Notifies the connections, on any shard, that were granted the memory which this turn released.

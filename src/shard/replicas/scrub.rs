@@ -41,6 +41,8 @@ use crate::shard::replicas::reports::Reports;
 const RETRY_MS: u64 = 60_000;
 /// How long a replica may take to connect and respond, ms.
 const FETCH_TIMEOUT_MS: u64 = 15_000;
+/// The scrub takes at most this share of a disk for which producers are waiting.
+const SATURATED_PERCENT: u64 = 2;
 const FILE_MISSING: &str = "the file is missing";
 const IO_ERROR: &str = "an I/O error";
 
@@ -486,7 +488,9 @@ impl ScrubberMut<'_> {
     /// Waits as long as the rate demands for `bytes`. Shards share the rate for their passes.
     fn throttle(&mut self, cx: &Context, job: Job, bytes: u32) {
         let shares = if job.is_of_pass { cx.setup.shards } else { 1 };
-        let rate = cx.settings.scrub_bytes_per_second;
+        let spare_rate =
+            cx.saturated_disk_rate().map_or(u64::MAX, |rate| rate / 100 * SATURATED_PERCENT);
+        let rate = cx.settings.scrub_bytes_per_second.min(spare_rate);
         let ms = (u64::from(bytes) * u64::from(shares) * 1000).checked_div(rate).unwrap_or(0);
         let ms = if self.is_repair(&job) { 0 } else { ms };
         self.state.job = Some(job);

@@ -16,7 +16,7 @@ use crate::files::{self, FileHandle, slices};
 use crate::{clock, sys};
 
 /// The threads have as much in flight as the disk writes in this time.
-const WINDOW_MS: u64 = 100;
+const WINDOW_MS: u64 = 160;
 const BATCH_BYTES_MIN: u64 = 256 << 10;
 const BATCH_BYTES_MAX: u64 = 8 << 20;
 /// A batch keeps its files open, so their number is limited too.
@@ -46,7 +46,7 @@ impl State {
 
     /// Returns the size of a batch. The window has at least two, so the disk is never idle.
     fn batch_bytes(&self) -> u64 {
-        (self.window_bytes() / 2).min(BATCH_BYTES_MAX)
+        (self.window_bytes() / 4).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
     }
 }
 
@@ -138,8 +138,9 @@ impl Device {
         let total_bytes: u64 = files.iter().map(|(_, dirty)| dirty.bytes).sum();
         files.retain(|(_, dirty)| dirty.bytes >= total_bytes / count);
         files.sort_unstable_by_key(|(_, dirty)| Reverse(dirty.bytes));
-        let requests =
-            files.into_iter().map(|(file, dirty)| WritebackRequest { file, end: dirty.end });
+        let requests = files
+            .into_iter()
+            .map(|(file, dirty)| WritebackRequest { file, end: planned_end(dirty) });
 
         let mut state = self.lock();
         state.planned.extend(requests);
@@ -159,8 +160,8 @@ impl Device {
             let Some(request) = queue.pop_front() else { break };
             let Some(file) = request.file.upgrade() else { continue };
 
-            // A planned file also loses what it has gained since, which makes the request larger.
-            let end = if is_planned { u64::MAX } else { request.end };
+            // A planned file may have grown since, which allows a larger request.
+            let end = if is_planned { planned_end(*file.dirty()) } else { request.end };
             let piece = take_piece(&file, end, missing_bytes);
             if piece.bytes > 0 && piece.end < request.end {
                 queue.push_front(request);
@@ -185,6 +186,14 @@ impl Device {
     }
 }
 
+/// Returns where the writeback of a growing file stops. The disk would get its last page twice, and
+/// on some disks an append waits while that page is being written.
+const fn planned_end(dirty: DirtyRange) -> u64 {
+    const TAIL_BYTES: u64 = 64 << 10;
+    let aligned = dirty.end / TAIL_BYTES * TAIL_BYTES;
+    if aligned >= dirty.start + TAIL_BYTES { aligned } else { dirty.end }
+}
+
 /// Takes about `bytes` of a file's oldest dirty data before `end`.
 fn take_piece(file: &FileHandle, end: u64, bytes: u64) -> DirtyRange {
     let mut dirty = file.dirty();
@@ -195,7 +204,9 @@ fn take_piece(file: &FileHandle, end: u64, bytes: u64) -> DirtyRange {
 /// Starts the writeback of a piece. The file's next fsync reports any error.
 fn start(fd: BorrowedFd<'_>, piece: DirtyRange) {
     for (position, length) in slices(piece.start, piece.end, CALL_BYTES) {
-        files::yield_unless_saturated();
+        if position > piece.start {
+            files::yield_unless_saturated();
+        }
         drop(sys::start_writeback(fd, position, length));
     }
 }

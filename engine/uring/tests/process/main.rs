@@ -3,8 +3,12 @@
 //! The standard harness cannot run them, so each runs on the main thread of a child process. This program
 //! understands the arguments with which cargo and nextest list and select tests.
 
+mod hosts;
 mod panics;
 mod refused;
+#[path = "../contract/rig.rs"]
+#[allow(dead_code, clippy::wildcard_enum_match_arm, reason = "the contract tests share this file")]
+mod rig;
 mod signals;
 #[path = "../support/mod.rs"]
 mod support;
@@ -19,6 +23,11 @@ macro_rules! by_name {
 }
 
 const TESTS: &[(&str, fn())] = by_name![
+    hosts::only_evicted_ranges_are_loaded_by_a_helper,
+    hosts::eviction_is_noticed_without_cachestat_under_seccomp,
+    hosts::files_are_served_without_any_cache_check_under_seccomp,
+    hosts::early_zero_from_preadv2_is_not_the_end_under_seccomp,
+    hosts::file_operations_succeed_at_the_thread_limit_on_io_uring,
     panics::a_panic_fails_only_its_own_computation,
     panics::too_many_panics_abort_the_process,
     refused::epoll_serves_when_io_uring_is_forbidden,

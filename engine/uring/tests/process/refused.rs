@@ -16,14 +16,14 @@ fn instruction(code: u32, jump_true: u8, jump_false: u8, k: u32) -> libc::sock_f
     }
 }
 
-/// Makes `io_uring_setup` fail with `errno` in this process.
-fn forbid_rings(errno: i32) {
-    let setup = u32::try_from(libc::SYS_io_uring_setup).expect("small");
+/// Makes a system call fail with `errno` in this process, or return 0 if that is 0.
+pub(crate) fn replace_call(call: libc::c_long, errno: i32) {
+    let call = u32::try_from(call).expect("small");
     let fail = libc::SECCOMP_RET_ERRNO | u32::try_from(errno).expect("positive");
     let mut filter = [
         // The system call number is the first field of the filter's input.
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
-        instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, setup),
+        instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, call),
         instruction(libc::BPF_RET | libc::BPF_K, 0, 0, fail),
         instruction(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
@@ -39,12 +39,12 @@ fn forbid_rings(errno: i32) {
 }
 
 pub(crate) fn epoll_serves_when_io_uring_is_missing() {
-    forbid_rings(libc::ENOSYS);
+    replace_call(libc::SYS_io_uring_setup, libc::ENOSYS);
     serves("ENOSYS");
 }
 
 pub(crate) fn epoll_serves_when_io_uring_is_forbidden() {
-    forbid_rings(libc::EPERM);
+    replace_call(libc::SYS_io_uring_setup, libc::EPERM);
     serves("EPERM");
 }
 

@@ -154,7 +154,12 @@ impl Recovery {
         result: Result<(FileRef, u64), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        let (file, _) = result.map_err(Failure::Io)?;
+        let (file, length) = result.map_err(Failure::Io)?;
+        if length < scan.scanner.end() {
+            // The file has changed since the listing, so the evidence is collected again.
+            return Ok(Stage::Draining);
+        }
+
         scan.file = Some(file);
         self.continue_scan(log, scan, ops)
     }

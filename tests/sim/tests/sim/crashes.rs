@@ -76,6 +76,19 @@ fn a_broker_that_is_killed_during_every_recovery_serves_and_loses_nothing() {
     }
 }
 
+/// The reads include those of the write-ahead log, its replay and the metadata log.
+#[test]
+fn short_reads_after_a_power_loss_lose_nothing() {
+    let mut machine = loaded(0);
+    machine.world.set_faults(Faults::none());
+    machine.world.shorten_reads(1000);
+    machine.lose_power();
+
+    for index in 0..LOGS {
+        assert_eq!(high_watermark(&mut machine, "t", index), Ok(3), "{index}");
+    }
+}
+
 #[test]
 fn a_diverged_log_waits_until_the_files_that_describe_its_lost_records_are_gone() {
     let mut machine = loaded(0);

@@ -77,4 +77,6 @@ pub enum OpenMode {
     ReadWrite,
     /// Opens a file for reading and writing, and creates it if needed. It is never truncated.
     Create,
+    /// Creates a nameless file in memory. The path only selects the threads that serve it.
+    Memory,
 }

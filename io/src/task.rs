@@ -55,6 +55,8 @@ pub enum Request {
     Store(StoreRequest),
     /// Opens a file, and creates it if it is missing.
     Create(PathBuf),
+    /// Creates a file with [`OpenMode::Memory`].
+    CreateInMemory(PathBuf),
     /// Opens a file for reading.
     Open(PathBuf),
     /// Removes a file or directory.
@@ -251,6 +253,7 @@ impl Shared {
             ops.push(match request {
                 Request::Store(request) => Op::Store { token, request: Box::new(request) },
                 Request::Create(path) => Op::Open { token, path, mode: OpenMode::Create },
+                Request::CreateInMemory(path) => Op::Open { token, path, mode: OpenMode::Memory },
                 Request::Open(path) => Op::Open { token, path, mode: OpenMode::Read },
                 Request::Remove(path) => Op::Remove { token, path },
                 Request::Rename { from, to } => Op::Rename { token, from, to },

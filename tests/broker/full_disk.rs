@@ -1,23 +1,24 @@
 //! On a full disk, produce fails with KAFKA_STORAGE_ERROR and acknowledged records stay readable. Produce resumes
 //! without a restart once an operator frees space.
-//!
-//! The disk is a small filesystem, and mounting it needs root. Without root the tests are skipped, or fail if the
-//! variable `CI` is set.
 
-use std::path::Path;
-use std::process::Command;
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use millrace_engine::{BatchIter, ProducerStamp, RecordIter};
 use millrace_net::ErrorCode;
+use millrace_uring::sys;
 
 use crate::support::{
-    Broker, Connection, MILLRACE, backends, batch, replicas, wait_until, with_settings,
+    Broker, Connection, Filesystem, MILLRACE, Resource, Volume, backends, batch, replicas,
+    reserve_address, wait_until, with_settings,
 };
 
-/// Size of the filesystem, MiB.
-const DISK_MIB: u32 = 64;
+/// The free space of a new volume, MiB.
+const FREE_MIB: u64 = 32;
 /// Bytes of a record's value. Its first eight are the record's number.
 const VALUE_BYTES: usize = 1000;
 /// Records of a batch.
@@ -36,60 +37,26 @@ enum Remedy {
     DeleteTopics,
 }
 
-/// The type of the small filesystem.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Filesystem {
-    Tmpfs,
-    /// In a file, through a loop device.
-    Ext4,
+/// Creates a volume with about [`FREE_MIB`] of space. Returns `None` if the test must be skipped.
+fn small_volume(filesystem: Filesystem) -> Option<Volume> {
+    let volume = Volume::create(filesystem, if filesystem == Filesystem::Xfs { 320 } else { 64 })?;
+    occupy(&volume, "ballast", FREE_MIB << 20);
+    Some(volume)
 }
 
-/// A temporary filesystem, unmounted when dropped.
-pub(crate) struct Disk {
-    dir: tempfile::TempDir,
-    /// Holds the image of an ext4.
-    _image: tempfile::TempDir,
+fn free_bytes(volume: &Volume) -> u64 {
+    sys::fs_info_at(volume.path()).unwrap().bytes_free
 }
 
-impl Disk {
-    /// `None` where mounting is not possible.
-    pub(crate) fn mount(filesystem: Filesystem) -> Option<Self> {
-        let dir = tempfile::tempdir().ok()?;
-        let image = tempfile::tempdir().ok()?;
-        let size = format!("size={DISK_MIB}m");
-        let succeeds = |program: &str, arguments: &[&str]| {
-            Command::new(program)
-                .args(arguments)
-                .output()
-                .is_ok_and(|output| output.status.success())
-        };
+/// Creates a file that leaves this much space, as another program would.
+fn occupy(volume: &Volume, name: &str, remaining_bytes: u64) {
+    let mut file = std::fs::File::create(volume.path().join(name)).unwrap();
+    let bytes = free_bytes(volume).saturating_sub(remaining_bytes.max(2 << 20)).max(1);
+    sys::allocate(file.as_fd(), 0, bytes).unwrap();
 
-        let path = dir.path().to_str()?;
-        let is_mounted = match filesystem {
-            Filesystem::Tmpfs => succeeds("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", path]),
-            Filesystem::Ext4 => {
-                let file = image.path().join("image");
-                let file = file.to_str()?;
-                succeeds("truncate", &["-s", &format!("{DISK_MIB}M"), file])
-                    && succeeds("mkfs.ext4", &["-q", "-F", "-m", "0", file])
-                    && succeeds("mount", &["-o", "loop", file, path])
-            }
-        };
-        if !is_mounted {
-            return None;
-        }
-        Some(Self { dir, _image: image })
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        self.dir.path()
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // The unmount is lazy because a dying broker may still hold files open.
-        let _ = Command::new("umount").arg("-l").arg(self.dir.path()).status();
+    if remaining_bytes == 0 {
+        file.seek(SeekFrom::Start(bytes)).unwrap();
+        while file.write_all(&[0; 4096]).is_ok() {}
     }
 }
 
@@ -188,20 +155,10 @@ fn wait_for_room(connection: &mut Connection, partition: &mut Partition) -> Dura
     started.elapsed()
 }
 
-fn mount_or_skip(filesystem: Filesystem) -> Option<Disk> {
-    let disk = Disk::mount(filesystem);
-    if disk.is_none() {
-        let reason = format!("cannot mount a {filesystem:?} of {DISK_MIB} MiB (this needs root)");
-        assert!(std::env::var_os("CI").is_none(), "{reason}");
-        println!("skipped: {reason}");
-    }
-    disk
-}
-
 /// Checks that a full disk rejects writes but loses no acknowledged record, and that writes resume
 /// after `remedy` has freed space.
 fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, contract: &str) {
-    let Some(disk) = mount_or_skip(filesystem) else { return };
+    let Some(disk) = small_volume(filesystem) else { return };
     let common = ["--io-backend", backend, "--set", "millrace.wal.bytes=1048576"];
     let arguments = with_settings(
         &common,
@@ -216,14 +173,9 @@ fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, 
     let mut broker = Broker::start(disk.path(), &without_retention);
     let mut connection = broker.connect();
 
-    let retention = if remedy == Remedy::Retention { "33554432" } else { "-1" };
-    let configs = [
-        ("segment.bytes", "4194304"),
-        ("millrace.durability", contract),
-        ("retention.ms", "-1"),
-        ("retention.bytes", retention),
-        ("file.delete.delay.ms", "1000"),
-    ];
+    let retention = if remedy == Remedy::Retention { "8388608" } else { "-1" };
+    let configs =
+        [("millrace.durability", contract), ("retention.ms", "-1"), ("retention.bytes", retention)];
     connection.create_topic("big", 1, &configs);
     connection.create_topic("small", 1, &configs);
 
@@ -290,7 +242,7 @@ fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, 
 
 fn check_remedy(remedy: Remedy) {
     for backend in backends() {
-        for filesystem in [Filesystem::Tmpfs, Filesystem::Ext4] {
+        for filesystem in Filesystem::ALL {
             fill_disk_and_recover(filesystem, remedy, backend, "page-cache");
         }
     }
@@ -320,15 +272,14 @@ fn a_full_disk_rejects_produce_to_synced_topics_on_each_driver() {
 
 #[test]
 fn the_controller_of_two_nodes_stops_leading_on_a_full_disk_and_rejoins_with_room() {
-    let Some(disk) = mount_or_skip(Filesystem::Tmpfs) else { return };
+    let Some(disk) = small_volume(Filesystem::Ext4) else { return };
     let other = tempfile::tempdir().unwrap();
     let first = Broker::start(disk.path(), &[]);
     let second = Broker::start(other.path(), &["--join", &first.address.to_string()]);
     replicas::create(first.address, &[1, 2]);
     replicas::produce(first.address, &numbered_batch(0));
 
-    let filler = disk.path().join("filler");
-    std::fs::write(&filler, vec![0; (DISK_MIB as usize) << 20]).expect_err("it fills the disk");
+    occupy(&disk, "filler", 0);
     // Broker 2 becomes the leader, and is the only replica in sync.
     replicas::await_state(second.address, 2, 1);
     for round in 1..20 {
@@ -336,29 +287,22 @@ fn the_controller_of_two_nodes_stops_leading_on_a_full_disk_and_rejoins_with_roo
         assert_eq!(replicas::state(second.address), Some((2, 1)));
     }
 
-    std::fs::remove_file(filler).unwrap();
+    std::fs::remove_file(disk.path().join("filler")).unwrap();
     replicas::await_state(second.address, 2, 2);
 }
 
 #[test]
 fn doctor_names_the_topic_that_filled_the_disk_and_trim_frees_it() {
-    let Some(disk) = mount_or_skip(Filesystem::Tmpfs) else { return };
+    let Some(disk) = small_volume(Filesystem::Ext4) else { return };
     let broker = Broker::start(disk.path(), &["--set", "millrace.wal.bytes=1048576"]);
     let mut connection = broker.connect();
-    connection.create_topic(
-        "big",
-        1,
-        &[("segment.bytes", "4194304"), ("file.delete.delay.ms", "0")],
-    );
+    connection.create_topic("big", 1, &[]);
     assert_eq!(
         Partition { topic: "big", acknowledged: 0 }.fill(&mut connection, 10_000 * RECORDS),
         STORAGE_ERROR
     );
 
-    let run = |line: &str| {
-        let mut command = Command::new(MILLRACE);
-        command.args(line.split(' ')).arg(format!("-b{}", broker.address)).output().unwrap()
-    };
+    let run = |line| cli(&broker, line);
     wait_until("the disk is reported", || {
         let report = String::from_utf8(run("doctor").stdout).unwrap();
         report.contains("[disk-full]") && report.contains("largest topic is big")
@@ -368,4 +312,169 @@ fn doctor_names_the_topic_that_filled_the_disk_and_trim_frees_it() {
         let output = run(line);
         assert!(output.status.success(), "{output:?}");
     }
+}
+
+fn cli(broker: &Broker, line: &str) -> Output {
+    Command::new(MILLRACE)
+        .args(line.split(' '))
+        .arg(format!("-b{}", broker.address))
+        .output()
+        .unwrap()
+}
+
+fn await_success(broker: &Broker, line: &str) {
+    wait_until(line, || cli(broker, line).status.success());
+}
+
+/// Three voters, each on a volume of its own. Node 1 leads [`replicas::TOPIC`].
+struct Cluster {
+    nodes: Vec<Broker>,
+    volumes: [Volume; 3],
+}
+
+impl Cluster {
+    fn start(assignment: &[i32]) -> Option<Self> {
+        let volumes = [
+            small_volume(Filesystem::Ext4)?,
+            small_volume(Filesystem::Xfs)?,
+            small_volume(Filesystem::Ext4)?,
+        ];
+        let mut cluster = Self { nodes: Vec::new(), volumes };
+        for index in 0..3 {
+            let node = cluster.start_node(index, reserve_address());
+            cluster.nodes.push(node);
+        }
+
+        let is_complete = |line: &String| {
+            line.split_once("quorum voters:").is_some_and(|(_, ids)| ids.matches(',').count() >= 2)
+        };
+        wait_until("all nodes vote", || cluster.nodes[0].log_lines().iter().any(is_complete));
+        replicas::create(cluster.nodes[0].address, assignment);
+        Some(cluster)
+    }
+
+    fn start_node(&self, index: usize, address: SocketAddr) -> Broker {
+        let id = format!("node.id={}", index + 1);
+        let join = self.nodes.first().map(|node| format!("--join={}", node.address));
+        let settings =
+            [&id, "offsets.topic.num.partitions=3", "millrace.group.metrics.interval.ms=100"];
+        let mut arguments = with_settings(&["--shards", "2"], &settings);
+        arguments.extend(join.as_deref());
+        Broker::start_at(address, self.volumes[index].path(), &arguments)
+    }
+
+    /// Kills all nodes and starts them again, which needs an election.
+    fn restart(&mut self) {
+        let addresses: Vec<_> = self.nodes.drain(..).map(|node| node.address).collect();
+        let cluster = &*self;
+        self.nodes = std::thread::scope(|scope| {
+            let start = |(index, address)| scope.spawn(move || cluster.start_node(index, address));
+            let threads: Vec<_> = addresses.into_iter().enumerate().map(start).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+    }
+}
+
+#[test]
+fn a_cluster_whose_disks_fill_together_serves_groups_and_trims() {
+    let Some(cluster) = Cluster::start(&[1, 2, 3]) else { return };
+    let first = &cluster.nodes[0];
+    await_success(first, "topic alter placed --set min.insync.replicas=2");
+    replicas::produce(first.address, &numbered_batch(0));
+
+    for (node, volume) in cluster.nodes.iter().zip(&cluster.volumes) {
+        occupy(volume, "filler", 7 << 19);
+        node.wait_for_log("the disk is full, so producers are refused");
+    }
+    for node in &cluster.nodes {
+        assert_ne!(
+            node.connect().produce(replicas::TOPIC, 0, numbered_batch(0)).unwrap().error_code,
+            0
+        );
+    }
+
+    await_success(first, "consume placed --group readers");
+    assert_eq!(
+        cli(first, "consume placed --group readers").stdout,
+        b"",
+        "the offset was committed"
+    );
+    assert!(replicas::state(first.address).is_some_and(|(_, in_sync)| in_sync >= 2));
+    await_success(first, "topic trim placed --before end --execute");
+}
+
+#[test]
+fn voters_without_a_free_block_restart_elect_a_leader_and_delete_a_topic() {
+    let Some(mut cluster) = Cluster::start(&[1, 2, 3]) else { return };
+    for round in 0..200 {
+        replicas::produce(cluster.nodes[0].address, &numbered_batch(round * RECORDS));
+    }
+    for volume in &cluster.volumes {
+        occupy(volume, "filler", 0);
+    }
+
+    cluster.restart();
+    await_success(&cluster.nodes[0], "topic delete placed");
+    wait_until("all disks have space", || {
+        cluster.volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
+    });
+    assert!(cluster.nodes.iter_mut().all(Broker::is_up));
+}
+
+#[test]
+fn retention_by_disk_runs_on_each_replica_and_names_the_groups_that_missed_records() {
+    // Node 3 coordinates one of the groups, and has no replica. The follower's disk is the fuller one.
+    let Some(cluster) = Cluster::start(&[1, 2]) else { return };
+    let first = &cluster.nodes[0];
+    replicas::produce(first.address, &numbered_batch(0));
+    let groups = ["a", "b", "c"];
+    for group in groups {
+        await_success(first, &format!("consume placed --group {group}"));
+    }
+
+    first
+        .connect()
+        .set_configs(Resource::AllBrokers, &[("millrace.retention.disk.percent", Some("95"))]);
+    for round in 1..800 {
+        replicas::produce(first.address, &numbered_batch(round * RECORDS));
+    }
+
+    for node in &cluster.nodes[..2] {
+        node.wait_for_log("deleted records because the disk has reached");
+        assert!(node.metric("millrace_retention_disk_deleted_bytes_total") > 0);
+    }
+    for group in groups {
+        let line = format!("records were deleted before group {group} had read them");
+        wait_until(&line, || cluster.nodes.iter().any(|node| node.has_logged(&line)));
+    }
+}
+
+#[test]
+fn retention_by_disk_drops_tiered_copies_first_and_they_are_read_without_a_free_block() {
+    let Some(disk) = small_volume(Filesystem::Ext4) else { return };
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("millrace.tier.url=file://{}", store.path().display());
+    let broker = Broker::start(disk.path(), &with_settings(&[], &[&url]));
+    let mut connection = broker.connect();
+    connection.create_topic(
+        "tiered",
+        1,
+        &[("remote.storage.enable", "true"), ("retention.ms", "-1")],
+    );
+    connection.create_topic("plain", 1, &[("retention.ms", "-1")]);
+
+    let mut partitions = ["plain", "tiered"].map(|topic| Partition { topic, acknowledged: 0 });
+    for partition in &mut partitions {
+        assert_eq!(partition.fill(&mut connection, 230 * RECORDS), 0);
+    }
+    connection
+        .set_configs(Resource::AllBrokers, &[("millrace.retention.disk.percent", Some("80"))]);
+    broker.wait_for_log("dropped local copies of tiered records");
+    connection.set_configs(Resource::AllBrokers, &[("millrace.retention.disk.percent", None)]);
+    assert_eq!(broker.metric("millrace_retention_disk_deletions_total"), 0);
+
+    occupy(&disk, "filler", 0);
+    wait_until("the first records are downloaded", || {
+        connection.fetch("tiered", 0, 0).unwrap().records.is_some_and(|records| !records.is_empty())
+    });
 }

@@ -2,14 +2,15 @@
 //!
 //! Each chunk is a file that is unlinked before it is written, so nothing outlives the process. A
 //! download belongs to the cache and not to a fetch: a store that is slower than the fetch's wait
-//! still gives progress, and one request serves all readers.
+//! still gives progress, and one request serves all readers. While the disk is short of space, a few
+//! chunks are kept in memory instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_engine::{BatchIter, Offset, ReadPlan, ReadRequest};
+use millrace_engine::{BatchIter, DiskUsage, Offset, ReadPlan, ReadRequest};
 use millrace_io::{FileRef, Mono};
 use millrace_wire::PartitionId;
 
@@ -21,6 +22,10 @@ use crate::{Event, Result, read};
 
 /// The most downloads in flight. Each holds a chunk in memory.
 const DOWNLOADS_MAX: usize = 16;
+/// Chunks are kept in memory if less than this many bytes are free above the disk's headroom.
+const DISK_BYTES_MIN: u64 = 128 << 20;
+/// The size of the cache in that case, in chunks.
+const MEMORY_CHUNKS: u64 = 2;
 /// The most items. Each chunk holds a file descriptor.
 const ITEMS_MAX: usize = 512;
 /// The number of chunks that are downloaded ahead of a sequential reader.
@@ -78,6 +83,7 @@ struct Item {
     is_ahead: bool,
     /// Whether a reader has reached the item's end.
     is_finished: bool,
+    is_on_disk: bool,
 }
 
 impl Item {
@@ -106,6 +112,7 @@ pub(crate) enum Miss {
 struct Origin<'a> {
     prefix: Prefix,
     directory: &'a Path,
+    is_in_memory: bool,
     is_ahead: bool,
 }
 
@@ -149,9 +156,12 @@ impl Cache {
         env: &mut Env,
         manifest: &Manifest,
         directory: &Path,
+        disk: DiskUsage,
         request: ReadRequest,
     ) -> std::result::Result<ReadPlan, Miss> {
-        let origin = Origin { prefix: manifest.prefix, directory, is_ahead: false };
+        let is_in_memory = disk.is_scarce()
+            || disk.total_bytes > 0 && disk.free_bytes < disk.headroom_bytes() + DISK_BYTES_MIN;
+        let origin = Origin { prefix: manifest.prefix, directory, is_in_memory, is_ahead: false };
         let entries = manifest.entries_from(request.offset);
         for entry in entries.take_while(|entry| entry.id.base < request.limit) {
             if entry.bytes == 0 {
@@ -248,13 +258,13 @@ impl Cache {
         entry: Entry,
         chunk: Option<Chunk>,
     ) -> std::result::Result<(), Miss> {
-        let Origin { prefix, directory, is_ahead } = origin;
+        let Origin { prefix, directory, is_in_memory, is_ahead } = origin;
         let bytes = chunk.map_or(0, |chunk| chunk.length.into());
 
         // Reading ahead leaves some slots to the readers that are waiting.
         let slots = if is_ahead { DOWNLOADS_MAX * 3 / 4 } else { DOWNLOADS_MAX };
         let slot = match self.downloads[..slots].iter().position(Option::is_none) {
-            Some(slot) if self.make_room(env, bytes, is_ahead) => slot,
+            Some(slot) if self.make_room(env, bytes, origin) => slot,
             _ => {
                 if !is_ahead {
                     self.starved.insert(prefix.partition);
@@ -273,6 +283,7 @@ impl Cache {
             used_at: env.now.mono,
             is_ahead,
             is_finished: false,
+            is_on_disk: chunk.is_some() && !is_in_memory,
         };
         self.downloads[slot] = Some(key);
         self.items.insert(key, item);
@@ -290,7 +301,7 @@ impl Cache {
             quota.take(&io, chunk.length).await;
             let _memory = reserve(&io, &memory, chunk.length as usize).await;
             let batches = read::chunk(&io, prefix, entry, chunk).await?;
-            store(&io, path, chunk, batches).await
+            store(&io, path, is_in_memory, chunk, batches).await
         };
         env.spawn(task, move |result| Output::Cached(key, result));
         Ok(())
@@ -298,9 +309,15 @@ impl Cache {
 
     /// Evicts items until `bytes` fit. Returns false if that would take items from other readers,
     /// who would then do the same. One chunk always fits.
-    fn make_room(&mut self, env: &Env, bytes: u64, is_ahead: bool) -> bool {
+    fn make_room(&mut self, env: &Env, bytes: u64, origin: Origin<'_>) -> bool {
+        let Origin { is_ahead, is_in_memory, .. } = origin;
+        let mut capacity = env.settings.cache_bytes;
+        if is_in_memory {
+            capacity = capacity.min(MEMORY_CHUNKS * u64::from(env.settings.chunk_bytes));
+        }
+
         // Reading ahead may fill only half of the cache.
-        let limit = env.settings.cache_bytes / if is_ahead { 2 } else { 1 };
+        let limit = capacity / if is_ahead { 2 } else { 1 };
         loop {
             let has_too_many = self.items.len() >= ITEMS_MAX;
             let is_only_chunk = !is_ahead && !self.items.keys().any(|key| key.is_chunk());
@@ -353,14 +370,15 @@ impl Cache {
         matches!(item.content, Content::Failed).then_some((item.partition, item.offset))
     }
 
-    /// Drops idle items, or all that it can if a log needs the disk space. Dropping a chunk soon
+    /// Drops idle items, or all on the disk if a log needs the disk space. Dropping a chunk soon
     /// after its reader has passed frees its pages, usually before they are written to the disk.
     pub(crate) fn expire(&mut self, env: &mut Env, is_disk_full: bool) {
         self.items.retain(|key, item| {
             let is_consumed = item.is_finished && key.is_chunk();
             let has_failed = matches!(item.content, Content::Failed);
             let idle_ms = if is_consumed || has_failed { RECENT_MS } else { IDLE_MS };
-            let is_expired = is_disk_full || item.used_at.plus_ms(idle_ms) <= env.now.mono;
+            let is_expired =
+                is_disk_full && item.is_on_disk || item.used_at.plus_ms(idle_ms) <= env.now.mono;
             !(is_expired && item.is_evictable())
         });
         self.wake_starved(env);
@@ -435,11 +453,24 @@ impl Item {
 }
 
 /// Writes a verified chunk to a file without a name.
-async fn store(io: &Io, path: PathBuf, chunk: Chunk, bytes: Bytes) -> Result<Content> {
-    let Value::File(file, _) = io.file(&path, Request::Create(path.clone())).await? else {
-        unreachable!("opening returns a file")
+async fn store(
+    io: &Io,
+    path: PathBuf,
+    is_in_memory: bool,
+    chunk: Chunk,
+    bytes: Bytes,
+) -> Result<Content> {
+    // A seccomp profile may forbid files in memory.
+    let opened = if is_in_memory
+        && let Ok(opened) = io.file(&path, Request::CreateInMemory(path.clone())).await
+    {
+        opened
+    } else {
+        let opened = io.file(&path, Request::Create(path.clone())).await?;
+        io.file(&path, Request::Remove(path.clone())).await?;
+        opened
     };
-    io.file(&path, Request::Remove(path.clone())).await?;
+    let Value::File(file, _) = opened else { unreachable!("opening returns a file") };
     io.file(&path, Request::WriteBulk(file.clone(), bytes.clone())).await?;
 
     let batches =

@@ -290,7 +290,13 @@ impl Tier {
         if let Some((manifest, directory)) = manifest.zip(log.spec().dir.parent()) {
             let limit = request.limit.min(end).min(local_start);
             let remote_request = ReadRequest { limit, ..request };
-            match self.cache.read(&mut self.env, manifest, directory, remote_request) {
+            match self.cache.read(
+                &mut self.env,
+                manifest,
+                directory,
+                log.disk_usage(),
+                remote_request,
+            ) {
                 Ok(plan) => return ReadOutcome::Ready(plan),
                 Err(Miss::Failed) => return RETRY,
                 // The tier has only a gap up to the local start, so the local log is read.

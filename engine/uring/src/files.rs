@@ -282,7 +282,13 @@ pub(crate) fn open(path: &Path, mode: OpenMode, pool: Arc<FilePool>) -> io::Resu
     let mut options =
         if mode == OpenMode::Create { create_options(path) } else { OpenOptions::new() };
     options.read(true).write(mode != OpenMode::Read);
-    let file = without_spare(|| options.open(path))?;
+    let file = without_spare(|| {
+        if mode == OpenMode::Memory {
+            sys::memory_file().map(File::from)
+        } else {
+            options.open(path)
+        }
+    })?;
     // A read would otherwise update the access time, for which it can wait for the journal. Only
     // the file's owner may turn that off.
     let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);

@@ -369,6 +369,11 @@ pub fn fs_info_at(path: &Path) -> io::Result<FsInfo> {
     fs_info(std::os::fd::AsFd::as_fd(&file))
 }
 
+/// Creates an empty file in memory.
+pub(crate) fn memory_file() -> io::Result<OwnedFd> {
+    Ok(rustix::fs::memfd_create("millrace", rustix::fs::MemfdFlags::CLOEXEC)?)
+}
+
 /// Creates a non-blocking eventfd.
 pub fn event() -> io::Result<OwnedFd> {
     Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)

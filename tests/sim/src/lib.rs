@@ -9,6 +9,7 @@
 pub mod admin;
 pub mod cluster;
 pub mod consumer;
+mod disk_meter;
 pub mod group_log;
 pub mod groups;
 pub mod held;

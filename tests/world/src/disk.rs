@@ -133,8 +133,11 @@ impl Disk {
         incarnation: u64,
     ) -> Result<(FileRef, u64), IoError> {
         let ino = match (self.tree.resolve(path), mode) {
+            // Files in memory are not simulated, so their users fall back to the disk.
+            (_, OpenMode::Memory) | (None, OpenMode::Read | OpenMode::ReadWrite) => {
+                return Err(NOT_FOUND);
+            }
             (Some(ino), _) => ino,
-            (None, OpenMode::Read | OpenMode::ReadWrite) => return Err(NOT_FOUND),
             (None, OpenMode::Create) => self.tree.create(path, Node::empty_file(), self.wall)?,
         };
         let length = self.tree.file(ino).ok_or(IS_DIR)?.content().len() as u64;
@@ -298,7 +301,7 @@ impl Disk {
     }
 
     /// Frees unreachable inodes and recomputes the used space.
-    pub(crate) fn collect_garbage(&mut self) {
+    pub fn collect_garbage(&mut self) {
         self.used_bytes = self.tree.collect_garbage();
     }
 

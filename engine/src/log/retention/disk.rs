@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use millrace_io::{Now, Op, ShardId};
 
-use crate::disk_budget::{DiskBudget, DiskClaim};
+use crate::disk_budget::{DiskBudget, DiskClaim, DiskUsage};
 use crate::event::DeletionCause;
 use crate::log::Log;
 use crate::log::append::storage::{Source, Storage};
@@ -49,6 +49,11 @@ impl Log {
         may_use_headroom: bool,
     ) {
         self.disk = DiskClaim::new(budget, shard, may_use_headroom);
+    }
+
+    /// Returns the latest measurement of the log's disk.
+    pub fn disk_usage(&self) -> DiskUsage {
+        self.disk.usage()
     }
 
     /// Returns whether a batch is accepted although the budget has no space for it.

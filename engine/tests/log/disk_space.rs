@@ -1,0 +1,108 @@
+//! Tests logs on a disk that is short of space.
+
+use std::sync::{Arc, mpsc};
+
+use millrace_engine::{AppendError, DiskBudget, Eviction, LogConfig, Offset, SpaceLevel};
+use millrace_io::ShardId;
+
+use crate::rig::{Rig, batch, small_segments};
+
+const MIB: u64 = 1 << 20;
+/// A disk of this size has a headroom of 4 MiB.
+const TOTAL: u64 = 64 * MIB;
+
+fn budget(free_bytes: u64) -> Arc<DiskBudget> {
+    let budget = DiskBudget::new(4, mpsc::sync_channel(1).0);
+    budget.measure(|| Some((TOTAL, free_bytes)));
+    Arc::new(budget)
+}
+
+fn rig_on(budget: &Arc<DiskBudget>, shard: u16, config: LogConfig) -> Rig {
+    let mut rig = Rig::new(config);
+    rig.log.set_disk_budget(Arc::clone(budget), ShardId(shard), false);
+    rig
+}
+
+#[test]
+fn queued_batches_of_all_shards_stop_at_the_headroom() {
+    let budget = budget(10 * MIB);
+    let mut rigs = [0, 1, 2, 3].map(|shard| rig_on(&budget, shard, LogConfig::default()));
+    let large = batch(1, 100_000, 0);
+
+    let mut accepted = 0;
+    for turn in 0..200 {
+        if rigs[turn % 4].queue(&large).outcome.is_ok() {
+            accepted += large.bytes.len() as u64;
+        }
+        if turn == 30 {
+            // A measurement does not see the batches, because none is written yet.
+            budget.measure(|| Some((TOTAL, 10 * MIB)));
+        }
+    }
+    assert!((6 * MIB..6 * MIB + 200_000).contains(&accepted), "{accepted}");
+
+    drop(rigs);
+    budget.measure(|| Some((TOTAL, 10 * MIB)));
+    assert!(budget.has_room_for(9 * MIB), "dropped logs leave no claim behind");
+}
+
+#[test]
+fn the_headroom_is_open_to_internal_logs_and_half_of_it_to_followers() {
+    for (free_bytes, admits_follower) in [(3 * MIB, true), (2 * MIB, false)] {
+        let budget = budget(free_bytes);
+        let mut rig = rig_on(&budget, 0, LogConfig::default());
+        let record = batch(1, 10, 0);
+
+        assert_eq!(rig.append(&record), Err(AppendError::NoSpace));
+        assert_eq!(rig.replicate(&record).is_ok(), admits_follower);
+        rig.log.set_disk_budget(budget, ShardId(0), true);
+        assert!(rig.append(&record).is_ok());
+    }
+}
+
+#[test]
+fn a_huge_disk_with_a_gigabyte_and_a_disk_without_a_size_are_not_short_of_space() {
+    for space in [Some((100 << 40, 1 << 30)), Some((0, 0)), None] {
+        let budget = budget(0);
+        budget.measure(|| space);
+
+        assert_eq!(budget.usage().level, SpaceLevel::Ample);
+        assert!(rig_on(&budget, 0, LogConfig::default()).append(&batch(1, 10, 0)).is_ok());
+    }
+}
+
+#[test]
+fn a_fixed_reserve_outlasts_idleness() {
+    let mut rig = Rig::new(LogConfig { reserve_bytes: 64 << 10, ..LogConfig::default() });
+    rig.append(&batch(1, 10, 0)).unwrap();
+    rig.run_for_ms(120_000);
+
+    rig.limit_free_space(0);
+    assert_eq!(rig.append(&batch(1, 30_000, 0)), Ok(Offset(1)));
+}
+
+#[test]
+fn a_trimmed_active_segment_is_removed_from_a_disk_without_a_free_byte() {
+    let mut rig = Rig::new(LogConfig { retention_ms: None, file_delete_delay_ms: 0, ..LogConfig::default() });
+    rig.limit_free_space(100_000);
+    while rig.append(&batch(1, 10_000, 0)).is_ok() {}
+    let end = rig.log.log_end_offset();
+    rig.advance_high_watermark();
+
+    rig.advance_log_start(end.0).unwrap();
+    rig.enforce_retention();
+    assert_eq!(rig.segment_names(), [format!("{:020}.log", end.0)]);
+}
+
+#[test]
+fn the_minimum_age_counts_from_the_write_and_not_from_the_timestamp() {
+    let mut rig = Rig::new(LogConfig { retention_min_ms: Some(60_000), ..small_segments() });
+    rig.append(&batch(1, 10, 0)).unwrap();
+    rig.advance_high_watermark();
+    assert_eq!(rig.log.evict(rig.world.now(), Offset(1), &mut rig.ops), 0);
+
+    rig.run_for_ms(61_000);
+    assert_eq!(rig.log.segment_usage(rig.world.now())[0].eviction, Some(Eviction::Delete));
+    assert!(rig.log.evict(rig.world.now(), Offset(1), &mut rig.ops) > 0);
+    assert_eq!(rig.log.log_start_offset(), Offset(1));
+}

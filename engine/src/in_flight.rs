@@ -91,6 +91,10 @@ pub(crate) enum Pending {
         file: PathBuf,
     },
     Housekeeping,
+    /// The empty file that replaces this `.deleted` file is being created.
+    PlaceholderCreated {
+        file: PathBuf,
+    },
     DirectoryRenamed {
         to: PathBuf,
     },

@@ -241,10 +241,10 @@ fn fill_disk_and_recover(filesystem: Filesystem, remedy: Remedy, backend: &str, 
 }
 
 fn check_remedy(remedy: Remedy) {
-    for backend in backends() {
-        for filesystem in Filesystem::ALL {
-            fill_disk_and_recover(filesystem, remedy, backend, "page-cache");
-        }
+    // The remedies pair the drivers with different filesystems.
+    let filesystems = Filesystem::ALL.into_iter().cycle().skip(remedy as usize);
+    for (backend, filesystem) in backends().into_iter().zip(filesystems) {
+        fill_disk_and_recover(filesystem, remedy, backend, "page-cache");
     }
 }
 

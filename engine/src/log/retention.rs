@@ -281,13 +281,9 @@ impl Log {
             return;
         }
 
-        let is_scarce = self.disk.usage().is_scarce();
         for segment in self.segments.remove(..count) {
-            let mode = match segment.bytes {
-                _ if is_scarce => DeletionMode::Remove,
-                0 => DeletionMode::RenameEmpty,
-                _ => DeletionMode::Rename,
-            };
+            let mode =
+                if segment.bytes > 0 { DeletionMode::Rename } else { DeletionMode::RenameEmpty };
             self.deletions.count_freeing(segment.bytes, &self.in_flight_ops);
             self.deletions.enqueue(segment.base_offset, mode);
         }

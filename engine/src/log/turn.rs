@@ -114,7 +114,9 @@ impl Log {
             }
             Pending::DeletedFileRenamed { file } => {
                 self.on_deleted_file_renamed(file, outcome.done(), ops);
+                self.maybe_free_early(now, ops);
             }
+            Pending::PlaceholderCreated { file } => self.on_placeholder_created(file, ops),
             Pending::Trimmed { base } => self.on_trimmed(base),
             Pending::Housekeeping => {}
             Pending::DirectoryRenamed { to } => self.on_directory_renamed(to, outcome.done(), ops),

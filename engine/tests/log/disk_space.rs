@@ -83,7 +83,8 @@ fn a_fixed_reserve_outlasts_idleness() {
 
 #[test]
 fn a_trimmed_active_segment_is_removed_from_a_disk_without_a_free_byte() {
-    let mut rig = Rig::new(LogConfig { retention_ms: None, file_delete_delay_ms: 0, ..LogConfig::default() });
+    let mut rig =
+        Rig::new(LogConfig { retention_ms: None, file_delete_delay_ms: 0, ..LogConfig::default() });
     rig.limit_free_space(100_000);
     while rig.append(&batch(1, 10_000, 0)).is_ok() {}
     let end = rig.log.log_end_offset();

@@ -12,6 +12,7 @@ mod committed;
 mod compaction;
 mod costs;
 mod covered;
+mod disk_space;
 mod exhausted;
 mod external_changes;
 mod held;

@@ -10,7 +10,7 @@
 //! A fetch acknowledges all earlier records, so it is sent only when they are as durable as the
 //! topic's durability contract requires. Source: KIP-101, KIP-279, KIP-595.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use millrace_engine::{
@@ -77,6 +77,8 @@ struct Fetcher {
     active: Vec<PartitionId>,
     /// The partitions that are being fetched. A response for another offset would leave a gap.
     requested: BTreeMap<PartitionId, FetchPartition>,
+    /// The replicas outside the ISR that fetch once, because DeleteRecords waits for their new start.
+    trimmed: BTreeSet<PartitionId>,
     /// The number of batches of the last response that are still being appended.
     appending: usize,
     is_requesting: bool,
@@ -256,7 +258,8 @@ impl Replicas {
                 *state = State::Fetching;
             }
             let is_unwritable = self.reports.has_unwritable()
-                && stays_out_of_isr(cx, &self.partitions, &self.reports, id);
+                && stays_out_of_isr(cx, &self.partitions, &self.reports, id)
+                && !fetcher.trimmed.contains(&id);
             // A replica that must stay out of the ISR only follows the leader's log start offset.
             if *state == State::Fetching && (is_unwritable || self.rebuilds.is_withdrawn(id)) {
                 *state = State::Trimming;
@@ -289,6 +292,9 @@ impl Replicas {
         }
 
         let has_requested = if seeking.is_empty() {
+            fetcher.trimmed.retain(|id| {
+                fetcher.partitions.contains_key(id) && !fetcher.requested.contains_key(id)
+            });
             fetcher.fetch(cx, network, &self.partitions, channel, wake_at)
         } else {
             seek(cx, network, leader, &seeking)
@@ -580,6 +586,12 @@ impl Replicas {
                     // Records that were deleted on the leader free space here, too.
                     *state = State::BackingOff(backoff_deadline(cx));
                     let log_start = offset.min(partition.log.high_watermark());
+                    if partition.is_at_headroom()
+                        && log_start > partition.log.log_start_offset()
+                        && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
+                    {
+                        fetcher.trimmed.insert(id);
+                    }
                     self.follow_log_start(cx, id, log_start.0);
                 } else if *state == State::Seeking(OffsetSpec::Earliest) && offset > end {
                     *state = State::Truncating;

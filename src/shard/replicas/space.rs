@@ -22,6 +22,8 @@ use crate::shard::replicas::{Partition, ReplicaEvent, ReplicaMessage, Replicas, 
 
 /// The logs on a disk that stays low on space are visited this often, in milliseconds.
 const RELEASE_MS: u64 = 500;
+/// A log without a write for this many milliseconds loses its preallocation before any loses records.
+const QUIET_MS: i64 = 1_000;
 
 /// The steps of a round of retention by disk.
 #[derive(Debug)]
@@ -189,14 +191,24 @@ impl Replicas {
         let deleted =
             self.partitions.being_deleted().filter(|partition| partition.is_on_disk_of(cx, dir));
         let freeing_bytes = deleted.map(|partition| partition.log.size_bytes()).sum();
-        let mut survey = Survey { logs: Vec::new(), freeing_bytes };
+        let mut survey =
+            Survey { logs: Vec::new(), freeing_bytes, is_partial: self.has_deferred_logs() };
 
         for slot in self.slots_on_disk(cx, dir) {
-            let partition = self.partitions.at_mut(slot).filter(|partition| partition.is_open());
-            let Some(Partition { id, log, .. }) = partition else { continue };
+            let Some(partition) = self.partitions.at_mut(slot) else { continue };
+            if !partition.is_open() {
+                survey.is_partial |= !partition.has_failed();
+                continue;
+            }
+            let Partition { id, log, .. } = partition;
 
             survey.freeing_bytes += log.freeing_bytes();
-            survey.logs.push((*id, log.segment_usage(cx.now)));
+            let segments = log.segment_usage(cx.now);
+            if segments.last().is_some_and(|last| last.written_ms < cx.now.wall.0 - QUIET_MS) {
+                survey.freeing_bytes += log.free_preallocated(&mut cx.ops);
+            }
+            survey.logs.push((*id, segments));
+
             if log.free_deleted(cx.now, &mut cx.ops) {
                 self.partitions.touch(slot);
             }

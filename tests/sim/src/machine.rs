@@ -12,6 +12,7 @@ use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_net::messages::api_versions::FindingReport;
 use millrace_world::{Next, Rng, World, WorldConfig};
 
+use crate::disk_meter::DiskMeter;
 use crate::group_log;
 use crate::held::InFlight;
 use crate::moves;
@@ -53,6 +54,9 @@ pub struct Machine {
     snapshot_bytes: u64,
     wal_bytes: u64,
     in_flight: InFlight,
+    /// Whether the next process gets a `disk_meter`.
+    measures_disk: bool,
+    disk_meter: Option<DiskMeter>,
     /// The number of loaded group coordinators on each shard after its last turn.
     loaded_coordinators: Vec<usize>,
     /// Whether each shard has coordinators that must still be compared with their logs.
@@ -105,6 +109,8 @@ impl Machine {
             snapshot_bytes: plan.snapshot_bytes,
             wal_bytes: plan.wal_bytes,
             in_flight: InFlight::default(),
+            measures_disk: false,
+            disk_meter: None,
             loaded_coordinators: Vec::new(),
             needs_comparison: Vec::new(),
             deleted_groups: Vec::new(),
@@ -157,6 +163,7 @@ impl Machine {
         self.shards = (0..self.shard_count)
             .map(|id| Shard::new(ShardId(id), Arc::clone(&setup), seed))
             .collect();
+        self.disk_meter = self.measures_disk.then(|| DiskMeter::attach(&mut self.shards));
         self.loaded_coordinators = vec![0; self.shards.len()];
         self.needs_comparison = vec![false; self.shards.len()];
 
@@ -203,6 +210,14 @@ impl Machine {
         self.is_promoting |= self.ops.iter().any(moves::is_promotion);
         self.world.submit(id, &mut self.ops);
         self.compare_groups_if_due(id);
+        if let Some(meter) = &mut self.disk_meter {
+            meter.poll(&mut self.world, &mut self.shards);
+        }
+    }
+
+    /// Lets later processes know the disk's free space. Others write until the disk refuses.
+    pub const fn measure_disk_from_restart(&mut self) {
+        self.measures_disk = true;
     }
 
     /// Applies a planted bug that changes the bytes of the pending writes.

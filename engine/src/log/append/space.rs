@@ -7,7 +7,6 @@ use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Pending, is_exhausted, is_transient};
 use crate::log::Log;
 use crate::log::append::storage::Storage;
-use crate::log::roll::RESERVE_FROM_BYTES;
 use crate::log::roll::next::NextSegment;
 use crate::log::roll::tip::Tip;
 
@@ -16,6 +15,8 @@ pub(crate) const SPACE_RETRY_MS: u64 = 1_000;
 
 /// The free space required to resume appends. It exceeds the default maximum batch size.
 pub(crate) const SPACE_PROBE_BYTES: u64 = 4 << 20;
+/// The same for a log that may use the disk's headroom.
+const HEADROOM_PROBE_BYTES: u64 = 256 << 10;
 
 impl Log {
     /// Handles a failure to write or to create a segment. A lack of disk space, file descriptors or
@@ -200,7 +201,7 @@ impl Log {
     fn probe<M>(&mut self, retry_at: Mono, ops: &mut Vec<Op<M>>) {
         self.storage = Storage::Probing { retry_at };
         let length = match self.spec.config.reserve_bytes {
-            0 if self.disk.may_use_headroom() => RESERVE_FROM_BYTES,
+            0 if self.disk.may_use_headroom() => HEADROOM_PROBE_BYTES,
             0 => SPACE_PROBE_BYTES,
             bytes => bytes,
         };

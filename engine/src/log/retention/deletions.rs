@@ -21,7 +21,7 @@ pub(crate) struct Deletions {
     /// Whether the deletion of a segment's `.log` file is in flight.
     is_in_flight: bool,
     /// The files renamed to `.deleted` and their removal times, in ascending order of time.
-    delayed: VecDeque<(Mono, PathBuf)>,
+    delayed: VecDeque<Delayed>,
     /// Whether a retention check is waiting for an index to load or for a sync.
     pub(super) is_retention_waiting: bool,
     /// Whether the deletion of segments below the log start is waiting for a compaction swap.
@@ -35,6 +35,15 @@ pub(crate) struct Deletions {
     pub(crate) offload: Option<Box<Offload>>,
 }
 
+/// A `.deleted` file.
+#[derive(Debug)]
+struct Delayed {
+    deadline: Mono,
+    path: PathBuf,
+    /// Whether an empty file has taken its place.
+    is_emptied: bool,
+}
+
 /// A request of retention by disk to drop the local copies of tiered segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offload {
@@ -46,7 +55,7 @@ pub(crate) struct Offload {
 impl Deletions {
     /// Returns when the next `.deleted` file must be removed.
     pub(crate) fn deadline(&self) -> Option<Mono> {
-        self.delayed.front().map(|(deadline, _)| *deadline)
+        self.delayed.front().map(|file| file.deadline)
     }
 
     pub(crate) const fn is_in_flight(&self) -> bool {
@@ -57,8 +66,15 @@ impl Deletions {
     pub(super) fn freeing_bytes(&self, in_flight_ops: &InFlightOps) -> u64 {
         let is_removing = self.is_in_flight
             || !self.segments.is_empty()
-            || !self.delayed.is_empty()
-            || in_flight_ops.any(|pending| matches!(pending, Pending::Housekeeping));
+            || self.occupies_space()
+            || in_flight_ops.any(|pending| {
+                matches!(
+                    pending,
+                    Pending::Housekeeping
+                        | Pending::PlaceholderCreated { .. }
+                        | Pending::DeletedFileRenamed { .. }
+                )
+            });
         if is_removing { self.freeing_bytes } else { 0 }
     }
 
@@ -67,16 +83,48 @@ impl Deletions {
         self.freeing_bytes = self.freeing_bytes(in_flight_ops) + bytes;
     }
 
-    /// Makes all `.deleted` files due.
-    pub(super) fn end_delays(&mut self, now: Mono) {
-        for (deadline, _) in &mut self.delayed {
-            *deadline = now.min(*deadline);
-        }
+    /// Returns whether any `.deleted` file still has its content.
+    pub(super) fn occupies_space(&self) -> bool {
+        self.delayed.iter().any(|file| !file.is_emptied)
+    }
+
+    /// Frees the space of the `.deleted` files before their delay is over. An empty file replaces
+    /// each `.log.deleted`, whose name shows recovery that the segment was not lost. Truncating it
+    /// instead would fail its readers.
+    pub(super) fn free_early<M>(
+        &mut self,
+        now: Mono,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        // A removal must not overtake the rename that creates its file.
+        let is_renaming =
+            in_flight_ops.any(|pending| matches!(pending, Pending::DeletedFileRenamed { .. }));
+
+        self.delayed.retain_mut(|file| {
+            let is_log = file
+                .path
+                .file_stem()
+                .is_some_and(|stem| stem.as_encoded_bytes().ends_with(LOG_SUFFIX.as_bytes()));
+            if !is_log && !is_renaming {
+                let token = in_flight_ops.register(Pending::Housekeeping);
+                ops.push(Op::Remove { token, path: file.path.clone() });
+                return false;
+            }
+
+            if is_log && !file.is_emptied && file.deadline > now {
+                file.is_emptied = true;
+                let token =
+                    in_flight_ops.register(Pending::PlaceholderCreated { file: file.path.clone() });
+                ops.push(Op::Touch { token, path: deleted_path(&file.path) });
+            }
+            true
+        });
     }
 
     /// Returns the stored paths, which change when the log moves to another directory.
     pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
-        self.delayed.iter_mut().map(|(_, path)| path).chain(&mut self.renamed_directory)
+        self.delayed.iter_mut().map(|file| &mut file.path).chain(&mut self.renamed_directory)
     }
 
     /// Queues the files of a segment that is no longer part of the log.
@@ -168,7 +216,7 @@ impl Deletions {
     /// Takes the next file whose delay is over. It frees the queue once that is empty.
     pub(super) fn pop_due(&mut self, now: Mono) -> Option<PathBuf> {
         match self.deadline() {
-            Some(deadline) if deadline <= now => self.delayed.pop_front().map(|(_, path)| path),
+            Some(deadline) if deadline <= now => self.delayed.pop_front().map(|file| file.path),
             Some(_) => None,
             None => {
                 self.delayed = VecDeque::new();
@@ -194,12 +242,12 @@ impl Deletions {
     /// Schedules a file's removal. It inserts in order, because the configured delay may have
     /// changed.
     fn schedule(&mut self, path: PathBuf, deadline: Mono) {
-        let index = self.delayed.partition_point(|(other, _)| *other <= deadline);
-        self.delayed.insert(index, (deadline, path));
+        let index = self.delayed.partition_point(|file| file.deadline <= deadline);
+        self.delayed.insert(index, Delayed { deadline, path, is_emptied: false });
     }
 }
 
-fn deleted_path(path: &Path) -> PathBuf {
+pub(super) fn deleted_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(DELETED_SUFFIX);
     PathBuf::from(name)

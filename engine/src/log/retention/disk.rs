@@ -1,14 +1,16 @@
 //! What a log does when its disk is short of space. The owner decides which log gives up records.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_io::{Now, Op, ShardId};
 
 use crate::disk_budget::{DiskBudget, DiskClaim, DiskUsage};
 use crate::event::DeletionCause;
+use crate::in_flight::Pending;
 use crate::log::Log;
 use crate::log::append::storage::{Source, Storage};
-use crate::log::retention::deletions::Offload;
+use crate::log::retention::deletions::{Offload, deleted_path};
 use crate::log::roll::RESERVE_FROM_BYTES;
 use crate::{BatchHeader, Offset};
 
@@ -85,31 +87,54 @@ impl Log {
     /// Frees the files of deleted records without waiting for `file.delete.delay.ms`. Returns
     /// whether the log has work to do at the end of the turn.
     pub fn free_deleted<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
-        let has_deleted = self.deletions.deadline().is_some() || self.obsolete_count() > 0;
+        let has_deleted = self.deletions.occupies_space() || self.obsolete_count() > 0;
         if !has_deleted || !self.is_running() {
             return false;
         }
 
-        self.deletions.end_delays(now.mono);
-        self.remove_due_files(now, ops);
+        self.deletions.free_early(now.mono, &mut self.in_flight_ops, ops);
         self.delete_obsolete_segments(now, ops);
         true
     }
 
-    /// Frees the preallocated blocks, unless they are few or a write may be using them.
-    pub fn free_preallocated<M>(&mut self, ops: &mut Vec<Op<M>>) {
+    /// Frees the files of a segment that has just been deleted, if the disk needs their space.
+    pub(in crate::log) fn maybe_free_early<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        if self.is_running() && self.disk.usage().is_scarce() {
+            self.deletions.free_early(now.mono, &mut self.in_flight_ops, ops);
+        }
+    }
+
+    /// Renames the empty placeholder over `file`. If the disk has refused the placeholder, the
+    /// rename fails too, and `file` is removed.
+    pub(in crate::log) fn on_placeholder_created<M>(
+        &mut self,
+        file: PathBuf,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        if self.accepts_writes() {
+            let token =
+                self.in_flight_ops.register(Pending::DeletedFileRenamed { file: file.clone() });
+            ops.push(Op::Rename { token, from: deleted_path(&file), to: file });
+        }
+    }
+
+    /// Frees the preallocated blocks, unless they are few or a write may be using them. Returns their size.
+    pub fn free_preallocated<M>(&mut self, ops: &mut Vec<Op<M>>) -> u64 {
         let is_quiet = self.is_running()
             && self.appender.is_idle()
             && self.held.is_empty()
             && self.storage == Storage::Healthy;
         if !is_quiet {
-            return;
+            return 0;
         }
 
         let active = self.segments.active();
-        if active.reservation.end() > active.bytes + 2 * RESERVE_FROM_BYTES {
-            self.maybe_trim(active.base_offset, ops);
+        let bytes = active.reservation.end().saturating_sub(active.bytes);
+        if bytes <= 2 * RESERVE_FROM_BYTES {
+            return 0;
         }
+        self.maybe_trim(active.base_offset, ops);
+        bytes
     }
 
     /// Returns the size of the deleted segments that may still occupy the disk.

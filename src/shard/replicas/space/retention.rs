@@ -25,6 +25,8 @@ pub(crate) struct Survey {
     pub(super) logs: policy::Logs,
     /// The bytes that are already being deleted.
     pub(super) freeing_bytes: u64,
+    /// Whether some logs are missing, because they are being opened or truncated.
+    pub(super) is_partial: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,6 +82,7 @@ impl Rounds {
         };
         self.survey.logs.extend(survey.logs);
         self.survey.freeing_bytes += survey.freeing_bytes;
+        self.survey.is_partial |= survey.is_partial;
 
         if pending > 1 {
             self.stage = Stage::Surveying(pending - 1);
@@ -90,11 +93,17 @@ impl Rounds {
     }
 
     fn finish(&mut self, cx: &mut Context, dir: usize, usage: DiskUsage) {
-        let Survey { logs, freeing_bytes } = std::mem::take(&mut self.survey);
+        let Survey { logs, freeing_bytes, is_partial } = std::mem::take(&mut self.survey);
         let segments = || logs.iter().flat_map(|(_, segments)| segments);
         let now = cx.now.mono;
         self.stage = Stage::Idle;
         self.next_at = now.plus_ms(PAUSE_MS + segments().count() as u64 / SEGMENTS_PER_PAUSE_MS);
+
+        // Other topics would pay for a flooding one that is not open yet. On a full disk, it
+        // may need space to open.
+        if is_partial && usage.level != SpaceLevel::Full {
+            return;
+        }
 
         let stored = segments().map(|segment| segment.bytes).sum();
         let excess = usage.excess_bytes().saturating_sub(freeing_bytes);

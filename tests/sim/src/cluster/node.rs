@@ -78,7 +78,7 @@ pub(super) struct Node {
     pub(super) stalled_until: u64,
     /// Nothing runs on it before this time.
     paused_until: u64,
-    /// Whether this process has had a full disk, which may end it.
+    /// Whether this process has had a full disk, which may end its startup.
     was_full: bool,
     /// Whether any process has served clients, so that the disk shows the membership.
     has_served: bool,
@@ -484,9 +484,11 @@ impl Node {
         let failure = self.shards.iter().find_map(Shard::failure);
         self.has_served |= self.is_serving();
 
-        // A process may fail only on a full disk, or to refuse settings that omit its quorum.
+        // A process may fail only to start on a full disk, or to refuse settings that omit its quorum.
         let is_refusal = |reason: &str| self.is_misconfigured && reason.contains("not run alone");
-        if let Some(failure) = failure.filter(|reason| !self.was_full && !is_refusal(reason)) {
+        if let Some(failure) =
+            failure.filter(|reason| (self.has_served || !self.was_full) && !is_refusal(reason))
+        {
             return Err(format!("node {} ended: {failure}", id_of(self.index)));
         }
 

@@ -30,8 +30,16 @@ fn start(topics: &[&str]) -> Machine {
 }
 
 fn configure(machine: &mut Machine, resource_type: i8, resource: &str, name: &str, value: &str) {
-    let config = AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) };
-    let resources = vec![AlterConfigsResource { resource_type, resource_name: resource.to_owned(), configs: vec![config] }];
+    let config = AlterableConfig {
+        name: name.to_owned(),
+        config_operation: 0,
+        value: Some(value.to_owned()),
+    };
+    let resources = vec![AlterConfigsResource {
+        resource_type,
+        resource_name: resource.to_owned(),
+        configs: vec![config],
+    }];
     let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
     assert_eq!(call(machine, &request, 1).responses[0].error_code, 0);
 }
@@ -76,13 +84,18 @@ fn a_flooding_topic_pays_for_its_space_and_protected_topics_never_do() {
     configure(&mut machine, BROKER, "", "millrace.retention.disk.percent", "70");
 
     assert_eq!(write(&mut machine, "flood", 36), None);
+    // The checkpoint still lists segments whose space has been freed.
+    machine.kill();
     run_for(&mut machine, 15_000);
+    assert!(!machine.world.disk().files().iter().any(|(path, _)| path.contains(".lost")));
+
     let percent = machine.world.disk().used_bytes() * 100 / DISK_BYTES;
     assert!((45..70).contains(&percent), "{percent}% are used");
     assert!(stored_bytes(&machine, "quiet") > 2 * MIB);
 
     configure(&mut machine, BROKER, "", "millrace.retention.disk.percent", "1");
     run_for(&mut machine, 15_000);
-    let stored_mib = ["flood", "quiet", "exempt", "young", "compacted"].map(|topic| stored_bytes(&machine, topic) / MIB);
+    let stored_mib = ["flood", "quiet", "exempt", "young", "compacted"]
+        .map(|topic| stored_bytes(&machine, topic) / MIB);
     assert_eq!(stored_mib, [0, 0, 2, 2, 2]);
 }

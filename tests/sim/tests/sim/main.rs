@@ -7,6 +7,7 @@ mod contract;
 mod crashes;
 mod descriptors;
 mod disaster;
+mod disk_space;
 mod forecast;
 mod full_disk;
 mod gaps;

@@ -383,7 +383,7 @@ fn a_cluster_whose_disks_fill_together_serves_groups_and_trims() {
     replicas::produce(first.address, &numbered_batch(0));
 
     for (node, volume) in cluster.nodes.iter().zip(&cluster.volumes) {
-        occupy(volume, "filler", 7 << 19);
+        occupy(volume, "filler", 3 << 20);
         node.wait_for_log("the disk is full, so producers are refused");
     }
     for node in &cluster.nodes {

@@ -147,6 +147,17 @@ fn discarded_files_survive_a_restart_and_then_expire() {
 }
 
 #[test]
+fn discarded_files_are_removed_when_the_disk_needs_space() {
+    let (mut rig, _) = killed(small_segments());
+    punch_hole(&mut rig, 40);
+    assert!(!rig.reopen(Opening::default()).discarded_files.is_empty());
+
+    rig.log.free_deleted(rig.world.now(), &mut rig.ops);
+    rig.settle();
+    assert!(rig.names_ending_with(".discarded").is_empty());
+}
+
+#[test]
 fn mismatch_with_the_checkpoint_reveals_a_hole_that_the_page_cache_would_hide() {
     for is_shortened in [false, true] {
         let (mut rig, opening) = killed(small_segments());

@@ -87,6 +87,10 @@ impl Log {
     /// Frees the files of deleted records without waiting for `file.delete.delay.ms`. Returns
     /// whether the log has work to do at the end of the turn.
     pub fn free_deleted<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
+        if self.is_running() {
+            self.remove_discarded(ops);
+        }
+
         let has_deleted = self.deletions.occupies_space() || self.obsolete_count() > 0;
         if !has_deleted || !self.is_running() {
             return false;

@@ -64,7 +64,7 @@ impl DiskUsage {
     pub fn excess_bytes(&self) -> u64 {
         let Some(percent) = self.percent_max else { return 0 };
 
-        let margin = (self.total_bytes / 50).min(2 << 30);
+        let margin = (self.total_bytes / 20).min(2 << 30);
         let required = self.total_bytes / 100 * 100_u64.saturating_sub(percent);
         let wanted = required.max(LOW_HEADROOMS * self.headroom_bytes()) + margin;
         wanted.saturating_sub(self.free_bytes)

@@ -485,9 +485,11 @@ impl Node {
         self.has_served |= self.is_serving();
 
         // A process may fail only to start on a full disk, or to refuse settings that omit its quorum.
+        let needs_space = |reason: &str| {
+            self.was_full && (!self.has_served || reason.contains("free space on its disk"))
+        };
         let is_refusal = |reason: &str| self.is_misconfigured && reason.contains("not run alone");
-        if let Some(failure) =
-            failure.filter(|reason| (self.has_served || !self.was_full) && !is_refusal(reason))
+        if let Some(failure) = failure.filter(|reason| !needs_space(reason) && !is_refusal(reason))
         {
             return Err(format!("node {} ended: {failure}", id_of(self.index)));
         }

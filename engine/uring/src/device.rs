@@ -194,7 +194,7 @@ impl Device {
         self.record_latency(duration_ns);
     }
 
-    /// Records the duration of a write or an fsync.
+    /// Records the duration of a write, a writeback or an fsync.
     #[inline]
     pub(crate) fn record_latency(&self, duration_ns: u64) {
         if duration_ns > CONGESTED_LATENCY_NS {

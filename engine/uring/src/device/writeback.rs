@@ -176,6 +176,7 @@ impl Device {
         drop(state);
 
         pieces.retain(|(_, piece)| piece.bytes > 0);
+        let started_at = clock::mono();
         for (file, piece) in &pieces {
             start(file.as_fd(), *piece);
         }
@@ -183,6 +184,8 @@ impl Device {
             wait(file.as_fd(), piece);
             self.on_stored(piece.bytes);
         }
+        // A journal commit takes at least as long, and a direct write can wait for one.
+        self.record_latency(clock::mono().since(started_at));
     }
 }
 

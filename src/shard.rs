@@ -467,7 +467,7 @@ impl Shard {
                 ReplicaEvent::Resigned(id) => self.coordinators().on_resigned(id),
                 ReplicaEvent::InTransaction(id) => self.coordinators().record_open_transaction(id),
                 ReplicaEvent::Evicted(id, deleted) => {
-                    self.coordinators().on_records_deleted(id, deleted)
+                    self.coordinators().on_records_deleted(id, deleted);
                 }
                 ReplicaEvent::Truncated(id) => self.supervisor().await_checkpoint(id),
                 ReplicaEvent::LogFailed(dir) => self.supervisor().on_log_failed(dir),

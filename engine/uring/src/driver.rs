@@ -324,7 +324,7 @@ impl<M: Send> Driver<M> {
         while let Some(event) = self.socket_events.pop() {
             match event {
                 SocketEvent::Connected(token, connection) => {
-                    self.adopt_outgoing(token, connection, completions)
+                    self.adopt_outgoing(token, connection, completions);
                 }
                 SocketEvent::Loaded(socket) => self.backend.resume_send(socket),
             }

@@ -480,7 +480,7 @@ impl Uring {
                 self.on_wrote(writing, result, completions);
             }
             Flight::Sync { token, file, start } => {
-                self.on_synced(token, &file, start, result, completions)
+                self.on_synced(token, &file, start, result, completions);
             }
             Flight::Waker { .. }
             | Flight::Accept { .. }

@@ -68,7 +68,7 @@ impl Rounds {
                 cx.send_all(|| ReplicaMessage::Space(SpaceMessage::RequestSurvey(dir)));
             }
             Stage::Measuring(earlier) if usage.measurements > earlier => {
-                self.finish(cx, dir, usage)
+                self.finish(cx, dir, usage);
             }
             Stage::Surveying(_) | Stage::Measuring(_) => {}
         }

@@ -1,12 +1,13 @@
 //! A small thread pool for file operations that can block.
 //!
-//! There are three classes of job:
+//! There are four classes of job:
 //!
 //! - *Urgent* jobs are opens and writes, for which an append waits. They run first, and one thread
 //!   is always left for them, so a queue of fsyncs never pauses producers.
 //! - *Cold* jobs are reads from disk. They use at most half of the other threads, so a backfill
 //!   never delays an fsync.
-//! - *Ordinary* jobs are all others, such as a rename or an fsync.
+//! - *Syncs* take long on a saturated disk. They leave a quarter of those threads to the next class.
+//! - *Ordinary* jobs are all others, such as the renames and removals that free space.
 //!
 //! Channels cannot express these priorities and limits, so all queues share one lock.
 
@@ -77,10 +78,12 @@ pub struct FilePool {
 struct Queue {
     urgent: VecDeque<Job>,
     ordinary: VecDeque<Job>,
+    syncs: VecDeque<Job>,
     cold: VecDeque<Job>,
     closes: VecDeque<OwnedFd>,
     /// The number of running jobs that are not urgent.
     shared_running: usize,
+    syncs_running: usize,
     cold_running: usize,
     closing: bool,
 }
@@ -159,6 +162,8 @@ impl FilePool {
                 queue.cold.push_back(job);
             } else if matches!(job.task, Task::Open(..) | Task::Write { .. }) {
                 queue.urgent.push_back(job);
+            } else if matches!(job.task, Task::Sync(_) | Task::SyncDir(_) | Task::WriteWhole(..)) {
+                queue.syncs.push_back(job);
             } else {
                 queue.ordinary.push_back(job);
             }
@@ -199,11 +204,16 @@ impl FilePool {
 
     /// Runs jobs on the calling thread until the pool is closed and has none left for it.
     pub(crate) fn run(self: Arc<Self>) {
+        let syncs_max = self.shared_threads * 3 / 4;
         let mut queue = self.lock();
         loop {
             let may_share = queue.shared_running < self.shared_threads;
             // One read always runs, or a long queue of fsyncs would stop all consumers.
-            let cold_max = if queue.ordinary.is_empty() { self.shared_threads / 2 } else { 1 };
+            let cold_max = if queue.syncs.is_empty() && queue.ordinary.is_empty() {
+                self.shared_threads / 2
+            } else {
+                1
+            };
             let must_close = queue.closes.len() > CLOSES_OVERTAKEN_MAX
                 && queue.urgent.front().is_some_and(|job| matches!(job.task, Task::Open(..)));
 
@@ -225,6 +235,13 @@ impl FilePool {
             } else if may_share && let Some(fd) = queue.closes.pop_front() {
                 // The broker already counts this descriptor, and a deleted file's space, as free.
                 queue = self.run_shared(queue, || close(fd));
+            } else if may_share
+                && queue.syncs_running < syncs_max
+                && let Some(job) = queue.syncs.pop_front()
+            {
+                queue.syncs_running += 1;
+                queue = self.run_shared(queue, || self.run_job(job));
+                queue.syncs_running -= 1;
             } else if may_share && let Some(job) = queue.ordinary.pop_front() {
                 queue = self.run_shared(queue, || self.run_job(job));
             } else if queue.closing {
@@ -232,6 +249,7 @@ impl FilePool {
             } else {
                 queue.urgent.release_spare();
                 queue.ordinary.release_spare();
+                queue.syncs.release_spare();
                 queue.cold.release_spare();
                 queue.closes.release_spare();
                 queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);

@@ -13,6 +13,7 @@ use millrace_io::Now;
 
 use crate::Offset;
 use crate::config::LogConfig;
+use crate::disk_budget::DiskUsage;
 use crate::log::Log;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
@@ -102,7 +103,12 @@ pub(super) fn compaction_groups(
     config: &LogConfig,
     segments: &SegmentList,
     end: Offset,
+    disk: DiskUsage,
 ) -> Vec<Vec<Offset>> {
+    // A group frees its space only once all of its output is written.
+    let room = if disk.total_bytes == 0 { u64::MAX } else { disk.free_bytes / 2 };
+    let bytes_max = room.min(config.segment_bytes.into());
+
     let mut groups: Vec<Vec<Offset>> = Vec::new();
     let mut group_base = Offset(0);
     let mut bytes = 0_u64;
@@ -120,7 +126,7 @@ pub(super) fn compaction_groups(
         time_index_bytes += segment.time_index.bytes_total();
         let index_bytes_max = config.segment_index_bytes as usize;
         let last_relative_offset = segments[index + 1].base_offset.0 - 1 - group_base.0;
-        let fits = bytes <= u64::from(config.segment_bytes)
+        let fits = bytes <= bytes_max
             && offset_index_bytes <= index_bytes_max
             && time_index_bytes <= index_bytes_max
             && last_relative_offset <= i64::from(i32::MAX);

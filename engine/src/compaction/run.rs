@@ -253,7 +253,8 @@ impl Compaction {
         let compacted = log.compaction_offsets_mut();
         compacted.mapped_to = compacted.mapped_to.max(end);
 
-        self.groups = compaction_groups(&log.spec().config, log.segments(), end).into();
+        self.groups =
+            compaction_groups(&log.spec().config, log.segments(), end, log.disk_usage()).into();
         self.stage = Stage::Clean;
     }
 

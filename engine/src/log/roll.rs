@@ -204,6 +204,10 @@ impl Log {
         let Some(file) = active.file.get().cloned() else {
             return;
         };
+        // Retention by disk would delete records to make room for the unused blocks.
+        if !wants_to_hold && self.disk.usage().percent_max.is_some() {
+            return active.reservation.skip_until(end);
+        }
         if end <= position || !self.disk.try_preallocate(end - position) {
             return;
         }

@@ -53,6 +53,12 @@ impl Reservation {
         self.end = end;
     }
 
+    /// Leaves the blocks up to `end` unallocated, as if their preallocation had failed.
+    pub(crate) fn skip_until(&mut self, end: u64) {
+        self.end_reserve(end);
+        self.revoke_guarantee();
+    }
+
     /// Keeps writes from relying on the current blocks, which still count as reserved.
     pub(crate) const fn revoke_guarantee(&mut self) {
         self.guaranteed_from = self.end;

@@ -404,6 +404,42 @@ fn a_cluster_whose_disks_fill_together_serves_groups_and_trims() {
 }
 
 #[test]
+fn trim_frees_all_disks_of_a_full_cluster_that_has_crashed() {
+    let Some(mut cluster) = Cluster::start(&[1, 2, 3]) else { return };
+    for round in 0..200 {
+        replicas::produce(cluster.nodes[0].address, &numbered_batch(round * RECORDS));
+    }
+    for volume in &cluster.volumes {
+        occupy(volume, "filler", 3 << 20);
+    }
+
+    cluster.restart();
+    await_success(&cluster.nodes[0], "topic trim placed --before end --execute");
+    wait_until("all disks have space", || {
+        cluster.volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
+    });
+}
+
+#[test]
+fn retention_by_disk_does_not_delete_records_for_preallocated_blocks() {
+    const PARTITIONS: i32 = 30;
+    let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
+    let broker = Broker::start(volume.path(), &["--set", "millrace.retention.disk.percent=50"]);
+    let mut connection = broker.connect();
+    connection.create_topic("wide", PARTITIONS, &[]);
+    let free_before = free_bytes(&volume);
+
+    // These are 12 MB. Each partition would also preallocate 1 MiB.
+    for round in 0..8 {
+        for partition in 0..PARTITIONS {
+            connection.append("wide", partition, numbered_batch(round * RECORDS));
+        }
+    }
+    assert!(free_before - free_bytes(&volume) < 16 << 20);
+    assert_eq!(broker.metric("millrace_retention_disk_deleted_bytes_total"), 0);
+}
+
+#[test]
 fn voters_without_a_free_block_restart_elect_a_leader_and_delete_a_topic() {
     let Some(mut cluster) = Cluster::start(&[1, 2, 3]) else { return };
     for round in 0..200 {

@@ -1,18 +1,28 @@
 //! `millrace topic trim` deletes the oldest records of partitions.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::cluster::Cluster;
 use clap::Args;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_net::messages::metadata::MetadataResponseTopic;
 use serde_json::json;
 
 use super::TIMEOUT_MS;
 use crate::Common;
 use crate::error::{CliError, Failures, check};
-use crate::offsets::{LATEST, offsets};
+use crate::offsets::{EARLIEST, LATEST, available_offsets, offsets};
 use crate::selector::{SELECTOR, Selector, group_by, indexes};
 use crate::start::Start;
+
+/// How often a partition's leader is looked up. Each pause is longer than the last by [`RETRY_PAUSE`].
+const ATTEMPTS: u32 = 6;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(after_help = examples![
@@ -41,7 +51,7 @@ impl Trim {
         let mut cluster = self.common.connect()?;
         let name = &self.partitions.topic;
         let topic = self.partitions.resolve(&mut cluster)?;
-        let ends = offsets(&mut cluster, &topic, &indexes(&topic), LATEST)?;
+        let ends = high_watermarks(&mut cluster, &topic)?;
         let starts = Start::Beginning.resolve(&mut cluster, &topic, &ends)?;
         let mut targets = self.before.resolve(&mut cluster, &topic, &ends)?;
 
@@ -67,37 +77,14 @@ impl Trim {
             }
         }
 
-        let mut requests = Vec::new();
-        for partition in &topic.partitions {
-            let partition_index = partition.partition_index;
-            if self.execute
-                && let Some(&offset) = targets.get(&partition_index)
-            {
-                requests.push((
-                    partition.leader_id,
-                    DeleteRecordsPartition { partition_index, offset },
-                ));
-            }
-        }
-
         let mut failures = Failures::default();
-        for (leader, partitions) in group_by(requests) {
-            let topics = vec![DeleteRecordsTopic { name: name.clone(), partitions }];
-            let response = cluster
-                .node(leader)?
-                .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS })?;
-
-            for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                let is_forbidden = partition.error_code == ErrorCode::PolicyViolation.code();
-                let message = is_forbidden.then_some(
+        if self.execute {
+            for (index, code) in self.delete(&mut cluster, &targets)? {
+                let message = (code == ErrorCode::PolicyViolation.code()).then_some(
                     "the topic's cleanup.policy must include delete, and it must not be mirrored",
                 );
-                if let Err(error) = check(
-                    format_args!("{name} partition {}", partition.partition_index),
-                    partition.error_code,
-                    message,
-                ) {
-                    targets.remove(&partition.partition_index);
+                if let Err(error) = check(format_args!("{name} partition {index}"), code, message) {
+                    targets.remove(&index);
                     failures.record(error)?;
                 }
             }
@@ -115,4 +102,84 @@ impl Trim {
         self.common.output().list(rows.collect(), "no deletion was confirmed")?;
         if self.execute { failures.into_result() } else { self.common.output().not_executed() }
     }
+
+    /// Deletes the records before `targets`, and returns each partition's error code. It follows
+    /// leaderships, which move to the first node on which the trim has freed a full disk.
+    fn delete(
+        &self,
+        cluster: &mut Cluster,
+        targets: &BTreeMap<i32, i64>,
+    ) -> Result<BTreeMap<i32, i16>, CliError> {
+        let not_leader = ErrorCode::NotLeaderOrFollower.code();
+        let mut codes: BTreeMap<_, _> = targets.keys().map(|index| (*index, not_leader)).collect();
+
+        for attempt in 0..ATTEMPTS {
+            std::thread::sleep(RETRY_PAUSE * attempt);
+            let topic = self.partitions.resolve(cluster)?;
+            let requests = topic.partitions.iter().filter_map(|partition| {
+                let partition_index = partition.partition_index;
+                let offset = *targets.get(&partition_index)?;
+                let is_due = codes[&partition_index] == not_leader && partition.leader_id >= 0;
+                is_due.then_some((
+                    partition.leader_id,
+                    DeleteRecordsPartition { partition_index, offset },
+                ))
+            });
+
+            for (leader, partitions) in group_by(requests.collect::<Vec<_>>()) {
+                let topics =
+                    vec![DeleteRecordsTopic { name: self.partitions.topic.clone(), partitions }];
+                let response = cluster
+                    .node(leader)?
+                    .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS })?;
+                let results = response.topics.iter().flat_map(|topic| &topic.partitions);
+                codes.extend(results.map(|result| (result.partition_index, result.error_code)));
+            }
+            if codes.values().all(|code| *code != not_leader) {
+                break;
+            }
+        }
+        Ok(codes)
+    }
+}
+
+/// Returns the offsets up to which records can be deleted.
+///
+/// A new leader lists no latest offset until its followers have caught up, which on full disks they
+/// can do only after the trim. A fetch still returns its high watermark.
+fn high_watermarks(
+    cluster: &mut Cluster,
+    topic: &MetadataResponseTopic,
+) -> Result<BTreeMap<i32, i64>, CliError> {
+    let name = topic.name.clone().unwrap_or_default();
+    let (mut ends, _) = available_offsets(cluster, topic, &indexes(topic), LATEST)?;
+
+    for partition in &topic.partitions {
+        let index = partition.partition_index;
+        if ends.contains_key(&index) {
+            continue;
+        }
+
+        // This reports every other reason for a missing offset.
+        let start = offsets(cluster, topic, &[index], EARLIEST)?[&index];
+        let partitions = vec![FetchPartition {
+            partition: index,
+            fetch_offset: start,
+            ..FetchPartition::default()
+        }];
+        let topics = vec![FetchTopic { topic: name.clone(), topic_id: topic.topic_id, partitions }];
+        let response = cluster
+            .node(partition.leader_id)?
+            .call(&FetchRequest { topics, ..FetchRequest::default() })?;
+
+        let Some(data) = response.responses.first().and_then(|topic| topic.partitions.first())
+        else {
+            return Err(CliError::refused(format!(
+                "the broker returned no offset for partition {index}"
+            )));
+        };
+        check(format_args!("offsets of {name} partition {index}"), data.error_code, None)?;
+        ends.insert(index, data.high_watermark);
+    }
+    Ok(ends)
 }

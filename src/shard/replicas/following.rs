@@ -453,6 +453,10 @@ impl Replicas {
             appended += 1;
         }
         fetcher.appending += appended;
+        if partition.is_at_headroom() && data.log_start_offset > partition.log.log_start_offset().0
+        {
+            fetcher.trimmed.insert(id);
+        }
 
         let is_rejected = appended == 0 && !data.records.is_empty() && *state == State::Fetching;
         if let Some(replica) = &mut partition.replica
@@ -586,8 +590,9 @@ impl Replicas {
                     // Records that were deleted on the leader free space here, too.
                     *state = State::BackingOff(backoff_deadline(cx));
                     let log_start = offset.min(partition.log.high_watermark());
+                    // After a restart, only a fetch can bring the high watermark up to that start.
                     if partition.is_at_headroom()
-                        && log_start > partition.log.log_start_offset()
+                        && offset > partition.log.log_start_offset()
                         && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
                     {
                         fetcher.trimmed.insert(id);

@@ -155,6 +155,13 @@ fn setting_warning(name: &str, current: Option<&str>, new: Option<&str>) -> Opti
         "retention.ms" | "retention.bytes" if new != Some("-1") && !is_raised => {
             "records beyond that limit"
         }
+        // The default is 0, which turns it off.
+        "millrace.retention.disk.percent"
+            if limit(new).is_some_and(|percent| percent > 0)
+                && (!is_raised || current == Some("0")) =>
+        {
+            "records that take a disk beyond that limit"
+        }
         "cleanup.policy" if !is_unchanged => "records that this policy does not keep",
         "remote.log.delete.on.disable" if new == Some("true") => {
             "tiered records once tiering is disabled"
@@ -185,6 +192,9 @@ mod tests {
             ("log.retention.bytes", None, None, true),
             ("cleanup.policy", Some("compact"), None, true),
             ("cleanup.policy", Some("compact"), Some("compact"), false),
+            ("millrace.retention.disk.percent", Some("0"), Some("80"), true),
+            ("millrace.retention.disk.percent", Some("70"), Some("80"), false),
+            ("millrace.retention.disk.percent", Some("70"), Some("0"), false),
             ("segment.ms", Some("7"), None, false),
         ] {
             let warning = setting_warning(name, current, new);

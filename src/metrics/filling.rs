@@ -1,7 +1,7 @@
 //! Reports the disks that will be full soon, except those whose growth retention will end in time.
 
 use millrace_checks::forecast::{Forecast, HORIZON_S};
-use millrace_engine::LogConfig;
+use millrace_engine::{DiskUsage, LogConfig};
 use millrace_net::messages::api_versions::ReplicaReport;
 
 use crate::config::{setting, topic_config};
@@ -24,6 +24,12 @@ pub(super) fn disks(setup: &Setup, view: &ClusterView, shards: &[&Counters]) -> 
     let mut summaries = Vec::new();
     for (index, (dir, forecast)) in view.log_dirs.iter().zip(&view.disk_forecasts).enumerate() {
         let Some(Forecast { bytes_per_s, full_in_s }) = *forecast else { continue };
+
+        // Producers are refused already, which another check reports.
+        let usage = DiskUsage { total_bytes: unsigned(dir.size), ..DiskUsage::default() };
+        if unsigned(dir.free) <= usage.headroom_bytes() {
+            continue;
+        }
 
         // A disk exceeds this percentage only if retention by disk cannot hold it.
         let used = unsigned(dir.size).saturating_sub(unsigned(dir.free));

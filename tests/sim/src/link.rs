@@ -186,6 +186,11 @@ impl Link {
         self.waiting.front().map(|waiting| waiting.sent)
     }
 
+    /// Returns the received bytes of an incomplete response.
+    pub(crate) fn arrived_bytes(&self) -> usize {
+        self.arrived.len()
+    }
+
     /// Returns the number of pending requests.
     pub fn waiting(&self) -> usize {
         self.waiting.len()

@@ -7,6 +7,10 @@ use super::node::id_of;
 use super::{Cluster, MS};
 use crate::link::{Link, Socket};
 
+const RESPONSE_TIMEOUT_MS: u64 = 80_000;
+/// A larger response is read without growing pauses, because a node disconnects a slow reader.
+const LARGE_RESPONSE_BYTES: usize = 64 << 10;
+
 pub(super) trait Script {
     fn cluster(&mut self) -> &mut Cluster;
 
@@ -44,8 +48,13 @@ pub(super) trait Script {
         link.send(&mut self.cluster().nodes[node].world, request, version);
         self.cluster().scripted = Some(Socket { node, client: link.client() });
 
-        for pause_ms in 1..400 {
+        let mut pause_ms = 0;
+        let mut waited_ms = 0;
+        while waited_ms < RESPONSE_TIMEOUT_MS {
+            pause_ms = if link.arrived_bytes() > LARGE_RESPONSE_BYTES { 1 } else { pause_ms + 1 };
+            waited_ms += pause_ms;
             self.pause(pause_ms)?;
+
             let world = &mut self.cluster().nodes[node].world;
             let frame = link.receive(world);
             if frame.is_some() || link.has_ended(world) {

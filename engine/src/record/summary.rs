@@ -131,7 +131,7 @@ impl Summary {
 /// parsed, and the CPU can load several at once, because their positions are known. Returns `None`
 /// if `record` does not allow that comparison.
 #[inline(never)]
-fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
+fn count_alike(record: &[u8], mut rest: &[u8]) -> Option<usize> {
     let word = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let mask = |bytes: usize| Some(u64::MAX >> (8 * 8_usize.checked_sub(bytes)?));
 
@@ -152,17 +152,25 @@ fn count_alike(record: &[u8], rest: &[u8]) -> Option<usize> {
     let (_, value_length_end) = varint(record, value_at)?;
     let value_mask = mask(value_length_end - value_at)?;
 
-    let is_alike = |next: &&[u8]| {
-        // The next offset delta is one higher, which is two in the zig-zag encoding.
-        head += 2 << (8 * offset_at);
-        word(next, 0).is_some_and(|next| (next ^ head) & head_mask == 0)
-            && word(next, value_at).is_some_and(|next| (next ^ value) & value_mask == 0)
-            && next.last() == Some(&0)
-    };
-
     // The run ends before the first byte of the offset delta overflows.
     let count_max = (0x7f - (offset_delta & 0x7f)) / 2;
-    Some(rest.chunks_exact(record.len()).take(count_max).take_while(is_alike).count())
+    let mut count = 0;
+    while count < count_max
+        && let Some((next, later)) = rest.split_at_checked(record.len())
+    {
+        // The next offset delta is one higher, which is two in the zig-zag encoding.
+        head += 2 << (8 * offset_at);
+        let is_alike = (word(next, 0)? ^ head) & head_mask == 0
+            && (word(next, value_at)? ^ value) & value_mask == 0
+            && matches!(next, [.., 0]);
+        if !is_alike {
+            break;
+        }
+
+        rest = later;
+        count += 1;
+    }
+    Some(count)
 }
 
 /// Returns the position after a header count and its headers.

@@ -47,9 +47,6 @@ const UNMEASURED_BACKLOG_BYTES: u64 = 64 << 20;
 const CONGESTED_LATENCY_NS: u64 = 250_000_000;
 /// How long one sign of congestion counts. This outlasts the interval of the watchdog's probes.
 const CONGESTED_MS: u64 = 3_000;
-/// After a direct write has blocked a shard, there is none for this multiple of the lost time.
-const BLOCKED_PAUSE_FACTOR: u64 = 200;
-const BLOCKED_PAUSE_NS_MAX: u64 = 30_000_000_000;
 
 /// The state that all files of one filesystem share. A write that need not wait takes no lock.
 #[derive(Debug)]
@@ -187,11 +184,8 @@ impl Device {
         self.shrink_backlog(&mut state, bytes);
     }
 
-    /// Records that a direct write has put a shard to sleep.
-    pub(crate) fn on_blocked(&self, duration_ns: u64, now: Mono) {
-        let pause_ns = (duration_ns * BLOCKED_PAUSE_FACTOR).min(BLOCKED_PAUSE_NS_MAX);
-        self.indirect_until.fetch_max(now.0 + pause_ns, Relaxed);
-        self.record_latency(duration_ns);
+    pub(crate) fn pause_direct_writes(&self, until: Mono) {
+        self.indirect_until.fetch_max(until.0, Relaxed);
     }
 
     /// Records the duration of a write, a writeback or an fsync.
@@ -223,7 +217,7 @@ impl Device {
     fn mark_congested(&self) {
         let until = clock::mono().plus_ms(CONGESTED_MS);
         self.congested_until.store(until.0, Relaxed);
-        self.indirect_until.fetch_max(until.0, Relaxed);
+        self.pause_direct_writes(until);
     }
 
     fn update_limit(&self, state: &State) {

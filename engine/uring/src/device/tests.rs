@@ -66,9 +66,9 @@ fn deleting_a_file_makes_room() {
 }
 
 #[test]
-fn blocked_write_pauses_direct_writes_in_proportion() {
+fn empty_disk_has_no_room_during_a_pause() {
     let device = device_with_backlog(0);
-    device.on_blocked(10_000_000, Mono(0));
+    device.pause_direct_writes(Mono(0).plus_ms(2_000));
 
     assert!(!device.has_room(1, Mono(0).plus_ms(1_999)));
     assert!(device.has_room(1, Mono(0).plus_ms(2_000)));

@@ -21,12 +21,19 @@ const SUSPECT_NS: u64 = 2_000_000;
 const SUSPECT_FACTOR: u64 = 50;
 /// A direct write that takes longer counts as having slept, even if it was not examined.
 const BLOCKED_NS: u64 = 100_000_000;
+/// A shard may sleep in direct writes for one of this many parts of the time.
+const SLEEP_PARTS: u64 = 125;
+/// It may use the share of this period at once, because even a fast disk has rare short waits.
+const SLEEP_PERIOD_NS: u64 = 6_000_000_000;
+const PAUSE_NS_MAX: u64 = 30_000_000_000;
 
 /// Distinguishes a write that slept from one that was only preempted, which says nothing about the
 /// disk. That takes a system call before each write, so it is done only after a slow one.
 #[derive(Debug, Default)]
 pub(super) struct SleepDetector {
     suspect_until: Cell<Mono>,
+    /// The sleeps so far have used up the shard's share until this time.
+    used_until: Cell<Mono>,
 }
 
 impl SleepDetector {
@@ -43,6 +50,14 @@ impl SleepDetector {
 
         self.suspect_until.set(Mono(now.0 + duration_ns.min(BLOCKED_NS) * SUSPECT_FACTOR));
         sleeps_before.map_or(duration_ns > BLOCKED_NS, |before| sys::thread_sleeps() != before)
+    }
+
+    /// Counts a sleep, and returns the time from which direct writes are allowed again.
+    fn charge(&self, duration_ns: u64, now: Mono) -> Mono {
+        let from = self.used_until.get().0.max(now.0.saturating_sub(SLEEP_PERIOD_NS));
+        let until = Mono((from + duration_ns * SLEEP_PARTS).min(now.0 + PAUSE_NS_MAX));
+        self.used_until.set(until);
+        until
     }
 }
 
@@ -224,7 +239,23 @@ impl Shared {
         if let Some(device) = file.device()
             && self.sleep_detector.has_slept(sleeps_before, duration_ns, now)
         {
-            device.on_blocked(duration_ns, now);
+            device.pause_direct_writes(self.sleep_detector.charge(duration_ns, now));
+            device.record_latency(duration_ns);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_sleeps_beyond_the_share_pause_direct_writes() {
+        let detector = SleepDetector::default();
+        let now = Mono(0).plus_ms(100_000);
+
+        assert!(detector.charge(40_000_000, now) < now);
+        assert_eq!(detector.charge(40_000_000, now), now.plus_ms(4_000));
+        assert_eq!(detector.charge(9_000_000_000, now), now.plus_ms(30_000));
     }
 }

@@ -17,8 +17,8 @@ use crate::{clock, sys};
 
 /// A direct write that takes longer has slept or was preempted.
 const SUSPECT_NS: u64 = 2_000_000;
-/// Direct writes are then examined for this multiple of its duration.
-const SUSPECT_FACTOR: u64 = 50;
+/// This many of the following direct writes are then examined.
+const EXAMINED_WRITES: u32 = 32;
 /// A direct write that takes longer counts as having slept, even if it was not examined.
 const BLOCKED_NS: u64 = 100_000_000;
 /// A shard may sleep in direct writes for one of this many parts of the time.
@@ -31,7 +31,7 @@ const PAUSE_NS_MAX: u64 = 30_000_000_000;
 /// disk. That takes a system call before each write, so it is done only after a slow one.
 #[derive(Debug, Default)]
 pub(super) struct SleepDetector {
-    suspect_until: Cell<Mono>,
+    writes_to_examine: Cell<u32>,
     /// The sleeps so far have used up the shard's share until this time.
     used_until: Cell<Mono>,
 }
@@ -39,16 +39,17 @@ pub(super) struct SleepDetector {
 impl SleepDetector {
     /// Returns the number of the thread's sleeps so far, if the next write is to be examined.
     #[inline]
-    fn begin(&self, now: Mono) -> Option<libc::c_long> {
-        (now < self.suspect_until.get()).then(sys::thread_sleeps)
+    fn begin(&self) -> Option<libc::c_long> {
+        self.writes_to_examine.set(self.writes_to_examine.get().checked_sub(1)?);
+        Some(sys::thread_sleeps())
     }
 
-    fn has_slept(&self, sleeps_before: Option<libc::c_long>, duration_ns: u64, now: Mono) -> bool {
+    fn has_slept(&self, sleeps_before: Option<libc::c_long>, duration_ns: u64) -> bool {
         if duration_ns <= SUSPECT_NS {
             return false;
         }
 
-        self.suspect_until.set(Mono(now.0 + duration_ns.min(BLOCKED_NS) * SUSPECT_FACTOR));
+        self.writes_to_examine.set(EXAMINED_WRITES);
         sleeps_before.map_or(duration_ns > BLOCKED_NS, |before| sys::thread_sleeps() != before)
     }
 
@@ -211,7 +212,7 @@ impl Shared {
             return None;
         }
 
-        let sleeps_before = self.sleep_detector.begin(start);
+        let sleeps_before = self.sleep_detector.begin();
         let mut calls = 0;
         let result = files::write_all_counting(handle.as_fd(), chunks, position, &mut calls);
         let end = clock::mono();
@@ -237,7 +238,7 @@ impl Shared {
         self.counters.write_slow.bump();
         let now = clock::mono();
         if let Some(device) = file.device()
-            && self.sleep_detector.has_slept(sleeps_before, duration_ns, now)
+            && self.sleep_detector.has_slept(sleeps_before, duration_ns)
         {
             device.pause_direct_writes(self.sleep_detector.charge(duration_ns, now));
             device.record_latency(duration_ns);

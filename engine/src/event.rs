@@ -151,6 +151,8 @@ pub enum DeletionCause {
     TierRemoved,
     /// The disk has reached `millrace.retention.disk.percent`.
     RetentionDisk,
+    /// The files of the records were removed from every replica.
+    FilesRemoved,
 }
 
 /// Why a batch was not appended.

@@ -170,6 +170,8 @@ pub(crate) struct Segment {
     pub(crate) is_pinned: bool,
     /// The first position at which data was found corrupt or missing. No read crosses it.
     pub(crate) quarantined_from: Option<u64>,
+    /// Whether the segment is quarantined because its whole file was removed or emptied.
+    pub(crate) is_removed: bool,
     /// The log's read counter when the segment was last read, used to close idle segments.
     pub(crate) last_use: u32,
     /// The least number of entries that the segment's `.txnindex` must have.
@@ -198,6 +200,7 @@ impl Segment {
             unindexed_bytes: 0,
             is_pinned: false,
             quarantined_from: None,
+            is_removed: false,
             last_use: 0,
             abort_count: 0,
         }

@@ -233,6 +233,15 @@ impl Leading {
         unfenced.map(|(_, follower)| follower.log_start).fold(log_start, i64::min)
     }
 
+    /// Returns the lowest offset that any replica has, or `None` until every follower has fetched.
+    /// `own_start` is the lowest that the leader has.
+    pub fn earliest_held_offset(&self, own_start: i64) -> Option<i64> {
+        self.followers.values().try_fold(own_start, |earliest, follower| {
+            let is_empty = follower.end? <= follower.log_start;
+            Some(if is_empty { earliest } else { earliest.min(follower.log_start) })
+        })
+    }
+
     /// Selects a preferred read replica: an in-sync follower in the same rack as broker `near` that
     /// has `offset`. If there are several, the one with the highest log end offset is chosen.
     pub fn preferred_read_replica(

@@ -356,7 +356,10 @@ impl Replicas {
             // Moves continue at the end of the turn.
             Timer::Move => {}
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
-            Timer::Replicas => self.on_replicas_due(cx),
+            Timer::Replicas => {
+                self.skip_removed_starts(cx);
+                self.on_replicas_due(cx);
+            }
             Timer::Recovery => self.log_recovery_progress(cx),
             Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(leader) => self.on_follow_due(cx, network, leader),

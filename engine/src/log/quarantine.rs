@@ -36,6 +36,21 @@ impl Log {
         quarantined.map(|segment| segment.base_offset)
     }
 
+    /// Returns the end of the first segments if their files were removed, or else the log start
+    /// offset. Only a log whose own retention deletes the oldest segments can start there.
+    #[inline]
+    pub fn remaining_start_offset(&self) -> Offset {
+        let start = self.log_start_offset();
+        let config = &self.spec.config;
+        let lacks_start = self.segments.first().is_some_and(|segment| segment.is_removed);
+        if !lacks_start || !config.cleanup_delete || config.tier.is_some() {
+            return start;
+        }
+
+        let remaining = self.segments.iter().find(|segment| !segment.is_removed);
+        remaining.map_or(start, |segment| segment.base_offset.max(start))
+    }
+
     /// Lifts the quarantine of a segment whose first `verified_bytes` are intact, if it lies there.
     pub fn lift_quarantine<M>(&mut self, base: Offset, verified_bytes: u64, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.is_sealed_at(base);
@@ -44,6 +59,7 @@ impl Log {
         if segment.quarantined_from.take_if(|from| is_sealed || *from < verified_bytes).is_none() {
             return;
         }
+        segment.is_removed = false;
 
         // The operator may have replaced the file.
         if is_sealed && !segment.is_unsynced() && segment.file.get().is_some() {
@@ -71,6 +87,7 @@ impl Log {
             // Neither a sync nor retention may wait for the file.
             segment.synced_bytes = segment.bytes;
             segment.is_truncated = false;
+            segment.is_removed = true;
             segment.max_timestamp.get_or_insert(MaxTimestamp::NONE);
             self.drop_rebuild(base);
             self.fail_jobs_with(base, ReadError::Corrupt);

@@ -3,12 +3,20 @@
 //!
 //! A follower learns the leader's log start offset from a fetch response, and reports its own in
 //! the next fetch. Source: KIP-107.
+//!
+//! A follower whose oldest files were removed reports the first offset that remains. The leader
+//! thereby also learns when no replica has the records that it lacks itself.
 
+use std::collections::BTreeSet;
+
+use millrace_engine::{DeletionCause, Offset};
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
+use millrace_replication::controller::is_internal_topic;
 
 use crate::shard::context::{Context, OwnerResponse};
+use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::Partition;
 use crate::shard::replicas::reports::Reports;
@@ -58,7 +66,36 @@ impl Deletions {
     }
 }
 
+impl Replicas {
+    /// Advances the start of each led log past the segments that were removed from all replicas.
+    pub(super) fn skip_removed_starts(&mut self, cx: &mut Context) {
+        let damaged: BTreeSet<_> = self.scrubber.damaged().partitions().collect();
+        for id in damaged {
+            let start = self.partitions.get(id).and_then(|partition| partition.agreed_start(cx));
+            if let Some(start) = start
+                && let Some(Partition { log, .. }) = self.partitions.touch_id(id)
+            {
+                // If the high watermark is still below the start, a later check succeeds.
+                let _ = log.delete_records(cx.now, start, DeletionCause::FilesRemoved, &mut cx.ops);
+            }
+        }
+    }
+}
+
 impl Partition {
+    /// Returns the first offset that any replica has, if this one leads and its log starts earlier.
+    fn agreed_start(&self, cx: &Context) -> Option<Offset> {
+        let Role::Leading(leading) = &self.replica.as_ref()?.role else { return None };
+        // The backup of a compacted log may have the records, and a coordinator needs all of them.
+        let may_have_backup = self.log.spec().config.cleanup_compact && cx.setup.tier.is_some();
+        if !self.is_open() || may_have_backup || is_internal_topic(&self.topic) {
+            return None;
+        }
+
+        let start = Offset(leading.earliest_held_offset(self.log.remaining_start_offset().0)?);
+        (start > self.log.log_start_offset()).then_some(start)
+    }
+
     /// Responds to a local deletion once all live replicas have applied it. After `wait_ms` the
     /// request times out, but the deletion continues.
     pub(super) fn await_deletion(

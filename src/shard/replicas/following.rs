@@ -747,7 +747,7 @@ fn position_of(cx: &Context, id: PartitionId, log: &Log) -> FetchPartition {
         current_leader_epoch: log.spec().leader_epoch.0,
         fetch_offset: log.log_end_offset().0,
         last_fetched_epoch: last_epoch.map_or(-1, |epoch| epoch.0),
-        log_start_offset: log.log_start_offset().0,
+        log_start_offset: log.remaining_start_offset().0,
         partition_max_bytes: cx.setup.replicas.bytes_max,
         ..FetchPartition::default()
     }

@@ -39,6 +39,7 @@ impl Partition {
             DeletionCause::Leader => "the leader has deleted them",
             DeletionCause::TierRetention => "the tier exceeds retention.ms or retention.bytes",
             DeletionCause::Store => "the log in the object store starts after them",
+            DeletionCause::FilesRemoved => "their files were removed from every replica",
             DeletionCause::TierRemoved => "tiered storage was disabled",
         };
         let is_retention = matches!(

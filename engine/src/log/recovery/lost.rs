@@ -101,9 +101,14 @@ impl Recovery {
         let is_ambiguous = self.is_tiered && !self.previous.inventory.is_exact;
         // With this delay, a checkpoint records a deletion before the `.deleted` files are gone.
         let keeps_deleted = log.spec.config.file_delete_delay_ms >= DELETE_DELAY_MS_MIN;
+        // A reboot may leave an older checkpoint. If the others could follow this log's start, a
+        // needless repair is better than the deletion of their copies.
+        let has_other_copies = self.opening.other_replicas == OtherReplicas::Complete
+            && !log.spec.config.cleanup_compact;
+
         if !self.opening.guards_start || is_ambiguous {
             StartRule::Removable
-        } else if keeps_deleted && self.opening.is_same_boot {
+        } else if keeps_deleted && (self.opening.is_same_boot || has_other_copies) {
             StartRule::Strict
         } else {
             StartRule::Guarded
@@ -175,6 +180,7 @@ impl Recovery {
             let segment = &mut log.segments[index];
             segment.bytes = loss.expected_bytes;
             segment.synced_bytes = loss.expected_bytes;
+            segment.is_removed = loss.found_bytes == 0;
             if let Some(recorded) = inventory.segment(loss.base) {
                 segment.max_timestamp = recorded.max();
                 segment.touched_ms = recorded.touched_ms;

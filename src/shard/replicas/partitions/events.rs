@@ -174,6 +174,8 @@ impl Replicas {
             LogEvent::SpaceAvailable => self.partitions.set_health(cx, slot, Health::Working),
             LogEvent::Corrupt { segment, position, reason } => {
                 let id = partition.id;
+                // The next fetch reports the first offset that remains.
+                self.followers.activate(id);
                 self.scrubber().suspect_segment(cx, id, segment);
                 log_corruption(cx, &self.partitions.name(slot), segment, position, reason);
             }

@@ -34,6 +34,10 @@ pub enum Fault {
     LostStart,
     /// All nodes crash, and each loses another segment.
     LostEverywhere,
+    /// The oldest segments are removed from all nodes. The one that keeps the most returns late.
+    RemovedStarts,
+    /// A node of a log without compaction reboots, and has lost all files of its first segment.
+    RemovedStartOfOne,
     /// A bit flips in any segment of the running leader.
     FlippedBit,
     /// A bit flips in a segment that only the other replicas go on to compact.
@@ -44,10 +48,12 @@ pub enum Fault {
 
 impl Fault {
     /// Every fault.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::LostSegment,
         Self::LostStart,
         Self::LostEverywhere,
+        Self::RemovedStarts,
+        Self::RemovedStartOfOne,
         Self::FlippedBit,
         Self::FlippedBeforeCompaction,
         Self::BehindCompaction,
@@ -57,6 +63,8 @@ impl Fault {
 struct Run {
     cluster: Cluster,
     expected: Table,
+    /// The offset at which every log must start.
+    start: i64,
     end: i64,
 }
 
@@ -75,13 +83,17 @@ pub fn play(
     };
     // A power failure may tear the checkpoint. A replica then truncates its log at the gap.
     terms.is_synced &= fault != Fault::LostEverywhere;
-    let mut run =
-        Run { cluster: Cluster::new(terms, report.is_some()), expected: Table::new(), end: 0 };
+    let mut run = Run {
+        cluster: Cluster::new(terms, report.is_some()),
+        expected: Table::new(),
+        start: 0,
+        end: 0,
+    };
     run.cluster.await_health()?;
 
     let is_compacted = match fault {
         Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance_per_mille(500),
-        Fault::LostEverywhere => false,
+        Fault::LostEverywhere | Fault::RemovedStarts | Fault::RemovedStartOfOne => false,
         Fault::FlippedBeforeCompaction | Fault::BehindCompaction | Fault::LostStart => true,
     };
     run.create_topic(is_compacted)?;
@@ -121,6 +133,7 @@ impl Run {
         let settings = [
             ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
             ("delete.retention.ms", "2000"),
+            ("file.delete.delay.ms", "60000"),
             ("internal.segment.bytes", "300"),
             ("min.cleanable.dirty.ratio", "0.01"),
             ("retention.ms", "-1"),
@@ -190,6 +203,8 @@ impl Run {
                 self.lose_segment(leader, index, may_shorten);
             }
             Fault::LostStart => self.lose_start(),
+            Fault::RemovedStarts => self.remove_starts()?,
+            Fault::RemovedStartOfOne => self.remove_start_of_one()?,
             Fault::LostEverywhere => {
                 let may_shorten = true;
                 // Each node loses a different segment, so that every record survives somewhere.
@@ -239,6 +254,54 @@ impl Run {
         }
     }
 
+    fn remove_first_segments(&mut self, node: usize, count: usize) {
+        for path in self.segments(node).into_iter().take(count) {
+            for extension in ["log", "index", "timeindex"] {
+                self.cluster.nodes[node].world.disk_mut().erase(path.with_extension(extension));
+            }
+        }
+    }
+
+    fn remove_starts(&mut self) -> Result<(), String> {
+        let second = self.segments(2).remove(1);
+        let name = second.file_name().and_then(|name| name.to_str());
+        let (start, _) = name.and_then(parse_file_name).expect("it is a segment");
+        self.start = start.0;
+        // Each key was written at the offset of its number.
+        self.expected.retain(|key, _| i64::from(*key) >= start.0);
+
+        // Machine 2 leaves the ISR first, so that the others elect a leader without it.
+        self.cluster.nodes[2].kill(u64::MAX);
+        self.remove_first_segments(2, 1);
+        self.cluster.run(3 * SECOND)?;
+        for node in [0, 1] {
+            self.cluster.nodes[node].kill(self.cluster.now + SECOND);
+            self.remove_first_segments(node, 3);
+        }
+        self.cluster.run(10 * SECOND)?;
+
+        self.cluster.nodes[2].resume();
+        self.until("all logs start at the oldest remaining record", |run| {
+            let logs = run.cluster.nodes.iter().flat_map(|node| node.logs_of(TOPIC));
+            Ok(logs.filter(|(_, log)| log.log_start_offset() == start).count() == REPLICAS)
+        })
+    }
+
+    fn remove_start_of_one(&mut self) -> Result<(), String> {
+        // A clean stop syncs the segments. The first node may be the only controller.
+        self.cluster.nodes[1].stop();
+        self.cluster.run(5 * SECOND)?;
+
+        // All other files survive the power failure.
+        let files = self.cluster.nodes[1].copy_disk();
+        self.cluster.nodes[1].lose_power(self.cluster.now + SECOND);
+        for (path, content) in files {
+            self.cluster.nodes[1].world.disk_mut().put(path, content);
+        }
+        self.remove_first_segments(1, 1);
+        Ok(())
+    }
+
     fn flip_bit(&mut self, node: usize, index: usize) {
         // These are the length, the magic byte and a record of the first batch.
         let position = [9, 16, 65][self.cluster.rng.index(3)];
@@ -275,7 +338,7 @@ impl Run {
     /// Reads a replica like a consumer that retries. Returns `None` if it does not reach the end.
     fn read(&mut self, node: usize) -> Result<Option<Table>, String> {
         let mut table = Table::new();
-        let mut offset = 0;
+        let mut offset = self.start;
         let mut failures = 0;
         while offset < self.end {
             let partitions = vec![FetchPartition {

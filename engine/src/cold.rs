@@ -4,7 +4,7 @@
 //! A read therefore first runs [`millrace_io::Op::Prefetch`], unless it is at the end of the active
 //! segment. That loads a fetch's partitions concurrently, is cheap for a cached range and also
 //! covers the next small reads. Offsets below the *hot mark* are expected to be on disk only, so
-//! the size of their reads is limited too.
+//! a large read of them waits only for its first part, and the driver loads the rest as it sends.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ use crate::log::read::jobs::BatchLocation;
 use crate::log::read::request::ReadPlan;
 use crate::segment::list::SegmentList;
 
-/// The maximum size of a read below the hot mark, unless its first batch is larger.
+/// The most bytes that a read below the hot mark loads from the disk before it is served.
 pub const COLD_READ_BYTES_MAX: u32 = 1 << 20;
 /// The maximum number of prefetch bytes in flight per partition.
 pub const COLD_IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
@@ -113,7 +113,9 @@ impl Prefetcher {
         let file = plan.file.clone();
         let position = plan.position;
         let rest = segment_bytes.saturating_sub(position);
-        let bytes = rest.min(WINDOW_BYTES.into()).max(plan.length.into());
+        let is_cold = plan.base_offset < self.hot_from;
+        let needed = if is_cold { plan.length.min(COLD_READ_BYTES_MAX) } else { plan.length };
+        let bytes = rest.min(WINDOW_BYTES.into()).max(needed.into());
         let in_flight = self.prefetching_bytes;
         // A prefetch that exceeds the limit by itself must still be able to run.
         if in_flight > 0 && in_flight + bytes > COLD_IN_FLIGHT_BYTES_MAX {

@@ -4,7 +4,6 @@
 use millrace_io::{FileRef, Op};
 
 use crate::Offset;
-use crate::cold::COLD_READ_BYTES_MAX;
 use crate::log::Log;
 use crate::log::read::jobs::{BatchLocation, Job, Step, Walk};
 use crate::log::read::request::{ReadError, ReadOutcome, ReadPlan, ReadRequest};
@@ -178,16 +177,13 @@ impl<'a> SegmentView<'a> {
         first_batch: BatchLocation,
         end: u64,
     ) -> Option<u32> {
-        let BatchLocation { position, base_offset, bytes: first_bytes } = first_batch;
+        let BatchLocation { position, bytes: first_bytes, .. } = first_batch;
         let available = end.saturating_sub(position);
         if available < first_bytes {
             return None;
         }
 
         let mut bytes_max = u64::from(request.bytes_max);
-        if base_offset < self.log.prefetcher.hot_mark() {
-            bytes_max = bytes_max.min(u64::from(COLD_READ_BYTES_MAX));
-        }
         if first_bytes > bytes_max {
             if !request.at_least_one_batch {
                 return None;

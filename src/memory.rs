@@ -36,6 +36,9 @@ pub struct Memory {
     pub socket_sends: Budget,
     /// The sockets' receive buffers, where they exceed the minimum.
     pub socket_receives: Budget,
+    /// The receive buffers that busy connections could fill. It is only counted, and connections
+    /// share [`Self::socket_receives`] while it exceeds that.
+    pub socket_demand: Budget,
     /// The size to which the kernel enlarges a receive buffer. `None` if the operator has set a size.
     pub autotuned_receive_bytes: Option<usize>,
     /// The buffers of uploads to the object store.
@@ -101,6 +104,7 @@ impl Memory {
             group_members: Budget::new((limit_bytes / 16).max(8 * MIB)),
             socket_sends: Budget::new(limit_bytes / 32),
             socket_receives: Budget::new(limit_bytes / 32),
+            socket_demand: Budget::new(limit_bytes / 32),
             autotuned_receive_bytes: None,
             tier_uploads: Budget::new(limit_bytes / 16),
             tier_downloads: Budget::new(limit_bytes / 32),
@@ -116,6 +120,12 @@ impl Memory {
                 free_per_class: (shard_bytes / 32 / 8).min(32 * MIB),
             },
         }
+    }
+
+    /// Gives the parts of tiered storage to slow senders, on a node that has no object store.
+    pub(crate) fn reassign_tier_parts(&mut self) {
+        let unused = self.tier_uploads.limit() + self.tier_downloads.limit();
+        self.requests.slow = Budget::new(self.requests.slow.limit() + unused);
     }
 
     /// Returns the largest decompressed size of a batch of which `copies` must fit in memory.

@@ -107,6 +107,13 @@ impl Budget {
         Reservation { budget: self.clone(), bytes, number: Some(number) }
     }
 
+    /// Reserves `bytes` if no reservation is waiting and `headroom` remains free afterwards.
+    pub fn try_reserve(&self, bytes: usize, headroom: usize) -> Option<Reservation> {
+        let queue = self.lock();
+        let fits = queue.waiting.is_empty() && self.used() + bytes + headroom <= self.limit();
+        fits.then(|| self.grant(bytes))
+    }
+
     /// Counts `bytes` that are already in use, even if that exceeds the limit.
     pub fn charge(&self, bytes: usize) -> Reservation {
         // The lock keeps `used` from changing between another thread's check and its grant.

@@ -369,6 +369,9 @@ pub enum SocketLimit {
     /// The most data that waits for the peer's window (`TCP_NOTSENT_LOWAT`). Unlike a smaller send
     /// buffer, this does not limit the data in flight to a distant peer.
     Unsent(usize),
+    /// The size of the receive buffer, from which Linux 5.14 and later resume their autotuning
+    /// (`SO_BUF_LOCK`).
+    ReceiveAutotuned(usize),
 }
 
 /// One piece of the data in a send operation.

@@ -16,8 +16,9 @@
 //!     └───────────────────── next length unknown, or small ───────────────┘
 //! ```
 //!
-//! The owner of a *metered* connection admits each large frame with a memory reservation. Any other
-//! connection admits its frames itself unless it is paused.
+//! The owner of a *metered* connection admits each large frame with a memory reservation. A frame
+//! that outgrows its reservation is announced again. Any other connection admits its frames itself
+//! unless it is paused.
 //!
 //! Each request that needs a reply reserves a slot, in order. The longest prefix of ready slots
 //! goes out in one send, and only one send is in flight at a time.
@@ -89,7 +90,7 @@ enum Receiving {
     /// Data comes from the pool. The buffer holds the start of an incomplete frame, with its
     /// prefix.
     Pooled(Option<PooledBuffer>),
-    /// A large frame has begun with `head`, and has no buffer yet.
+    /// A large frame has begun with `head`, and has no buffer for the rest yet.
     Announced { frame_bytes: usize, head: Bytes },
     /// Data goes into a dedicated buffer, which the driver holds and returns after each piece.
     Bulk { frame_bytes: usize, piece_bytes: usize },
@@ -313,6 +314,11 @@ impl Connection {
         };
         if buffer.len() < frame_bytes {
             if buffer.len() == buffer.as_mut_vec().capacity() {
+                if let Some(reservation) = self.reservation.take() {
+                    self.announce(reservation.attach(buffer), frame_bytes, pool, ops);
+                    return Ok(());
+                }
+
                 // A very large frame's buffer grows to twice the data that has arrived.
                 let mut larger = pool.take((buffer.len() * 2).min(frame_bytes + PREFIX_BYTES));
                 larger.as_mut_vec().extend_from_slice(&buffer);
@@ -385,6 +391,14 @@ impl Connection {
         Some((frame_bytes + PREFIX_BYTES).next_power_of_two())
     }
 
+    /// Returns the size of a buffer for twice the part of the announced frame that has arrived. It
+    /// can be reserved instead of [`Self::bytes_to_reserve`].
+    pub fn bytes_to_continue(&self) -> Option<usize> {
+        let Receiving::Announced { head, .. } = &self.receiving else { return None };
+        let doubled = (2 * head.len().max(BULK_BYTES_MIN)).next_power_of_two();
+        Some(doubled.min(self.bytes_to_reserve()?))
+    }
+
     /// Returns the reservation of the frame that is being received.
     pub const fn reservation(&self) -> Option<&Reservation> {
         self.reservation.as_ref()
@@ -405,12 +419,12 @@ impl Connection {
 
         // Without a reservation, the buffer starts at one step and grows as data arrives. The step
         // is small until the peer has completed a large frame.
-        let step = match reservation {
-            Some(_) => frame_bytes,
-            None if self.is_proven => BULK_STEP_BYTES,
-            None => BULK_STEP_BYTES_UNPROVEN,
+        let step = match &reservation {
+            Some(reservation) => reservation.bytes().saturating_sub(PREFIX_BYTES).max(head.len()),
+            None if self.is_proven => BULK_STEP_BYTES.max(2 * head.len()),
+            None => BULK_STEP_BYTES_UNPROVEN.max(2 * head.len()),
         };
-        let mut buffer = pool.take(frame_bytes.min(step.max(2 * head.len())) + PREFIX_BYTES);
+        let mut buffer = pool.take(frame_bytes.min(step) + PREFIX_BYTES);
         buffer.as_mut_vec().extend_from_slice(head);
 
         self.reservation = reservation;
@@ -686,6 +700,31 @@ mod tests {
 
         frames.clear();
         assert_eq!(budget.used(), 0, "the next frame must not keep the previous one's buffer");
+    }
+
+    #[test]
+    fn a_metered_frame_can_reserve_its_memory_in_steps() {
+        let pool = BufferPool::new(1 << 20);
+        let budget = millrace_io::budget::Budget::new(1 << 20);
+        let mut connection = Connection::new(SOCKET, 1 << 20).metered();
+        let mut ops: Vec<Op<()>> = Vec::new();
+        let mut frames = Vec::new();
+        let mut stream = Bytes::from(frame(200_000, 1));
+        connection.on_received(stream.split_to(20_000), &pool, &mut frames, &mut ops).unwrap();
+
+        for step in [64 << 10, 128 << 10, 256 << 10] {
+            assert_eq!(connection.bytes_to_continue(), Some(step));
+            connection.admit(Some(budget.reserve(step, None)), WHOLE_FRAME, &pool, &mut ops);
+            let Some(Op::ReceiveInto { mut buffer, bytes_min, .. }) = ops.pop() else {
+                panic!("no bulk receive")
+            };
+
+            buffer.as_mut_vec().extend_from_slice(&stream.split_to(bytes_min));
+            connection.on_filled(buffer, &pool, &mut frames, &mut ops).unwrap();
+            connection.check_invariants();
+            assert_eq!((budget.used(), pool.bytes_in_use()), (step, step));
+        }
+        assert_eq!(frames, [vec![1; 200_000]]);
     }
 
     fn text(text: &'static str) -> Vec<Chunk> {

@@ -3,7 +3,7 @@
 use millrace_uring::cgroup;
 use tracing::{info, warn};
 
-use crate::config::{Loaded, View, setting};
+use crate::config::{Loaded, View, setting, tier};
 use crate::logging::target;
 use crate::memory::Memory;
 
@@ -34,10 +34,15 @@ pub(super) fn budgets(loaded: &Loaded, shards: u16) -> Memory {
 
     let is_autotuned = loaded.statics.get("socket.receive.buffer.bytes").is_none()
         || loaded.config.connections.receive_buffer_bytes.is_none();
-    Memory {
+    let mut memory = Memory {
         autotuned_receive_bytes: is_autotuned.then(autotuned_receive_bytes),
         ..Memory::new(limit_bytes, request_bytes, shards)
+    };
+
+    if request_bytes.is_none() && tier::settings(&view, shards, &memory).is_none() {
+        memory.reassign_tier_parts();
     }
+    memory
 }
 
 fn autotuned_receive_bytes() -> usize {

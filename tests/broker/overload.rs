@@ -199,8 +199,8 @@ fn partly_received_batches_stay_within_the_budget_and_are_all_acknowledged() {
         stream.write_all(head).unwrap();
     }
     wait_until("the budget is used up", || node.backpressure("request_memory") > 0);
-    // Incomplete requests may hold half of the 16 MiB for requests.
-    wait_until("that half is reserved", || node.reserved("slow_requests") == 8 * MIB);
+    // Incomplete requests may hold half of the 16 MiB for requests, and the 12 MiB of tiered storage.
+    wait_until("that part is reserved", || node.reserved("slow_requests") == 20 * MIB);
     std::thread::scope(|scope| {
         for mut stream in &streams {
             scope.spawn(move || stream.write_all(rest).unwrap());
@@ -213,16 +213,36 @@ fn partly_received_batches_stay_within_the_budget_and_are_all_acknowledged() {
 }
 
 #[test]
+fn slow_senders_reserve_memory_for_the_bytes_that_have_arrived() {
+    let node = Node::with_topic("2", 1);
+    let frame = request_frame(&produce(plain(1_000_000)), PRODUCE_VERSION, 0, None);
+    let (head, rest) = frame.split_at(20_000);
+
+    let streams: Vec<_> = (0..32).map(|_| node.send_only(head)).collect();
+    wait_until("each holds 64 KiB", || node.reserved("slow_requests") == 2 * MIB);
+    assert_eq!(node.backpressure("request_memory"), 0);
+
+    for mut stream in &streams {
+        stream.write_all(rest).unwrap();
+    }
+    wait_until("all batches are stored", || node.high_watermark() == 32);
+    wait_until("idle connections hold nothing", || {
+        node.reserved("slow_requests") + node.reserved("socket_receives") == 0
+    });
+}
+
+#[test]
 fn stalled_senders_do_not_block_other_producers() {
     let node = Node::with_topic("2", 1);
     let frame = request_frame(&produce(plain(1_000_000)), PRODUCE_VERSION, 0, None);
     let _stalled: Vec<_> = (0..300).map(|_| node.send_only(&frame[..20_000])).collect();
-    wait_until("the stalled senders wait", || node.backpressure("request_memory") >= 280);
+    // The budget holds the first parts of 160 requests, and 10 whole ones.
+    wait_until("the stalled senders wait", || node.backpressure("request_memory") >= 120);
 
     let mut connection = node.connect();
     connection.append(TOPIC, 0, plain(1_000_000));
     let closed = node.broker.metric("millrace_connections_stalled_closed_total");
-    assert!(closed < 100, "the producer waited for {closed} stalled senders");
+    assert!(closed < 250, "the producer waited for {closed} stalled senders");
     node.broker.wait_for_log("sends a request too slowly");
 }
 

@@ -84,10 +84,7 @@ pub struct DriverConfig {
     /// The SO_SNDBUF of connections, or `None` for the kernel's autotuning. The kernel doubles the
     /// value, up to twice `net.core.wmem_max`.
     ///
-    /// If the buffer is smaller than a response, each continuation costs an event and a turn. With
-    /// 256 KiB, 512 KiB, 1 MiB and 2 MiB, 1 MiB fetches by `sendfile` to a copying consumer cost
-    /// 0.072, 0.063, 0.050 and 0.057 CPU-s/GB. The baseline server with autotuning costs 0.059.
-    /// Queued file ranges reference the page cache and need no extra memory.
+    /// A connection sends at most one buffer per round trip, so a fixed size limits distant peers.
     pub send_buffer_bytes: Option<u32>,
     /// The SO_RCVBUF of connections, or `None` for the kernel's autotuning, which is recommended.
     /// Receiving 1 MiB frames costs 0.13 CPU-s/GB with autotuning, 0.31 with 100 KiB and 0.27 with
@@ -127,7 +124,7 @@ impl Default for DriverConfig {
             receive_buffer_bytes: 64 * 1024,
             receive_buffer_count: 256,
             receive_memory_bytes: usize::MAX,
-            send_buffer_bytes: Some(1024 * 1024),
+            send_buffer_bytes: None,
             socket_receive_buffer_bytes: None,
             backlog: 1024,
             ring_capacity: 32,

@@ -20,6 +20,8 @@ use crate::sys;
 pub(crate) struct LowMark {
     bytes: usize,
     bytes_max: usize,
+    /// The value of `bytes_max` while the receive buffer has no limit.
+    unlimited_bytes_max: usize,
 }
 
 impl LowMark {
@@ -31,14 +33,22 @@ impl LowMark {
         let quarter = config.socket_receive_buffer_bytes.map(|bytes| bytes as usize / 4);
         let bytes_max = quarter.unwrap_or(BYTES_MAX).min(BYTES_MAX);
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        Self { bytes: 1, bytes_max: if is_reliable(&release) { bytes_max } else { 1 } }
+        let bytes_max = if is_reliable(&release) { bytes_max } else { 1 };
+        Self { bytes: 1, bytes_max, unlimited_bytes_max: bytes_max }
     }
 
     /// Applies a limit to the socket, and keeps later marks well below a smaller receive buffer.
     pub(crate) fn limit_socket(&mut self, fd: BorrowedFd<'_>, limit: SocketLimit) {
         sys::limit_socket(fd, limit);
-        if let SocketLimit::Receive(bytes) = limit {
-            self.bytes_max = self.bytes_max.min(bytes / 8);
+        if let SocketLimit::Receive(bytes) | SocketLimit::ReceiveAutotuned(bytes) = limit {
+            self.bytes_max = self.unlimited_bytes_max.min(bytes / 8);
+        }
+
+        if let SocketLimit::ReceiveAutotuned(bytes) = limit {
+            // Autotuning acts only above the earlier peak rate, which `net.core.rmem_max` may not
+            // allow. A high mark makes the kernel enlarge the buffer beyond that maximum.
+            sys::set_low_mark(fd, bytes / 2);
+            sys::set_low_mark(fd, self.bytes);
         }
     }
 

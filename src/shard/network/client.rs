@@ -17,7 +17,7 @@ use millrace_tls::Channel;
 
 use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::login::Login;
-use crate::shard::network::receiving::Sender;
+use crate::shard::network::receiving::{RequestWindow, Sender};
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::socket_buffers::SocketBuffers;
 use crate::shard::network::unsent::Unsent;
@@ -87,6 +87,7 @@ pub(crate) struct Client {
     /// Whether the peer has closed its end while Produce requests had yet to start.
     pub(super) is_at_eof: bool,
     pub(super) sender: Sender,
+    pub(super) window: RequestWindow,
     pub(super) unsent: Unsent,
     /// The memory of the running request, if it lists many items.
     pub(super) decoded: Option<Box<Reservation>>,
@@ -143,6 +144,7 @@ impl Client {
             is_suspended: false,
             is_at_eof: false,
             sender: Sender::default(),
+            window: RequestWindow::default(),
             unsent: Unsent::default(),
             decoded: None,
             socket_buffers: SocketBuffers::default(),
@@ -330,6 +332,7 @@ impl Client {
     #[inline]
     pub(crate) fn finish(&mut self, frame_bytes: usize) {
         self.bytes_in_flight -= frame_bytes;
+        self.window.on_completed(frame_bytes);
         self.ended = self.ended.wrapping_add(1);
         self.busy = match self.busy {
             Busy::Produce(count) if count > 1 => Busy::Produce(count - 1),

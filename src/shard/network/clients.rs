@@ -135,8 +135,11 @@ impl Network {
         if !self.screenings.is_empty() && self.screen(cx, key, &data) {
             return;
         }
-        if data.len() >= BURST_BYTES {
-            self.size_receive_buffer(cx, key);
+        if data.len() >= BURST_BYTES
+            && let Some(client) = self.clients.get_mut(key)
+            && client.record_burst(cx, data.len())
+        {
+            self.watch_for_stalls(cx);
         }
 
         let Some(client) = self.clients.get_mut(key) else { return };
@@ -200,6 +203,12 @@ impl Network {
             // A frame is complete, so any wait for memory to receive it ends.
             client.sender.cancel();
             self.runnable.push_back(key);
+            // A follower ends its long poll by sending another request.
+            if client.is_node
+                && let Busy::Exclusive(Some(request)) = client.busy
+            {
+                self.events.push_back(NetworkEvent::Expired(request));
+            }
         }
         for frame in frames.drain(..) {
             self.request_bytes += frame.len();
@@ -232,6 +241,9 @@ impl Network {
             && client.busy == Busy::Exclusive(None)
         {
             client.busy = Busy::Exclusive(Some(request));
+            if client.has_unstarted() && client.is_node {
+                self.events.push_back(NetworkEvent::Expired(request));
+            }
         }
     }
 

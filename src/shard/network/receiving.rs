@@ -1,17 +1,23 @@
 //! Decides when a connection is read, which bounds the memory of requests.
 //!
-//! Two limits apply to clients, and neither applies to nodes:
+//! Three limits apply to clients, and none applies to nodes:
 //!
 //! - While a shard has too many request bytes without a response, a connection is read only while
 //!   it has at most an equal share of the limit. It never waits for another connection.
-//! - A large frame is received only into reserved memory. The reservation ends when the records are
-//!   written, so it never waits for replication.
+//! - In a cluster, a connection has no more in flight than it completes in about two seconds
+//!   (`receiving/window.rs`).
+//! - A large frame is received only into reserved memory, which grows as the frame arrives unless
+//!   its sender is fast. The reservation ends when the records are written, so it never waits for
+//!   replication.
+
+mod window;
 
 use millrace_io::Mono;
 use millrace_io::budget::{Budget, Reservation, Waiter};
 use millrace_io::slab::Key;
 use millrace_net::Connection;
 
+pub(super) use self::window::RequestWindow;
 use crate::metrics::backpressure::Resource;
 use crate::shard::context::Context;
 use crate::shard::network::{Network, NetworkMessage};
@@ -19,15 +25,17 @@ use crate::shard::network::{Network, NetworkMessage};
 /// A connection whose outstanding requests are this small is always read, so that the broker
 /// notices when a client with a long poll disconnects.
 const NEGLIGIBLE_BYTES: usize = 4 << 10;
+/// The windows of connections apply while their shard has more request bytes than this in flight.
+const WINDOWS_FROM_BYTES: usize = 2 << 20;
 /// A sender that is not known to be fast shows its progress in pieces of this size.
-const PIECE_BYTES: usize = 64 << 10;
+const PIECE_BYTES: usize = 4 << 10;
 /// A frame has arrived quickly if it took this time and [`FAST_NS_PER_BYTE`] at most.
 const FAST_NS: u64 = 250_000_000;
 const FAST_NS_PER_BYTE: u64 = 250;
 /// While others wait for its memory, a frame is given this many checks, which are a second apart,
 /// for each piece and in total.
-const PIECE_CHECKS_MAX: u32 = 5;
-const FRAME_CHECKS_MAX: u32 = 120;
+const PIECE_CHECKS_MAX: u32 = 10;
+const FRAME_CHECKS_MAX: u32 = 600;
 /// A new connection that has waited for this long no longer gets a trial, in ms.
 const TRIAL_MS: u64 = 5_000;
 
@@ -36,7 +44,8 @@ const TRIAL_MS: u64 = 5_000;
 enum Speed {
     #[default]
     Unknown,
-    Fast,
+    /// This is the size of the largest frame that arrived quickly.
+    Fast(usize),
     Slow,
 }
 
@@ -46,8 +55,10 @@ pub(super) struct Sender {
     speed: Speed,
     /// The reservation for which the next frame waits.
     waiting: Option<Reservation>,
-    /// When the frame began to wait, or was admitted.
+    /// When the frame began to wait.
     since: Mono,
+    /// When the first part of the incomplete frame was admitted.
+    admitted_at: Option<Mono>,
     /// The numbers of checks since the last piece, and since the frame was admitted.
     piece_checks: u32,
     frame_checks: u32,
@@ -67,10 +78,15 @@ impl Sender {
     /// Records a piece of an admitted frame. The last piece comes with the size of the frame.
     pub(super) fn on_piece(&mut self, now: Mono, frame_bytes: Option<usize>) {
         self.piece_checks = 0;
-        if let Some(bytes) = frame_bytes {
-            let is_fast = now.since(self.since) <= FAST_NS + bytes as u64 * FAST_NS_PER_BYTE;
-            self.speed = if is_fast { Speed::Fast } else { Speed::Slow };
-        }
+        let Some(bytes) = frame_bytes else { return };
+
+        let took_ns = now.since(self.admitted_at.take().unwrap_or(now));
+        self.frame_checks = 0;
+        self.speed = match self.speed {
+            _ if took_ns > FAST_NS + bytes as u64 * FAST_NS_PER_BYTE => Speed::Slow,
+            Speed::Fast(largest) => Speed::Fast(largest.max(bytes)),
+            Speed::Unknown | Speed::Slow => Speed::Fast(bytes),
+        };
     }
 
     /// Counts one check of an admitted frame, and returns whether the frame is overdue.
@@ -80,13 +96,27 @@ impl Sender {
         self.piece_checks > PIECE_CHECKS_MAX || self.frame_checks > FRAME_CHECKS_MAX
     }
 
-    /// Reserves memory for the next frame, or joins the queue for it.
-    fn reserve(&mut self, cx: &Context, key: Key, bytes: usize) {
+    /// Reserves a buffer of `step_bytes` for a part of the frame or one of `bytes` for all of it, or
+    /// joins the queue for the latter.
+    fn reserve(&mut self, cx: &Context, key: Key, bytes: usize, step_bytes: usize) {
+        // A small frame fits in the socket's buffer, so it says little about a much larger one.
+        if matches!(self.speed, Speed::Fast(largest) if bytes / 4 > largest) {
+            self.speed = Speed::Unknown;
+        }
+
         let budgets = &cx.setup.shared.memory.requests;
+        if step_bytes < bytes && !matches!(self.speed, Speed::Fast(_)) {
+            // Parts take at most half of the budget, so whole frames can always be completed.
+            self.waiting = budgets.slow.try_reserve(step_bytes, budgets.slow.limit() / 2);
+            if self.is_waiting() {
+                return;
+            }
+        }
+
         // The budgets are separate, so that slow senders and huge frames cannot block fast senders.
         let budget = match self.speed {
             _ if bytes > budgets.oversized.limit() => &budgets.oversized,
-            Speed::Fast => &budgets.fast,
+            Speed::Fast(_) => &budgets.fast,
             Speed::Unknown | Speed::Slow => &budgets.slow,
         };
 
@@ -122,13 +152,14 @@ impl Network {
     /// after all completions.
     #[inline]
     pub(super) fn update_receiving(&mut self, cx: &mut Context, key: Key) {
-        let Some(client) = self.clients.get(key) else { return };
+        let client_count = self.clients.len();
+        let Some(client) = self.clients.get_mut(key) else { return };
         let was_paused = client.connection.is_paused();
 
         // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
         let (limit, resource) = in_flight_limit(cx);
         let must_drain = self.request_bytes > limit
-            && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
+            && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / client_count)
             && !client.is_node;
         let mut may_receive =
             !must_drain && client.throttled_until.is_none() && !client.is_saturated();
@@ -136,6 +167,10 @@ impl Network {
         if must_drain && !was_paused {
             cx.counters.connections_paused.add(1);
             cx.report_backpressure(resource);
+        }
+
+        if self.request_bytes > WINDOWS_FROM_BYTES && cx.has_peers && !client.is_node {
+            may_receive &= client.window.admits(cx.now.mono, client.bytes_in_flight());
         }
 
         // A reservation that has waited is used in any case, or it would be held in vain.
@@ -154,6 +189,10 @@ impl Network {
     fn set_receiving(&mut self, cx: &mut Context, key: Key, may_receive: bool) {
         let Some(client) = self.clients.get_mut(key) else { return };
         if may_receive {
+            if client.window.end_pause(cx.now.mono) {
+                cx.counters.connections_paused.add(1);
+                cx.report_backpressure(in_flight_limit(cx).1);
+            }
             client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
                 connection.resume(&cx.pool, ops);
             });
@@ -162,19 +201,19 @@ impl Network {
         }
     }
 
-    /// Starts receiving a frame into a buffer of `bytes`. Returns false if it must wait for memory.
+    /// Receives more of a frame that needs a buffer of `bytes`. Returns false if it must wait.
     fn admit_frame(&mut self, cx: &mut Context, key: Key, bytes: usize) -> bool {
         self.watch_for_stalls(cx);
-        self.size_receive_buffer(cx, key);
         let Some(client) = self.clients.get_mut(key) else { return false };
         let sender = &mut client.sender;
 
         // Another node needs no reservation, so it never waits.
         let was_waiting = sender.is_waiting();
         if !was_waiting && !client.is_node {
-            sender.reserve(cx, key, bytes);
+            sender.reserve(cx, key, bytes, client.connection.bytes_to_continue().unwrap_or(bytes));
         }
         let reservation = sender.waiting.take_if(|waiting| waiting.is_granted());
+        client.record_burst(cx, reservation.as_ref().map_or(0, Reservation::bytes));
         if reservation.is_none() && !client.is_node {
             if !was_waiting {
                 cx.counters.connections_paused.add(1);
@@ -184,8 +223,9 @@ impl Network {
         }
 
         // A sender that is not known to be fast must show its progress piece by piece.
-        let piece_bytes = if sender.speed == Speed::Fast { usize::MAX } else { PIECE_BYTES };
-        *sender = Sender { speed: sender.speed, since: cx.now.mono, ..Sender::default() };
+        let piece_bytes =
+            if matches!(client.sender.speed, Speed::Fast(_)) { usize::MAX } else { PIECE_BYTES };
+        client.sender.admitted_at.get_or_insert(cx.now.mono);
         client.last_active = cx.now.mono;
         client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
             connection.admit(reservation, piece_bytes, &cx.pool, ops);

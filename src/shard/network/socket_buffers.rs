@@ -1,12 +1,18 @@
 //! Bounds the kernel's socket buffers, which count against a cgroup v2 limit.
 //!
-//! Every connection starts with small buffers. One that moves much data gets an eighth of what is
-//! left of the budget, so the total stays within it however many connections follow.
+//! Only connections that move much data are counted, and only while they do.
+//!
+//! - The kernel sizes the receive buffers. A connection's *demand* is what it delivers in a second,
+//!   which would collect in its buffer if it were paused. While the total exceeds the budget, the
+//!   buffers are limited in proportion to it.
+//! - The kernel also sizes the send buffers, but little data may wait in them for the peer's window.
+//!   A connection with large responses gets an eighth of what is left of the budget for that.
 
 use millrace_io::budget::{Budget, Reservation};
 use millrace_io::slab::Key;
-use millrace_io::{Op, SocketLimit};
+use millrace_io::{Mono, Op, SocketLimit};
 
+use crate::memory::Memory;
 use crate::metrics::backpressure::Resource;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
@@ -19,17 +25,115 @@ const RECEIVE_BYTES_MIN: usize = 128 << 10;
 /// A buffer of this size holds an ordinary request or response, and the kernel's overhead.
 const BYTES_MAX: usize = 2 << 20;
 
+/// The largest demand of one connection. It is the usual maximum of `net.ipv4.tcp_rmem`.
+const DEMAND_BYTES_MAX: usize = 6 << 20;
+/// A client that is active this long after its last large response has read it, in ms.
+const SEND_UNUSED_MS: u64 = 5_000;
+
 /// The reservations for a connection's socket buffers.
 #[derive(Debug, Default)]
 pub(super) struct SocketBuffers {
     send: Option<Reservation>,
-    receive: Option<Reservation>,
+    large_response_at: Mono,
+    receive: ReceiveBuffer,
+}
+
+#[derive(Debug, Default)]
+struct ReceiveBuffer {
+    /// The bytes that have arrived in bursts since the previous check.
+    recent_bytes: usize,
+    /// The demand and the part of it that is granted, beyond the minimum. Both are set while the
+    /// connection is busy.
+    demand: Option<Reservation>,
+    granted: Option<Reservation>,
+    /// The size of the buffer, unless the kernel chooses it.
+    limit: Option<usize>,
+}
+
+impl ReceiveBuffer {
+    /// Replaces the demand with the recent bytes. A paused connection cannot show a lower one.
+    fn measure(&mut self, memory: &Memory, is_paused: bool) {
+        let recent_bytes = std::mem::take(&mut self.recent_bytes);
+        let earlier_bytes = self.demand.take().map_or(0, |demand| demand.bytes());
+        self.granted = None;
+
+        if recent_bytes > 0 || is_paused {
+            let bytes = recent_bytes.saturating_sub(RECEIVE_BYTES_MIN).min(demand_max(memory));
+            let bytes = if is_paused { bytes.max(earlier_bytes) } else { bytes };
+            self.demand = Some(memory.socket_demand.charge(bytes));
+        }
+    }
+
+    /// Reserves the connection's share of the budget. Returns the socket's limit if that changes.
+    fn resize(&mut self, memory: &Memory) -> Option<SocketLimit> {
+        let demand = self.demand.as_ref()?.bytes();
+        let total = memory.socket_demand.used();
+        let budget = &memory.socket_receives;
+        if total <= budget.limit() {
+            self.granted = Some(budget.charge(demand));
+            // A connection that has not filled its small buffer keeps it.
+            self.limit.take_if(|_| demand > 0)?;
+            return Some(SocketLimit::ReceiveAutotuned(RECEIVE_BYTES_MIN + demand_max(memory)));
+        }
+
+        let share =
+            (demand * budget.limit() / total).min(budget.limit().saturating_sub(budget.used()));
+        self.granted = Some(budget.charge(share));
+        let bytes = RECEIVE_BYTES_MIN + share;
+        // A small change is not worth the system calls.
+        if self.limit.is_some_and(|limit| limit.abs_diff(bytes) < bytes / 4) {
+            return None;
+        }
+        self.limit = Some(bytes);
+        Some(SocketLimit::Receive(bytes))
+    }
+}
+
+fn demand_max(memory: &Memory) -> usize {
+    let autotuned_bytes = memory.autotuned_receive_bytes.unwrap_or(0);
+    autotuned_bytes.min(DEMAND_BYTES_MAX).min(memory.socket_receives.limit() / 2)
+}
+
+impl Client {
+    /// Records a delivery that may make the kernel enlarge the receive buffer. Returns whether the
+    /// connection has become busy, and so needs [`Network::check_socket_buffers`].
+    #[inline]
+    pub(super) fn record_burst(&mut self, cx: &mut Context, bytes: usize) -> bool {
+        let memory = &cx.setup.shared.memory;
+        let receive = &mut self.socket_buffers.receive;
+        receive.recent_bytes += bytes;
+        if receive.demand.is_some() || self.is_node || memory.autotuned_receive_bytes.is_none() {
+            return false;
+        }
+
+        // Many connections may start together, so they cannot wait for the first check.
+        receive.demand = Some(memory.socket_demand.charge(BYTES_MAX.min(demand_max(memory)) / 2));
+        self.resize_receive_buffer(cx);
+        true
+    }
+
+    #[cold]
+    fn resize_receive_buffer(&mut self, cx: &mut Context) {
+        if let Some(limit) = self.socket_buffers.receive.resize(&cx.setup.shared.memory) {
+            cx.ops.push(Op::LimitSocket { socket: self.socket(), limit });
+        }
+    }
+
+    /// Whether the connection has a large send buffer that is empty and no longer used. A silent
+    /// client may have left its response there.
+    fn has_unused_send_buffer(&self) -> bool {
+        self.socket_buffers.send.is_some()
+            && self.last_active > self.socket_buffers.large_response_at.plus_ms(SEND_UNUSED_MS)
+            && !self.connection.is_sending()
+            && !self.is_node
+    }
 }
 
 impl Network {
     /// Enlarges the send buffer of a connection that has a large response, if the budget allows it.
     pub(super) fn size_send_buffer(&mut self, cx: &mut Context, key: Key) {
         let Some(client) = self.clients.get_mut(key) else { return };
+        client.socket_buffers.large_response_at = cx.now.mono;
         if client.socket_buffers.send.is_some() {
             return;
         }
@@ -37,34 +141,45 @@ impl Network {
         let budget = &cx.setup.shared.memory.socket_sends;
         let bytes = if client.is_node { BYTES_MAX } else { share_of(budget).min(BYTES_MAX) };
         if bytes <= SEND_BYTES_MIN {
+            // The next check reclaims the buffers that are no longer used.
+            self.watch_for_stalls(cx);
             return cx.report_backpressure(Resource::SocketMemory);
         }
 
         // A node is not charged. Its empty reservation only marks the buffer as enlarged.
         client.socket_buffers.send = Some(budget.charge(if client.is_node { 0 } else { bytes }));
         limit_unsent(cx, client, bytes);
+        if bytes < BYTES_MAX {
+            self.watch_for_stalls(cx);
+        }
     }
 
-    /// Decides once how far the receive buffer of a connection that sends much data may grow.
-    pub(super) fn size_receive_buffer(&mut self, cx: &mut Context, key: Key) {
-        let Some(autotuned_bytes) = cx.setup.shared.memory.autotuned_receive_bytes else { return };
-        let Some(client) = self.clients.get_mut(key) else { return };
-        if client.socket_buffers.receive.is_some() || client.is_node {
-            return;
+    /// Divides the budgets again by the use since the previous check.
+    pub(super) fn check_socket_buffers(&mut self, cx: &mut Context) {
+        let holders = self.clients.iter().filter(|(_, client)| {
+            client.socket_buffers.receive.demand.is_some() || client.has_unused_send_buffer()
+        });
+        let holders: Vec<Key> = holders.map(|(key, _)| key).collect();
+
+        for key in &holders {
+            let Some(client) = self.clients.get_mut(*key) else { continue };
+            if client.has_unused_send_buffer() {
+                client.socket_buffers.send = None;
+                limit_unsent(cx, client, SEND_BYTES_MIN);
+            }
+            let receive = &mut client.socket_buffers.receive;
+            if receive.demand.is_some() {
+                receive.measure(&cx.setup.shared.memory, client.connection.is_paused());
+            }
         }
 
-        let budget = &cx.setup.shared.memory.socket_receives;
-        let share = share_of(budget);
-        // The budget covers the largest buffer that the kernel would choose, so no limit is needed.
-        if share >= autotuned_bytes {
-            client.socket_buffers.receive = Some(budget.charge(autotuned_bytes));
-            return;
+        // The shares depend on the total, so they follow all measurements.
+        for key in holders {
+            self.watch_for_stalls(cx);
+            if let Some(client) = self.clients.get_mut(key) {
+                client.resize_receive_buffer(cx);
+            }
         }
-
-        let extra_bytes = share.min(BYTES_MAX);
-        client.socket_buffers.receive = Some(budget.charge(extra_bytes));
-        let limit = SocketLimit::Receive(RECEIVE_BYTES_MIN + extra_bytes);
-        cx.ops.push(Op::LimitSocket { socket: client.socket(), limit });
     }
 }
 
@@ -79,4 +194,38 @@ pub(super) fn limit_unsent(cx: &mut Context, client: &mut Client, bytes: usize) 
 /// Returns what one connection may take: an eighth of the rest of the budget.
 fn share_of(budget: &Budget) -> usize {
     budget.limit().saturating_sub(budget.used()) / 8
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// Runs one check, after the first `busy` connections have each delivered 10 MiB.
+    fn check(memory: &Memory, buffers: &mut [ReceiveBuffer], busy: usize) -> Vec<SocketLimit> {
+        for (index, buffer) in buffers.iter_mut().enumerate() {
+            buffer.recent_bytes = if index < busy { 10 * MIB } else { 0 };
+            buffer.measure(memory, false);
+        }
+        buffers.iter_mut().filter_map(|buffer| buffer.resize(memory)).collect()
+    }
+
+    #[test]
+    fn receive_buffers_are_limited_only_while_busy_connections_exceed_the_budget() {
+        let memory =
+            Memory { autotuned_receive_bytes: Some(32 * MIB), ..Memory::new(512 * MIB, None, 1) };
+        let mut buffers: Vec<_> = (0..100).map(|_| ReceiveBuffer::default()).collect();
+        assert_eq!(check(&memory, &mut buffers, 2), []);
+
+        let equal_share = SocketLimit::Receive(RECEIVE_BYTES_MIN + MIB);
+        assert_eq!(check(&memory, &mut buffers, 16), [equal_share; 16]);
+        assert_eq!(check(&memory, &mut buffers, 16), []);
+        assert_eq!(memory.socket_receives.used(), 16 * MIB);
+
+        let limits = check(&memory, &mut buffers, 1);
+        assert!(matches!(limits[..], [SocketLimit::ReceiveAutotuned(_)]), "{limits:?}");
+        assert_eq!(check(&memory, &mut buffers, 0), []);
+        assert_eq!((memory.socket_receives.used(), memory.socket_demand.used()), (0, 0));
+    }
 }

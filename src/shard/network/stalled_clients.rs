@@ -27,6 +27,7 @@ impl Network {
         self.watches_for_stalls = false;
         // The response that is cached for equal requests also holds memory, so it expires here.
         self.shared_response = None;
+        self.check_socket_buffers(cx);
 
         let holders = self.clients.iter().filter(|(_, client)| {
             client.connection.reservation().is_some()

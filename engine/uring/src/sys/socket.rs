@@ -1,5 +1,6 @@
 //! System calls for sockets.
 
+use std::ffi::c_int;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
@@ -148,20 +149,51 @@ pub(crate) fn set_cork(fd: BorrowedFd<'_>, is_corked: bool) {
 /// reached the end of the stream. A non-blocking receive still returns whatever is available. If
 /// enough bytes are already queued, a waiting thread is woken.
 pub(crate) fn set_low_mark(fd: BorrowedFd<'_>, bytes: usize) {
-    let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
-    let level = libc::SOL_SOCKET;
-    let name = libc::SO_RCVLOWAT;
-    // SAFETY: the kernel reads the four bytes of `bytes`, which outlives the call. Errors can be
-    // ignored: a socket that rejects one value rejects all, and stays readable from the first byte.
-    unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const bytes).cast(), 4) };
+    // A socket that rejects one value rejects all, and stays readable from the first byte.
+    let _is_a_hint = set_option(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, bytes);
+}
+
+/// Sets a socket option whose value is an integer.
+fn set_option(fd: BorrowedFd<'_>, level: c_int, name: c_int, value: usize) -> io::Result<()> {
+    let value = c_int::try_from(value).unwrap_or(c_int::MAX);
+    // SAFETY: the kernel reads the four bytes of `value`, which outlives the call.
+    let status =
+        unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, (&raw const value).cast(), 4) };
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Fixes the size of the receive buffer of a connected socket.
+fn set_receive_buffer(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
+    // The kernel doubles the value (socket(7)).
+    SockRef::from(&fd).set_recv_buffer_size(bytes / 2)?;
+    // Otherwise only autotuning raises the limit of the window, which would stay at about 64 KiB.
+    set_option(fd, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, bytes)
+}
+
+/// Lets the kernel size the receive buffer again, and leaves the send buffer as it is.
+fn resume_receive_autotuning(fd: BorrowedFd<'_>) -> io::Result<()> {
+    const SO_BUF_LOCK: c_int = 72;
+    const SOCK_SNDBUF_LOCK: u32 = 1;
+
+    let mut locks = 0_u32;
+    let mut length: libc::socklen_t = 4;
+    let value = (&raw mut locks).cast();
+    // SAFETY: the kernel writes at most `length` bytes to `locks`, and both outlive the call. If it
+    // lacks the option, the next call fails too.
+    unsafe {
+        libc::getsockopt(fd.as_raw_fd(), libc::SOL_SOCKET, SO_BUF_LOCK, value, &raw mut length)
+    };
+    set_option(fd, libc::SOL_SOCKET, SO_BUF_LOCK, (locks & SOCK_SNDBUF_LOCK) as usize)
 }
 
 /// Applies a limit. Errors are ignored, because a socket works correctly without it.
 pub(crate) fn limit_socket(fd: BorrowedFd<'_>, limit: SocketLimit) {
     let socket = SockRef::from(&fd);
     let _is_a_hint = match limit {
-        // The kernel doubles the value (socket(7)).
-        SocketLimit::Receive(bytes) => socket.set_recv_buffer_size(bytes / 2),
+        SocketLimit::Receive(bytes) => set_receive_buffer(fd, bytes),
+        SocketLimit::ReceiveAutotuned(bytes) => {
+            set_receive_buffer(fd, bytes).and_then(|()| resume_receive_autotuning(fd))
+        }
         SocketLimit::Unsent(bytes) => {
             socket.set_tcp_notsent_lowat(u32::try_from(bytes).unwrap_or(u32::MAX))
         }

@@ -3,13 +3,15 @@
 //!
 //! Connects are rare, and a lookup may take seconds, so they do not use the file helper threads.
 
-use std::net::ToSocketAddrs as _;
+mod names;
+
 use std::sync::Arc;
 use std::thread;
 
 use millrace_io::{IoError, Token};
-use millrace_tcp::{SocketBuffers, race};
+use millrace_tcp::{SocketBuffers, race_with_retries};
 
+use self::names::NAMES;
 use crate::connection::{Connection, NO_LISTENER};
 use crate::sys;
 use crate::waker::{Inbox, JobResult, Outcome};
@@ -35,12 +37,8 @@ pub(crate) fn connect(
 }
 
 fn connect_to(host: &str, port: u16, buffers: SocketBuffers) -> Result<Connection, IoError> {
-    let addresses = (host, port).to_socket_addrs().map_err(|error| match error.raw_os_error() {
-        Some(_) => sys::io_error(&error),
-        None => IoError::UNRESOLVED,
-    })?;
-
-    let connected = race(addresses.collect(), buffers)
+    let resolve = || NAMES.resolve(host, port);
+    let connected = race_with_retries(resolve()?, || resolve().unwrap_or_default(), buffers)
         .and_then(|socket| Connection::new(socket.into(), NO_LISTENER));
     connected.map_err(|error| sys::io_error(&error))
 }

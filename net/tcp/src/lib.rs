@@ -18,6 +18,9 @@ use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
 /// How long an attempt runs alone before the next address is tried too (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// The interval of new attempts while none gets a response. The kernel doubles the pause between its
+/// SYNs, so it would be seconds late to notice that the network works again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the last attempt may run once an address has refused. The host is then reachable and the
 /// peer is probably down, which the caller should learn soon. This allows for one lost SYN.
 const WAIT_AFTER_REFUSAL: Duration = Duration::from_millis(1500);
@@ -68,6 +71,17 @@ pub fn connect_stream(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
 /// Returns the non-blocking socket of the first attempt that succeeds, and closes the others. The
 /// error is a refusal if there was one, and otherwise the last failure.
 pub fn race(addresses: Vec<SocketAddr>, buffers: SocketBuffers) -> io::Result<Socket> {
+    race_with_retries(addresses, Vec::new, buffers)
+}
+
+/// Like [`race`]. While no address responds, it also tries the host's `current` addresses once a
+/// second.
+pub fn race_with_retries(
+    addresses: Vec<SocketAddr>,
+    mut current: impl FnMut() -> Vec<SocketAddr>,
+    buffers: SocketBuffers,
+) -> io::Result<Socket> {
+    let first_attempts_max = addresses.len();
     let mut waiting = interleaved(addresses);
     let mut attempts = Vec::new();
     let mut failure = Failure(Errno::ADDRNOTAVAIL.into());
@@ -103,13 +117,18 @@ pub fn race(addresses: Vec<SocketAddr>, buffers: SocketBuffers) -> io::Result<So
             (true, false) => CONNECT_WAIT,
         };
         let remaining = limit.saturating_sub(last_start.elapsed());
-        if let Some(socket) = take_finished(&mut attempts, remaining)? {
+        if let Some(socket) = take_finished(&mut attempts, remaining.min(RETRY_INTERVAL))? {
             let Some(error) = socket.take_error()? else { return Ok(socket) };
             failure.record(error);
             starts_next_now = true;
         } else if waiting.is_empty() && remaining.is_zero() {
             failure.record(Errno::TIMEDOUT.into());
             return Err(failure.0);
+        } else if remaining > RETRY_INTERVAL && !failure.is_refusal() {
+            // The first attempts continue, because a round trip may take longer than the interval.
+            attempts.truncate(first_attempts_max);
+            attempts
+                .extend(current().into_iter().flat_map(|address| start_connect(address, buffers)));
         }
     }
 }
@@ -193,6 +212,16 @@ mod tests {
 
         let stream = connect_stream(&[dead, refusing, alive][..]).unwrap();
         assert_eq!(stream.peer_addr().unwrap(), alive);
+    }
+
+    #[test]
+    fn a_new_address_is_tried_while_the_old_one_is_silent() {
+        let (_dropping, old) = dropping();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let new = listener.local_addr().unwrap();
+
+        let socket = race_with_retries(vec![old], || vec![new], SocketBuffers::default()).unwrap();
+        assert_eq!(socket.peer_addr().unwrap().as_socket(), Some(new));
     }
 
     #[test]

@@ -16,10 +16,11 @@ use crate::Lookup;
 use crate::error::{ConfigError, FileError, HttpError};
 
 pub(crate) const PROXY: &str = "millrace.tier.s3.proxy";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest silence. A slow transfer may take longer, up to [`REQUEST_TIMEOUT`].
+/// It includes the TLS handshake, whose packets may queue after those of other transfers.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest silence. A transfer has no time limit while its bytes move.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_mins(1);
 const CONNECTIONS_MAX: usize = 64;
 /// A server may close a pooled connection at any time, so a request is repeated this often.
 const RECONNECTS_MAX: usize = 3;
@@ -102,7 +103,7 @@ impl Http {
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_per_read(Some(IDLE_TIMEOUT))
             .timeout_per_write(Some(IDLE_TIMEOUT))
-            .timeout_global(Some(REQUEST_TIMEOUT));
+            .timeout_resolve(Some(LOOKUP_TIMEOUT));
         Ok(Self(config.build().into()))
     }
 

@@ -109,20 +109,32 @@ pub(super) fn bind(
     let mut addresses = Vec::with_capacity(requested.len());
     for BindAddress { listener, .. } in requested {
         let address = resolve(listener)?;
-        let (_, bound) = match driver.listen(address) {
-            // The host has no IPv6, so fall back to IPv4.
-            Err(error)
-                if address.ip() == Ipv6Addr::UNSPECIFIED
-                    && error.kind() != ErrorKind::AddrInUse =>
-            {
-                driver.listen((Ipv4Addr::UNSPECIFIED, address.port()).into())
-            }
-            bound => bound,
-        }
-        .map_err(|error| cannot_bind(listener, address, error))?;
-        addresses.push(bound);
+        // Another listener may have this port on an IPv6 address (KIP-797).
+        let on_port = requested.iter().filter(|other| other.listener.port == listener.port);
+        let shares_port = listener.port != 0 && on_port.count() > 1;
+
+        let mut listen = |address| driver.listen(address).map(|(_, bound)| bound);
+        let bound = if address.ip().is_unspecified() && !shares_port {
+            listen_on_all(address, listen)
+        } else {
+            listen(address)
+        };
+        addresses.push(bound.map_err(|error| cannot_bind(listener, address, error))?);
     }
     Ok(addresses)
+}
+
+/// Binds a wildcard for IPv4 and IPv6, as Java does even for `0.0.0.0`. A host without IPv6 gets
+/// only IPv4.
+fn listen_on_all(
+    wildcard: SocketAddr,
+    mut listen: impl FnMut(SocketAddr) -> io::Result<SocketAddr>,
+) -> io::Result<SocketAddr> {
+    match listen((Ipv6Addr::UNSPECIFIED, wildcard.port()).into()) {
+        Ok(bound) => Ok(SocketAddr::new(wildcard.ip(), bound.port())),
+        Err(error) if wildcard.is_ipv6() && error.kind() == ErrorKind::AddrInUse => Err(error),
+        Err(_) => listen((Ipv4Addr::UNSPECIFIED, wildcard.port()).into()),
+    }
 }
 
 #[expect(clippy::disallowed_types, reason = "this only probes the port; the driver binds it later")]
@@ -165,6 +177,16 @@ mod tests {
         let config = config.map_err(|error| error.to_string())?;
         let addresses = to_bind(&config, shards).map_err(|error| error.to_string())?;
         Ok(addresses.into_iter().map(|address| address.listener.port).collect())
+    }
+
+    #[test]
+    fn a_wildcard_binds_ipv4_on_a_host_without_ipv6() {
+        for wildcard in ["0.0.0.0:9", "[::]:9"] {
+            let bound = listen_on_all(wildcard.parse().unwrap(), |address| {
+                if address.is_ipv6() { Err(ErrorKind::Unsupported.into()) } else { Ok(address) }
+            });
+            assert_eq!(bound.unwrap().to_string(), "0.0.0.0:9");
+        }
     }
 
     #[test]

@@ -506,6 +506,7 @@ impl Shard {
                 NetworkEvent::Peer(Channel::Source(task, channel), event) => {
                     self.mirrors().on_peer_event(task, channel, event);
                 }
+                NetworkEvent::QuorumProgress(channel) => self.metadata().on_node_progress(channel),
                 NetworkEvent::Peer(channel, event) => self.metadata().on_peer_event(channel, event),
             }
         }

@@ -12,7 +12,7 @@ use millrace_replication::config_key::split_list;
 
 use super::key::{ListKey, SettingKey, TextKey, setting};
 use super::layers::ConfigError;
-use super::membership::has_role;
+use super::membership::{has_role, own_static_voter};
 use super::peers::PeerConfig;
 use super::security::ListenerSecurity;
 use super::view::View;
@@ -139,7 +139,16 @@ impl Listeners {
             let configured = endpoints(view, setting!("advertised.listeners"), &map)?;
             for listener in &controller {
                 let address = configured.iter().find(|address| address.name == listener.name);
-                advertised.push(Advertised::of(address.unwrap_or(listener)));
+                let mut address = address.unwrap_or(listener).clone();
+                // Other nodes may not resolve the host's own name, and certificates may lack it.
+                if address.is_wildcard()
+                    && controller_names.first() == Some(&listener.name)
+                    && let Some(voter) = own_static_voter(view)
+                {
+                    address.host = voter.host;
+                    address.port = voter.port;
+                }
+                advertised.push(Advertised::of(&address));
             }
             bound.extend(controller.iter().cloned());
         }

@@ -222,6 +222,13 @@ pub(super) fn has_role(view: &View<'_>, role: &str) -> bool {
     view.list(setting!("process.roles")).iter().any(|configured| configured == role)
 }
 
+/// Returns this node's entry in `controller.quorum.voters`, if other voters dial it there.
+pub(super) fn own_static_voter(view: &View<'_>) -> Option<StaticVoter> {
+    let node = BrokerId(view.int(setting!("node.id")));
+    let voters = voters(view).ok().filter(|voters| voters.len() > 1)?;
+    voters.into_iter().find(|voter| voter.id == node)
+}
+
 fn voters(view: &View<'_>) -> Result<Vec<StaticVoter>, ConfigError> {
     let mut voters: Vec<StaticVoter> = Vec::new();
     for entry in view.list(VOTERS) {

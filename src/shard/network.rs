@@ -138,6 +138,8 @@ pub(crate) enum NetworkEvent {
     CertificatesReloaded(Key, Option<String>),
     /// An event occurred on a channel to another node.
     Peer(Channel, PeerEvent),
+    /// A part of a response has arrived for Raft, which has timeouts of its own.
+    QuorumProgress(Channel),
 }
 
 #[derive(Debug)]

@@ -50,7 +50,7 @@ MUTANTS = [
            "at_own_address.map(|broker| broker.broker_id).max().filter(|_| !@)",
            situation=("quorums", "a_newcomer_has_a_dead_ones_address")),
     Mutant("old-address", "nodes connect only to the recorded addresses", "src/shard/metadata/probes.rs",
-           ".filter(|reply| reply.node_id == id.0);", ".filter(|reply| reply.node_id == id.0 && !@);",
+           "|(_, reply)| reply.node_id == id.0)", "|(_, reply)| reply.node_id == id.0 && !@)",
            situation=("quorums", "all_addresses_change")),
     Mutant("drained-voter", "a drained node keeps its vote", "cli/src/brokers/votes.rs",
            "voter: i32) -> Result<Option<Removal>, CliError> {",

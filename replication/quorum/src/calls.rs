@@ -56,6 +56,13 @@ impl Calls {
         Some(*target)
     }
 
+    /// Postpones a request's timeout and returns its destination, or `None` if it was abandoned.
+    pub(crate) fn extend(&mut self, call: u64, until: Mono) -> Option<Target> {
+        let target = self.end(call)?;
+        self.peers.entry(target).or_default().call = Some((call, until));
+        Some(target)
+    }
+
     /// Resets the node's backoff after a response.
     pub(crate) fn record_response(&mut self, target: Target) {
         self.peers.entry(target).or_default().failures = 0;

@@ -196,6 +196,18 @@ impl Quorum {
         }
     }
 
+    /// Reports that a part of the response to `call` has arrived. The request and the leader then time
+    /// out only after a new period of silence.
+    pub fn on_progress(&mut self, now: Mono, call: u64) {
+        let target = self.calls.extend(call, now.plus_ms(self.config.request_timeout_ms));
+        let is_leader = self.leader.is_some_and(|id| target == Some(Target::Node(id)));
+
+        let until = now.plus_ms(self.config.fetch_timeout_ms);
+        if is_leader && let Some(following) = self.following() {
+            following.until = until;
+        }
+    }
+
     /// Handles a response from the leader.
     pub(crate) fn on_response_as_follower(
         &mut self,

@@ -224,6 +224,11 @@ impl MetadataLog {
         self.execute_actions(now, ops);
     }
 
+    /// Handles a part of a response; see [`Quorum::on_progress`].
+    pub fn on_progress(&mut self, now: Now, call: u64) {
+        self.quorum.on_progress(now.mono, call);
+    }
+
     /// Handles a request that failed without a response.
     pub fn on_lost<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, call: u64) {
         self.quorum.on_lost(now.mono, call);

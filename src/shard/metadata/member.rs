@@ -19,6 +19,10 @@ use crate::shard::metadata::registration::Phase;
 use crate::shard::metadata::{Metadata, MetadataMessage, MetadataMut, forward, proposals};
 use crate::shard::network::{Channel, PeerEvent, Route, can_dial};
 
+/// The channels from a broker to the active controller.
+pub(super) const CONTROLLER_CHANNELS: [Channel; 3] =
+    [Channel::Controller, Channel::Forwarding, Channel::Isr];
+
 /// This broker's cluster membership, which shard 0 keeps.
 #[derive(Debug, Default)]
 pub(crate) struct Member {
@@ -122,16 +126,39 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Returns the node that a channel to a controller must reach, if it is known.
+    fn node_of(&self, channel: Channel) -> Option<BrokerId> {
+        if let Channel::Voter(id) = channel {
+            return Some(id);
+        }
+        let (id, ..) = self.state.member.as_ref()?.observer.leader.as_ref()?;
+        CONTROLLER_CHANNELS.contains(&channel).then_some(*id)
+    }
+
+    /// Returns the address of a voter in `controller.quorum.voters`, while that setting applies.
+    fn static_address(&self, id: BrokerId) -> Option<(String, u16)> {
+        let voters = self.state.quorum_log()?.quorum().voters();
+        let (_, host, port) = voters.by_id(id)?.endpoints.first()?;
+        (voters.kraft_version == 0).then(|| (host.clone(), *port))
+    }
+
+    /// Connects this node's broker to a new active controller, without a backoff.
+    pub(super) fn redial_controller(&mut self) {
+        for channel in CONTROLLER_CHANNELS {
+            self.network.reset_channel(self.cx, channel);
+            self.network.set_channel_deadline(channel, Some(self.cx.now.mono));
+        }
+    }
+
     /// Returns the address to dial for a channel, if it is known.
     pub(super) fn route_of(&mut self, channel: Channel) -> Option<Route> {
-        let (node, (host, port)) = match channel {
+        let address = match channel {
             Channel::Probe(number) => return self.state.probes.target(number),
-            Channel::Metadata => (None, self.metadata_address()?),
-            Channel::Server(_) => (None, self.quorum_address(channel)?),
-            Channel::Voter(id) => (Some(id), self.quorum_address(channel)?),
+            Channel::Metadata => self.metadata_address()?,
+            Channel::Server(_) | Channel::Voter(_) => self.quorum_address(channel)?,
             Channel::Controller | Channel::Forwarding | Channel::Isr => {
-                let (id, host, port) = self.state.member.as_ref()?.observer.leader.as_ref()?;
-                (Some(*id), (host.clone(), *port))
+                let (_, host, port) = self.state.member.as_ref()?.observer.leader.as_ref()?;
+                (host.clone(), *port)
             }
             Channel::Leader(_)
             | Channel::Transactions(_)
@@ -141,10 +168,15 @@ impl MetadataMut<'_> {
             | Channel::Source(..) => return None,
         };
 
+        // A leader may announce a name that only its own host resolves.
+        let node = self.node_of(channel);
+        let (host, port) = node.and_then(|id| self.static_address(id)).unwrap_or(address);
+
         // The recorded address of this node may be one that it no longer has.
         let is_own = node == Some(BrokerId(self.cx.setup.node_id));
         let own = if is_own { own_route(self.cx) } else { None };
-        let reported = own.or_else(|| self.state.probes.route_to(node?, &host, port));
+        let reported =
+            own.or_else(|| self.state.probes.route_to(&self.cx.setup, node?, &host, port));
 
         let listener = self.cx.setup.quorum_listener().to_owned();
         let recorded = Route { listener, host, port };
@@ -162,7 +194,8 @@ impl MetadataMut<'_> {
             }
             (_, NeedsRoute) => {
                 let route = self.route_of(channel);
-                self.network.dial(self.cx, channel, route);
+                let node = self.node_of(channel);
+                self.network.dial(self.cx, channel, route, node);
             }
             (Channel::Metadata, Ready) => self.begin_metadata(),
             (Channel::Metadata, Response(sent, frame)) => self.on_metadata_response(sent, &frame),

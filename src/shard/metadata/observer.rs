@@ -43,7 +43,7 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 /// The `max_wait_ms` of a fetch.
 const WAIT_MS: i32 = 500;
-/// The request timeout.
+/// The longest silence while a request is in flight.
 const TIMEOUT_MS: u64 = 5_000;
 /// The most log or snapshot bytes in one response.
 const BYTES_MAX: i32 = 8 << 20;
@@ -63,8 +63,13 @@ struct SnapshotDownload {
 pub(super) struct Observer {
     /// The index of the next bootstrap server to try.
     next_server: usize,
-    /// The id and address of the quorum's leader, if they are known.
+    /// The id and address of the quorum's leader, if they are known. They outlast a failed fetch, so
+    /// that heartbeats need not wait for the search that follows.
     pub(super) leader: Option<(BrokerId, String, u16)>,
+    /// Whether the node on the current connection has responded as the leader.
+    is_at_leader: bool,
+    /// The leader's address according to another node, which may not work from this one.
+    referral: Option<(String, u16)>,
     /// The quorum's epoch.
     epoch: i32,
     /// The address of the latest request.
@@ -92,6 +97,8 @@ impl Default for Observer {
         Self {
             next_server: 0,
             leader: None,
+            is_at_leader: false,
+            referral: None,
             epoch: 0,
             requested: None,
             end: LogEnd { offset: 0, epoch: 0 },
@@ -217,21 +224,23 @@ impl MetadataMut<'_> {
     pub(super) fn known_controller(&self) -> ((i32, i32), Option<(String, u16)>) {
         let observer = self.state.member.as_ref().map(|member| &member.observer);
         let epoch = observer.map_or(-1, |observer| observer.epoch);
-        match observer.and_then(|observer| observer.leader.clone()) {
+        let in_contact =
+            observer.filter(|observer| observer.is_at_leader || self.state.has_quorum());
+        match in_contact.and_then(|observer| observer.leader.clone()) {
             Some((id, host, port)) => ((id.0, epoch), Some((host, port))),
             None => ((-1, epoch), None),
         }
     }
 
-    /// Returns the address to fetch from: the known leader, or else the next bootstrap server.
+    /// Returns the address to fetch from: the next bootstrap server, or after them the referral.
     pub(super) fn metadata_address(&mut self) -> Option<(String, u16)> {
         let servers = &self.cx.setup.membership()?.controllers;
         let observer = &mut self.state.member.as_mut()?.observer;
-        let leader = observer.leader.as_ref().map(|(_, host, port)| (host.clone(), *port));
-        observer.requested = leader.or_else(|| {
-            observer.next_server = observer.next_server.wrapping_add(1);
-            servers.get(observer.next_server % servers.len().max(1)).cloned()
-        });
+        let referral = observer.referral.as_ref().filter(|address| !servers.contains(address));
+        let count = servers.len() + usize::from(referral.is_some());
+
+        observer.next_server = (observer.next_server + 1) % count.max(1);
+        observer.requested = servers.get(observer.next_server).or(referral).cloned();
         observer.requested.clone()
     }
 
@@ -287,7 +296,11 @@ impl MetadataMut<'_> {
             replica_id,
             replica_state: ReplicaState { replica_id, replica_epoch: -1 },
             // Heartbeats resume only when a reply has named the controller.
-            max_wait_ms: if observer.leader.is_some() { WAIT_MS } else { 0 },
+            max_wait_ms: if observer.is_at_leader && observer.leader.is_some() {
+                WAIT_MS
+            } else {
+                0
+            },
             max_bytes: BYTES_MAX,
             session_epoch: -1,
             topics: vec![FetchTopic {
@@ -306,6 +319,7 @@ impl MetadataMut<'_> {
             return self.on_cluster_described(sent, frame);
         }
 
+        let previous = self.state.member.as_ref().and_then(|member| member.observer.leader.clone());
         let result = if sent.key == ApiKey::FetchSnapshot {
             sent.response::<FetchSnapshotRequest>(frame).map(|mut response| {
                 let nodes = response.node_endpoints.iter();
@@ -319,6 +333,7 @@ impl MetadataMut<'_> {
             sent.response::<FetchRequest>(frame).map(|response| self.on_metadata_batches(response))
         };
 
+        self.follow_leader_change(previous.as_ref());
         match result.unwrap_or(Next::Elsewhere) {
             Next::More => self.fetch_metadata(),
             Next::Elsewhere => self.network.reset_channel(self.cx, Channel::Metadata),
@@ -327,6 +342,16 @@ impl MetadataMut<'_> {
 
         self.publish_metadata();
         self.maybe_report_caught_up();
+    }
+
+    /// Redials the controller if it is another node now, or if its previous address does not work.
+    fn follow_leader_change(&mut self, previous: Option<&(BrokerId, String, u16)>) {
+        let leader = self.state.member.as_ref().and_then(|member| member.observer.leader.as_ref());
+        let is_same_node = leader.map(|(id, ..)| id) == previous.map(|(id, ..)| id);
+        let is_connected = is_same_node && self.network.peers().is_ready(Channel::Controller);
+        if leader != previous && !is_connected {
+            self.redial_controller();
+        }
     }
 
     /// Takes the cluster id from a DescribeCluster response. The request's number is its endpoint type.
@@ -527,9 +552,8 @@ impl Observer {
     /// Records that the node that responded is the leader.
     fn on_leader_found(&mut self, id: i32, epoch: i32) {
         self.epoch = self.epoch.max(epoch);
-        if self.leader.is_none()
-            && let Some((host, port)) = self.requested.clone()
-        {
+        self.is_at_leader = true;
+        if let Some((host, port)) = self.requested.clone() {
             self.leader = Some((BrokerId(id), host, port));
         }
     }
@@ -545,13 +569,15 @@ impl Observer {
         }
 
         let node = nodes.iter().find(|(node, ..)| *node == id && id >= 0);
-        self.leader = node.map(|(id, host, port)| (BrokerId(*id), host.clone(), *port));
+        if let Some((_, host, port)) = node {
+            self.referral = Some((host.clone(), *port));
+        }
         Next::Elsewhere
     }
 
-    /// Forgets the leader after the connection has failed.
+    /// Starts the search for the leader after the connection has failed.
     pub(super) fn on_lost(&mut self) {
-        self.leader = None;
+        self.is_at_leader = false;
         self.download = None;
     }
 }

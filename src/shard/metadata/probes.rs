@@ -4,7 +4,7 @@
 //! A probe repeats an ApiVersions request with Millrace's own tagged fields, which Apache Kafka
 //! ignores. The replies give three things that the metadata log cannot give:
 //!
-//! - **Routes.** A node is dialed at the address and listener that it reports now. The quorum
+//! - **Routes.** A node is dialed where a probe reaches the listener that it reports. The quorum
 //!   therefore forms again after all addresses have changed, and while nodes disagree on
 //!   `inter.broker.listener.name`.
 //! - **Duplicates.** A starting node takes no part in the quorum while another process runs under
@@ -26,6 +26,7 @@ use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
+use crate::setup::Setup;
 use crate::shard::context::Identity;
 use crate::shard::metadata::identity::own_route;
 use crate::shard::metadata::quorum::is_joined_quorum;
@@ -60,6 +61,19 @@ struct Probe {
     has_outcome: bool,
 }
 
+impl Probe {
+    /// Whether this probe's address leads to the quorum listener that its node reports. With `--join`,
+    /// another port may be a former inter-broker listener.
+    fn reaches_listener(&self, setup: &Setup, reply: &Responder) -> bool {
+        self.route.listener == reply.listener
+            && (self.route.port == reply.port || !setup.manages_own_quorum())
+    }
+}
+
+fn reported_route(reply: &Responder) -> Route {
+    Route { listener: reply.listener.clone(), host: reply.host.clone(), port: reply.port }
+}
+
 /// The probes of a node (shard 0 only).
 #[derive(Debug, Default)]
 pub(crate) struct Probes {
@@ -87,12 +101,39 @@ impl Probes {
         self.all.values().filter_map(|probe| probe.reply.as_ref())
     }
 
-    /// The route that node `id` reports. If two processes claim the id, the one at the recorded
-    /// `host` and `port` wins.
-    pub(super) fn route_to(&self, id: BrokerId, host: &str, port: u16) -> Option<Route> {
-        let claims = self.replies().filter(|reply| reply.node_id == id.0);
-        let best = claims.min_by_key(|reply| reply.host != host || reply.port != port)?;
-        Some(Route { listener: best.listener.clone(), host: best.host.clone(), port: best.port })
+    /// The probes to which node `id` replies, with their replies.
+    fn claims(&self, id: BrokerId) -> impl Iterator<Item = (&Probe, &Responder)> {
+        let replies = self.all.values().filter_map(|probe| Some((probe, probe.reply.as_ref()?)));
+        replies.filter(move |(_, reply)| reply.node_id == id.0)
+    }
+
+    /// A route on which node `id` responds, or else the one that it reports. If two processes claim
+    /// the id, the one at the recorded `host` and `port` wins.
+    pub(super) fn route_to(
+        &self,
+        setup: &Setup,
+        id: BrokerId,
+        host: &str,
+        port: u16,
+    ) -> Option<Route> {
+        let is_recorded = |route: &Route| route.host == host && route.port == port;
+        // Any other address comes last, because it may be a name that several nodes share.
+        let (probe, reply) = self.claims(id).max_by_key(|(probe, reply)| {
+            let reported = reported_route(reply);
+            (is_recorded(&probe.route), is_recorded(&reported), probe.route == reported)
+        })?;
+
+        let is_direct = probe.reaches_listener(setup, reply);
+        Some(if is_direct { probe.route.clone() } else { reported_route(reply) })
+    }
+
+    /// Whether a node that reports `route` already responds at its recorded address.
+    fn has_recorded_route(&self, setup: &Setup, id: BrokerId, route: &Route) -> bool {
+        self.claims(id).any(|(probe, reply)| {
+            probe.expected_id == id.0
+                && probe.reaches_listener(setup, reply)
+                && reported_route(reply) == *route
+        })
     }
 
     /// Whether node `id` responds. Unless `directory` is zero, it must have that metadata directory.
@@ -183,7 +224,11 @@ impl MetadataMut<'_> {
         let configured =
             self.cx.setup.membership().into_iter().flat_map(|membership| &membership.controllers);
         let configured = configured.map(|(host, port)| route(own_listener, host, *port));
-        let callers = self.state.probes.callers.values().map(|(route, _)| route.clone());
+        let probes = &self.state.probes;
+        let callers = probes.callers.iter().filter(|(id, (route, _))| {
+            !probes.has_recorded_route(&self.cx.setup, BrokerId(**id), route)
+        });
+        let callers = callers.map(|(_, (route, _))| route.clone());
         let mut targets: BTreeMap<_, _> =
             configured.chain(callers).map(|target| (target, -1)).collect();
 

@@ -40,7 +40,7 @@ use crate::shard::context::{
 };
 use crate::shard::metadata::controller::{Controller, snapshot};
 use crate::shard::metadata::controller_role::configured_voters;
-use crate::shard::metadata::member::Member;
+use crate::shard::metadata::member::{CONTROLLER_CHANNELS, Member};
 use crate::shard::metadata::{
     Metadata, MetadataEvent, MetadataMessage, MetadataMut, MetadataNotice, MetadataReply, Timer,
 };
@@ -48,10 +48,10 @@ use crate::shard::network::{Channel, InFlightRequest};
 
 /// The connection's request timeout. Raft tries another node sooner.
 const TIMEOUT_MS: u64 = 5_000;
+/// The longest silence that a long poll explains, once Raft has abandoned the request.
+const ABANDONED_MS: u64 = 1_000;
 /// How long a joining node follows before it asks to become a voter, and between such requests.
 const INTRODUCTION_MS: u64 = 300;
-/// The channels from a broker to the active controller.
-const CONTROLLER_CHANNELS: [Channel; 3] = [Channel::Controller, Channel::Forwarding, Channel::Isr];
 /// The default name of the controller listener in Apache Kafka.
 const KAFKAS_LISTENER: &str = "CONTROLLER";
 
@@ -515,11 +515,7 @@ impl MetadataMut<'_> {
         let id = leader.as_ref().map_or(BrokerId::NONE, |(id, ..)| *id);
         if member.observer.follow(leader, epoch) {
             self.cx.send_all(|| MetadataMessage::ActiveController(id));
-            for channel in CONTROLLER_CHANNELS {
-                self.network.reset_channel(self.cx, channel);
-                // The channel reconnects at once, without its backoff.
-                self.network.set_channel_deadline(channel, Some(self.cx.now.mono));
-            }
+            self.redial_controller();
         }
     }
 
@@ -630,16 +626,21 @@ impl MetadataMut<'_> {
             return;
         }
 
-        // A late reply to the previous request would block the channel, so it is reopened. A
-        // connection attempt in progress is kept.
-        let route = self.route_of(channel);
-        if replaces_request
-            && !route.is_some_and(|route| self.network.peers().is_dialing(channel, &route))
-        {
+        if replaces_request && !self.is_worth_keeping(channel) {
             self.network.close_channel(self.cx, channel);
         }
         self.network.open_channel(self.cx, channel);
         self.send_requested(channel);
+    }
+
+    /// Whether a channel on which Raft has abandoned a request may still work.
+    fn is_worth_keeping(&mut self, channel: Channel) -> bool {
+        let route = self.route_of(channel);
+        let peers = self.network.peers();
+        let silent_since = peers.silent_since(channel);
+
+        route.is_some_and(|route| peers.uses_route(channel, &route))
+            && silent_since.is_none_or(|since| since.plus_ms(ABANDONED_MS) > self.cx.now.mono)
     }
 
     /// Returns the address of the quorum node on a channel.
@@ -648,9 +649,9 @@ impl MetadataMut<'_> {
         Some((address.host.clone(), address.port))
     }
 
-    /// Sends a channel's pending request if the channel is ready.
+    /// Sends a channel's pending request if the channel is ready and idle.
     pub(super) fn send_requested(&mut self, channel: Channel) {
-        if !self.network.peers().is_ready(channel) {
+        if !self.network.peers().is_ready(channel) || !self.network.peers().is_idle(channel) {
             return;
         }
 
@@ -704,6 +705,15 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// Keeps Raft from timing out while a response arrives.
+    pub(crate) fn on_node_progress(&mut self, channel: Channel) {
+        let Some(quorum) = &mut self.state.quorum else { return };
+        let call = quorum.requested.get(&channel).map(|requested| requested.call);
+        if let (Some(call), Some(log)) = (call, quorum.log()) {
+            log.on_progress(self.cx.now, call);
+        }
+    }
+
     pub(super) fn on_node_response(
         &mut self,
         channel: Channel,
@@ -724,6 +734,11 @@ impl MetadataMut<'_> {
         body: ResponseBody,
     ) {
         let Some(quorum) = &mut self.state.quorum else { return };
+        if quorum.requested.get(&channel).is_some_and(|requested| requested.call != call) {
+            // The response belongs to an abandoned request, for which the next one has waited.
+            return self.send_requested(channel);
+        }
+
         quorum.requested.remove(&channel);
         if let Some(log) = quorum.log() {
             log.on_response(self.cx.now, &mut self.cx.ops, call, status, body);

@@ -43,16 +43,11 @@ impl Check {
     }
 }
 
-#[derive(Debug)]
-struct Target {
-    responded_at: Mono,
-    dialed_at: Mono,
-}
-
 /// The brokers for which this one is a witness (shard 0 only).
 #[derive(Debug, Default)]
 pub(super) struct Witness {
-    targets: BTreeMap<BrokerId, Target>,
+    /// When each of them last responded.
+    targets: BTreeMap<BrokerId, Mono>,
 }
 
 impl Witness {
@@ -67,16 +62,13 @@ impl Witness {
 
         let now = cx.now.mono;
         let mut unreachable = Vec::new();
-        for (&broker, target) in &mut self.targets {
+        for (&broker, responded_at) in &self.targets {
             let channel = Channel::Witness(broker);
-            if target.responded_at.max(target.dialed_at).plus_ms(REDIAL_MS) <= now {
-                target.dialed_at = now;
-                network.reset_channel(cx, channel);
-            } else if network.peers().is_ready(channel) && network.peers().is_idle(channel) {
+            if network.peers().is_ready(channel) && network.peers().is_idle(channel) {
                 Check::Large.send(cx, network, broker);
             }
 
-            if target.responded_at.plus_ms(timeout.unresponsive_ms()) <= now {
+            if responded_at.plus_ms(timeout.unresponsive_ms()) <= now {
                 unreachable.push(broker);
             }
         }
@@ -98,8 +90,7 @@ impl Witness {
             network.close_channel(cx, Channel::Witness(broker));
         }
         for broker in wanted {
-            let now = cx.now.mono;
-            self.targets.entry(broker).or_insert(Target { responded_at: now, dialed_at: now });
+            self.targets.entry(broker).or_insert(cx.now.mono);
             network.open_channel(cx, Channel::Witness(broker));
         }
     }
@@ -113,20 +104,17 @@ impl Witness {
         broker: BrokerId,
         event: &PeerEvent,
     ) {
-        let Some(target) = self.targets.get_mut(&broker) else {
+        let Some(responded_at) = self.targets.get_mut(&broker) else {
             debug_assert!(false, "the closed channel to broker {broker} has an event");
             return;
         };
         match event {
-            PeerEvent::NeedsRoute => {
-                target.dialed_at = cx.now.mono;
-                network.dial_broker(cx, Channel::Witness(broker), broker);
-            }
+            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Witness(broker), broker),
             PeerEvent::Ready => Check::Small.send(cx, network, broker),
             PeerEvent::Response(sent, _) if sent.number == Check::Small as u64 => {
                 Check::Large.send(cx, network, broker);
             }
-            PeerEvent::Response(..) => target.responded_at = cx.now.mono,
+            PeerEvent::Response(..) => *responded_at = cx.now.mono,
             PeerEvent::Lost => {}
         }
     }

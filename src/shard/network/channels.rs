@@ -11,6 +11,11 @@
 //! Each channel has one purpose (see [`Channel`]). Its owner receives a [`PeerEvent`] when it is
 //! ready, when a response arrives, and when it is lost together with its in-flight requests.
 //! Responses arrive in request order.
+//!
+//! All channels follow one policy (decision 34): a request times out only on silence, the setup
+//! timeout of an address grows, and the greeting names the node that is expected there.
+
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,12 +23,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_io::{Mono, Op, PooledBuffer, SocketId, Token};
 use millrace_net::header::{RequestHeader, append_request, decode_response_header, read_response};
-use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest};
-use millrace_net::{ApiKey, Connection, Message, Request};
+use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest, Caller};
+use millrace_net::{ApiKey, Connection, ErrorCode, Message, Request};
 use millrace_replication::BrokerId;
 use millrace_wire::Reader;
 use tracing::{debug, warn};
 
+use self::progress::{Progress, upload_ms};
 use crate::config::membership::host_and_port;
 use crate::logging::target;
 use crate::shard::context::{Context, TokenOwner};
@@ -62,14 +68,18 @@ pub(crate) enum Channel {
 }
 
 impl Channel {
-    /// Returns the timeout for connecting and for the first response. A channel that rotates through
-    /// a bootstrap list soon leaves an address that hangs, and waits longer after each failure.
-    fn setup_ms(self, failures: u32) -> u64 {
-        if matches!(self, Self::Metadata | Self::Source(_, SourceChannel::Metadata)) {
-            (BOOTSTRAP_MS << failures.min(DOUBLINGS_MAX)).min(GREETING_MS)
-        } else {
-            GREETING_MS
-        }
+    /// Returns the timeout for connecting and for the first response, after so many `timeouts`. It
+    /// starts low if the channel has other addresses to try, or only tests whether a node responds.
+    fn setup_ms(self, timeouts: u32) -> u64 {
+        let starts_low = matches!(
+            self,
+            Self::Metadata
+                | Self::Source(_, SourceChannel::Metadata)
+                | Self::Probe(_)
+                | Self::Witness(_)
+        );
+        let first_ms = if starts_low { SHORT_SETUP_MS } else { SETUP_MS };
+        (first_ms << timeouts.min(DOUBLINGS_MAX)).min(SETUP_MS_MAX)
     }
 
     /// Returns how many Fetch responses with records the channel's user holds at a time.
@@ -102,13 +112,14 @@ const DOUBLINGS_MAX: u32 = 8;
 const CAUSE_CHARS_MAX: usize = 300;
 /// The pause before a probe is dialed again, ms. It must be well below `millrace.discovery.ms`.
 const PROBE_BACKOFF_MS: u64 = 100;
-/// The connect timeout of a probe, in ms. The kernel backs off its SYN retransmissions, so a new
-/// attempt is faster.
-const PROBE_CONNECT_MS: u64 = 3_000;
-/// The timeout for connecting and for each step of the greeting, in ms.
+/// The initial and the maximum setup timeout, in ms. These correspond to Kafka's
+/// `socket.connection.setup.timeout.ms` and `socket.connection.setup.timeout.max.ms`.
+const SETUP_MS: u64 = 10_000;
+const SETUP_MS_MAX: u64 = 30_000;
+/// The lower initial setup timeout, in ms. It allows for one lost SYN.
+const SHORT_SETUP_MS: u64 = 3_000;
+/// The timeout for each step of a login, in ms.
 pub(super) const GREETING_MS: u64 = 15_000;
-/// The initial timeout for an address of a bootstrap list, in ms. It allows for one lost SYN.
-const BOOTSTRAP_MS: u64 = 3_000;
 /// The initial greeting timeout of a joining node, in ms.
 const FIRST_GREETING_MS: u64 = 500;
 /// The size limit of a response, in bytes. A single batch may exceed the requested fetch size.
@@ -142,7 +153,10 @@ pub(crate) struct InFlightRequest {
     /// The number that the caller assigned to the request.
     pub number: u64,
     correlation_id: i32,
-    due: Mono,
+    /// When the peer should have the whole request.
+    uploaded_at: Mono,
+    /// The longest silence after that.
+    wait_ms: u64,
 }
 
 impl InFlightRequest {
@@ -165,12 +179,37 @@ pub(super) struct Link {
     cause: Option<String>,
     /// The most recently dialed address.
     pub(super) route: Route,
+    /// The node that must respond there, if it is known.
+    node: Option<BrokerId>,
+    pub(super) progress: Progress,
+    /// A replaced connection that stays open; see [`Network::replace_connection`].
+    replaced: Option<SocketId>,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
     sent: VecDeque<InFlightRequest>,
     deadline: Option<Mono>,
     /// The number of consecutive failures.
     failures: u32,
+}
+
+impl Link {
+    /// Returns the start of the silence for which the oldest request has waited.
+    fn silent_since(&self) -> Option<Mono> {
+        Some(self.sent.front()?.uploaded_at.max(self.progress.received_at))
+    }
+
+    /// Returns when the oldest request times out, unless more bytes arrive.
+    fn request_deadline(&self) -> Option<Mono> {
+        Some(self.silent_since()?.plus_ms(self.sent.front()?.wait_ms))
+    }
+}
+
+/// The failures of an address since a connection to it last worked.
+#[derive(Debug, Default)]
+struct Failures {
+    /// The causes that were logged.
+    logged: BTreeSet<String>,
+    setup_timeouts: u32,
 }
 
 /// All channels of a shard.
@@ -180,9 +219,8 @@ pub(crate) struct Channels {
     pub(super) sockets: BTreeMap<SocketId, Channel>,
     /// The TLS channels that have work to do.
     pub(super) active_tls: Vec<Channel>,
-    /// The causes of failure that were logged for each address since a connection to it last
-    /// worked.
-    pub(super) logged: BTreeMap<Route, BTreeSet<String>>,
+    /// The addresses that fail. They outlast the channels, which some users close after a failure.
+    failing: BTreeMap<Route, Failures>,
     /// The end of [`STARTUP_GRACE_MS`], once a channel has been opened.
     grace_end: Option<Mono>,
     seq: u32,
@@ -204,10 +242,20 @@ pub(crate) fn greeting() -> ApiVersionsRequest {
 }
 
 impl Channels {
-    /// Whether a channel is being connected to this address.
-    pub(crate) fn is_dialing(&self, channel: Channel, route: &Route) -> bool {
-        let link = self.links.get(&channel).filter(|link| link.route == *route);
-        link.is_some_and(|link| matches!(link.stage, Stage::Connecting | Stage::Greeting))
+    /// Whether a channel is connected or being connected to this address.
+    pub(crate) fn uses_route(&self, channel: Channel, route: &Route) -> bool {
+        let link = self.links.get(&channel);
+        link.is_some_and(|link| link.route == *route && link.stage != Stage::Backoff)
+    }
+
+    /// Returns since when a ready channel has waited for a response without receiving anything.
+    pub(crate) fn silent_since(&self, channel: Channel) -> Option<Mono> {
+        self.links.get(&channel).filter(|link| link.stage == Stage::Ready)?.silent_since()
+    }
+
+    fn setup_ms(&self, channel: Channel) -> u64 {
+        let failures = self.links.get(&channel).and_then(|link| self.failing.get(&link.route));
+        channel.setup_ms(failures.map_or(0, |failures| failures.setup_timeouts))
     }
 
     /// Returns true if the channel can send requests.
@@ -258,6 +306,7 @@ impl Network {
         if let Some(link) = self.peers.links.remove(&channel) {
             self.peers.fetched_responses -= channel.fetched_responses();
             self.close_link(cx, link.connection.as_ref());
+            cx.ops.extend(link.replaced.map(|socket| Op::Close { socket }));
         }
     }
 
@@ -288,26 +337,55 @@ impl Network {
     pub(super) fn on_channel_due(&mut self, cx: &mut Context, channel: Channel) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.deadline = None;
+        // Arriving bytes do not move the timer, which would cost more than this check.
+        if link.request_deadline().is_some_and(|deadline| deadline > cx.now.mono) {
+            return self.update_channel_deadline(channel);
+        }
 
         match link.stage {
             Stage::Backoff => self.report(channel, PeerEvent::NeedsRoute),
             Stage::Connecting => {
-                self.log_unreachable(cx, channel, "the connection attempt timed out");
-                self.fail_channel(cx, channel);
+                self.on_setup_timeout(cx, channel, "the connection attempt timed out")
             }
             Stage::Greeting => {
-                self.log_unreachable(
+                self.on_setup_timeout(
                     cx,
                     channel,
                     "the node accepts connections but does not reply",
                 );
-                self.fail_channel(cx, channel);
             }
             // An idle channel has nothing that could time out.
             Stage::Ready if link.sent.is_empty() && link.security.renews_at.is_none() => {}
             // A request has timed out, or the SASL session must be renewed by reconnecting.
-            Stage::Ready => self.fail_channel(cx, channel),
+            Stage::Ready => self.replace_connection(cx, channel),
         }
+    }
+
+    fn on_setup_timeout(&mut self, cx: &mut Context, channel: Channel, cause: &str) {
+        let Some(link) = self.peers.links.get(&channel) else { return };
+        let failures = self.peers.failing.entry(link.route.clone()).or_default();
+        failures.setup_timeouts = failures.setup_timeouts.saturating_add(1);
+
+        self.log_unreachable(cx, channel, cause);
+        self.fail_channel(cx, channel);
+        // The attempt itself has taken longer than a backoff.
+        self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(BACKOFF_MS_MIN)));
+    }
+
+    /// Reconnects a channel whose connection may still be intact.
+    ///
+    /// The controller takes the end of a broker's last heartbeat connection for the end of its
+    /// process. That connection therefore stays open until another one has carried a heartbeat.
+    fn replace_connection(&mut self, cx: &mut Context, channel: Channel) {
+        if channel == Channel::Controller
+            && let Some(link) = self.peers.links.get_mut(&channel)
+            && link.replaced.is_none()
+            && let Some(connection) = link.connection.take()
+        {
+            link.replaced = Some(connection.socket());
+            self.peers.sockets.remove(&connection.socket());
+        }
+        self.fail_channel(cx, channel);
     }
 
     /// Like [`Self::log_failure`], but does not warn about a node that may still be starting. If it
@@ -333,7 +411,7 @@ impl Network {
         let route = link.route.clone();
         let address = host_and_port(&route.host, route.port);
         let listener = route.listener.clone();
-        if self.peers.logged.entry(route).or_default().insert(cause.to_owned()) {
+        if self.peers.failing.entry(route).or_default().logged.insert(cause.to_owned()) {
             warn!(
                 target: target::NETWORK,
                 "cannot connect to {address} (listener {listener}): {cause}"
@@ -381,6 +459,7 @@ impl Network {
         };
         let connection = Connection::new(socket, RESPONSE_BYTES_MAX);
         link.connection = Some(connection);
+        link.progress = Progress::default();
         link.stage = Stage::Greeting;
         self.peers.sockets.insert(socket, channel);
 
@@ -393,8 +472,15 @@ impl Network {
         }
 
         link.drive(&mut cx.ops, Connection::start);
+        // A caller without an address is not a probe. Apache Kafka and older versions ignore it.
+        let caller = link.node.map_or_else(Caller::default, |node| Caller {
+            cluster_id: cx.cluster_id.to_string(),
+            expected_id: node.0,
+            ..Caller::default()
+        });
+        let request = ApiVersionsRequest { caller, ..greeting() };
         let wait_ms = self.greeting_ms(cx, channel);
-        self.send_request(cx, channel, &greeting(), API_VERSIONS, GREETING, wait_ms);
+        self.send_request(cx, channel, &request, API_VERSIONS, GREETING, wait_ms);
     }
 
     /// Returns the greeting timeout. A join address may be this node itself or another joining
@@ -405,14 +491,14 @@ impl Network {
         match (joining, self.peers.links.get(&channel)) {
             (Some(joining), Some(link)) if channel == Channel::Metadata => {
                 let rounds = link.failures as usize / joining.controllers.len().max(1);
-                (FIRST_GREETING_MS << rounds.min(DOUBLINGS_MAX as usize)).min(GREETING_MS)
+                (FIRST_GREETING_MS << rounds.min(DOUBLINGS_MAX as usize)).min(SETUP_MS_MAX)
             }
-            (_, link) => channel.setup_ms(link.map_or(0, |link| link.failures)),
+            _ => self.peers.setup_ms(channel),
         }
     }
 
     /// Sends a request in the newest version that both sides support. `number` is returned with the
-    /// response. The channel fails if no response arrives within `wait_ms`.
+    /// response. The channel fails if it waits `wait_ms` without receiving anything.
     ///
     /// Returns false if the channel is not ready or the peer does not support the API.
     pub(crate) fn call<R: Request>(
@@ -437,7 +523,7 @@ impl Network {
     }
 
     /// Sends a request in the given version, even during the greeting. It does nothing without a
-    /// connection. `number` is returned with the response, which must arrive within `wait_ms`.
+    /// connection. `number` and `wait_ms` are as in [`Self::call`].
     pub(crate) fn send_request<R: Request>(
         &mut self,
         cx: &mut Context,
@@ -456,9 +542,7 @@ impl Network {
 
         // The mask keeps the id from becoming negative when it wraps around.
         link.correlation_id = link.correlation_id.wrapping_add(1) & i32::MAX;
-        let due = cx.now.mono.plus_ms(wait_ms);
         let correlation_id = link.correlation_id;
-        link.sent.push_back(InFlightRequest { key: R::KEY, version, number, correlation_id, due });
 
         let client_id = if link.client.is_some() { MIRROR_CLIENT_ID } else { client_id.as_str() };
         let header =
@@ -482,6 +566,18 @@ impl Network {
             return self.fail_channel(cx, channel);
         }
 
+        let unsent_bytes = link.connection.as_ref().map_or(0, Connection::unsent_bytes);
+        let uploaded_at = cx.now.mono.plus_ms(upload_ms(unsent_bytes));
+        let key = R::KEY;
+        link.sent.push_back(InFlightRequest {
+            key,
+            version,
+            number,
+            correlation_id,
+            uploaded_at,
+            wait_ms,
+        });
+
         self.schedule_tls(channel);
         self.update_channel_deadline(channel);
     }
@@ -497,8 +593,7 @@ impl Network {
     /// Sets the channel's deadline to that of the oldest request, or else to its re-authentication.
     fn update_channel_deadline(&mut self, channel: Channel) {
         let link = self.peers.links.get(&channel);
-        let due = link
-            .and_then(|link| link.sent.front().map(|sent| sent.due).or(link.security.renews_at));
+        let due = link.and_then(|link| link.request_deadline().or(link.security.renews_at));
         self.set_channel_deadline(channel, due);
     }
 
@@ -536,6 +631,8 @@ impl Network {
     /// Handles plaintext bytes received from a peer.
     pub(super) fn on_peer_plaintext(&mut self, cx: &mut Context, channel: Channel, data: Bytes) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        link.progress.received_at = cx.now.mono;
+
         let mut frames = std::mem::take(&mut self.peers.frames);
         let result = link.drive(&mut cx.ops, |connection, ops| {
             connection.on_received(data, &cx.pool, &mut frames, ops)
@@ -569,6 +666,12 @@ impl Network {
         buffer: PooledBuffer,
     ) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        // The other channels carry little data and have short timeouts, so their pieces stay small.
+        if channel.fetched_responses() > 0 {
+            link.progress.adapt_piece(cx.now.mono);
+        }
+        link.progress.received_at = cx.now.mono;
+
         let mut frames = std::mem::take(&mut self.peers.frames);
         let result = link.drive(&mut cx.ops, |connection, ops| {
             connection.on_filled(buffer, &cx.pool, &mut frames, ops)
@@ -614,6 +717,10 @@ impl Network {
         mut frames: Vec<Bytes>,
         is_framing_valid: bool,
     ) {
+        if frames.is_empty() && matches!(channel, Channel::Voter(_) | Channel::Server(_)) {
+            self.events.push_back(NetworkEvent::QuorumProgress(channel));
+        }
+
         for frame in frames.drain(..) {
             let Some(link) = self.peers.links.get_mut(&channel) else { return };
             let Some(sent) = link.sent.pop_front() else { return self.fail_channel(cx, channel) };
@@ -621,6 +728,10 @@ impl Network {
             let header = decode_response_header(&mut reader, sent.key, sent.version);
             if header != Ok(sent.correlation_id) {
                 return self.fail_channel(cx, channel);
+            }
+
+            if sent.key == ApiKey::BrokerHeartbeat {
+                cx.ops.extend(link.replaced.take().map(|socket| Op::Close { socket }));
             }
 
             self.update_channel_deadline(channel);
@@ -641,13 +752,20 @@ impl Network {
 
     /// Stores the peer's API versions, and then logs in or opens the channel.
     fn on_greeted(&mut self, cx: &mut Context, channel: Channel, frame: &[u8]) {
-        let response = read_response::<ApiVersionsRequest>(frame, API_VERSIONS);
-        let Some((_, response)) = response.ok().filter(|(_, response)| response.error_code == 0)
-        else {
+        let Ok((_, response)) = read_response::<ApiVersionsRequest>(frame, API_VERSIONS) else {
             return self.fail_channel(cx, channel);
         };
-
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
+        if response.error_code != 0 {
+            if response.error_code == ErrorCode::RebootstrapRequired.code()
+                && let Some(node) = link.node
+            {
+                let cause = format!("the process there is not node {node} of this cluster");
+                self.log_failure(channel, &cause);
+            }
+            return self.fail_channel(cx, channel);
+        }
+
         link.versions = response.api_keys;
         let is_logging_in = self.log_in_to_peer(cx, channel);
         if !is_logging_in {
@@ -660,7 +778,7 @@ impl Network {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         link.stage = Stage::Ready;
         link.failures = 0;
-        self.peers.logged.remove(&link.route);
+        self.peers.failing.remove(&link.route);
         self.update_channel_deadline(channel);
         self.report(channel, PeerEvent::Ready);
     }
@@ -670,7 +788,14 @@ impl Network {
     }
 
     /// Connects a channel after [`PeerEvent::NeedsRoute`]. Without a route it tries again later.
-    pub(crate) fn dial(&mut self, cx: &mut Context, channel: Channel, route: Option<Route>) {
+    /// With `node`, the connection fails if another node responds.
+    pub(crate) fn dial(
+        &mut self,
+        cx: &mut Context,
+        channel: Channel,
+        route: Option<Route>,
+        node: Option<BrokerId>,
+    ) {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         let Some(route) = route else {
             let later = cx.now.mono.plus_ms(BACKOFF_MS_MIN);
@@ -684,11 +809,11 @@ impl Network {
         let host = route.host.clone();
         let port = route.port;
         link.route = route;
+        link.node = node;
         link.cause = None;
         cx.ops.push(Op::Connect { token: TokenOwner::Peers.token(seq), host, port });
 
-        let is_probe = matches!(channel, Channel::Probe(_));
-        let timeout_ms = if is_probe { PROBE_CONNECT_MS } else { channel.setup_ms(link.failures) };
+        let timeout_ms = self.peers.setup_ms(channel);
         self.set_channel_deadline(channel, Some(cx.now.mono.plus_ms(timeout_ms)));
     }
 
@@ -713,7 +838,7 @@ impl Network {
     ) {
         let (route, client) = target.unzip();
         self.peers.links.entry(channel).and_modify(|link| link.client = client);
-        self.dial(cx, channel, route);
+        self.dial(cx, channel, route, None);
     }
 
     /// Closes all channels of a mirror task.
@@ -735,7 +860,7 @@ impl Network {
             host: endpoint.host.clone(),
             port: endpoint.port,
         });
-        self.dial(cx, channel, route);
+        self.dial(cx, channel, route, Some(broker));
     }
 }
 

@@ -106,10 +106,16 @@ impl Link {
         act: impl FnOnce(&mut Connection, &mut Vec<Op<MessageBatch>>) -> T,
     ) -> Option<T> {
         let connection = self.connection.as_mut()?;
-        let Some(tls) = &mut self.security.tls else { return Some(act(connection, ops)) };
+        let Some(tls) = &mut self.security.tls else {
+            let first = ops.len();
+            let result = act(connection, ops);
+            self.progress.limit_receive(&mut ops[first..]);
+            return Some(result);
+        };
 
         let mut plaintext_ops = Vec::new();
         let result = act(connection, &mut plaintext_ops);
+        self.progress.limit_receive(&mut plaintext_ops);
         for op in plaintext_ops {
             tls.submit(op, ops);
         }

@@ -7,7 +7,8 @@
 use millrace_io::ShardId;
 use millrace_net::api_versions::{advertised, list};
 use millrace_net::messages::api_versions::{
-    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Caller, FinalizedFeatureKey,
+    SupportedFeatureKey,
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
@@ -59,6 +60,8 @@ impl Handler<'_> {
         let is_named = is_software_name(&name) && is_software_name(&software_version);
         let checked = if version >= SOFTWARE_FROM && !is_named {
             Err(ErrorCode::InvalidRequest)
+        } else if self.is_misrouted(&body.caller) {
+            Err(ErrorCode::RebootstrapRequired)
         } else {
             self.check_destination(body.cluster_id.as_deref(), body.node_id)
         };
@@ -138,6 +141,19 @@ impl Handler<'_> {
             own.min_version <= own.max_version
         });
         api_keys
+    }
+
+    /// Whether a node's greeting is meant for another node. Nodes use a tagged field for this, because
+    /// not every peer has version 5. A probe, which has a host, is meant for any node.
+    fn is_misrouted(&self, caller: &Caller) -> bool {
+        if !caller.host.is_empty() || caller.expected_id == ANY_NODE {
+            return false;
+        }
+
+        // A new node does not know its cluster yet.
+        let are_known = !caller.cluster_id.is_empty() && !self.cx.cluster_id.is_empty();
+        let is_other_cluster = are_known && *caller.cluster_id != *self.cx.cluster_id;
+        is_other_cluster || caller.expected_id != self.cx.setup.node_id
     }
 
     /// Checks that this is the cluster and node that the client expects. A client must send both

@@ -34,8 +34,7 @@ pub(super) struct Brokers {
     session_ms: u64,
     /// When the controller last ran its periodic checks.
     checked_ms: u64,
-    /// The connection on which each broker's latest heartbeat arrived.
-    connections: BTreeMap<BrokerId, ConnectionId>,
+    connections: HeartbeatConnections,
     /// When the preferred leader check is next due. `unclean_ms` is the same for unclean elections.
     balance_ms: u64,
     unclean_ms: u64,
@@ -47,6 +46,33 @@ pub(super) struct Brokers {
     is_leaving: bool,
     /// Whether the next step of that controlled shutdown is due.
     leave_is_due: bool,
+}
+
+/// The latest epoch of each broker, and the open connections that have carried its heartbeats. After
+/// an outage, a heartbeat on a replaced connection may arrive later than one on its successor.
+#[derive(Debug, Default)]
+struct HeartbeatConnections(BTreeMap<BrokerId, (i64, Vec<ConnectionId>)>);
+
+impl HeartbeatConnections {
+    fn insert(&mut self, broker: BrokerId, epoch: i64, connection: ConnectionId) {
+        let (known_epoch, open) = self.0.entry(broker).or_default();
+        // The connections of a host that has lost power stay open for minutes.
+        if epoch > *known_epoch {
+            *known_epoch = epoch;
+            open.clear();
+        }
+        if epoch == *known_epoch && !open.contains(&connection) {
+            open.push(connection);
+        }
+    }
+
+    /// Removes a closed connection. Returns whether it was the broker's last one.
+    fn remove(&mut self, broker: BrokerId, connection: ConnectionId) -> bool {
+        let Some((_, open)) = self.0.get_mut(&broker) else { return false };
+        let was_last = *open == [connection];
+        open.retain(|other| *other != connection);
+        was_last
+    }
 }
 
 /// The interval between the periodic checks, ms.
@@ -81,7 +107,7 @@ impl Brokers {
             heartbeats,
             session_ms,
             checked_ms: ms(now),
-            connections: BTreeMap::new(),
+            connections: HeartbeatConnections::default(),
             balance_ms: ms(now) + balance_wait_ms(&view),
             unclean_ms: ms(now) + unclean_wait_ms(&view),
             internal_topics_ms: ms(now) + INTERNAL_TOPICS_MS,
@@ -432,14 +458,14 @@ impl Controller {
             BrokerRequest::Heartbeat(request, reports, health, connection) => {
                 record_health(state, &request, health);
                 state.set_reports(request.broker, request.broker_epoch, reports);
-                connections.insert(request.broker, connection);
                 let (outcome, records) =
                     controller::heartbeat(state, heartbeats, &request, offset, now_ms)?;
+                connections.insert(request.broker, request.broker_epoch, connection);
                 (records, AdminResponse::Heartbeat(outcome))
             }
             BrokerRequest::Lost(broker, connection) => {
-                // The loss of a connection that has since been replaced is ignored.
-                if connections.get(&broker) == Some(&connection) {
+                let was_last = connections.remove(broker, connection);
+                if was_last {
                     heartbeats.on_disconnect(broker, ms(now));
                     self.actions.push(ControllerAction::Watch);
                 }
@@ -472,5 +498,27 @@ impl Controller {
                 items(controller::alter_reassignments(state, &requests, factor))
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_io::ShardId;
+    use millrace_io::slab::Slab;
+
+    use super::*;
+
+    #[test]
+    fn a_broker_is_gone_when_the_last_connection_of_its_epoch_closes() {
+        let key = Slab::new(1).insert(());
+        let [vanished, old, new] = [0, 1, 2].map(|shard| (ShardId(shard), key));
+        let broker = BrokerId(1);
+        let mut connections = HeartbeatConnections::default();
+        for (epoch, connection) in [(5, vanished), (9, old), (9, new), (9, old), (5, vanished)] {
+            connections.insert(broker, epoch, connection);
+        }
+
+        assert!(!connections.remove(broker, old));
+        assert!(connections.remove(broker, new));
     }
 }

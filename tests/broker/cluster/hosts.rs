@@ -1,5 +1,7 @@
 //! A cluster whose nodes have hosts and volumes of their own.
 
+mod kinds;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 

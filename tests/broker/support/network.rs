@@ -51,6 +51,18 @@ impl Network {
         self.router.set_link(from.ip, to.ip, link);
     }
 
+    /// Gives each host a name for each prefix, such as `node1` for `node`. No other name resolves,
+    /// except for `localhost`.
+    pub(crate) fn set_names(&self, prefixes: &[&str]) {
+        let mut lines = vec!["127.0.0.1 localhost\n".to_owned()];
+        for (host, number) in self.hosts.iter().zip(1..) {
+            lines.extend(prefixes.iter().map(|prefix| format!("{} {prefix}{number}\n", host.ip)));
+        }
+
+        sandbox::replace_file("/etc/nsswitch.conf", b"hosts: files\n");
+        sandbox::replace_file("/etc/hosts", lines.concat().as_bytes());
+    }
+
     /// Returns the addresses of the brokers on all hosts, as a list for `--join` or for a client.
     pub(crate) fn bootstrap(&self) -> String {
         let addresses = self.hosts.iter().map(|host| host.address(BROKER_PORT));

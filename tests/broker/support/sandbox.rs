@@ -71,15 +71,19 @@ pub(crate) fn require_programs(programs: &[&str]) -> Option<()> {
 /// Changes the boot id for all brokers that this test starts afterwards.
 pub(crate) fn new_boot() {
     const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+    replace_file(BOOT_ID, &std::fs::read(Path::new(BOOT_ID).with_file_name("uuid")).unwrap());
+}
+
+/// Replaces a file of the system for this test and its processes only.
+pub(super) fn replace_file(path: &str, content: &[u8]) {
     assert!(SANDBOX.with(|sandbox| sandbox.get().is_some()), "the test has a volume or a network");
 
     let file = tempfile::NamedTempFile::new().unwrap();
-    let id = std::fs::read(Path::new(BOOT_ID).with_file_name("uuid")).unwrap();
-    std::fs::write(&file, id).unwrap();
+    std::fs::write(&file, content).unwrap();
 
-    // There is nothing to unmount at the first call.
-    succeeds(Command::new("umount").arg(BOOT_ID));
-    run(Command::new("mount").arg("--bind").arg(file.path()).arg(BOOT_ID));
+    // There may be nothing to unmount at the first call.
+    succeeds(Command::new("umount").args(["--lazy", path]));
+    run(Command::new("mount").arg("--bind").arg(file.path()).arg(path));
 }
 
 /// Runs a command that must succeed, and returns its output.

@@ -237,7 +237,9 @@ impl Shared {
     ) {
         self.counters.write_slow.bump();
         let now = clock::mono();
-        if let Some(device) = file.device()
+        // Another policy would not react to a sleep, so it examines no writes.
+        if matches!(self.config.append_policy, AppendPolicy::Auto)
+            && let Some(device) = file.device()
             && self.sleep_detector.has_slept(sleeps_before, duration_ns)
         {
             device.pause_direct_writes(self.sleep_detector.charge(duration_ns, now));

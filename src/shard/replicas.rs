@@ -25,6 +25,7 @@ mod recovered;
 mod repair;
 mod reports;
 mod scrub;
+pub(crate) mod shard_balancer;
 mod shortage;
 mod space;
 mod status;

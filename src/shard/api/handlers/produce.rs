@@ -4,7 +4,6 @@
 //! partition's owning shard appends them. The response is sent when every partition has replied.
 //! Transactional batches are handled in `produce/transaction.rs`.
 
-mod balancer;
 pub(crate) mod deferred;
 pub(crate) mod transaction;
 

@@ -18,13 +18,13 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Computed, Op, ShardId, WallMs, Work};
 use millrace_net::ErrorCode;
 
-use super::balancer::{Balancer, decompression_ns};
 use super::{Waiting, failure};
 use crate::metrics::backpressure::Resource;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
 use crate::shard::context::{Context, MessageBatch, TokenOwner, TopicInfo};
 use crate::shard::network::{Request, TURN_NS};
+use crate::shard::replicas::shard_balancer::{Balancer, decompression_ns};
 
 /// The key of the timer for the next turn. No request has it.
 pub(crate) const VALIDATION_TIMER: Key = Key { slot: u32::MAX, generation: 0 };

@@ -22,7 +22,7 @@ const REQUEST_HANDOFFS_MIN: u64 = 10;
 const DIFFERENCE_HANDOFFS_MIN: u64 = 100;
 
 /// Estimates the time to decompress log lines from their compressed size.
-pub(super) const fn decompression_ns(codec: Codec, packed_bytes: usize) -> u64 {
+pub(crate) const fn decompression_ns(codec: Codec, packed_bytes: usize) -> u64 {
     let ns_per_byte = match codec {
         Codec::None => 0,
         Codec::Lz4 | Codec::Snappy => 1,
@@ -34,7 +34,7 @@ pub(super) const fn decompression_ns(codec: Codec, packed_bytes: usize) -> u64 {
 
 /// One shard's view of the loads of all shards.
 #[derive(Debug)]
-pub(super) struct Balancer {
+pub(crate) struct Balancer {
     own: ShardId,
     loads: Arc<ShardLoads>,
     shards: Vec<ShardState>,
@@ -56,7 +56,7 @@ struct ShardState {
 }
 
 impl Balancer {
-    pub(super) fn new(own: ShardId, shards: u16, loads: Arc<ShardLoads>) -> Self {
+    pub(crate) fn new(own: ShardId, shards: u16, loads: Arc<ShardLoads>) -> Self {
         Self {
             own,
             loads,
@@ -69,7 +69,7 @@ impl Balancer {
     }
 
     /// Returns the shard that should validate a request, unless it is this one.
-    pub(super) fn choose(
+    pub(crate) fn choose(
         &mut self,
         now: Mono,
         client: Key,
@@ -106,11 +106,11 @@ impl Balancer {
         (has_room && other_ns + margin_ns < self.load_ns(self.own)).then_some(self.candidate)
     }
 
-    pub(super) fn on_sent(&mut self, shard: ShardId, cost_ns: u64) {
+    pub(crate) fn on_sent(&mut self, shard: ShardId, cost_ns: u64) {
         self.shards[usize::from(shard.0)].pending_ns += cost_ns;
     }
 
-    pub(super) fn on_returned(&mut self, shard: ShardId, cost_ns: u64) {
+    pub(crate) fn on_returned(&mut self, shard: ShardId, cost_ns: u64) {
         self.shards[usize::from(shard.0)].pending_ns -= cost_ns;
     }
 

@@ -314,6 +314,7 @@ impl Shard {
                 self.replicas.on_scrub_completion(&mut self.cx, &mut self.network, completion);
             }
             TokenOwner::Move => self.replicas.on_move_completion(&mut self.cx, completion),
+            TokenOwner::Merging => self.replicas.on_merge_completion(&mut self.cx, completion),
             TokenOwner::Report => self.handler().on_report_built(token, completion),
             TokenOwner::Telemetry => self.handler().on_push_decoded(token, completion),
             TokenOwner::Validation => self.handler().on_offloaded_validation(completion),
@@ -416,6 +417,7 @@ impl Shard {
                 self.replicas.on_replicated(&mut self.cx, &mut self.network, key);
             }
             Recipient::Mirrors => self.mirrors().on_response(key, response),
+            Recipient::Merges => self.replicas.on_merged_response(&mut self.cx, key, &response),
             Recipient::Groups => self.coordinators().on_group_log_response(key, response),
             Recipient::Transactions => {
                 self.coordinators().on_transaction_log_response(key, response);

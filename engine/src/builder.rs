@@ -1,10 +1,12 @@
 //! Builds batches from records, for internal topics, tools, compaction, recompression and tests.
 //!
-//! The hot path does not use this module, because producers build their own batches and the leader
-//! only stamps headers. The output is deterministic.
+//! Unless it merges or recompresses them, the leader only stamps the batches that producers have
+//! built. The output is deterministic.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
-use millrace_wire::Writer;
+use millrace_wire::{Reader, WireError, Writer};
 
 use crate::batch::{
     ATTRIBUTES_AT, BatchFlags, BatchHeader, CRC_AT, HEADER_BYTES, LOG_OVERHEAD_BYTES, TimestampType,
@@ -133,6 +135,32 @@ impl BatchBuilder {
         self.record_count += 1;
     }
 
+    /// Appends the records of another batch at the next offsets, and rewrites only their deltas.
+    /// `body` is that batch's uncompressed body, and `their_base` its base timestamp.
+    pub(crate) fn append_encoded(&mut self, their_base: i64, body: &[u8]) -> Result<(), WireError> {
+        let base = *self.base_timestamp.get_or_insert(their_base);
+        let mut records = Reader::new(body);
+
+        while records.remaining() > 0 {
+            let length = records.varint()?;
+            let mut fields = Reader::new(records.raw(length as usize)?);
+            let attributes = fields.i8()?;
+            let timestamp = their_base.wrapping_add(fields.varlong()?);
+            let _offset_delta = fields.varint()?;
+
+            self.last_offset_delta += 1;
+            self.record_count += 1;
+            self.max_timestamp = self.max_timestamp.max(timestamp);
+
+            let deltas = RecordDeltas {
+                timestamp_delta: timestamp.wrapping_sub(base),
+                offset_delta: self.last_offset_delta,
+            };
+            record::write_encoded_record(&mut self.body, attributes, deltas, fields.rest());
+        }
+        Ok(())
+    }
+
     /// Extends the batch to this offset delta, even if its last record is earlier. Compaction
     /// preserves a batch's last offset, and with it the last sequence number.
     pub fn keep_last_offset_delta(&mut self, last_offset_delta: i32) {
@@ -159,11 +187,16 @@ impl BatchBuilder {
     ///
     /// It fails if this build lacks the codec, and panics if the batch exceeds 2^31 - 1 bytes.
     pub fn build(self) -> Result<Bytes, CompressionError> {
+        self.build_at_level(self.spec.level)
+    }
+
+    /// Like [`Self::build`], with another compression level.
+    pub(crate) fn build_at_level(&self, level: Level) -> Result<Bytes, CompressionError> {
         let spec = self.spec;
         let compressed = match spec.codec {
-            Codec::None => self.body.into_vec(),
+            Codec::None => Cow::Borrowed(self.body.as_slice()),
             Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => {
-                compression::compress(spec.codec, self.body.as_slice(), spec.level)?
+                Cow::Owned(compression::compress(spec.codec, self.body.as_slice(), level)?)
             }
         };
 

@@ -7,6 +7,7 @@
 //! raw snappy, LZ4 frames and zstd frames. No input causes a panic or uses more memory than the
 //! caller's limit plus the codec's window.
 
+mod encoders;
 mod lz4;
 mod output;
 mod reuse;
@@ -112,14 +113,7 @@ pub fn compress(codec: Codec, plain: &[u8], level: Level) -> Result<Vec<u8>, Com
     let corrupt = |error: io::Error| CompressionError::Corrupt { codec, reason: error.to_string() };
     match codec {
         Codec::None => Ok(plain.to_vec()),
-        Codec::Gzip => {
-            let level = level.map_or(flate2::Compression::default(), |level| {
-                flate2::Compression::new(level.clamp(1, 9).unsigned_abs())
-            });
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), level);
-            encoder.write_all(plain).map_err(corrupt)?;
-            encoder.finish().map_err(corrupt)
-        }
+        Codec::Gzip => encoders::gzip(plain, level).map_err(corrupt),
         Codec::Snappy => snappy::compress(plain),
         Codec::Lz4 => {
             // Kafka's Java reader takes independent blocks only; 64 KiB is its own block size.
@@ -163,10 +157,9 @@ fn zstd_decompress(compressed: &[u8], limit_bytes: usize) -> Result<Vec<u8>, Com
 
 #[cfg(feature = "compression-zstd")]
 fn zstd_compress(plain: &[u8], level: Level) -> Result<Vec<u8>, CompressionError> {
-    let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
-    let range = zstd::compression_level_range();
-    zstd::stream::encode_all(plain, level.clamp(*range.start(), *range.end())).map_err(|error| {
-        CompressionError::Corrupt { codec: Codec::Zstd, reason: error.to_string() }
+    encoders::zstd(plain, level).map_err(|error| CompressionError::Corrupt {
+        codec: Codec::Zstd,
+        reason: error.to_string(),
     })
 }
 

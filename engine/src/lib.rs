@@ -23,6 +23,7 @@ pub mod inventory;
 pub mod leader_epoch;
 pub mod legacy;
 mod log;
+pub mod merge;
 pub mod open_batch;
 pub mod partition_metadata;
 pub mod producer_snapshot;

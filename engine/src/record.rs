@@ -277,6 +277,29 @@ pub fn write_record<'a>(
     *body = Writer::over(bytes);
 }
 
+/// Appends one record whose key, value and headers are already encoded in `content`.
+#[inline]
+pub(crate) fn write_encoded_record(
+    body: &mut Writer,
+    attributes: i8,
+    deltas: RecordDeltas,
+    content: &[u8],
+) {
+    let deltas_bytes =
+        varint_bytes(deltas.timestamp_delta) + varint_bytes(deltas.offset_delta.into());
+    body.varint(length_i32(size_of::<i8>() + deltas_bytes + content.len()));
+    body.i8(attributes);
+    body.varlong(deltas.timestamp_delta);
+    body.varint(deltas.offset_delta);
+    body.raw(content);
+}
+
+/// Returns the size of a zig-zag varint, which has seven bits in each byte.
+const fn varint_bytes(value: i64) -> usize {
+    let zigzag = ((value << 1) ^ (value >> 63)).cast_unsigned();
+    (zigzag | 1).ilog2() as usize / 7 + 1
+}
+
 fn write_bytes(body: &mut Writer, bytes: Option<&[u8]>) {
     match bytes {
         None => body.varint(-1),

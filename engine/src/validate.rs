@@ -50,7 +50,7 @@ pub const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 pub const RECORD_BYTES_UNLIMITED: usize = 2_147_483_639;
 
 /// The first Produce version that supports zstd (KIP-110).
-const PRODUCE_VERSION_ZSTD: i16 = 7;
+pub(crate) const PRODUCE_VERSION_ZSTD: i16 = 7;
 
 /// The smallest `batch_length` of any format. A smaller value is corrupt regardless of the magic.
 const BATCH_LENGTH_ANY_MIN: i32 = 14;
@@ -380,7 +380,7 @@ fn check_size(bytes: usize, rules: &ValidationRules) -> Result<(), ProduceError>
 }
 
 #[inline(always)]
-fn check_client_header(header: &BatchHeader) -> Result<(), ProduceError> {
+pub(crate) fn check_client_header(header: &BatchHeader) -> Result<(), ProduceError> {
     let BatchHeader { last_offset_delta, record_count, producer_id, base_sequence, .. } = *header;
     if last_offset_delta < 0 {
         return Err(ProduceError::OffsetRange { last_offset_delta });
@@ -402,13 +402,17 @@ fn check_client_header(header: &BatchHeader) -> Result<(), ProduceError> {
 
 /// The compression with which a batch is stored.
 #[derive(Clone, Copy)]
-struct TargetCompression {
-    codec: Codec,
-    level: Level,
+pub(crate) struct TargetCompression {
+    pub(crate) codec: Codec,
+    pub(crate) level: Level,
 }
 
 /// Returns the codec in which to store the batch. Uncompressed control batches stay uncompressed.
-fn target_of(header: &BatchHeader, codec: Codec, rules: &ValidationRules) -> TargetCompression {
+pub(crate) fn target_of(
+    header: &BatchHeader,
+    codec: Codec,
+    rules: &ValidationRules,
+) -> TargetCompression {
     match rules.compression {
         CompressionPolicy::Topic { codec: target, level }
             if !(codec == Codec::None && header.is_control()) =>
@@ -515,6 +519,21 @@ fn accept_records(
     rules: &ValidationRules,
     now: WallMs,
 ) -> Option<CheckedRecords> {
+    let (_, latest) = accept_timestamps(header, body, rules, now)?;
+    Some(CheckedRecords {
+        max_timestamp: WallMs(latest.max(NO_TIMESTAMP)),
+        offsets: InnerOffsets::Consecutive,
+    })
+}
+
+/// Like [`accept_records`], but returns a lower bound of the timestamps, and the latest one.
+#[inline(always)]
+pub(crate) fn accept_timestamps(
+    header: &BatchHeader,
+    body: &[u8],
+    rules: &ValidationRules,
+    now: WallMs,
+) -> Option<(i64, i64)> {
     if header.timestamp_type() == TimestampType::LogAppendTime
         || (body.len() > rules.record_bytes_max && header.codec() != Ok(Codec::None))
     {
@@ -529,10 +548,7 @@ fn accept_records(
         || (now.0.checked_sub(earliest)? <= rules.timestamp_before_max_ms
             && latest.checked_sub(now.0)? <= rules.timestamp_after_max_ms);
     let lacks_key = summary.has_null_key && rules.keys == Keys::Required;
-    (is_in_window && !lacks_key).then_some(CheckedRecords {
-        max_timestamp: WallMs(latest.max(NO_TIMESTAMP)),
-        offsets: InnerOffsets::Consecutive,
-    })
+    (is_in_window && !lacks_key).then_some((earliest, latest))
 }
 
 /// Checks the records one by one, so that the error can identify the invalid ones.

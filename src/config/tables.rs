@@ -101,7 +101,7 @@ pub fn is_always_described(key: &ConfigKey) -> bool {
 
 /// Maps each topic setting to the broker setting that supplies its default. Topic settings that are
 /// not listed have none.
-const TOPIC_SYNONYMS: [(&str, &str); 34] = [
+const TOPIC_SYNONYMS: [(&str, &str); 35] = [
     ("cleanup.policy", "log.cleanup.policy"),
     ("compression.gzip.level", "compression.gzip.level"),
     ("compression.lz4.level", "compression.lz4.level"),
@@ -121,6 +121,7 @@ const TOPIC_SYNONYMS: [(&str, &str); 34] = [
     ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
     ("message.timestamp.type", "log.message.timestamp.type"),
     ("millrace.durability", "millrace.durability"),
+    ("millrace.merge.ms", "millrace.merge.ms"),
     ("millrace.retention.min.ms", "millrace.retention.min.ms"),
     ("millrace.validation", "millrace.validation"),
     ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),

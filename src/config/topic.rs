@@ -183,6 +183,11 @@ impl TopicConfig {
     }
 }
 
+/// Resolves a topic's `millrace.merge.ms`.
+pub(super) fn merge_ms(view: &View<'_>, overrides: Option<&Overrides>) -> u64 {
+    Topic { view, overrides }.number(key!("millrace.merge.ms")).unsigned_abs()
+}
+
 struct Topic<'a> {
     view: &'a View<'a>,
     overrides: Option<&'a Overrides>,

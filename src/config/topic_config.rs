@@ -18,6 +18,8 @@ pub(crate) struct EngineConfig {
     pub log: LogConfig,
     /// The validation rules of the topic's batches.
     pub rules: ValidationRules,
+    /// `millrace.merge.ms`, or 0 if batches are not merged.
+    pub merge_ms: u64,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
@@ -61,6 +63,11 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> EngineConfig
     EngineConfig {
         log,
         rules: rules(&config),
+        merge_ms: if is_internal_topic(topic) {
+            0
+        } else {
+            config::topic::merge_ms(&view, image.topic_config(topic))
+        },
         min_isr: usize::try_from(config.min_insync_replicas).unwrap_or(1),
         allows_unclean_election: config.unclean_leader_election,
     }

@@ -33,8 +33,8 @@ pub(crate) use millrace_wire::{PartitionId, TopicPartition};
 pub(crate) use owners::Owners;
 pub(crate) use partition::{
     Acks, AppendFailure, Appended, EndTransaction, FetchMessage, FutureLog, ListedOffset, LogSize,
-    OffsetSpec, OwnerRequest, OwnerResponse, PartitionRead, ReadDone, ReadRedirect, Verified,
-    WaiterRef, Watch,
+    MergeRequest, OffsetSpec, OwnerRequest, OwnerResponse, PartitionRead, ReadDone, ReadRedirect,
+    Verified, WaiterRef, Watch,
 };
 pub(crate) use recent_append::RecentAppend;
 pub(crate) use startup_state::{

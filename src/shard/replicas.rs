@@ -14,6 +14,7 @@ mod image_changes;
 mod inherited;
 mod leading;
 mod losses;
+mod merging;
 mod mirrored;
 mod moves;
 mod new_dirs;
@@ -77,6 +78,7 @@ use crate::shard::replicas::wal::Wals;
 enum Timer {
     /// The timer of the log in this partition slot.
     Log(u32),
+    Merge(merging::MergeTimer),
     /// Retention is enforced.
     Retention,
     /// The latest measurements of the disks are evaluated.
@@ -112,6 +114,7 @@ pub(crate) const RECOVERY_PROGRESS_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(crate) enum ReplicaMessage {
+    Merge(merging::MergeMessage),
     /// A step of retention by disk.
     Space(space::SpaceMessage),
     /// A log of the sender is compacted up to an offset.
@@ -119,7 +122,10 @@ pub(crate) enum ReplicaMessage {
     /// File descriptors are scarce, so the receiver closes the files that it can do without.
     ShedFiles(Shedding),
     /// A stray directory was renamed, so a partition of that name can be created.
-    Vacated { dir: usize, directory: String },
+    Vacated {
+        dir: usize,
+        directory: String,
+    },
     /// These replicas, by topic and index, are to be created in these log directories.
     Preferences(Arc<[(TopicPartition, usize)]>),
 }
@@ -172,6 +178,7 @@ pub(crate) struct Replicas {
     /// The logs that startup did not wait for, until all of them are open.
     deferred: Option<Deferred>,
     image_changes: ImageChanges,
+    merges: merging::Merges,
     waiters: Waiters,
     wals: Wals,
     followers: Followers,
@@ -203,6 +210,7 @@ impl Replicas {
             recovered: Recovered::default(),
             deferred: None,
             image_changes: ImageChanges::default(),
+            merges: merging::Merges::new(cx),
             waiters: Waiters::default(),
             wals: Wals::default(),
             followers: Followers::new(),
@@ -335,6 +343,7 @@ impl Replicas {
             ReplicaMessage::ShedFiles(shedding) => {
                 self.open_files.shed(cx, &mut self.partitions, shedding);
             }
+            ReplicaMessage::Merge(message) => self.on_merge_message(cx, message),
             ReplicaMessage::Space(message) => self.on_space_message(cx, message),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
         }
@@ -345,6 +354,7 @@ impl Replicas {
         let Some(timer) = self.deadlines.pop_due(cx.now.mono) else { return };
         match timer {
             Timer::Log(slot) => self.on_log_due(cx, slot),
+            Timer::Merge(timer) => self.on_merge_timer(cx, timer),
             Timer::Retention => self.enforce_retention(cx),
             Timer::Space => self.on_space_due(cx),
             Timer::ProducerExpiry => {

@@ -132,6 +132,7 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("millrace.drained.nodes", "of a cluster: tests/interop/python/quorums.py"),
     ("millrace.group.metrics.interval.ms", "tests/broker/cli/groups.rs"),
     ("millrace.group.metrics.max", "tests/broker/cli/groups.rs"),
+    ("millrace.merge.ms", "tests/sim/tests/sim/merging.rs"),
     ("millrace.retention.disk.percent", "tests/sim/tests/sim/disk_space.rs"),
     ("millrace.retention.min.ms", "tests/sim/tests/sim/disk_space.rs"),
     ("millrace.topic.metrics.max", "tests/broker/monitoring.rs"),

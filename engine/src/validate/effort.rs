@@ -40,8 +40,17 @@ impl Effort {
         self.bytes_max.min(self.batch_ns_max / decompression_ns_per_byte(codec))
     }
 
-    pub(super) const fn add_decompression(&mut self, codec: Codec, bytes: usize) {
+    pub(crate) const fn add_decompression(&mut self, codec: Codec, bytes: usize) {
         self.spent_ns += bytes * decompression_ns_per_byte(codec);
+    }
+
+    pub(crate) const fn compression_ns_per_byte(codec: Codec, level: Level) -> usize {
+        match (codec, level) {
+            (Codec::Zstd, Some(13..)) => 1024,
+            (Codec::Gzip | Codec::Zstd, Some(7..)) => 64,
+            (Codec::Gzip | Codec::Zstd, _) => 16,
+            (Codec::None | Codec::Snappy | Codec::Lz4, _) => 4,
+        }
     }
 
     /// Counts a compression that is about to start, or refuses it if it would take too long.
@@ -51,12 +60,7 @@ impl Effort {
         level: Level,
         bytes: usize,
     ) -> Result<(), ProduceError> {
-        let ns_per_byte = match (codec, level) {
-            (Codec::Zstd, Some(13..)) => 1024,
-            (Codec::Gzip | Codec::Zstd, Some(7..)) => 64,
-            (Codec::Gzip | Codec::Zstd, _) => 16,
-            (Codec::None | Codec::Snappy | Codec::Lz4, _) => 4,
-        };
+        let ns_per_byte = Self::compression_ns_per_byte(codec, level);
         let limit_bytes = self.batch_ns_max / ns_per_byte;
         if bytes > limit_bytes {
             return Err(ProduceError::Compression(CompressionError::TooLarge { limit_bytes }));

@@ -474,6 +474,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum number of log lines with the same message in 10 seconds. Further ones are counted in one summary line. 0 disables the limit.";
     "millrace.memory.bytes" Long Some("-1"), AtLeast(-1), ReadOnly, Used,
         "Memory for which the node sizes its buffers, if that is less than the limit of its container or machine; -1 selects that limit.";
+    "millrace.merge.ms" Int Some("0"), AtLeast(0), ClusterWide, Used,
+        "Longest time for which a leader collects small batches to append them as one, compressed once with the topic's compression.type, in milliseconds. Idempotent and transactional batches are never merged. 0 disables merging.";
     "millrace.node.principals" String Some(""), Any, ReadOnly, Used,
         "Principals of other nodes whose identity differs from this node's, as User:NAME, separated by semicolons.";
     "millrace.producer.ids.max" Int Some("1000000"), Between(1, 4_000_000), ClusterWide, Used,

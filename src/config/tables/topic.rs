@@ -60,6 +60,8 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Whether records carry the producer's timestamp (CreateTime) or the broker's (LogAppendTime).";
     "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
         "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
+    "millrace.merge.ms" Int Some("0"), AtLeast(0), ClusterWide, Used,
+        "Longest time for which a leader collects small batches to append them as one, compressed once with the topic's compression.type, in milliseconds. Idempotent and transactional batches are never merged. 0 disables merging.";
     "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
         "Time after its write during which retention by disk does not delete a record, in milliseconds. -1 exempts the topic. It does not limit retention.ms or retention.bytes.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,

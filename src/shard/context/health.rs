@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use millrace_io::Mono;
 
+use millrace_io::ShardId;
+
 use crate::health::Stalls;
 
 /// Shard 0 decides the condition and sends it to all shards (`metadata/health.rs`).
@@ -24,4 +26,10 @@ pub(crate) struct NodeHealth {
     pub stalls: Arc<Stalls>,
     /// When a follower last fetched from any shard, which proves that the node can be reached.
     pub follower_fetched_at: Option<Mono>,
+}
+
+impl NodeHealth {
+    pub(crate) fn is_shard_stalled(&self, shard: ShardId) -> bool {
+        self.stalls.shards.get(usize::from(shard.0)).is_some_and(|status| status.is_stalled)
+    }
 }

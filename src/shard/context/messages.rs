@@ -64,6 +64,8 @@ pub(crate) enum Recipient {
     /// The share partitions.
     Shares,
     Mirrors,
+    /// The appends of merged batches.
+    Merges,
     Api,
 }
 
@@ -80,6 +82,7 @@ impl Recipient {
             Some(6) => Self::ShareState,
             Some(7) => Self::Shares,
             Some(8) => Self::Mirrors,
+            Some(9) => Self::Merges,
             _ => Self::Api,
         }
     }

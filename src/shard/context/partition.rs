@@ -5,6 +5,7 @@
 //! result is a file range. The messages of one turn are sent as one batch.
 
 use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_engine::merge::SmallBatch;
 use millrace_engine::{EpochEnd, ReadPlan, ValidatedBatch};
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
@@ -78,6 +79,8 @@ pub(crate) enum OwnerRequest {
         /// When the append is acknowledged.
         acks: Acks,
     },
+    /// Appends a small batch together with others.
+    Merge(Box<MergeRequest>),
     /// Appends a transactional batch. If it would begin a transaction in the partition and has not
     /// been verified with the coordinator, the response is [`OwnerResponse::Unverified`].
     AppendInTransaction {
@@ -133,6 +136,20 @@ pub(crate) enum OwnerRequest {
     Share(Box<ShareRequest>),
     /// Runs a request on the partition's share coordinator.
     ShareState(Box<StateRequest>),
+}
+
+/// A batch to merge, with what its connection's shard knows about the sender.
+#[derive(Debug)]
+pub(crate) struct MergeRequest {
+    pub batch: SmallBatch,
+    pub acks: Acks,
+    pub client: Key,
+    /// The longest time for which the batch may wait.
+    pub window_ms: u64,
+    /// Whether the connection has sent it without waiting for a response.
+    pub is_pipelined: bool,
+    /// Whether a window has recently slowed the connection down.
+    pub is_backing_off: bool,
 }
 
 /// The transaction coordinator's confirmation that a partition is part of a transaction.
@@ -346,6 +363,9 @@ pub(crate) struct FutureLog {
 pub(crate) enum Acks {
     Leader,
     All,
+    /// Like `All`, for a merged batch. `min.insync.replicas` was checked as each part arrived, and
+    /// must not reject the parts that need only the leader.
+    AllAdmitted,
 }
 
 impl OwnerRequest {

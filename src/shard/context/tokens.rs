@@ -69,6 +69,8 @@ token_owners! {
     Checkpoints,
     /// The load reports and the rounds of the balancer.
     Balancer,
+    /// The compression of merged batches at a high level.
+    Merging,
 }
 
 const _: () = assert!(OWNERS.len() <= LOG_OWNER_BASE as usize);

@@ -20,6 +20,8 @@ pub(crate) struct TopicInfo {
     pub is_internal: bool,
     /// The rules for validating produced batches.
     pub rules: ValidationRules,
+    /// `millrace.merge.ms`, or 0 if batches are not merged.
+    pub merge_ms: u64,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
@@ -88,6 +90,7 @@ impl Topics {
             topic: Arc::clone(topic),
             is_internal: is_internal_topic(&topic.name),
             rules: config.rules,
+            merge_ms: config.merge_ms,
             min_isr: config.min_isr,
             allows_unclean_election: config.allows_unclean_election,
             log_config: Arc::new(config.log),

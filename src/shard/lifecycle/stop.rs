@@ -53,6 +53,7 @@ impl Supervisor<'_> {
             return;
         }
 
+        self.replicas.flush_merges(self.cx);
         self.network.drain_clients();
         self.coordinators().resign_all();
         let deadline = self.cx.now.mono.plus_ms(self.cx.setup.stop_grace_ms);

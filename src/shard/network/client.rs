@@ -105,6 +105,8 @@ pub(crate) struct Client {
     /// The queued request frames, each with the time at which it was received.
     waiting: VecDeque<(Mono, Bytes)>,
     bytes_in_flight: usize,
+    /// Whether the connection has sent batches to merge, whose responses take too long to wait for.
+    pub(super) has_merged: bool,
     /// The end of the throttle time, if the client has exceeded a quota.
     pub throttled_until: Option<Mono>,
     /// The end of the last deliberate wait, such as a long poll or a throttle time.
@@ -155,6 +157,7 @@ impl Client {
             send_began: now,
             waiting: VecDeque::new(),
             bytes_in_flight: 0,
+            has_merged: false,
             throttled_until: None,
             waited_until: now,
             latest_id: None,
@@ -302,7 +305,7 @@ impl Client {
     /// send keeps the client's next requests batched too. Later requests do not extend the hold.
     pub(crate) fn hold(&mut self) -> Held {
         let is_small = self.bytes_in_flight <= HELD_BYTES_MAX;
-        if !matches!(self.busy, Busy::Produce(_)) || !is_small || self.closing {
+        if !matches!(self.busy, Busy::Produce(_)) || !is_small || self.has_merged || self.closing {
             self.held_until = None;
             return Held::No;
         }

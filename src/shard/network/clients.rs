@@ -300,6 +300,14 @@ impl Network {
         }
     }
 
+    /// Records that a running request of `frame_bytes` has a batch to merge. Returns whether the
+    /// connection has other requests without a response.
+    pub(crate) fn record_merge(&mut self, key: Key, frame_bytes: usize) -> bool {
+        let Some(client) = self.clients.get_mut(key) else { return false };
+        client.has_merged = true;
+        client.bytes_in_flight() > frame_bytes
+    }
+
     /// Sends the ready responses of every connection that has new ones.
     pub(crate) fn flush_clients(&mut self, cx: &mut Context) {
         let mut flushable = std::mem::take(&mut self.flushable);

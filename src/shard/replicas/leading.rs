@@ -139,7 +139,7 @@ impl Replica {
         let needs_isr = matches!(
             request,
             OwnerRequest::Append { acks: Acks::All, .. } | OwnerRequest::AppendInTransaction { .. }
-        );
+        ) || matches!(request, OwnerRequest::Merge(merge) if merge.acks == Acks::All);
         match &self.role {
             Role::Leading(leading) => {
                 let lacks_replicas = needs_isr && leading.is_under_min_isr(self.min_isr);

@@ -281,7 +281,7 @@ impl Replicas {
 
     fn release_appends(&mut self, cx: &mut Context, id: PartitionId, held: HeldRequests) {
         for (ticket, request) in held {
-            self.request_locally(cx, id, ticket, request);
+            self.serve(cx, id, ticket, request);
         }
         self.advance_replica(cx, id);
     }

@@ -111,6 +111,7 @@ pub(super) fn read_only_response(
             Some(OwnerResponse::Appended(Ok(nothing)))
         }
         OwnerRequest::Append { .. }
+        | OwnerRequest::Merge(_)
         | OwnerRequest::AppendInTransaction { .. }
         | OwnerRequest::DeleteRecords { .. } => {
             let topic = &partition.topic;

@@ -652,6 +652,7 @@ impl Replicas {
         self.wake_waiters(cx, slot);
         self.partitions.touch(slot);
 
+        self.flush_merger(cx, id);
         self.followers.stop(id);
         self.moves.cancel(id);
         self.wals.forget_log(id);
@@ -736,7 +737,24 @@ impl Replicas {
     }
 
     /// Serves a request from the log of one of this shard's partitions.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the request")]
     pub(crate) fn request_locally(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        request: OwnerRequest,
+    ) {
+        if self.merges.is_unused() {
+            self.serve(cx, id, ticket, request);
+        } else {
+            self.serve_after_merges(cx, id, ticket, request);
+        }
+    }
+
+    /// Serves a request that no pending merge precedes.
+    pub(super) fn serve(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
@@ -768,6 +786,7 @@ impl Replicas {
             OwnerRequest::Append { batch, acks } => {
                 partition.append(cx.now, &batch, acks, ticket, rejections)
             }
+            OwnerRequest::Merge(request) => return self.merge(cx, id, ticket, &request),
             OwnerRequest::AppendInTransaction { batch, verified } => {
                 let header = &batch.header;
                 let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };
@@ -902,6 +921,7 @@ fn is_group_listing(request: &OwnerRequest) -> bool {
 pub(crate) fn refuse(request: &OwnerRequest, error: ErrorCode) -> OwnerResponse {
     match request {
         OwnerRequest::Append { .. }
+        | OwnerRequest::Merge(_)
         | OwnerRequest::AppendInTransaction { .. }
         | OwnerRequest::EndTransaction(_) => OwnerResponse::Appended(Err(error.into())),
         OwnerRequest::Read(_) => OwnerResponse::Read(Err(error)),

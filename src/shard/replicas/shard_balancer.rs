@@ -1,4 +1,5 @@
-//! Decides whether another shard validates a request with compressed batches.
+//! Decides whether another shard validates a request with compressed batches, or compresses a
+//! merged batch.
 //!
 //! Connections never move, so the busy ones may share a shard. A handoff costs CPU time and pauses
 //! the connection. It is therefore used only if the shard has other such connections to serve
@@ -20,6 +21,8 @@ const PERIOD_NS: u64 = 1_000_000_000;
 const REQUEST_HANDOFFS_MIN: u64 = 10;
 /// The loads must differ by this many handoffs, and by an eighth.
 const DIFFERENCE_HANDOFFS_MIN: u64 = 100;
+/// A shard is busy if its load equals this many handoffs, which is about a third of a CPU.
+const BUSY_HANDOFFS_MIN: u64 = 25_000;
 
 /// Estimates the time to decompress log lines from their compressed size.
 pub(crate) const fn decompression_ns(codec: Codec, packed_bytes: usize) -> u64 {
@@ -91,8 +94,26 @@ impl Balancer {
             return None;
         }
 
-        // Each request considers one other shard, in rotation.
         self.decay(now);
+        self.next_idle_shard()
+    }
+
+    /// Returns the shard that should do work for which no connection pauses, if this one is busy.
+    pub(crate) fn choose_if_busy(&mut self, now: Mono, cost_ns: u64) -> Option<ShardId> {
+        let handoff_ns = self.loads.handoff_ns;
+        if cost_ns < REQUEST_HANDOFFS_MIN * handoff_ns {
+            return None;
+        }
+
+        self.decay(now);
+        if self.load_ns(self.own) < BUSY_HANDOFFS_MIN * handoff_ns {
+            return None;
+        }
+        self.next_idle_shard()
+    }
+
+    /// Considers one other shard, in rotation.
+    fn next_idle_shard(&mut self) -> Option<ShardId> {
         self.rotate();
         if self.candidate == self.own {
             self.rotate();
@@ -101,7 +122,7 @@ impl Balancer {
         // That shard must have clearly less load, and less than one turn of delegated work.
         let pending_ns = self.shards[usize::from(self.candidate.0)].pending_ns;
         let other_ns = self.load_ns(self.candidate) + pending_ns;
-        let margin_ns = other_ns / 8 + DIFFERENCE_HANDOFFS_MIN * handoff_ns;
+        let margin_ns = other_ns / 8 + DIFFERENCE_HANDOFFS_MIN * self.loads.handoff_ns;
         let has_room = pending_ns < TURN_NS as u64;
         (has_room && other_ns + margin_ns < self.load_ns(self.own)).then_some(self.candidate)
     }

@@ -30,6 +30,7 @@ mod plant;
 mod rules;
 mod script;
 mod share;
+mod shipper;
 mod sickness;
 mod terms;
 pub mod tier;

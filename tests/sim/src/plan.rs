@@ -171,13 +171,40 @@ pub const fn many_shards(seed: u64) -> Option<u16> {
     }
 }
 
+/// Returns `millrace.merge.ms` for the seeds that merge batches, which are about a third.
+pub const fn merge_ms(seed: u64) -> Option<u64> {
+    match seed % 17 {
+        2 | 5 => Some(5),
+        7 | 11 => Some(30),
+        13 | 15 => Some(100),
+        _ => None,
+    }
+}
+
+/// Adds the settings for merging, if the seed has it. The worker thread compresses at level 13.
+fn with_merging(seed: u64, mut topic: TopicSpec) -> TopicSpec {
+    if let Some(window_ms) = merge_ms(seed) {
+        let codec = ["producer", "lz4", "zstd"][Rng::new(!seed).index(3)];
+        let window_ms = window_ms.to_string();
+        let settings = [
+            ("millrace.merge.ms", &*window_ms),
+            ("compression.type", codec),
+            ("compression.zstd.level", "13"),
+        ];
+        topic.configs.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+    topic
+}
+
 impl Plan {
     /// Returns the default plan for a seed.
     pub fn of_seed(seed: u64) -> Self {
         let rng = &mut Rng::new(seed);
         let few_shards = [1, 1, 2, 3][rng.index(4)];
         let count = 1 + rng.index(3);
-        let topics = (0..count).map(|number| topic(rng, &format!("topic-{number}"))).collect();
+        let topics = (0..count)
+            .map(|number| with_merging(seed, topic(rng, &format!("topic-{number}"))))
+            .collect();
         let producers = (0..=rng.index(4)).map(|_| producer_profile(rng)).collect();
         let consumers = (0..=rng.index(3)).map(|_| consumer_profile(rng)).collect();
         let faults_end = rng.between(500, 6_000) * MS;
@@ -234,8 +261,9 @@ impl Plan {
         plan.faults.stall_ms_max = plan.faults.stall_ms_max.div_ceil(10);
 
         plan.topics.truncate(1);
-        plan.topics.push(topic_with_durability(rng, "synced", Some("group-commit")));
-        plan.topics.push(topic_with_durability(rng, "cached", None));
+        plan.topics
+            .push(with_merging(seed, topic_with_durability(rng, "synced", Some("group-commit"))));
+        plan.topics.push(with_merging(seed, topic_with_durability(rng, "cached", None)));
         for producer in &mut plan.producers {
             producer.pause_max /= 3;
         }

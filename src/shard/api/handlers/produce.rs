@@ -5,6 +5,7 @@
 //! Transactional batches are handled in `produce/transaction.rs`.
 
 pub(crate) mod deferred;
+mod merging;
 pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use millrace_authorizer::Operation;
 use millrace_engine::validate::{Effort, validate_within};
-use millrace_engine::{Origin, ProduceError, ValidatedBatch};
+use millrace_engine::{BatchHeader, Origin, ProduceError, ValidatedBatch};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_io::ticket::{ITEMS_MAX, Ticket};
@@ -85,6 +86,18 @@ impl Waiting {
             unvalidated: VecDeque::new(),
             delegate: None,
         }
+    }
+
+    /// Returns whether the next batch is validated in this turn. Once a batch is deferred, all
+    /// later ones are too, which keeps them in order.
+    #[inline]
+    fn validates_inline(&self, effort: &Effort) -> bool {
+        effort.spent_ns < TURN_NS && self.unvalidated.is_empty() && self.delegate.is_none()
+    }
+
+    #[inline]
+    const fn required_acks(&self) -> Acks {
+        if self.acks == 1 { Acks::Leader } else { Acks::All }
     }
 }
 
@@ -262,14 +275,16 @@ impl Handler<'_> {
 
         let index = partition.index;
         let records = request.frame.slice(partition.records.unwrap_or_default());
+        if info.merge_ms > 0 && self.try_merge(info, index, &records, ticket, effort, waiting) {
+            return Ok(());
+        }
+
         let origin = Origin::Client { produce_version: request.to.version };
         // Before any batch is sent, a less busy shard may be chosen to validate the whole request.
         if self.cx.setup.shards > 1 && waiting.outstanding == 0 {
             waiting.delegate = self.choose_delegate(request, info, &records);
         }
-        // Once a batch is deferred, all later ones are too, which keeps them in order.
-        if effort.spent_ns < TURN_NS && waiting.unvalidated.is_empty() && waiting.delegate.is_none()
-        {
+        if waiting.validates_inline(effort) {
             let validated =
                 validate_within(&records, origin, &info.rules, self.cx.now.wall, effort);
             if !validated.as_ref().is_err_and(Effort::is_exceeded_by) {
@@ -314,8 +329,7 @@ impl Handler<'_> {
             return Err(failure(ErrorCode::TransactionalIdAuthorizationFailed));
         }
 
-        self.cx.counters.bytes_in.add(batch.bytes.len() as u64);
-        self.cx.counters.records_in.add(u64::from(header.record_count.unsigned_abs()));
+        self.count_accepted(header);
         waiting.outstanding += 1;
 
         if header.is_transactional()
@@ -325,10 +339,16 @@ impl Handler<'_> {
             transaction.add(ticket.item, id, batch.clone());
             self.request(id, ticket, OwnerRequest::AppendInTransaction { batch, verified: None });
         } else {
-            let acks = if waiting.acks == 1 { Acks::Leader } else { Acks::All };
+            let acks = waiting.required_acks();
             self.request(id, ticket, OwnerRequest::Append { batch, acks });
         }
         Ok(())
+    }
+
+    #[inline]
+    fn count_accepted(&self, header: &BatchHeader) {
+        self.cx.counters.bytes_in.add(header.bytes_total() as u64);
+        self.cx.counters.records_in.add(u64::from(header.record_count.unsigned_abs()));
     }
 
     /// Stores one partition's result and responds if it was the last.

@@ -13,7 +13,7 @@ use super::{Health, Readiness};
 use crate::logging::target;
 use crate::metrics::counters::Stage;
 use crate::shard::context::{
-    AppendFailure, Appended, Context, MessageBatch, OwnerResponse, PartitionId,
+    AppendFailure, Appended, Context, MessageBatch, OwnerResponse, PartitionId, Recipient,
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::wal::Batches;
@@ -275,6 +275,10 @@ impl Replicas {
         } else if !replica.is_leading() {
             // Another broker became the leader during the append and may not have the batch.
             replica.fail_held_appends(cx);
+        } else if ticket.item == Recipient::Merges.item()
+            && let Ok(appended) = result
+        {
+            self.merges.on_written(cx, ticket.request, appended);
         }
     }
 

@@ -38,7 +38,7 @@ impl Partition {
             outcome.or_else(|error| self.inherited_duplicate(&batch.header, &error).ok_or(error));
 
         // Only an `acks=all` append waits for the other replicas.
-        let replica = if acks == Acks::All { self.replica.as_mut() } else { None };
+        let replica = if acks == Acks::Leader { None } else { self.replica.as_mut() };
         match outcome {
             Ok(AppendOutcome::Queued { last_offset, .. }) => {
                 *self.bytes_in.get_mut() += batch.bytes.len() as u64;

@@ -11,7 +11,9 @@ use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, ProducerId, ProducerSt
 use millrace_net::fetch_response::ReplicaResponse;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
 use millrace_net::{ErrorCode, Request};
 use millrace_replication::Image;
 use millrace_wire::Uuid;
@@ -20,6 +22,7 @@ use millrace_world::Rng;
 use super::controller::TOPIC;
 use super::node::leader_index;
 use super::operator::{Operation, Operator};
+use super::shipper::Shipper;
 use super::terms::{Control, Parameters, Scenario};
 use super::tier::EARLY_MS;
 use super::{MS, Plant, SECOND};
@@ -33,6 +36,7 @@ const TIMEOUT_NS: u64 = SECOND;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outstanding {
     Write(usize),
+    Line { index: usize, number: u64, acks: i16 },
     Read(usize),
     Operator(Operation),
 }
@@ -53,6 +57,7 @@ struct Stream {
     /// When to write and to read next. Each is `u64::MAX` while its request is in flight.
     write_at: u64,
     read_at: u64,
+    shipper: Shipper,
 }
 
 pub(super) struct Client {
@@ -173,6 +178,15 @@ impl Client {
                     self.in_flight[node].push_back((Outstanding::Write(index), now));
                     let acks = if self.terms.plant == Plant::HastyAck { 1 } else { -1 };
                     requests.push((node, frame(&produce(id, partition, acks, bytes.clone()))));
+
+                    let lines = if self.terms.merge_ms().is_some() { self.rng.below(6) } else { 0 };
+                    for _ in 0..lines {
+                        let (number, line) = stream.shipper.next_line(timestamp(now));
+                        let acks = [1, -1][self.rng.index(2)];
+                        self.in_flight[node]
+                            .push_back((Outstanding::Line { index, number, acks }, now));
+                        requests.push((node, frame(&produce(id, partition, acks, line))));
+                    }
                 }
             }
 
@@ -207,7 +221,7 @@ impl Client {
                     self.streams[index].leader = None;
                 }
                 Outstanding::Read(index) => self.streams[index].read_at = now + PAUSE_NS,
-                Outstanding::Operator(_) => {}
+                Outstanding::Operator(_) | Outstanding::Line { .. } => {}
             }
         }
     }
@@ -232,9 +246,7 @@ impl Client {
                 let stream = &mut self.streams[index];
                 stream.write_at = if now < self.hurried_until { now } else { next_request_at };
 
-                let (_, response) = read_response::<ProduceRequest>(frame, VERSION)
-                    .map_err(|error| format!("produce: {error}"))?;
-                let data = &response.responses[0].partition_responses[0];
+                let data = produce_result(frame)?;
                 match ErrorCode::from_code(data.error_code) {
                     Some(ErrorCode::None) => {
                         let count = stream.batch.take().map_or(0, |(_, count)| count);
@@ -253,6 +265,16 @@ impl Client {
                     }
                     // After any other error, the batch is retried at the current leader.
                     _ => stream.leader = None,
+                }
+                Ok(())
+            }
+            Outstanding::Line { index, number, acks } => {
+                let data = produce_result(frame)?;
+                if acks == 1 && data.error_code == ErrorCode::NotEnoughReplicas.code() {
+                    return Err(format!("line {number} needed replicas despite acks=1"));
+                }
+                if acks == -1 && data.error_code == 0 {
+                    self.streams[index].shipper.observe(data.base_offset, Some(number))?;
                 }
                 Ok(())
             }
@@ -288,6 +310,14 @@ impl Client {
                     continue;
                 }
 
+                stream.offset = offset + 1;
+                let line =
+                    record.key.and_then(|key| key.first_chunk()).copied().map(u64::from_be_bytes);
+                stream.shipper.observe(offset, line)?;
+                if line.is_some() {
+                    continue;
+                }
+
                 let value = record.value.and_then(|value| value.first_chunk()).copied();
                 let number = u64::from_be_bytes(value.unwrap_or_default());
                 if number != stream.read {
@@ -298,7 +328,6 @@ impl Client {
                 }
 
                 stream.read += 1;
-                stream.offset = offset + 1;
             }
         }
         Ok(())
@@ -308,6 +337,16 @@ impl Client {
     pub(super) fn check_created_topics(&self, image: &Image) -> Result<(), String> {
         self.operator.check_created_topics(image)
     }
+}
+
+fn produce_result(frame: &Bytes) -> Result<PartitionProduceResponse, String> {
+    let (_, mut response) = read_response::<ProduceRequest>(frame, VERSION)
+        .map_err(|error| format!("produce: {error}"))?;
+    Ok(response.responses.remove(0).partition_responses.remove(0))
+}
+
+const fn timestamp(now: u64) -> i64 {
+    EARLY_MS + (now / MS).cast_signed()
 }
 
 fn frame<R: Request>(request: &R) -> Vec<u8> {
@@ -325,7 +364,7 @@ fn batch(now: u64, partition: i32, first: u64, count: u64) -> Bytes {
 
     let mut builder = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
     for number in first..first + count {
-        builder.append(EARLY_MS + (now / MS).cast_signed(), None, Some(&number.to_be_bytes()), &[]);
+        builder.append(timestamp(now), None, Some(&number.to_be_bytes()), &[]);
     }
     builder.build().expect("not packed")
 }

@@ -199,6 +199,7 @@ impl Node {
         ];
         let mut settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
 
+        settings.extend(self.terms.merge_ms().map(|ms| ("millrace.merge.ms", ms.to_string())));
         super::sickness::adjust_settings(self.terms, &mut settings);
         if self.terms.has_share_group {
             settings.extend(super::share::settings(self.terms));

@@ -146,6 +146,13 @@ impl Parameters {
             && !self.is_scripted()
     }
 
+    /// Returns the brokers' `millrace.merge.ms`, if `shipper.rs` adds lines for them to merge.
+    pub(super) fn merge_ms(&self) -> Option<u64> {
+        let reads_own_records =
+            self.is_scripted() || self.has_share_group || self.scenario == Scenario::Balance;
+        if reads_own_records { None } else { crate::plan::merge_ms(self.seed) }
+    }
+
     /// Derives the naming from the seed. The residues are among those that select each `control`.
     pub(super) const fn naming(&self) -> Naming {
         match (self.control, self.seed % 16) {

@@ -12,6 +12,7 @@ mod forecast;
 mod full_disk;
 mod gaps;
 mod log_dirs;
+mod merging;
 mod moves;
 mod placement;
 mod seeds;

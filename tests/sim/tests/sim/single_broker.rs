@@ -6,7 +6,7 @@ use millrace_net::Request;
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
@@ -82,18 +82,18 @@ pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
 pub(crate) fn produce_value(machine: &mut Machine, topic: &str, index: i32, value: &[u8]) -> i16 {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(0, None, Some(value), &[]);
-    let records: Option<Bytes> = Some(builder.build().expect("no codec"));
+    let request = produce_request(topic, index, builder.build().expect("no codec"));
+    call(machine, &request, 9).responses[0].partition_responses[0].error_code
+}
 
+pub(crate) fn produce_request(topic: &str, index: i32, records: Bytes) -> ProduceRequest {
     let topic = TopicProduceData {
         name: topic.to_owned(),
-        partition_data: vec![PartitionProduceData { index, records }],
+        partition_data: vec![PartitionProduceData { index, records: Some(records) }],
         ..TopicProduceData::default()
     };
     let topic_data = vec![topic];
-    let request =
-        ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..ProduceRequest::default() };
-
-    call(machine, &request, 9).responses[0].partition_responses[0].error_code
+    ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..ProduceRequest::default() }
 }
 
 /// Returns a partition's high watermark, or the error code of the fetch.
@@ -102,20 +102,30 @@ pub(crate) fn high_watermark(
     topic: &str,
     partition: i32,
 ) -> Result<i64, i16> {
+    let data = fetch(machine, topic, partition, 1);
+    if data.error_code == 0 { Ok(data.high_watermark) } else { Err(data.error_code) }
+}
+
+/// Fetches a partition from offset 0.
+pub(crate) fn fetch(
+    machine: &mut Machine,
+    topic: &str,
+    partition: i32,
+    max_bytes: i32,
+) -> PartitionData {
     let partition =
-        FetchPartition { partition, partition_max_bytes: 1, ..FetchPartition::default() };
+        FetchPartition { partition, partition_max_bytes: max_bytes, ..FetchPartition::default() };
     let topic = FetchTopic {
         topic: topic.to_owned(),
         partitions: vec![partition],
         ..FetchTopic::default()
     };
     let request = FetchRequest {
-        max_bytes: 1,
+        max_bytes,
         session_epoch: -1,
         topics: vec![topic],
         ..FetchRequest::default()
     };
 
-    let data = call(machine, &request, 11).responses.remove(0).partitions.remove(0);
-    if data.error_code == 0 { Ok(data.high_watermark) } else { Err(data.error_code) }
+    call(machine, &request, 11).responses.remove(0).partitions.remove(0)
 }

@@ -143,8 +143,7 @@ impl Handler<'_> {
         let balancer = &mut self.api.deferred_produces.balancer;
         let shard = balancer.choose(self.cx.now.mono, request.to.client, cost_ns, is_congested)?;
 
-        let status = self.cx.health.stalls.shards.get(usize::from(shard.0));
-        status.is_none_or(|status| !status.is_stalled).then_some(Delegate { shard, cost_ns })
+        (!self.cx.health.is_shard_stalled(shard)).then_some(Delegate { shard, cost_ns })
     }
 
     /// Queues a parked request that has unvalidated batches, here or on its delegate.

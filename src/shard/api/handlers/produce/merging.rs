@@ -1,0 +1,62 @@
+//! Passes the small batches of a topic with `millrace.merge.ms` to their owner, uncompressed.
+
+use bytes::Bytes;
+use millrace_engine::ValidationRules;
+use millrace_engine::merge::SmallBatch;
+use millrace_engine::validate::Effort;
+use millrace_io::ticket::Ticket;
+
+use super::Waiting;
+use crate::shard::api::Handler;
+use crate::shard::context::{MergeRequest, OwnerRequest, PartitionId, TopicInfo};
+
+impl Handler<'_> {
+    /// Validates a batch and sends it to its partition, if it can be merged. Returns whether it did.
+    #[inline(never)]
+    pub(super) fn try_merge(
+        &mut self,
+        info: &TopicInfo,
+        index: i32,
+        records: &Bytes,
+        ticket: Ticket,
+        effort: &mut Effort,
+        waiting: &mut Waiting,
+    ) -> bool {
+        if !waiting.validates_inline(effort) {
+            return false;
+        }
+
+        // The log refuses a batch that is larger than a segment.
+        let message_bytes_max =
+            info.rules.message_bytes_max.min(info.log_config.segment_bytes as usize);
+        let rules = ValidationRules { message_bytes_max, ..info.rules };
+        let to = &waiting.to;
+        let Some(batch) =
+            SmallBatch::validate(records, to.version, &rules, self.cx.now.wall, effort)
+        else {
+            return false;
+        };
+
+        // The window leaves half of the request's timeout for replication.
+        let window_ms = match u64::try_from(waiting.timeout_ms) {
+            Ok(timeout_ms @ 1..) => info.merge_ms.min(timeout_ms / 2),
+            Ok(0) | Err(_) => info.merge_ms,
+        };
+        let has_other_requests = self.network.record_merge(to.client, to.frame_bytes);
+
+        self.count_accepted(&batch.header);
+        let request = MergeRequest {
+            batch,
+            acks: waiting.required_acks(),
+            client: to.client,
+            window_ms,
+            is_pipelined: has_other_requests || waiting.acks == 0,
+            is_backing_off: self.replicas.is_backing_off(self.cx, to.client),
+        };
+
+        waiting.outstanding += 1;
+        let id = PartitionId { topic: info.topic.id, index };
+        self.request(id, ticket, OwnerRequest::Merge(Box::new(request)));
+        true
+    }
+}

@@ -1,0 +1,77 @@
+//! Decides whether a small batch waits for others.
+//!
+//! Waiting costs a fleet nothing but latency. It would cap the rate of a sender that waits for its
+//! responses, and the leader can recognize such a sender only by its silence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_io::slab::Key;
+use millrace_io::{Mono, ShardId};
+
+/// A connection, with the shard that serves it.
+pub(super) type SenderId = (ShardId, Key);
+
+/// A window with this many senders was worth its wait, even if they all sent at its start.
+const FLEET_SENDERS_MIN: usize = 16;
+/// A sender that was silent in a window opens no other for this many times as long.
+const BACKOFF_FACTOR: u64 = 20;
+
+/// The recent small batches of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals {
+    last: Option<(Mono, SenderId)>,
+    /// Whether batches kept arriving during the last window.
+    is_steady: bool,
+}
+
+impl Arrivals {
+    /// Records a batch, and returns whether another one can be expected within the window.
+    pub(super) fn record(
+        &mut self,
+        now: Mono,
+        sender: SenderId,
+        window_ms: u64,
+        is_pipelined: bool,
+    ) -> bool {
+        self.last.replace((now, sender)).is_some_and(|(last_at, last_sender)| {
+            now <= last_at.plus_ms(window_ms)
+                && (self.is_steady || is_pipelined || sender != last_sender)
+        })
+    }
+
+    /// Records that a window has run to its end. If its senders seem to have waited for their
+    /// responses, this returns them, and the time before which they should not open another.
+    pub(super) fn end_window(
+        &mut self,
+        start: Mono,
+        end: Mono,
+        senders: impl Iterator<Item = SenderId>,
+    ) -> Option<(BTreeSet<SenderId>, Mono)> {
+        let silence_ns = end.since(self.last?.0.min(end));
+        self.is_steady = silence_ns <= end.since(start) / 2;
+        if self.is_steady {
+            return None;
+        }
+
+        let senders: BTreeSet<SenderId> = senders.collect();
+        let until = Mono(end.0 + silence_ns * BACKOFF_FACTOR);
+        (senders.len() < FLEET_SENDERS_MIN).then_some((senders, until))
+    }
+}
+
+/// The connections of this shard that open no window for now. They still join those of others.
+#[derive(Debug, Default)]
+pub(super) struct Backoffs {
+    /// A connection replaces the entry of an earlier one in its slot, which bounds the map.
+    by_slot: BTreeMap<u32, (Key, Mono)>,
+}
+
+impl Backoffs {
+    pub(super) fn insert(&mut self, client: Key, until: Mono) {
+        self.by_slot.insert(client.slot, (client, until));
+    }
+
+    pub(super) fn contains(&self, client: Key, now: Mono) -> bool {
+        self.by_slot.get(&client.slot).is_some_and(|&(key, until)| key == client && now < until)
+    }
+}

@@ -1,0 +1,35 @@
+//! Lines without a producer id, which the leader merges between the idempotent producer's batches.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_engine::{BatchBuilder, BatchSpec};
+
+/// The lines of one partition. A line's key is its number, and it is never sent again.
+#[derive(Debug, Default)]
+pub(super) struct Shipper {
+    sent: u64,
+    /// What each offset has according to consumers and to responses with `acks=all`. `None` is a
+    /// record of the idempotent producer.
+    by_offset: BTreeMap<i64, Option<u64>>,
+}
+
+impl Shipper {
+    /// Returns the next line's number and batch.
+    pub(super) fn next_line(&mut self, timestamp: i64) -> (u64, Bytes) {
+        self.sent += 1;
+        let mut builder = BatchBuilder::new(BatchSpec::default());
+        builder.append(timestamp, Some(&self.sent.to_be_bytes()), Some(b"line"), &[]);
+        (self.sent, builder.build().expect("it has no codec"))
+    }
+
+    /// Checks that an offset has what it had when it was acknowledged or read before.
+    pub(super) fn observe(&mut self, offset: i64, line: Option<u64>) -> Result<(), String> {
+        match self.by_offset.insert(offset, line) {
+            Some(earlier) if earlier != line => {
+                Err(format!("offset {offset} had the line {earlier:?}, and now has {line:?}"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}

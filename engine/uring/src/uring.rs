@@ -142,6 +142,12 @@ enum SendState {
 /// A turn with fewer sends uses direct system calls. The ring would need a call of its own to report
 /// their completions, and costs more for each send.
 const RING_SENDS_MIN: usize = 3;
+/// Since Linux 6.13, `io_uring_enter` runs only 20 items of deferred work, however many sockets have
+/// data (`IO_LOCAL_TW_DEFAULT_MAX`). A few of them may have no completion.
+const DEFERRED_PER_ENTER: usize = 16;
+/// A turn stops collecting at these limits.
+const TURN_COMPLETIONS_MAX: usize = 1024;
+const TURN_RECEIVED_BYTES_MAX: u64 = 2 << 20;
 /// A connection with a longer backlog changes to single-shot receives.
 const BACKLOG_MAX: usize = 2;
 /// The number of single-shot receives that must drain the socket before multishot is used again.
@@ -390,7 +396,35 @@ impl Uring {
         connections: &mut Vec<Connection>,
         completions: &mut Vec<Completion<M>>,
     ) {
+        let received_before = self.counters.recv_bytes.value();
+        let mut count = self.handle_reaped(connections, completions);
+
+        // The turn also takes what the kernel has left over, without waiting for anything new. More
+        // requests then share each write and each fetch response.
+        let mut total = count;
+        while count >= DEFERRED_PER_ENTER
+            && total < TURN_COMPLETIONS_MAX
+            && self.counters.recv_bytes.value() - received_before < TURN_RECEIVED_BYTES_MAX
+        {
+            self.buffers.refill();
+            // The next wait reports an error that lasts.
+            let _ = self.ring.enter_kernel(Some(0));
+            count = self.handle_reaped(connections, completions);
+            total += count;
+        }
+
+        self.advance_ready(completions);
+    }
+
+    /// Handles the completions that have been read from the ring, and returns their number.
+    #[inline]
+    fn handle_reaped<M>(
+        &mut self,
+        connections: &mut Vec<Connection>,
+        completions: &mut Vec<Completion<M>>,
+    ) -> usize {
         let entries = self.ring.take_reaped();
+        let count = entries.len();
         if self.ring.take_wake_failed() {
             // The target of the failed wake-up is unknown, so all shards are woken through their
             // eventfds.
@@ -404,7 +438,7 @@ impl Uring {
             self.on_completion(entry, connections, completions);
         }
         self.ring.recycle_reaped(entries);
-        self.advance_ready(completions);
+        count
     }
 
     /// Dispatches a completion. A multishot operation that the kernel has ended is restarted or

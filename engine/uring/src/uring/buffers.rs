@@ -73,10 +73,15 @@ impl ProvidedBuffers {
         Ok(buffers)
     }
 
-    /// Reclaims released buffers and refills the kernel's ring. The ring shrinks to twice the
-    /// largest recent refill.
+    /// Reclaims released buffers and refills the kernel's ring.
     pub(crate) fn replenish(&mut self) {
         self.pool.reclaim();
+        self.refill();
+    }
+
+    /// Refills the kernel's ring, which shrinks to twice the largest recent refill.
+    #[inline]
+    pub(crate) fn refill(&mut self) {
         if self.in_ring >= self.in_ring_target {
             return;
         }

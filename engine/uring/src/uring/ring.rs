@@ -249,7 +249,12 @@ impl Ring {
                 return Ok(());
             }
         }
+        self.enter_kernel(timeout_ns)
+    }
 
+    /// Like [`Self::enter`], but always makes the system call. Some kernels clear the flag for
+    /// deferred work although they have left a part of it.
+    pub(crate) fn enter_kernel(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
         self.counters.enters.bump();
         self.enters += 1;
         self.pushed = 0;

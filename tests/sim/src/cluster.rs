@@ -300,6 +300,7 @@ impl Cluster {
 
     /// Runs the network, the model controller and the clients, as far as they are due.
     fn run_models(&mut self) -> Result<(), String> {
+        self.transmit()?;
         self.deliver();
         if self.terms.control == Control::Played {
             self.controller.on_time(self.now);

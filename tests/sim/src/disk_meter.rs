@@ -9,7 +9,7 @@ use millrace_world::World;
 
 use crate::plan::MS;
 
-/// The budget of one process, whose log directories share a disk of `Faults::disk_bytes_max`.
+/// The budget of one process, whose log directories share one disk.
 pub(crate) struct DiskMeter {
     budget: Arc<DiskBudget>,
     requests: Receiver<()>,
@@ -35,7 +35,7 @@ impl DiskMeter {
         self.next_at = world.time() + 1_000 * MS;
 
         world.disk_mut().collect_garbage();
-        let bytes_total = world.faults().disk_bytes_max;
+        let bytes_total = world.disk().capacity_bytes();
         let bytes_usable = bytes_total.saturating_sub(world.disk().used_bytes());
         self.budget.measure(|| Some((bytes_total, bytes_usable)));
 

@@ -27,4 +27,4 @@ pub use net::ClientId;
 pub use rng::Rng;
 pub use store::{Bucket, Store, StoreFaults};
 pub use trace::Trace;
-pub use world::{DiskStall, Next, World, WorldConfig};
+pub use world::{DiskStall, Next, SlowLookups, World, WorldConfig};

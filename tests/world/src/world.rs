@@ -2,6 +2,7 @@
 
 mod clients;
 mod file_ops;
+mod lookups;
 mod recording;
 mod sockets;
 mod stalls;
@@ -14,6 +15,7 @@ use millrace_io::{BufferPool, Completion, Mono, Now, Op, ShardId, Token, WallMs}
 use crate::net::Net;
 use crate::{ClientId, Disk, FailingOp, Faults, Rng, Store, Trace};
 use file_ops::handle;
+pub use lookups::SlowLookups;
 use sockets::NetEvent;
 pub use stalls::DiskStall;
 
@@ -88,6 +90,9 @@ pub struct World<M> {
     /// The syncs whose completions have not been delivered.
     syncs: Vec<PendingSync>,
     disk_stall: Option<DiskStall>,
+    lookups: SlowLookups,
+    /// The size of the disk, which no fault plan can exceed.
+    disk_bytes: u64,
     /// The scheduled events, by their time and a sequence number that breaks ties.
     events: BTreeMap<(u64, u64), Event<M>>,
     next_event: u64,
@@ -175,6 +180,8 @@ impl<M> World<M> {
             broken: Vec::new(),
             syncs: Vec::new(),
             disk_stall: None,
+            lookups: SlowLookups::default(),
+            disk_bytes: u64::MAX,
             events: BTreeMap::new(),
             next_event: 0,
             shards: (0..config.shards).map(|_| shard()).collect(),
@@ -419,8 +426,14 @@ impl<M> World<M> {
 
     /// Replaces the fault plan.
     pub fn set_faults(&mut self, faults: Faults) {
-        self.disk.set_capacity(faults.disk_bytes_max);
+        self.disk.set_capacity(faults.disk_bytes_max.min(self.disk_bytes));
         self.faults = faults;
+    }
+
+    /// Sets the size of the disk, which outlasts fault plans.
+    pub fn set_disk_size(&mut self, bytes: u64) {
+        self.disk_bytes = bytes;
+        self.disk.set_capacity(self.faults.disk_bytes_max.min(bytes));
     }
 
     /// Makes this share of [`Op::Read`] end early, as nonblocking reads do on Linux 5.9 and 5.10.

@@ -1,7 +1,10 @@
 //! The simulated network between machines.
 //!
 //! Each direction of each link has its own delay. A network partition holds bytes back, as TCP
-//! does. They arrive when it heals, even if their sender has died by then.
+//! does. They arrive when it heals, even if their sender has died by then. A direction may also
+//! have a bandwidth.
+
+mod bottleneck;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,7 @@ use super::node::{self, MODEL_CONTROLLER};
 use super::terms::Scenario;
 use super::{Cluster, MS};
 use crate::link::Socket;
+use bottleneck::Bottleneck;
 
 /// The position of the API key in a request that has its length prefix.
 const API_KEY_BYTES: std::ops::Range<usize> = 4..6;
@@ -24,6 +28,8 @@ const FIRST_RECORD: [u8; 8] = [0x1c, 0, 0, 0, 1, 0x10, 0, 0];
 const CORRUPT_FETCH_NS: u64 = 20 * MS;
 const CORRUPT_BURST: u64 = 50;
 const SMALL_MTU: usize = 1_400;
+/// Delays are drawn for this many nodes and the model controller. Further nodes reuse them.
+const DRAWN_NODES: usize = 5;
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +69,10 @@ pub(super) struct Network {
     packets: BTreeMap<(u64, u64), Packet>,
     sent: u64,
     delays: Directions,
+    /// The directions that have a bandwidth, by sender and receiver.
+    bottlenecks: BTreeMap<(usize, usize), Bottleneck>,
+    /// The bytes that each machine has received from other machines.
+    pub received_bytes: [u64; MODEL_CONTROLLER],
     partitioned_until: Directions,
     /// Until when each machine sends corrupt batches to its followers.
     corrupt_until: [u64; MODEL_CONTROLLER],
@@ -79,12 +89,20 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(rng: &mut Rng) -> Self {
         let longest = [MS / 10, MS, 10 * MS][rng.index(3)];
+        let drawn =
+            [[(); DRAWN_NODES + 1]; DRAWN_NODES + 1].map(|row| row.map(|()| rng.below(longest)));
+        let slots: [usize; MODEL_CONTROLLER + 1] = std::array::from_fn(|machine| {
+            if machine == MODEL_CONTROLLER { DRAWN_NODES } else { machine % DRAWN_NODES }
+        });
+
         Self {
             starved: None,
             peers: BTreeMap::new(),
             packets: BTreeMap::new(),
             sent: 0,
-            delays: Directions::default().map(|row| row.map(|_| rng.below(longest))),
+            delays: slots.map(|from| slots.map(|to| drawn[from][to])),
+            bottlenecks: BTreeMap::new(),
+            received_bytes: [0; MODEL_CONTROLLER],
             partitioned_until: Directions::default(),
             corrupt_until: [0; MODEL_CONTROLLER],
             corrupt_due: Directions::default(),
@@ -94,8 +112,68 @@ impl Network {
         }
     }
 
-    /// Returns when the next packet arrives.
+    /// Sets the delay from one machine to another, in ns.
+    pub(super) fn set_delay(&mut self, now: u64, from: usize, to: usize, delay: u64) {
+        // New packets must not overtake those in flight.
+        let saved = self.delays[from][to].saturating_sub(delay);
+        self.partition(from, to, now.max(self.partitioned_until[from][to]) + saved);
+        self.delays[from][to] = delay;
+    }
+
+    /// Sets the bandwidth from one node to another, which all their connections share.
+    pub(super) fn set_bandwidth(&mut self, from: usize, to: usize, bytes_per_second: usize) {
+        assert!(bytes_per_second > 0, "a link without bandwidth is a partition");
+        self.bottlenecks.entry((from, to)).or_default().bytes_per_second = bytes_per_second;
+    }
+
+    /// Returns when the next packet leaves or arrives.
     pub(super) fn wake(&self) -> u64 {
+        self.departures().map(|(_, time)| time).fold(self.next_arrival(), u64::min)
+    }
+
+    /// Returns when each direction with a bandwidth transmits next.
+    fn departures(&self) -> impl Iterator<Item = ((usize, usize), u64)> {
+        self.bottlenecks.iter().map(|(&(from, to), link)| {
+            ((from, to), link.wake().max(self.partitioned_until[from][to]))
+        })
+    }
+
+    /// Transmits a packet that is due. Returns the socket for which the link has room again.
+    fn transmit(&mut self, now: u64) -> Option<Socket> {
+        let ((from, to), _) = self.departures().find(|(_, time)| *time <= now)?;
+        let (packet, sent_at) = self.bottlenecks.get_mut(&(from, to))?.transmit(now)?;
+
+        let (Packet::Bytes(socket, _) | Packet::End(socket) | Packet::Request(socket, _)) = packet;
+        self.propagate(sent_at, from, to, packet);
+        Some(socket)
+    }
+
+    /// Returns the other end of a connection between two nodes.
+    fn remote_end(&self, socket: Socket) -> Option<Socket> {
+        match self.peers.get(&socket)?.0 {
+            Peer::Server(remote) | Peer::Dialler(remote) => Some(remote),
+            Peer::Controller | Peer::Client => None,
+        }
+    }
+
+    /// Whether a socket must wait until its link has transmitted more.
+    fn is_blocked(&self, socket: Socket) -> bool {
+        self.remote_end(socket).is_some_and(|to| {
+            self.bottlenecks.get(&(socket.node, to.node)).is_some_and(|link| link.is_full(to))
+        })
+    }
+
+    /// Removes a socket whose peer has closed, with the bytes that it has not transmitted.
+    fn remove(&mut self, socket: Socket) {
+        if let Some(to) = self.remote_end(socket)
+            && let Some(link) = self.bottlenecks.get_mut(&(socket.node, to.node))
+        {
+            link.discard(to);
+        }
+        self.peers.remove(&socket);
+    }
+
+    fn next_arrival(&self) -> u64 {
         self.packets.first_key_value().map_or(u64::MAX, |((arrival, _), _)| *arrival)
     }
 
@@ -158,6 +236,14 @@ impl Network {
     }
 
     fn send(&mut self, now: u64, from: usize, to: usize, packet: Packet) {
+        match (self.bottlenecks.get_mut(&(from, to)), packet) {
+            (Some(link), Packet::Bytes(socket, bytes)) => link.push(socket, &bytes, false),
+            (Some(link), Packet::End(socket)) => link.push(socket, &[], true),
+            (_, packet) => self.propagate(now, from, to, packet),
+        }
+    }
+
+    fn propagate(&mut self, now: u64, from: usize, to: usize, packet: Packet) {
         self.sent += 1;
         let arrival = now.max(self.partitioned_until[from][to]) + self.delays[from][to];
         self.packets.insert((arrival, self.sent), packet);
@@ -240,6 +326,10 @@ impl Cluster {
 
     /// Forwards a socket's bytes, and then its end, to its peer.
     fn forward(&mut self, socket: Socket) -> Result<(), String> {
+        if self.network.is_blocked(socket) {
+            return Ok(());
+        }
+
         let from = socket.node;
         let now = self.now;
         let bytes = self.nodes[from].world.client_receive(socket.client);
@@ -305,18 +395,29 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets the links with a bandwidth transmit, and their blocked senders continue.
+    pub(super) fn transmit(&mut self) -> Result<(), String> {
+        while let Some(receiver) = self.network.transmit(self.now) {
+            if let Some(sender) = self.network.remote_end(receiver) {
+                self.forward(sender)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Delivers the packets that are due.
     pub(super) fn deliver(&mut self) {
-        while self.network.wake() <= self.now
+        while self.network.next_arrival() <= self.now
             && let Some((_, packet)) = self.network.packets.pop_first()
         {
             match packet {
                 Packet::Bytes(to, bytes) => {
+                    self.network.received_bytes[to.node] += bytes.len() as u64;
                     self.nodes[to.node].world.client_send(to.client, &bytes);
                 }
                 Packet::End(socket) => {
                     self.nodes[socket.node].world.client_close(socket.client);
-                    self.network.peers.remove(&socket);
+                    self.network.remove(socket);
                 }
                 Packet::Request(socket, frame) => {
                     self.controller.on_request(socket, &frame, self.now);

@@ -24,6 +24,7 @@ use super::cost::Meter;
 use super::terms::{Control, Naming, Parameters, Scenario};
 use super::watchdog::Watchdog;
 use super::{SECOND, balance, boundaries, disaster};
+use crate::disk_meter::DiskMeter;
 use crate::{moves, setup};
 
 /// The port of the first of [`LISTENERS`]. The second has the next port.
@@ -31,7 +32,7 @@ pub(super) const PORT: u16 = 9092;
 const CLUSTER_ID: &str = "simulated";
 const LISTENERS: [&str; 2] = ["PLAINTEXT", "CONTROLLER"];
 /// The index of the model controller's machine, which is above that of any node.
-pub(super) const MODEL_CONTROLLER: usize = 5;
+pub(super) const MODEL_CONTROLLER: usize = 12;
 
 /// Returns the index of the machine with this host name.
 pub(super) fn index_of(host: &str) -> usize {
@@ -63,6 +64,17 @@ pub(super) struct Node {
     pub(super) descriptors_max: Option<usize>,
     /// The disk usage that is reported to the shards. It does not limit writes.
     pub(super) disk_percent: Option<u64>,
+    /// Whether its processes measure the disk, and so keep its headroom free.
+    measures_disk: bool,
+    disk_meter: Option<DiskMeter>,
+    /// `broker.rack`.
+    pub(super) rack: Option<String>,
+    /// Whether sessions, elections and replication have their default timeouts instead of short ones.
+    pub(super) has_default_timeouts: bool,
+    /// Settings that replace those of the scenario.
+    pub(super) overrides: Vec<(&'static str, String)>,
+    /// Makes the last changes to the setup of each process.
+    pub(super) adjust_setup: fn(&mut Setup),
     /// Whether `--join` lists all nodes of an existing cluster, so that an empty disk joins it.
     pub(super) joins_all: bool,
     /// The `CLUSTER_ID` in the environment of its processes.
@@ -124,6 +136,12 @@ impl Node {
             host: host_of(index),
             descriptors_max: None,
             disk_percent: None,
+            measures_disk: false,
+            disk_meter: None,
+            rack: None,
+            has_default_timeouts: false,
+            overrides: Vec::new(),
+            adjust_setup: |_| {},
             joins_all: false,
             preset_cluster_id: (terms.control == Control::Configured)
                 .then(|| CLUSTER_ID.to_owned()),
@@ -164,7 +182,7 @@ impl Node {
         Some(Membership {
             controllers: controllers.clone().map(address).collect(),
             to_controllers: PeerConfig::plaintext(LISTENERS[usize::from(listener)]),
-            heartbeat_ms: SESSION_MS / 2,
+            heartbeat_ms: if self.has_default_timeouts { 2_000 } else { SESSION_MS / 2 },
             incarnation: None,
             is_joining: control == Control::Joined,
             controller_role: (listener > 0 && controllers.contains(&self.index)).then(|| {
@@ -214,6 +232,14 @@ impl Node {
             // A scripted client writes its own transaction markers.
             settings.push(("transaction.partition.verification.enable", "false".to_owned()));
         }
+
+        if self.has_default_timeouts {
+            settings.retain(|(name, _)| {
+                !name.starts_with("broker.") && !name.starts_with("controller.quorum.")
+            });
+        }
+        settings.retain(|(name, _)| self.overrides.iter().all(|(other, _)| name != other));
+        settings.extend(self.overrides.iter().cloned());
         settings
     }
 
@@ -250,6 +276,7 @@ impl Node {
             endpoints,
             membership: self.membership(),
             inter_broker: LISTENERS[0].to_owned(),
+            rack: self.rack.clone(),
             storage: StorageConfig {
                 metadata_snapshot_bytes: 1 << self.rng.between(9, 16),
                 offset_files: OffsetFileIntervals {
@@ -267,6 +294,11 @@ impl Node {
             Descriptors::new(self.descriptors_max, self.world.shard_count()).into();
         setup.replicas.wait_ms_max = 400;
         setup.replicas.lag_ms_max = 600;
+        if self.has_default_timeouts {
+            setup.replicas.wait_ms_max = 500;
+            setup.replicas.lag_ms_max = 30_000;
+            setup.replicas.backoff_ms = 1_000;
+        }
 
         if self.terms.has_overload() {
             setup.shared.memory = Arc::new(super::overload::memory(self.terms, setup.shards));
@@ -293,6 +325,7 @@ impl Node {
         if self.terms.scenario == Scenario::Disaster && self.index < self.terms.nodes {
             setup.tier = Some(disaster::tier_settings(&mut self.rng));
         }
+        (self.adjust_setup)(&mut setup);
         setup
     }
 
@@ -304,12 +337,26 @@ impl Node {
         for (slot, shard) in setup.shared.shard_counters.iter().zip(&self.shards) {
             slot.get_or_init(|| shard.counters());
         }
+        self.disk_meter = self.measures_disk.then(|| DiskMeter::attach(&mut self.shards));
+        self.measure_disk();
         // A deadline in the past gives each shard its first turn at once.
         self.deadlines.fill(Some(Mono(0)));
 
         self.watchdog = Watchdog::new(&setup, self.terms.plant);
         self.incarnations += 1;
         self.was_full = self.world.faults().disk_bytes_max < u64::MAX;
+    }
+
+    /// Sets the size of the disk. Processes that start after the first call measure it.
+    pub(super) fn set_disk_size(&mut self, bytes: u64) {
+        self.world.set_disk_size(bytes);
+        self.measures_disk = true;
+    }
+
+    fn measure_disk(&mut self) {
+        if let Some(meter) = &mut self.disk_meter {
+            meter.poll(&mut self.world, &mut self.shards);
+        }
     }
 
     pub(super) const fn is_up(&self) -> bool {
@@ -478,6 +525,7 @@ impl Node {
             self.world.trace_mut().line(format_args!("{time} log: {record}"));
         }
         self.world.submit(id, &mut self.ops);
+        self.measure_disk();
     }
 
     /// Schedules the restart of a process that has ended. It is an error if it had no reason to end.

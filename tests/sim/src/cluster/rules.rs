@@ -23,6 +23,8 @@ use super::node::{Node, id_of};
 
 /// How long a leader may outlast the election of its successor: a late fetch, and 1.5 fetch timeouts.
 const DEPOSED_NS: u64 = 3 * SECOND;
+/// The same with the default timeouts.
+const DEFAULT_DEPOSED_NS: u64 = 6 * SECOND;
 
 /// The voters of a quorum's leader, and the end of its log at the same time.
 struct VoterSet {
@@ -182,8 +184,9 @@ impl Rules {
         if leader.node != node.index {
             return Err(format!("epoch {epoch} of the quorum has two leaders"));
         }
+        let deposed_ns = if node.has_default_timeouts { DEFAULT_DEPOSED_NS } else { DEPOSED_NS };
         if let Some((_, successor)) = self.leaders.range(epoch + 1..).next()
-            && node.runs_since().max(successor.since) + DEPOSED_NS < now
+            && node.runs_since().max(successor.since) + deposed_ns < now
         {
             return Err(format!("the leader of epoch {epoch} does not give up"));
         }

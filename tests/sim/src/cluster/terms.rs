@@ -245,6 +245,6 @@ impl Parameters {
 
     /// Returns the number of voters, which is odd. Configured voters are the last nodes.
     pub(super) const fn voters(&self) -> usize {
-        (self.nodes - 1) | 1
+        if self.nodes > 5 { 5 } else { (self.nodes - 1) | 1 }
     }
 }

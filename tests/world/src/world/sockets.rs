@@ -70,9 +70,15 @@ impl<M> World<M> {
             Op::LimitSocket { .. } => {}
             Op::HandOver { socket, to } => self.hand_over(shard, socket, to),
             Op::Connect { token, host, port } => {
-                let at = self.time + self.net_delay();
-                let event = NetEvent::Dial { shard, token, address: (host, port) };
-                self.schedule(at, Event::Net(event));
+                let lookup = self.lookup_fault(&host);
+                let at = self.time + lookup.delay + self.net_delay();
+                let event = if lookup.fails {
+                    let result = Err(IoError::UNRESOLVED);
+                    Event::Deliver(shard, Completion::Connected { token, result })
+                } else {
+                    Event::Net(NetEvent::Dial { shard, token, address: (host, port) })
+                };
+                self.schedule(at, event);
             }
             Op::Open { .. }
             | Op::Read { .. }

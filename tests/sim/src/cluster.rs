@@ -29,6 +29,7 @@ mod overload;
 mod plant;
 mod rules;
 mod script;
+pub mod service;
 mod share;
 mod shipper;
 mod sickness;

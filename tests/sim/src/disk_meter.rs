@@ -35,8 +35,8 @@ impl DiskMeter {
         self.next_at = world.time() + 1_000 * MS;
 
         world.disk_mut().collect_garbage();
-        let bytes_total = world.disk().capacity_bytes();
-        let bytes_usable = bytes_total.saturating_sub(world.disk().used_bytes());
+        let bytes_total = world.disk_size();
+        let bytes_usable = world.disk().capacity_bytes().saturating_sub(world.disk().used_bytes());
         self.budget.measure(|| Some((bytes_total, bytes_usable)));
 
         let space = DiskSpace { bytes_total, bytes_usable, is_read_only: false };

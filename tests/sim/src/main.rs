@@ -13,6 +13,7 @@
 //!   --mirror        one or three nodes that mirror another cluster and are promoted
 //!   --disaster      tiering, a mirror, transactions and groups under an operator's repairs
 //!   --balance       three nodes grow to five and lose one, with faults during the balancer's moves
+//!   --service       faults on all nodes at once, and backlogs on thin links
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
 //!   --bad-store     boundary values in the objects of a store
@@ -69,6 +70,7 @@ enum Kind {
     Mirror,
     Disaster,
     Balance,
+    Service,
     Boundaries,
     BadSource,
     BadStore,
@@ -138,6 +140,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--mirror" => options.kind = Kind::Mirror,
             "--disaster" => options.kind = Kind::Disaster,
             "--balance" => options.kind = Kind::Balance,
+            "--service" => options.kind = Kind::Service,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
             "--bad-store" => options.kind = Kind::BadStore,
@@ -148,7 +151,8 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             other => {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
-                             --disaster --balance --bad-source --bad-store --tell --all --plant";
+                             --disaster --balance --bad-source --bad-store --service \
+                             --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
         }
@@ -169,6 +173,7 @@ impl Options {
             Kind::Mirror => " --mirror",
             Kind::Disaster => " --disaster",
             Kind::Balance => " --balance",
+            Kind::Service => " --service",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
             Kind::BadStore => " --bad-store",
@@ -241,6 +246,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Mirror => cluster::mirror::play(seed, report),
         Kind::Disaster => cluster::disaster::play(seed, options.cluster_plant, report).0,
         Kind::Balance => cluster::balance::play(seed, report),
+        Kind::Service => cluster::service::play(seed, options.cluster_plant, report),
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),
         Kind::BadStore => cluster::tier::boundaries::play(seed, report),

@@ -91,6 +91,8 @@ pub struct World<M> {
     syncs: Vec<PendingSync>,
     disk_stall: Option<DiskStall>,
     lookups: SlowLookups,
+    /// When this process first had an address for each host name.
+    resolved_at: BTreeMap<String, u64>,
     /// The size of the disk, which no fault plan can exceed.
     disk_bytes: u64,
     /// The scheduled events, by their time and a sequence number that breaks ties.
@@ -181,6 +183,7 @@ impl<M> World<M> {
             syncs: Vec::new(),
             disk_stall: None,
             lookups: SlowLookups::default(),
+            resolved_at: BTreeMap::new(),
             disk_bytes: u64::MAX,
             events: BTreeMap::new(),
             next_event: 0,
@@ -430,6 +433,11 @@ impl<M> World<M> {
         self.faults = faults;
     }
 
+    /// Returns the size of the disk. A fault plan with less capacity stands for other programs' files.
+    pub const fn disk_size(&self) -> u64 {
+        if self.disk_bytes == u64::MAX { self.faults.disk_bytes_max } else { self.disk_bytes }
+    }
+
     /// Sets the size of the disk, which outlasts fault plans.
     pub fn set_disk_size(&mut self, bytes: u64) {
         self.disk_bytes = bytes;
@@ -575,6 +583,7 @@ impl<M> World<M> {
     /// Decides what becomes of the process's operations and connections, and starts the next one.
     fn end_process(&mut self) {
         self.syncs.clear();
+        self.resolved_at.clear();
         let events = std::mem::take(&mut self.events);
         let mut in_transit = Vec::new();
         for event in events.into_values() {

@@ -75,7 +75,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(rng: &mut Rng, terms: Parameters) -> Self {
-        let has_operator = terms.control != Control::Played && terms.scenario != Scenario::Balance;
+        let has_operator = terms.control != Control::Played
+            && !matches!(terms.scenario, Scenario::Balance | Scenario::Service);
         Self {
             streams: (0..terms.partitions()).map(|_| Stream::default()).collect(),
             in_flight: (0..terms.nodes).map(|_| VecDeque::new()).collect(),

@@ -61,7 +61,7 @@ impl Cluster {
                     self.lose_unsynced_records(victim, until);
                     pause += SECOND / 2;
                 }
-                Scenario::Measured | Scenario::Balance => {}
+                Scenario::Measured | Scenario::Balance | Scenario::Service => {}
                 Scenario::Flapping => self.isolate(victim, until),
             }
             self.run(pause.min(end.saturating_sub(self.now)))?;
@@ -159,7 +159,7 @@ impl Cluster {
         }
     }
 
-    fn isolate(&mut self, index: usize, until: u64) {
+    pub(super) fn isolate(&mut self, index: usize, until: u64) {
         for other in 0..=MODEL_CONTROLLER {
             self.network.partition(index, other, until);
             self.network.partition(other, index, until);

@@ -28,6 +28,8 @@ const FIRST_RECORD: [u8; 8] = [0x1c, 0, 0, 0, 1, 0x10, 0, 0];
 const CORRUPT_FETCH_NS: u64 = 20 * MS;
 const CORRUPT_BURST: u64 = 50;
 const SMALL_MTU: usize = 1_400;
+/// Record values that repeat this are counted in [`Network::payload_bytes`].
+pub(super) const PAYLOAD: [u8; 64] = [0xA5; 64];
 /// Delays are drawn for this many nodes and the model controller. Further nodes reuse them.
 const DRAWN_NODES: usize = 5;
 
@@ -73,6 +75,8 @@ pub(super) struct Network {
     bottlenecks: BTreeMap<(usize, usize), Bottleneck>,
     /// The bytes that each machine has received from other machines.
     pub received_bytes: [u64; MODEL_CONTROLLER],
+    /// The bytes of [`PAYLOAD`] that have crossed links with a bandwidth.
+    pub payload_bytes: u64,
     partitioned_until: Directions,
     /// Until when each machine sends corrupt batches to its followers.
     corrupt_until: [u64; MODEL_CONTROLLER],
@@ -100,6 +104,7 @@ impl Network {
             peers: BTreeMap::new(),
             packets: BTreeMap::new(),
             sent: 0,
+            payload_bytes: 0,
             delays: slots.map(|from| slots.map(|to| drawn[from][to])),
             bottlenecks: BTreeMap::new(),
             received_bytes: [0; MODEL_CONTROLLER],
@@ -142,6 +147,10 @@ impl Network {
     fn transmit(&mut self, now: u64) -> Option<Socket> {
         let ((from, to), _) = self.departures().find(|(_, time)| *time <= now)?;
         let (packet, sent_at) = self.bottlenecks.get_mut(&(from, to))?.transmit(now)?;
+        if let Packet::Bytes(_, bytes) = &packet {
+            let chunks = bytes.chunks(PAYLOAD.len()).filter(|chunk| *chunk == PAYLOAD);
+            self.payload_bytes += (chunks.count() * PAYLOAD.len()) as u64;
+        }
 
         let (Packet::Bytes(socket, _) | Packet::End(socket) | Packet::Request(socket, _)) = packet;
         self.propagate(sent_at, from, to, packet);
@@ -275,6 +284,13 @@ impl Cluster {
             if socket.node == index && matches!(peer, Peer::Dialler(_)) {
                 self.nodes[index].world.break_connection(socket.client);
             }
+        }
+    }
+
+    /// Resets all connections of a machine.
+    pub(super) fn break_connections(&mut self, index: usize) {
+        for client in self.network.connections_of(index) {
+            self.nodes[index].world.break_connection(client);
         }
     }
 

@@ -23,7 +23,7 @@ use super::controller::{SESSION_MS, TOPIC};
 use super::cost::Meter;
 use super::terms::{Control, Naming, Parameters, Scenario};
 use super::watchdog::Watchdog;
-use super::{SECOND, balance, boundaries, disaster};
+use super::{Plant, SECOND, balance, boundaries, disaster};
 use crate::disk_meter::DiskMeter;
 use crate::{moves, setup};
 
@@ -354,6 +354,10 @@ impl Node {
     }
 
     fn measure_disk(&mut self) {
+        let second = self.world.time() / SECOND;
+        if self.terms.plant == Plant::StaleDiskSpace && !second.is_multiple_of(10) {
+            return;
+        }
         if let Some(meter) = &mut self.disk_meter {
             meter.poll(&mut self.world, &mut self.shards);
         }

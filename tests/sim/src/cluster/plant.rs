@@ -50,11 +50,15 @@ pub enum Plant {
     ShareGroupAhead,
     /// A sweep deletes the objects of a compacted topic's backup.
     SweptBackup,
+    /// A node measures its disk only every ten seconds, so it refuses writes after space is freed.
+    StaleDiskSpace,
+    /// A node abandons a fetch after a fixed time, although its bytes are arriving.
+    FetchDeadline,
 }
 
 impl Plant {
     /// The bugs that the seeded modes can find.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::None,
         Self::HastyAck,
         Self::ForgottenEpoch,
@@ -70,6 +74,8 @@ impl Plant {
         Self::GroupAhead,
         Self::ShareGroupAhead,
         Self::SweptBackup,
+        Self::StaleDiskSpace,
+        Self::FetchDeadline,
     ];
 
     /// Returns the function that plants the bug in requests between nodes, if it needs one.

@@ -61,6 +61,8 @@ pub(super) enum Scenario {
     Boundaries,
     /// `balance.rs` adds and removes nodes, and supplies the topics and the faults.
     Balance,
+    /// `service.rs` supplies the topics, thin links, and faults that hit many nodes at once.
+    Service,
 }
 
 /// The parameters of one cluster simulation.
@@ -141,7 +143,10 @@ impl Parameters {
             && self.control != Control::Played
             && !matches!(
                 self.scenario,
-                Scenario::TroubledStart | Scenario::Sickness | Scenario::Balance
+                Scenario::TroubledStart
+                    | Scenario::Sickness
+                    | Scenario::Balance
+                    | Scenario::Service
             )
             && !self.is_scripted()
     }
@@ -156,7 +161,9 @@ impl Parameters {
     /// Derives the naming from the seed. The residues are among those that select each `control`.
     pub(super) const fn naming(&self) -> Naming {
         match (self.control, self.seed % 16) {
-            _ if self.is_scripted() || matches!(self.scenario, Scenario::Balance) => {
+            _ if self.is_scripted()
+                || matches!(self.scenario, Scenario::Balance | Scenario::Service) =>
+            {
                 Naming::Complete
             }
             (Control::Joined, 4 | 12) | (Control::Configured, 13 | 15) => Naming::Shortened,

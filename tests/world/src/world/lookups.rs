@@ -4,6 +4,9 @@ use std::net::IpAddr;
 
 use super::World;
 
+/// A driver waits this long for a look-up before it uses the addresses that it remembers.
+const KNOWN_NAME_NS: u64 = 100_000_000;
+
 /// A period in which the look-ups of all host names are slow. IP addresses need no look-up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SlowLookups {
@@ -23,8 +26,17 @@ impl<M> World<M> {
     }
 
     /// Returns the fault that affects a look-up of `host` that starts now.
-    pub(super) fn lookup_fault(&self, host: &str) -> SlowLookups {
+    pub(super) fn lookup_fault(&mut self, host: &str) -> SlowLookups {
         let is_affected = self.time < self.lookups.until && host.parse::<IpAddr>().is_err();
-        if is_affected { self.lookups } else { SlowLookups::default() }
+        let fault = if is_affected { self.lookups } else { SlowLookups::default() };
+
+        let resolved_at = self.resolved_at.entry(host.to_owned()).or_insert(u64::MAX);
+        if *resolved_at <= self.time {
+            return SlowLookups { delay: fault.delay.min(KNOWN_NAME_NS), fails: false, ..fault };
+        }
+        if !fault.fails {
+            *resolved_at = (self.time + fault.delay).min(*resolved_at);
+        }
+        fault
     }
 }

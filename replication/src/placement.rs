@@ -6,7 +6,7 @@
 mod disks;
 mod placer;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_wire::Uuid;
 
@@ -40,7 +40,7 @@ pub enum Availability {
 pub struct Node {
     /// The broker's id.
     pub id: BrokerId,
-    /// The broker's rack. The brokers without one count as one rack.
+    /// The broker's rack. See [`assumed_racks`] for a broker without one.
     pub rack: Option<String>,
     /// Whether the broker takes new replicas.
     pub availability: Availability,
@@ -53,6 +53,33 @@ pub struct Node {
 /// Whether less than a tenth of a file system is usable.
 pub const fn is_nearly_full(bytes_total: u64, bytes_usable: u64) -> bool {
     bytes_usable < bytes_total / 10
+}
+
+/// Returns the rack in which each node counts for placement. It is empty if no node has a rack.
+///
+/// In the order of the ids, a node without a rack joins the rack with the fewest nodes. As a rack of
+/// its own, it would attract a replica of every partition without protecting any.
+pub fn assumed_racks<'a>(
+    nodes: impl IntoIterator<Item = (BrokerId, Option<&'a str>)>,
+) -> BTreeMap<BrokerId, &'a str> {
+    let mut racks = BTreeMap::new();
+    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut unknown = BTreeSet::new();
+    for (id, rack) in nodes {
+        if let Some(rack) = rack.filter(|name| !name.is_empty()) {
+            racks.insert(id, rack);
+            *sizes.entry(rack).or_default() += 1;
+        } else {
+            unknown.insert(id);
+        }
+    }
+
+    for id in unknown {
+        let Some((rack, size)) = sizes.iter_mut().min_by_key(|(_, size)| **size) else { break };
+        racks.insert(id, *rack);
+        *size += 1;
+    }
+    racks
 }
 
 /// Returns the ids in [`DRAINED_NODES`].

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Availability, Node};
+use super::{Availability, Node, assumed_racks};
 use crate::random::Random;
 use crate::types::BrokerId;
 
@@ -64,11 +64,12 @@ impl Placer {
             .filter(|index| nodes[*index].availability != Availability::Closed)
             .collect();
 
+        let names = assumed_racks(nodes.iter().map(|node| (node.id, node.rack.as_deref())));
         let mut racks = BTreeMap::new();
         let mut candidates = Vec::with_capacity(nodes.len());
-        for node in nodes {
+        for node in nodes.iter().cloned() {
             let next_rack = racks.len();
-            let rack = *racks.entry(node.rack.clone()).or_insert(next_rack);
+            let rack = *racks.entry(names.get(&node.id)).or_insert(next_rack);
             candidates.push(Candidate { node, rack, topic_replicas: 0, topic_leaders: 0 });
         }
         Self { candidates, order, rack_leaders: vec![0; racks.len()] }

@@ -202,3 +202,20 @@ fn a_nearly_full_broker_is_used_only_for_a_missing_replica_or_rack() {
     }
     assert_eq!(cluster.state.image().replica_count(BrokerId(3), directory(3, 0)), 0);
 }
+
+#[test]
+fn a_broker_without_a_rack_gets_only_its_share() {
+    let mut cluster = Cluster::empty(Elr::Off);
+    for (id, rack) in (1..).zip([Some("a"), Some("a"), Some("a"), Some("b"), Some("b"), None]) {
+        let mut request = cluster.registration(id);
+        request.broker.rack = rack.map(str::to_owned);
+        cluster.register(&request).unwrap();
+        let beat = cluster.heartbeat_request(id);
+        cluster.heartbeat(&beat);
+    }
+    cluster.create_topic(new_topic("t", 60, 3)).unwrap();
+
+    let partitions = cluster.state.image().topic("t").unwrap().partitions();
+    let held = partitions.filter(|partition| partition.replicas.iter().any(|id| id.0 == 6)).count();
+    assert!((29..=31).contains(&held), "{held}");
+}

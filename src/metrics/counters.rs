@@ -343,6 +343,10 @@ counters! {
     Gauge balancer_moves_active,
     /// 1 while the balancer waits for a stable cluster.
     Gauge balancer_paused,
+    /// Partitions that the balancer skips because they are offline or under-replicated.
+    Gauge balancer_paused_partitions,
+    /// How long the balancer has been paused, blocked or skipping partitions without moving a replica. It is 0 unless the mode is `on`.
+    Gauge balancer_paused_seconds,
     /// Reasons why the balancer cannot replace a lost broker or relieve a disk. The log names them.
     Gauge balancer_obstacles,
     /// Moves of replicas that the balancer has started on this controller.

@@ -23,6 +23,8 @@ pub struct Measurements {
     pub(super) dirs: BTreeMap<i32, Vec<DescribeLogDirsResult>>,
     /// The bytes per second that clients write and read at each partition's leader.
     pub(super) traffic: BTreeMap<TopicPartition, u64>,
+    /// The replicas on failed disks of running brokers, in partitions that have a leader.
+    pub(super) failed: Vec<(TopicPartition, i32)>,
 }
 
 struct Response {
@@ -35,12 +37,21 @@ impl Measurements {
     /// Queries the running brokers concurrently.
     pub(super) fn take(cluster: &mut Cluster) -> Result<Self, CliError> {
         let metadata = cluster.metadata(None)?;
+        let mut measurements = Self::default();
         let mut leaders = BTreeMap::new();
         for topic in &metadata.topics {
             let name = topic.name.as_deref().unwrap_or_default();
             for partition in &topic.partitions {
                 leaders
                     .insert((partition.leader_id, topic.topic_id, partition.partition_index), name);
+
+                let failed = partition.offline_replicas.iter().filter(|id| {
+                    partition.leader_id >= 0
+                        && !partition.isr_nodes.contains(id)
+                        && metadata.brokers.iter().any(|broker| broker.node_id == **id)
+                });
+                let key = || TopicPartition::new(name, partition.partition_index);
+                measurements.failed.extend(failed.map(|id| (key(), *id)));
             }
         }
 
@@ -52,7 +63,6 @@ impl Measurements {
         }
         drop(sender);
 
-        let mut measurements = Self::default();
         let deadline = Instant::now() + TIMEOUT;
         while let Ok(Response { broker, dirs, topics }) =
             responses.recv_timeout(deadline.saturating_duration_since(Instant::now()))

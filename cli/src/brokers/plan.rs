@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_balance::{Cluster, Disk, Goal, Load, Node, Obstacle, Partition, Role, Scope};
+use millrace_balance::{
+    Cluster, Disk, FailedReplicas, Goal, Load, Node, Obstacle, Partition, Role, Scope,
+};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_replication::BrokerId;
 use millrace_replication::placement::Availability;
@@ -139,6 +141,7 @@ struct Model<'a> {
     cluster: Cluster,
     /// These are sorted by topic and partition.
     assignments: Vec<&'a Assignment>,
+    failed: FailedReplicas,
 }
 
 impl<'a> Model<'a> {
@@ -157,7 +160,10 @@ impl<'a> Model<'a> {
             }));
         }
 
-        let mut model = Self { cluster, assignments };
+        let mut model = Self { cluster, assignments, failed: FailedReplicas::new() };
+        for (TopicPartition { topic, index }, id) in &measurements.failed {
+            model.failed.extend(model.index_of(topic, *index).map(|index| (index, BrokerId(*id))));
+        }
         for (TopicPartition { topic, index }, traffic) in &measurements.traffic {
             if let Some(index) = model.index_of(topic, *index) {
                 model.cluster.partitions[index].traffic = Some(*traffic);
@@ -224,7 +230,7 @@ impl<'a> Model<'a> {
     /// Runs the planner, and returns its moves with each broker's load before and after them.
     fn propose(mut self, scope: Scope, replicas_min: usize) -> Proposal {
         let goal = Goal { scope, replicas_min, is_manual: true };
-        let plan = millrace_balance::plan(&self.cluster, goal);
+        let plan = millrace_balance::plan_with_failures(&self.cluster, &self.failed, goal);
         let before = self.cluster.loads();
         plan.apply(&mut self.cluster);
         let mut after = self.cluster.loads();

@@ -19,14 +19,15 @@ use bytes::Bytes;
 use millrace_replication::controller::automatic_move;
 use millrace_replication::placement::{Availability, FullDirs};
 use millrace_replication::{BrokerId, Image};
+use millrace_wire::TopicPartition;
 
 use crate::cluster::Role;
-use crate::planner::{Goal, Obstacle, Reason, Scope, plan};
+use crate::planner::{Obstacle, Reason, Scope};
 pub use action::{Action, Cancellation, Change};
 use batch::{LEADER_CHANGES_MAX, QueuedMove};
 use history::History;
 pub use history::SETTLING_ROUNDS;
-use survey::Survey;
+use survey::{Survey, is_healthy};
 
 /// Leaders move for the sake of totals only if this many consecutive plans ask for it.
 const CONFIRMING_ROUNDS: u64 = 10;
@@ -73,15 +74,15 @@ pub struct Round {
 /// Why the balancer starts no optional moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// This many nodes are down, which may be a network failure. Repairs wait too.
+    /// This many nodes are down, which may be a network failure. They keep their replicas.
     Outage(usize),
-    /// This node is stopping, or has been down for less than the timeout. Repairs wait too.
+    /// This node is stopping, or has been down for less than the timeout. It keeps its replicas.
     Restarting(BrokerId),
     /// A node or the controller has started recently, so more restarts may follow.
     Settling,
-    /// A partition has no leader, or a replica that is out of sync.
+    /// Every partition lacks a leader, or has a replica that is out of sync.
     UnderReplicated,
-    /// An operator's move is in flight.
+    /// An operator has started a move recently, so more may follow.
     OtherMoves,
     /// The load of this node is unknown.
     NoReport(BrokerId),
@@ -117,6 +118,17 @@ pub struct Status {
     pub obstacles: Vec<Obstacle>,
 }
 
+/// What has held up the balancer in its last round.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Waiting {
+    /// The number of partitions that are not balanced because they are offline or under-replicated.
+    pub partitions: usize,
+    /// The first of those partitions.
+    pub example: Option<TopicPartition>,
+    /// Since when anything has waited while no replica was being moved. It needs [`Mode::On`].
+    pub since_ms: Option<u64>,
+}
+
 /// The result of a round.
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -136,13 +148,14 @@ pub struct Balancer {
     receivers: Vec<BrokerId>,
     /// The number of consecutive plans that were discarded because traffic may only be fluctuating.
     unconfirmed_plans: u64,
+    waiting: Waiting,
 }
 
 impl Balancer {
     /// Runs a round. Its cost is about linear in the number of replicas.
     ///
-    /// Repairs come first, and discard the balancing plan. Any pause stops balancing, but only an
-    /// outage or a restart stops the planning of repairs. Only [`Mode::On`] starts moves.
+    /// Repairs come first, and discard the balancing plan. A pause stops only balancing, which also
+    /// skips each unhealthy partition. Only [`Mode::On`] starts moves.
     pub fn run(&mut self, round: &Round) -> Outcome {
         let mode = round.settings.mode;
         let mut survey = Survey::take(round, &mut self.history);
@@ -153,21 +166,22 @@ impl Balancer {
             return Outcome { actions, status: Status::default() };
         }
 
-        let active = survey.own_moves.len();
-        let mut status = Status { pause: survey.pause, active, ..Status::default() };
-        let mut repairs = Vec::new();
-        if !matches!(survey.pause, Some(Pause::Outage(_) | Pause::Restarting(_))) {
-            let plan = plan(&survey.cluster, goal(Scope::Repair));
-            repairs = batch::queue(&survey, plan.moves);
-            status.obstacles = plan.obstacles;
-        }
+        let mut plan = survey.plan_repairs(round.settings.down_timeout_ms);
+        let rebuilds = batch::rebuild(&mut plan, &mut survey, &round.settings);
+        let mut repairs = batch::queue(&survey, plan.moves);
+        let mut status = Status {
+            pause: survey.pause,
+            active: survey.own_moves.len(),
+            obstacles: plan.obstacles,
+            ..Status::default()
+        };
 
         // In report mode no move starts, so an old plan would never end.
         if !repairs.is_empty() || mode == Mode::Report {
             self.queue.clear();
         }
         let is_balancing = repairs.is_empty() && survey.pause.is_none();
-        let is_new_plan = is_balancing && self.update_queue(&survey, mode);
+        let is_new_plan = is_balancing && self.update_queue(&mut survey, mode);
 
         let moves = if is_balancing { &mut self.queue } else { &mut repairs };
         status.planned = moves.len();
@@ -185,18 +199,53 @@ impl Balancer {
                 self.unconfirmed_plans = 0;
             }
 
+            actions.extend(rebuilds);
             actions.extend(batch::start(moves, &mut survey, &mut self.history, &round.settings));
             if is_balancing {
                 actions.extend(elections(&survey, &actions));
             }
         }
         actions.extend(stale_marks(&round.image, &actions));
-        Outcome { actions, status }
+        let outcome = Outcome { actions, status };
+        self.record_waiting(round, &survey, &outcome);
+        outcome
+    }
+
+    /// Returns what has held up the last round.
+    pub const fn waiting(&self) -> &Waiting {
+        &self.waiting
+    }
+
+    fn record_waiting(&mut self, round: &Round, survey: &Survey<'_>, outcome: &Outcome) {
+        self.waiting.partitions = survey.unhealthy.len();
+        self.waiting.example = survey.unhealthy.first().map(|index| {
+            let (topic, partition) = survey.partitions[*index];
+            TopicPartition::new(topic.name.to_string(), partition.index)
+        });
+
+        let Outcome { actions, status } = outcome;
+        let has_work = status.pause.is_some()
+            || !survey.unhealthy.is_empty()
+            || !status.obstacles.is_empty()
+            || status.active > 0
+            || status.planned_bytes > 0;
+        let is_moving = survey.advancing_moves().next().is_some()
+            || actions.iter().any(|action| {
+                matches!(action.change, Change::Move { bytes: 1.., .. } | Change::Rebuild(_))
+            });
+        if round.settings.mode == Mode::On && has_work && !is_moving {
+            self.waiting.since_ms.get_or_insert(round.now_ms);
+        } else {
+            self.waiting.since_ms = None;
+        }
     }
 
     /// Plans again once the previous plan has ended, or if other nodes can receive replicas now.
     /// Returns whether it did.
-    fn update_queue(&mut self, survey: &Survey<'_>, mode: Mode) -> bool {
+    fn update_queue(&mut self, survey: &mut Survey<'_>, mode: Mode) -> bool {
+        survey.exclude_unhealthy();
+        self.queue.retain(|queued| queued.is_healthy(survey.image));
+
         let members = survey.cluster.nodes.iter().filter(|node| node.role == Role::Member);
         let open = members.filter(|node| node.availability == Availability::Open);
         let receivers: Vec<_> = open.map(|node| node.id).collect();
@@ -204,11 +253,11 @@ impl Balancer {
             self.receivers = receivers;
             self.queue.clear();
         }
-        if !self.queue.is_empty() || !survey.own_moves.is_empty() {
+        if !self.queue.is_empty() || survey.advancing_moves().next().is_some() {
             return false;
         }
 
-        self.queue = batch::queue(survey, plan(&survey.cluster, goal(Scope::Balance)).moves);
+        self.queue = batch::queue(survey, survey.plan(Scope::Balance).moves);
         // Copying may take hours, so the other leaders are planned afterwards with newer rates.
         if mode == Mode::On && self.queue.iter().any(QueuedMove::copies) {
             self.queue.retain(QueuedMove::copies);
@@ -217,16 +266,13 @@ impl Balancer {
     }
 }
 
-const fn goal(scope: Scope) -> Goal {
-    Goal { scope, replicas_min: 1, is_manual: false }
-}
-
 /// Elects the preferred leaders, on which all plans are based. A partition that already has an
 /// action in `taken` is skipped.
 fn elections(survey: &Survey<'_>, taken: &[Action]) -> Vec<Action> {
     let displaced = survey.partitions.iter().filter(|(topic, partition)| {
         partition.replicas.first() != Some(&partition.leader)
             && !partition.is_reassigning()
+            && is_healthy(partition)
             && !taken.iter().any(|action| action.is_for(topic, partition))
     });
     let actions = displaced.map(|(topic, partition)| Action::new(topic, partition, Change::Elect));

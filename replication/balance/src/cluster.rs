@@ -23,7 +23,7 @@ pub struct Cluster {
 pub struct Node {
     /// The node's id.
     pub id: BrokerId,
-    /// The node's rack. All nodes without one count as one rack.
+    /// The node's rack. A node without one counts as part of the smallest rack.
     pub rack: Option<String>,
     /// Whether the cluster has a registration of the node. Without one, its rack is unknown.
     pub is_registered: bool,

@@ -13,4 +13,6 @@ pub mod load;
 mod planner;
 
 pub use cluster::{Cluster, Disk, Load, Node, Partition, Role};
-pub use planner::{Goal, Move, Obstacle, Plan, Reason, Scope, Shortage, plan};
+pub use planner::{
+    FailedReplicas, Goal, Move, Obstacle, Plan, Reason, Scope, Shortage, plan, plan_with_failures,
+};

@@ -15,6 +15,7 @@ mod repair;
 mod topics;
 mod totals;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use millrace_replication::BrokerId;
@@ -26,12 +27,15 @@ use layout::Layout;
 /// A limit on the passes over a layer. Ordinary clusters need two to four.
 const PASSES_MAX: usize = 16;
 
+/// The replicas on failed disks, each as an index into [`Cluster::partitions`] and a node.
+pub type FailedReplicas = BTreeSet<(usize, BrokerId)>;
+
 /// Which partitions a plan may move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Only the replicas of leaving nodes move.
     Drain,
-    /// The replicas on filling disks move too.
+    /// The replicas on failed and filling disks move too.
     Repair,
     /// Any replica and any leadership may move.
     Balance,
@@ -54,6 +58,8 @@ pub struct Goal {
 pub enum Reason {
     /// This node is being drained, or has been down for too long.
     Leaving(BrokerId),
+    /// The replica was on a disk of this node that has failed.
+    FailedDisk(BrokerId),
     /// A disk of this node is filling.
     FillingDisk(BrokerId),
     /// The partition has fewer than [`Goal::replicas_min`] replicas.
@@ -78,6 +84,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leaving(id) => write!(f, "broker {id} is gone"),
+            Self::FailedDisk(id) => write!(f, "a disk of broker {id} has failed"),
             Self::FillingDisk(id) => write!(f, "a disk of broker {id} is filling"),
             Self::Factor => f.write_str("the partition has too few replicas"),
             Self::Racks => f.write_str("a rack is unused"),
@@ -107,7 +114,7 @@ pub struct Move {
 /// A necessary move that is impossible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// A leaving node keeps replicas.
+    /// A leaving node, or a failed disk, keeps replicas.
     Replicas {
         /// The node.
         node: BrokerId,
@@ -185,7 +192,12 @@ impl Plan {
 
 /// Plans the moves that reach `goal`.
 pub fn plan(cluster: &Cluster, goal: Goal) -> Plan {
-    let mut layout = Layout::new(cluster, goal);
+    plan_with_failures(cluster, &FailedReplicas::new(), goal)
+}
+
+/// Like [`plan`], and also replaces the `failed` replicas on other nodes, unless the goal is a drain.
+pub fn plan_with_failures(cluster: &Cluster, failed: &FailedReplicas, goal: Goal) -> Plan {
+    let mut layout = Layout::new(cluster, failed, goal);
     let mut replicas = Layer::new(&mut layout, Unit::Replica);
     let obstacles = repair::run(&mut replicas);
     // The other scopes plan nothing unless a repair has changed a replica.

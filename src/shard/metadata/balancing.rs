@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_balance::balancer::{Mode, Status};
+use millrace_balance::balancer::Mode;
 use millrace_balance::load::DiskReport;
 use millrace_io::{Completion, Computed, Mono, Op, ShardId, Token, Work};
 use millrace_replication::BrokerId;
@@ -13,7 +13,7 @@ use crate::metrics::load::LoadMeter;
 use crate::setup::Setup;
 use crate::shard::context::{Context, MessageBatch, TokenOwner};
 use crate::shard::metadata::MetadataMut;
-use crate::shard::metadata::controller::balancer::publish;
+use crate::shard::metadata::controller::balancer::clear_gauges;
 
 const SAMPLE: Token = TokenOwner::Balancer.token(0);
 const ROUND: Token = TokenOwner::Balancer.token(1);
@@ -90,7 +90,7 @@ impl MetadataMut<'_> {
         }
 
         let Some(controller) = &mut self.state.controller else {
-            return publish(&cx.counters, &Status::default());
+            return clear_gauges(&cx.counters);
         };
         if is_due
             && !balancing.is_planning

@@ -134,6 +134,8 @@ impl Replicas {
             if self.partitions.contains(id) || self.partitions.is_offline(id) {
                 self.delete_partition(cx, id);
             }
+        } else if self.is_released(cx, id, partition) {
+            self.rename_partition_to_stray(cx, id);
         } else if self.partitions.contains(id) {
             if self.share_partition(cx, id, partition) {
                 self.take_role(cx, network, id);
@@ -143,6 +145,16 @@ impl Replicas {
         } else {
             self.open_partition(cx, topic, partition, None);
         }
+    }
+
+    /// Whether the controller has released a replica from its failed disk, to be copied to another.
+    fn is_released(&self, cx: &Context, id: PartitionId, metadata: &Partition) -> bool {
+        let node = BrokerId(cx.setup.node_id);
+        self.partitions.get(id).is_some_and(|own| cx.directory_ids[own.log_dir].is_none())
+            && is_unassigned(metadata, node)
+            && metadata.leader != BrokerId::NONE
+            && !metadata.isr.contains(&node)
+            && !metadata.eligible_leader_replicas.contains(&node)
     }
 
     /// Creates replication state for a partition that has gained replicas on other brokers. Returns

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use millrace_replication::controller::{
-    ClusterState, ElectionType, FactorChange, Reassignment, alter_reassignments, automatic_move,
-    elect_leaders,
+    ClusterState, ElectionType, FactorChange, Reassignment, alter_reassignments,
+    assign_directories, automatic_move, elect_leaders,
 };
 use millrace_replication::image::{Partition, Topic};
-use millrace_replication::{BrokerId, Record};
-use millrace_wire::{TopicPartition, Uuid};
+use millrace_replication::{BrokerId, Record, directory};
+use millrace_wire::{PartitionId, TopicPartition, Uuid};
 
 use crate::planner::Reason;
 
@@ -43,6 +43,8 @@ pub enum Change {
     Elect,
     /// Removes the mark of a move that has ended.
     Unmark,
+    /// Releases the replica of this node from its failed disk, so that the node copies it to another.
+    Rebuild(BrokerId),
 }
 
 /// Why a move is cancelled.
@@ -110,6 +112,10 @@ impl Action {
             Change::Elect => {
                 let partitions = [TopicPartition::new(self.topic.to_string(), index)];
                 elect_leaders(state, ElectionType::Preferred, Some(&partitions)).records
+            }
+            Change::Rebuild(node) => {
+                let replica = (PartitionId::new(self.topic_id, index), directory::UNASSIGNED);
+                assign_directories(state.image(), *node, [replica])
             }
             Change::Unmark => vec![automatic_move::mark(&self.topic, index, None)],
         }

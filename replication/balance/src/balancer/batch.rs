@@ -1,14 +1,14 @@
 //! Chooses the moves of a plan that start in this round.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_replication::BrokerId;
+use millrace_replication::{BrokerId, Image};
 use millrace_wire::PartitionId;
 
 use super::history::History;
-use super::survey::Survey;
+use super::survey::{Survey, is_healthy};
 use super::{Action, Change, Settings};
-use crate::planner::{Move, Reason};
+use crate::planner::{Move, Obstacle, Plan, Reason};
 
 /// The most leaders that change in one round.
 pub(super) const LEADER_CHANGES_MAX: usize = 250;
@@ -32,6 +32,12 @@ pub(super) struct QueuedMove {
 impl QueuedMove {
     fn added(&self) -> impl Iterator<Item = BrokerId> {
         self.to.iter().copied().filter(|id| !self.from.contains(id))
+    }
+
+    /// Whether the partition still exists and is healthy.
+    pub(super) fn is_healthy(&self, image: &Image) -> bool {
+        let topic = image.topic_by_id(self.id.topic);
+        topic.and_then(|topic| topic.partition(self.id.index)).is_some_and(is_healthy)
     }
 
     pub(super) fn copies(&self) -> bool {
@@ -74,7 +80,7 @@ impl InFlight {
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
         };
-        for own in &survey.own_moves {
+        for own in survey.advancing_moves() {
             let added = &own.partition.adding_replicas;
             in_flight.add(own.partition.leader, added, own.remaining / added.len() as u64);
         }
@@ -135,7 +141,7 @@ pub(super) fn start(
         let nodes = &mut survey.cluster.nodes;
         if let Some(&full) = receivers.iter().find(|node| !nodes[**node].has_room(size)) {
             // The replicas that are arriving may end up on different disks.
-            if nodes[full].arriving > 0 {
+            if in_flight.receiving.contains_key(&nodes[full].id) {
                 queue.push(queued);
             }
             continue;
@@ -162,4 +168,70 @@ pub(super) fn start(
         actions.push(Action::new(topic, partition, change));
     }
     actions
+}
+
+/// Has nodes rebuild on their other disks the failed replicas that `plan` cannot move. This removes
+/// the obstacles of each node that has room for one.
+pub(super) fn rebuild(
+    plan: &mut Plan,
+    survey: &mut Survey<'_>,
+    settings: &Settings,
+) -> Vec<Action> {
+    let mut actions = Vec::new();
+    if survey.failed.is_empty() {
+        return actions;
+    }
+
+    let mut in_flight = InFlight::of(survey, settings);
+    count_lagging(&mut in_flight, survey);
+    let moved: BTreeSet<_> = plan.moves.iter().map(|planned| planned.partition).collect();
+    for &(index, id) in &survey.failed {
+        let (topic, partition) = survey.partitions[index];
+        // An eligible leader replica could be elected while it is still empty.
+        if partition.eligible_leader_replicas.contains(&id)
+            || partition.is_reassigning()
+            || moved.contains(&index)
+            || actions.last().is_some_and(|last: &Action| last.is_for(topic, partition))
+        {
+            continue;
+        }
+        let Some((node, size)) = survey.receiver(id).zip(survey.size(topic, partition)) else {
+            continue;
+        };
+
+        let node = &mut survey.cluster.nodes[node];
+        let needed = node.arriving.saturating_add(size);
+        if node.disks.is_empty() || !node.receiving_disks().all(|disk| disk.is_roomy(needed)) {
+            continue;
+        }
+
+        plan.obstacles
+            .retain(|obstacle| !matches!(obstacle, Obstacle::Replicas { node, .. } if *node == id));
+        if in_flight.admits(partition.leader, &[id], size) {
+            in_flight.add(partition.leader, &[id], size);
+            node.arriving = needed;
+            actions.push(Action::new(topic, partition, Change::Rebuild(id)));
+        }
+    }
+    actions
+}
+
+/// Counts each lagging replica on a working disk as a full copy, because it may be an earlier rebuild.
+fn count_lagging(in_flight: &mut InFlight, survey: &mut Survey<'_>) {
+    for &index in &survey.unhealthy {
+        let (topic, partition) = survey.partitions[index];
+        let Some(size) = survey.size(topic, partition) else { continue };
+        let offline = survey.image.offline_replicas(partition);
+
+        for id in &partition.replicas {
+            let is_exempt = [&partition.isr, &partition.adding_replicas, &offline]
+                .iter()
+                .any(|ids| ids.contains(id));
+            if !is_exempt && let Some(node) = survey.receiver(*id) {
+                in_flight.add(partition.leader, &[*id], size);
+                let node = &mut survey.cluster.nodes[node];
+                node.arriving = node.arriving.saturating_add(size);
+            }
+        }
+    }
 }

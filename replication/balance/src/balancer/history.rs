@@ -17,7 +17,7 @@ const HANDOVER_ROUNDS: u64 = 5;
 /// A disk gets this many rounds to delete a replica and to report the space.
 const DELETION_ROUNDS: u64 = 5;
 /// A move that copies nothing for this many rounds is stuck.
-const STUCK_ROUNDS: u64 = 40;
+pub(super) const STUCK_ROUNDS: u64 = 40;
 
 /// Since when a node has been in its current state.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,7 @@ impl Traffic {
 
 #[derive(Debug)]
 struct Progress {
-    copied: u64,
+    copied: Option<u64>,
     changed_in: u64,
     seen_in: u64,
 }
@@ -76,10 +76,17 @@ struct Departure {
     seen_in: u64,
 }
 
+#[derive(Debug)]
+struct DiskFailure {
+    since_ms: u64,
+    seen_in: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct History {
     round: u64,
     nodes: BTreeMap<BrokerId, Presence>,
+    failed_disks: BTreeMap<(BrokerId, Uuid), DiskFailure>,
     traffic: BTreeMap<PartitionId, Traffic>,
     moves: BTreeMap<PartitionId, Progress>,
     /// The replicas that are leaving each log directory, or have just left it.
@@ -93,6 +100,7 @@ impl History {
         self.round += 1;
 
         self.nodes.retain(|_, presence| presence.seen_in == previous);
+        self.failed_disks.retain(|_, failure| failure.seen_in == previous);
         self.traffic.retain(|_, traffic| traffic.seen_in == previous);
         self.moves.retain(|_, progress| progress.seen_in == previous);
         self.departures.retain(|_, replicas| {
@@ -115,6 +123,19 @@ impl History {
         }
         self.nodes.insert(id, presence);
         presence
+    }
+
+    /// Records that a node's log directory is offline, and returns for how long it has been, in ms.
+    pub(super) fn observe_failed_disk(
+        &mut self,
+        id: BrokerId,
+        directory: Uuid,
+        now_ms: u64,
+    ) -> u64 {
+        let first = DiskFailure { since_ms: now_ms, seen_in: 0 };
+        let failure = self.failed_disks.entry((id, directory)).or_insert(first);
+        failure.seen_in = self.round;
+        now_ms - failure.since_ms
     }
 
     /// Adds a sample of a partition's traffic, and returns the average if there is one.
@@ -147,12 +168,13 @@ impl History {
         (traffic.samples > 0).then_some(traffic.mean)
     }
 
-    /// Records the size of a move's new replicas, and returns whether the move is stuck.
-    pub(super) fn observe_move(&mut self, id: PartitionId, copied: u64) -> bool {
+    /// Records the size of a move's new replicas, and returns for how many rounds it has not
+    /// changed. Without a size, that is the age of the move.
+    pub(super) fn observe_move(&mut self, id: PartitionId, copied: Option<u64>) -> u64 {
         let unchanged = self.moves.get(&id).filter(|progress| progress.copied == copied);
         let changed_in = unchanged.map_or(self.round, |progress| progress.changed_in);
         self.moves.insert(id, Progress { copied, changed_in, seen_in: self.round });
-        changed_in + STUCK_ROUNDS <= self.round
+        self.round - changed_in
     }
 
     /// Records that a replica of this size is leaving a log directory.

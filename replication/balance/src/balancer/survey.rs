@@ -1,5 +1,5 @@
-//! Joins the metadata, the reports and the history into the planner's input, and decides whether
-//! the balancer must pause.
+//! Joins the metadata, the reports and the history into the planner's input, and decides which
+//! partitions must wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,11 @@ use millrace_replication::placement::{self, Availability};
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::{PartitionId, Uuid};
 
-use super::history::{History, SETTLING_ROUNDS};
+use super::history::{History, SETTLING_ROUNDS, STUCK_ROUNDS};
 use super::{Action, Cancellation, Change, Mode, Pause, Round};
 use crate::cluster::{self, Cluster, Disk, Node, Role};
 use crate::load::LoadReport;
+use crate::planner::{FailedReplicas, Goal, Plan, Scope, plan_with_failures};
 
 /// One of the balancer's moves in flight.
 pub(super) struct OwnMove<'a> {
@@ -28,6 +29,25 @@ pub(super) struct OwnMove<'a> {
 struct Holdings {
     by_directory: BTreeMap<Uuid, Vec<usize>>,
     arriving: u64,
+    /// The numbers of its replicas in and outside the ISR, in the partitions that have a leader.
+    /// The second omits the replicas that are being added or are on a failed disk.
+    in_sync: usize,
+    lagging: usize,
+}
+
+/// A node that is down and has replicas of partitions with a leader.
+#[derive(Clone, Copy)]
+struct DownNode {
+    /// The index into the cluster's nodes.
+    index: usize,
+    since_ms: u64,
+}
+
+/// Whether a partition has a leader, and all its replicas are in sync or being added.
+pub(super) fn is_healthy(partition: &Partition) -> bool {
+    let is_current =
+        |node| partition.isr.contains(node) || partition.adding_replicas.contains(node);
+    partition.leader != BrokerId::NONE && partition.replicas.iter().all(is_current)
 }
 
 pub(super) struct Survey<'a> {
@@ -38,6 +58,13 @@ pub(super) struct Survey<'a> {
     pub(super) partitions: Vec<(&'a Topic, &'a Partition)>,
     pub(super) own_moves: Vec<OwnMove<'a>>,
     pub(super) pause: Option<Pause>,
+    /// The indexes of the partitions that are offline or under-replicated.
+    pub(super) unhealthy: Vec<usize>,
+    /// The replicas whose disk has been offline for the timeout.
+    pub(super) failed: FailedReplicas,
+    down: Vec<DownNode>,
+    /// The indexes of the running nodes that have most of their replicas out of sync.
+    lagging: Vec<usize>,
     reports: BTreeMap<BrokerId, LoadReport>,
     holdings: BTreeMap<BrokerId, Holdings>,
     /// The nodes that have stopped so recently that the moves to them may wait.
@@ -57,6 +84,10 @@ impl<'a> Survey<'a> {
             partitions: Vec::with_capacity(image.partition_count()),
             own_moves: Vec::new(),
             pause: None,
+            unhealthy: Vec::new(),
+            failed: FailedReplicas::new(),
+            down: Vec::new(),
+            lagging: Vec::new(),
             reports: reports.collect(),
             holdings: BTreeMap::new(),
             restarting: BTreeSet::new(),
@@ -65,11 +96,41 @@ impl<'a> Survey<'a> {
         history.begin_round();
         for (number, topic) in image.topics().enumerate() {
             for partition in topic.partitions() {
+                survey.check_replicas(partition, round, history);
                 survey.add_partition(number, topic, partition, history);
             }
         }
+        if !survey.unhealthy.is_empty() && survey.unhealthy.len() == survey.partitions.len() {
+            survey.pause = Some(Pause::UnderReplicated);
+        }
         survey.add_nodes(round, history);
         survey
+    }
+
+    /// Records the state of the replicas of the partition that is added next.
+    fn check_replicas(&mut self, partition: &Partition, round: &Round, history: &mut History) {
+        let index = self.partitions.len();
+        if !is_healthy(partition) {
+            self.unhealthy.push(index);
+        }
+        if partition.leader == BrokerId::NONE {
+            return;
+        }
+
+        for &node in &partition.replicas {
+            let holdings = self.holdings.entry(node).or_default();
+            let directory = partition.directory(node);
+            if partition.isr.contains(&node) {
+                holdings.in_sync += 1;
+            } else if self.image.broker(node).is_some_and(|broker| !broker.is_online(directory)) {
+                let offline_ms = history.observe_failed_disk(node, directory, round.now_ms);
+                if offline_ms >= round.settings.down_timeout_ms {
+                    self.failed.insert((index, node));
+                }
+            } else if !partition.adding_replicas.contains(&node) {
+                holdings.lagging += 1;
+            }
+        }
     }
 
     /// Adds a partition with the replicas that it has once its move has ended. This also updates
@@ -114,20 +175,14 @@ impl<'a> Survey<'a> {
             // The progress on a node that sends no reports is unknown.
             let mut adding = partition.adding_replicas.iter();
             let copied = adding.try_fold(0, |sum, node| load_on(node)?.bytes.checked_add(sum));
-            let is_stuck = copied.is_some_and(|copied| history.observe_move(id, copied));
+            let is_stuck =
+                copied.is_some_and(|copied| history.observe_move(id, Some(copied)) >= STUCK_ROUNDS);
             self.own_moves.push(OwnMove { topic, partition, remaining, is_stuck });
-        } else if partition.is_reassigning() {
+        } else if partition.is_reassigning() && history.observe_move(id, None) < SETTLING_ROUNDS {
             self.pause.get_or_insert(Pause::OtherMoves);
         }
 
-        let has_leader = partition.leader != BrokerId::NONE;
-        let is_current =
-            |node| partition.isr.contains(node) || partition.adding_replicas.contains(node);
-        if !has_leader || !partition.replicas.iter().all(is_current) {
-            self.pause = Some(Pause::UnderReplicated);
-        }
-
-        let is_pinned = !has_leader || partition.is_reassigning();
+        let is_pinned = partition.leader == BrokerId::NONE || partition.is_reassigning();
         let described =
             cluster::Partition { topic: topic_number, replicas, bytes, traffic, is_pinned };
         self.cluster.partitions.push(described);
@@ -149,10 +204,10 @@ impl<'a> Survey<'a> {
             nodes.insert(id, Node { rack, availability, ..Node::new(id) });
         }
 
-        let mut down = Vec::new();
         for (id, mut node) in nodes {
             let presence = history.observe_node(id, epochs.get(&id).copied(), round.now_ms);
-            let holdings = self.holdings.remove(&id);
+            let holdings = self.holdings.remove(&id).unwrap_or_default();
+            let index = self.cluster.nodes.len();
             if drained.contains(&id) {
                 node.role = Role::Drained;
             }
@@ -161,7 +216,10 @@ impl<'a> Survey<'a> {
             }
 
             if epochs.contains_key(&id) {
-                self.add_disks(&mut node, holdings.unwrap_or_default(), history);
+                if holdings.lagging > holdings.in_sync {
+                    self.lagging.push(index);
+                }
+                self.add_disks(&mut node, holdings, history);
             } else {
                 node.availability = Availability::Down;
                 if round.now_ms - presence.since_ms >= round.settings.down_timeout_ms {
@@ -169,20 +227,71 @@ impl<'a> Survey<'a> {
                 } else if presence.rounds < SETTLING_ROUNDS {
                     self.restarting.insert(id);
                 }
-                // A node without replicas may stay registered for ever.
-                if holdings.is_some() {
-                    down.push((id, node.role));
+                // A node with nothing to replace may stay registered for ever.
+                if holdings.in_sync + holdings.lagging > 0 {
+                    self.down.push(DownNode { index, since_ms: presence.since_ms });
                 }
             }
             self.cluster.nodes.push(node);
         }
+    }
 
-        // A single node that has exceeded the timeout is replaced, which needs no pause.
-        match down[..] {
-            [] | [(_, Role::Leaving)] => {}
-            [(id, _)] => self.pause = Some(Pause::Restarting(id)),
-            _ => self.pause = Some(Pause::Outage(down.len())),
+    pub(super) fn plan(&self, scope: Scope) -> Plan {
+        let goal = Goal { scope, replicas_min: 1, is_manual: false };
+        plan_with_failures(&self.cluster, &self.failed, goal)
+    }
+
+    /// Plans the repairs, and pauses balancing while a node that is down may return.
+    ///
+    /// Nodes that fail within `timeout_ms` of each other may only be cut off, so they keep their
+    /// replicas. A lost node from which nothing can move does not count, or it would block all later
+    /// repairs.
+    pub(super) fn plan_repairs(&mut self, timeout_ms: u64) -> Plan {
+        let plan = self.plan(Scope::Repair);
+        let Cluster { nodes, partitions } = &mut self.cluster;
+        let mut vacated = BTreeSet::<BrokerId>::new();
+        for planned in &plan.moves {
+            let replicas = partitions[planned.partition].replicas.iter();
+            vacated.extend(replicas.filter(|id| !planned.to.contains(id)));
         }
+
+        let is_lost = |down: &DownNode| nodes[down.index].role == Role::Leaving;
+        self.down.retain(|down| !is_lost(down) || vacated.contains(&nodes[down.index].id));
+        let is_in_outage = |down: &DownNode| {
+            let mut others = self.down.iter().filter(|other| other.index != down.index);
+            others.any(|other| other.since_ms.abs_diff(down.since_ms) < timeout_ms)
+        };
+        let mut awaited = self.down.clone();
+        awaited.retain(|down| !is_lost(down) || is_in_outage(down));
+        match awaited[..] {
+            [] => {}
+            [only] => self.pause = Some(Pause::Restarting(nodes[only.index].id)),
+            _ => self.pause = Some(Pause::Outage(awaited.len())),
+        }
+
+        awaited.retain(is_lost);
+        if awaited.is_empty() {
+            return plan;
+        }
+        for down in awaited {
+            nodes[down.index].role = Role::Member;
+        }
+        self.plan(Scope::Repair)
+    }
+
+    /// Keeps optional moves away from unhealthy partitions, and from nodes that cannot keep up.
+    pub(super) fn exclude_unhealthy(&mut self) {
+        for &index in &self.unhealthy {
+            self.cluster.partitions[index].is_pinned = true;
+        }
+        for &index in &self.lagging {
+            self.cluster.nodes[index].availability = Availability::Down;
+        }
+    }
+
+    /// Returns the balancer's moves that can be expected to end. Nothing may wait for the others.
+    pub(super) fn advancing_moves(&self) -> impl Iterator<Item = &OwnMove<'a>> {
+        self.own_moves.iter().filter(|own| own.partition.leader != BrokerId::NONE && !own.is_stuck)
     }
 
     /// Gives a running node its reported disks. If it has no report, the balancer pauses.

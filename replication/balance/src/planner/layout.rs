@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use millrace_replication::placement::Availability;
+use millrace_replication::placement::{Availability, assumed_racks};
 
-use super::{Goal, Move, Reason, Scope};
+use super::{FailedReplicas, Goal, Move, Reason, Scope};
 use crate::cluster::{Cluster, Disk, Node, ROOMY_PERCENT, Role};
 
 /// Replicas leave a disk that is at least this full.
@@ -41,6 +41,7 @@ impl<'a> Space<'a> {
 pub(super) struct Layout<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) goal: Goal,
+    failed: &'a FailedReplicas,
     /// The cluster's nodes, followed by the unregistered ones that have replicas.
     pub(super) nodes: Vec<Node>,
     /// The rack of each node.
@@ -56,7 +57,7 @@ pub(super) struct Layout<'a> {
 
 impl<'a> Layout<'a> {
     /// Builds the planner's working copy of the cluster, in which nodes and racks are indexes.
-    pub(super) fn new(cluster: &'a Cluster, goal: Goal) -> Self {
+    pub(super) fn new(cluster: &'a Cluster, failed: &'a FailedReplicas, goal: Goal) -> Self {
         let mut nodes = cluster.nodes.clone();
         let mut spaces: Vec<_> = cluster.nodes.iter().map(Space::of).collect();
         let mut indexes: BTreeMap<_, _> = nodes.iter().map(|node| node.id).zip(0..).collect();
@@ -73,15 +74,19 @@ impl<'a> Layout<'a> {
         let lists = cluster.partitions.iter().map(|partition| &partition.replicas);
         let replicas = lists.map(|ids| ids.iter().copied().map(&mut index_of).collect()).collect();
 
+        let registered = cluster.nodes.iter().filter(|node| node.is_registered);
+        let names = assumed_racks(registered.map(|node| (node.id, node.rack.as_deref())));
         // A rack has the index of its first node.
         let mut by_name = BTreeMap::new();
         let racks = nodes.iter().zip(0..);
-        let racks =
-            racks.map(|(node, index)| *by_name.entry(&node.rack).or_insert(index)).collect();
+        let racks = racks
+            .map(|(node, index)| *by_name.entry(names.get(&node.id)).or_insert(index))
+            .collect();
 
         Self {
             cluster,
             goal,
+            failed,
             nodes,
             racks,
             topics: cluster.topics(),
@@ -99,6 +104,23 @@ impl<'a> Layout<'a> {
 
     pub(super) fn is_pinned(&self, partition: usize) -> bool {
         self.pinned[partition]
+    }
+
+    /// Whether the node's replica was on a failed disk. Assigning it there again would change nothing.
+    pub(super) fn has_failed(&self, partition: usize, node: usize) -> bool {
+        self.failed.contains(&(partition, self.nodes[node].id))
+    }
+
+    /// Returns why a replica must leave its node, if it must.
+    pub(super) fn reason_to_leave(&self, partition: usize, node: usize) -> Option<Reason> {
+        let id = self.nodes[node].id;
+        if self.nodes[node].role == Role::Leaving {
+            Some(Reason::Leaving(id))
+        } else if self.goal.scope != Scope::Drain && self.has_failed(partition, node) {
+            Some(Reason::FailedDisk(id))
+        } else {
+            None
+        }
     }
 
     pub(super) fn is_changed(&self, partition: usize) -> bool {
@@ -181,6 +203,7 @@ impl<'a> Layout<'a> {
 
         !self.replicas[partition].contains(&to)
             && self.keeps_racks(partition, from, to)
+            && !self.has_failed(partition, to)
             && (self.goal.scope == Scope::Balance || !self.had_replica(partition, from))
             && (!is_relief || (self.is_roomy(to, size) && !self.had_replica(partition, to)))
             && self.has_room(from, to, size)

@@ -1,5 +1,5 @@
-//! Plans the moves that do not depend on balance: off leaving nodes and filling disks, up to the
-//! replication factor, and into unused racks.
+//! Plans the moves that do not depend on balance: off leaving nodes and failed or filling disks, up
+//! to the replication factor, and into unused racks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,10 +24,10 @@ pub(super) fn run(layer: &mut Layer<'_, '_>) -> Vec<Obstacle> {
     let mut remaining = BTreeMap::new();
     let mut leaving = Vec::new();
     for partition in partitions {
-        let is_leaving = |node: &usize| layer.layout().nodes[*node].role == Role::Leaving;
-        leaving.extend(layer.holders(partition).iter().copied().filter(is_leaving));
-        for node in leaving.drain(..) {
-            if let Err(shortage) = evacuate(layer, partition, node) {
+        let with_reason = |&node| Some((node, layer.layout().reason_to_leave(partition, node)?));
+        leaving.extend(layer.holders(partition).iter().filter_map(with_reason));
+        for (node, reason) in leaving.drain(..) {
+            if let Err(shortage) = evacuate(layer, partition, node, reason) {
                 *remaining.entry((layer.layout().nodes[node].id, shortage)).or_default() += 1;
             }
         }
@@ -73,7 +73,7 @@ fn destination(
     };
 
     let free = layer.nodes.iter().copied().filter(|node| !layer.holders(partition).contains(node));
-    free.filter(|node| is_allowed(*node)).min_by_key(rank)
+    free.filter(|node| is_allowed(*node) && !layout.has_failed(partition, *node)).min_by_key(rank)
 }
 
 /// Like [`destination`], for a replica that the partition needs.
@@ -99,24 +99,29 @@ fn required_destination(
     destination(layer, partition, from, is_last_resort).or(open)
 }
 
-/// Takes a replica off the leaving node `from`, or returns why it must stay.
-fn evacuate(layer: &mut Layer<'_, '_>, partition: usize, from: usize) -> Result<(), Shortage> {
+/// Takes a replica off the node `from`, or returns why it must stay.
+fn evacuate(
+    layer: &mut Layer<'_, '_>,
+    partition: usize,
+    from: usize,
+    reason: Reason,
+) -> Result<(), Shortage> {
     let layout = layer.layout();
-    let reason = Reason::Leaving(layout.nodes[from].id);
-    let is_manual = layout.goal.is_manual;
+    // A failed disk can be replaced, so no rack or replica is given up for it.
+    let may_degrade = layout.goal.is_manual && layout.nodes[from].role == Role::Leaving;
     if layout.is_pinned(partition) {
         return Err(Shortage::Pinned);
     }
 
     if let Some(to) = required_destination(layer, partition, Some(from)) {
-        if !is_manual && layout.loses_rack(partition, from, to) {
+        if !may_degrade && layout.loses_rack(partition, from, to) {
             return Err(Shortage::Racks);
         }
         layer.add_replica(partition, to, reason);
     } else {
         // The factor falls only if the cluster is too small, and never because a node is down.
         let shortage = shortage(layer, partition);
-        if shortage != Shortage::Nodes || !is_manual || layer.holders(partition).len() == 1 {
+        if shortage != Shortage::Nodes || !may_degrade || layer.holders(partition).len() == 1 {
             return Err(shortage);
         }
     }

@@ -9,8 +9,8 @@ use millrace_balance::balancer::{
 };
 use millrace_balance::load::{DiskReport, LoadReport, ReplicaLoad};
 use millrace_replication::controller::{
-    self, BrokerRegistrationRequest, ClusterState, FactorChange, Reassignment, ReplicaRules,
-    automatic_move,
+    self, BrokerRegistrationRequest, ClusterState, FactorChange, Reassignment, ReplicaDirectory,
+    ReplicaRules, automatic_move,
 };
 use millrace_replication::image::Partition;
 use millrace_replication::placement::FullDirs;
@@ -57,12 +57,24 @@ impl Rig {
         rig.apply(&controller::bootstrap(rig.state.image(), None, "1"));
         (1..=5).for_each(|id| rig.start(id));
 
-        rig.apply(&[TopicRecord { name: "t".to_owned(), topic_id: TOPIC }.into()]);
-        for partition_id in 0..20 {
-            let replicas = [0, 1, 2].map(|position| BrokerId((partition_id + position) % 3 + 1));
-            rig.apply(&[Record::Partition(PartitionRecord {
+        let rotated = |index| [0, 1, 2].map(|position| (index + position) % 3 + 1);
+        rig.create("t", TOPIC, (0..20).map(rotated));
+        rig.assert_paused(SETTLING_ROUNDS, Pause::Settling);
+        rig
+    }
+
+    fn create<const N: usize>(
+        &mut self,
+        name: &str,
+        topic_id: Uuid,
+        partitions: impl IntoIterator<Item = [i32; N]>,
+    ) {
+        self.apply(&[TopicRecord { name: name.to_owned(), topic_id }.into()]);
+        for (partition_id, ids) in (0..).zip(partitions) {
+            let replicas = ids.map(BrokerId);
+            self.apply(&[Record::Partition(PartitionRecord {
                 partition_id,
-                topic_id: TOPIC,
+                topic_id,
                 replicas: replicas.into(),
                 isr: replicas.into(),
                 leader: replicas[0],
@@ -76,8 +88,19 @@ impl Rig {
                 last_known_elr: None,
             })]);
         }
-        rig.assert_paused(SETTLING_ROUNDS, Pause::Settling);
-        rig
+    }
+
+    fn fail_replica(&mut self, partition: i32, node: BrokerId) {
+        let epoch = self.state.image().broker(node).expect("it is registered").epoch;
+        let offline = ReplicaDirectory { directory: Uuid(999), topic: TOPIC, partition };
+        let decision = controller::assign_replicas(&self.state, node, epoch, &[offline]);
+        self.apply(&decision.expect("the epoch is current").records);
+    }
+
+    fn set_isr(&mut self, index: i32, isr: &[i32]) {
+        let isr: Vec<_> = isr.iter().copied().map(BrokerId).collect();
+        let unchanged = PartitionChangeRecord::none(TOPIC, index);
+        self.apply(&[PartitionChangeRecord { leader: isr[0], isr: Some(isr), ..unchanged }.into()]);
     }
 
     fn balanced() -> Self {
@@ -108,7 +131,7 @@ impl Rig {
     }
 
     fn partitions(&self) -> impl Iterator<Item = &Partition> {
-        self.state.image().topics().flat_map(|topic| topic.partitions())
+        self.state.image().topic("t").into_iter().flat_map(|topic| topic.partitions())
     }
 
     fn replica_counts(&self) -> [usize; 5] {
@@ -263,6 +286,124 @@ fn nothing_is_repaired_while_two_nodes_are_down() {
     rig.kill(1);
     rig.kill(2);
     rig.assert_paused(2 * DOWN_ROUNDS, Pause::Outage(2));
+}
+
+#[test]
+fn offline_partition_stops_neither_balancing_nor_a_later_repair() {
+    let mut rig = Rig::grown();
+    rig.start(6);
+    rig.create("test", Uuid(78), [[6]]);
+    rig.kill(6);
+    rig.settle();
+    assert_eq!(rig.replica_counts(), [12; 5]);
+    assert_eq!(rig.balancer.waiting().partitions, 1);
+
+    rig.kill(2);
+    rig.run(80);
+    assert_eq!(rig.replica_counts(), [15, 0, 15, 15, 15]);
+}
+
+#[test]
+fn irreplaceable_replica_does_not_block_a_later_repair_under_a_new_controller() {
+    let mut rig = Rig::balanced();
+    rig.create("wide", Uuid(78), [[1, 2, 3, 4, 5]]);
+    rig.kill(5);
+    rig.run(80);
+
+    rig.kill(4);
+    rig.balancer = Balancer::default();
+    rig.run(80);
+    assert_eq!(rig.replica_counts(), [20, 20, 20, 0, 0]);
+}
+
+#[test]
+fn repair_continues_when_another_node_fails_later() {
+    let mut rig = Rig::balanced();
+    rig.kill(5);
+    rig.assert_paused(DOWN_ROUNDS, Pause::Restarting(BrokerId(5)));
+    rig.kill(4);
+    rig.run(20);
+
+    assert_eq!(rig.replica_counts()[3..], [12, 0]);
+}
+
+#[test]
+fn under_replicated_partitions_wait_and_the_others_are_balanced() {
+    let mut rig = Rig::grown();
+    let lagging = [0, 3, 6, 9, 12];
+    for index in lagging {
+        rig.set_isr(index, &[1, 2]);
+    }
+    rig.settle();
+
+    assert_eq!(rig.replica_counts(), [12; 5]);
+    for state in rig.partitions().filter(|state| lagging.contains(&state.index)) {
+        assert_eq!(state.replicas, [1, 2, 3].map(BrokerId));
+    }
+}
+
+#[test]
+fn node_that_cannot_keep_up_gets_no_more_replicas() {
+    let mut rig = Rig::grown();
+    rig.reassign(0, [1, 2, 5].map(BrokerId).into());
+    rig.finish_moves();
+    rig.set_isr(0, &[1, 2]);
+    rig.settle();
+
+    assert!(matches!(rig.replica_counts(), [.., 14 | 15, 1]), "{:?}", rig.replica_counts());
+}
+
+#[test]
+fn operators_move_pauses_balancing_only_at_first() {
+    let mut rig = Rig::grown();
+    rig.reassign(0, [1, 2, 5].map(BrokerId).into());
+    rig.assert_paused(SETTLING_ROUNDS, Pause::OtherMoves);
+    assert_ne!(rig.round(), []);
+}
+
+#[test]
+fn replica_on_a_failed_disk_is_replaced_after_the_timeout() {
+    let mut rig = Rig::balanced();
+    let node = rig.partitions().next().unwrap().replicas[1];
+    rig.fail_replica(0, node);
+
+    assert_eq!(rig.run(DOWN_ROUNDS.try_into().unwrap()), []);
+    assert_eq!(rig.run(1), [(Reason::FailedDisk(node), GB)]);
+    assert!(rig.partitions().all(|state| state.isr.len() == 3));
+}
+
+#[test]
+fn failed_replicas_without_another_node_are_rebuilt_a_few_at_a_time_if_there_is_room() {
+    let mut rig = Rig::grown();
+    rig.kill(4);
+    rig.kill(5);
+    (0..10).for_each(|index| rig.fail_replica(index, BrokerId(3)));
+    rig.free.insert(3, 25 * GB);
+    rig.run(70);
+    assert_eq!(rig.plan_round().status.obstacles.len(), 1);
+
+    rig.free.insert(3, 50 * GB);
+    assert_eq!(rig.round(), vec![Change::Rebuild(BrokerId(3)); 3]);
+    assert_eq!(rig.round(), []);
+    rig.set_isr(0, &[1, 2, 3]);
+    assert_eq!(rig.round(), [Change::Rebuild(BrokerId(3))]);
+}
+
+#[test]
+fn pause_is_timed_across_its_causes_and_only_while_the_balancer_is_on() {
+    let mut rig = Rig::balanced();
+    assert_eq!(rig.balancer.waiting().since_ms, None);
+
+    rig.kill(1);
+    rig.round();
+    let began_ms = rig.now_ms;
+    rig.kill(2);
+    rig.run(100);
+    assert_eq!(rig.balancer.waiting().since_ms, Some(began_ms));
+
+    rig.settings.mode = Mode::Report;
+    rig.round();
+    assert_eq!(rig.balancer.waiting().since_ms, None);
 }
 
 #[test]

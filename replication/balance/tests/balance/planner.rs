@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use millrace_balance::{
-    Cluster, Disk, Goal, Load, Node, Obstacle, Partition, Plan, Reason, Role, Scope, Shortage, plan,
+    Cluster, Disk, Goal, Load, Node, Obstacle, Partition, Plan, Reason, Role, Scope, Shortage,
+    plan, plan_with_failures,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::placement::Availability;
@@ -151,6 +152,28 @@ fn only_an_operator_gives_up_a_rack() {
     let obstacle = Obstacle::Replicas { node: BrokerId(2), count: 1, shortage: Shortage::Racks };
     assert_eq!(plan(&cluster, REPAIR).obstacles, [obstacle]);
     assert_eq!(plan(&cluster, DRAIN).moves[0].to, [BrokerId(0), BrokerId(1)]);
+}
+
+#[test]
+fn node_without_a_rack_gets_only_its_share() {
+    let mut cluster = nodes("aaabbb");
+    cluster.nodes[5].rack = None;
+    add_topic(&mut cluster, &[0, 1, 3], [GB; 12]);
+
+    execute(&mut cluster, BALANCE);
+    assert_eq!(figures(&cluster, |load| load.replicas), [6; 6]);
+}
+
+#[test]
+fn failed_disk_costs_neither_a_replica_nor_a_rack() {
+    let failed = [(0, BrokerId(2))].into();
+    for (racks, moves) in [("abc", 0), ("abca", 0), ("abcc", 1)] {
+        let mut cluster = nodes(racks);
+        add_topic(&mut cluster, &[0, 1, 2], [GB]);
+
+        let plan = plan_with_failures(&cluster, &failed, Goal { is_manual: true, ..BALANCE });
+        assert_eq!((plan.moves.len(), plan.obstacles.len()), (moves, 1 - moves), "{racks}");
+    }
 }
 
 #[test]

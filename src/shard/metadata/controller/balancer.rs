@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_balance::balancer::{
-    Action, Balancer, Change, Mode, Outcome, Round, Settings, Status,
+    Action, Balancer, Change, Mode, Outcome, Round, SETTLING_ROUNDS, Settings, Status, Waiting,
 };
 use millrace_io::{Now, Work};
 use millrace_replication::controller::ClusterState;
@@ -47,6 +47,10 @@ pub(super) struct BalancerHost {
     /// The mode and the status of the previous round.
     logged: Option<(Mode, Status)>,
     pending: Option<PendingActions>,
+    /// Whether the log says that partitions are skipped.
+    is_skipping: bool,
+    /// The number of warnings about the current pause.
+    pause_warnings: u64,
 }
 
 /// The result of a round's work.
@@ -99,7 +103,10 @@ impl Controller {
         }
 
         host.balancer = balancer;
-        publish(counters, &status);
+        let waiting = host.balancer.waiting().clone();
+        let paused_ms = waiting.since_ms.map_or(0, |since_ms| round.now_ms - since_ms);
+        publish(counters, &status, waiting.partitions, paused_ms);
+        host.log_waiting(&round.settings, &status, &waiting, paused_ms);
         host.log_status(round.settings.mode, status);
         if !actions.is_empty() {
             let counters = Arc::clone(counters);
@@ -134,6 +141,42 @@ impl BalancerHost {
             records.extend(of_action);
         }
         Some(records)
+    }
+
+    /// Logs when partitions begin to be skipped, and repeats a warning during a long pause.
+    fn log_waiting(
+        &mut self,
+        settings: &Settings,
+        status: &Status,
+        waiting: &Waiting,
+        paused_ms: u64,
+    ) {
+        let skipped = waiting.example.as_ref().map(|example| {
+            format!(
+                "{} partitions are offline or under-replicated, such as {}-{}",
+                waiting.partitions, example.topic, example.index
+            )
+        });
+        let is_skipping = settings.mode == Mode::On && status.pause.is_none() && skipped.is_some();
+        if let Some(skipped) = skipped.as_ref().filter(|_| is_skipping && !self.is_skipping) {
+            info!(target: target::CONTROLLER, "{skipped}; the balancer evens out only the others");
+        }
+        self.is_skipping = is_skipping;
+
+        // The loss of a single broker causes a pause of about half this time.
+        let usual_ms = settings.down_timeout_ms.max(SETTLING_ROUNDS * settings.interval_ms);
+        let warnings = paused_ms / usual_ms.saturating_mul(2);
+        if warnings > std::mem::replace(&mut self.pause_warnings, warnings) {
+            let cause = status.pause.map(|pause| pause.to_string());
+            let cause =
+                cause.or_else(|| status.obstacles.first().map(ToString::to_string)).or(skipped);
+            warn!(
+                target: target::CONTROLLER,
+                "the balancer has been paused for {} s because {}",
+                paused_ms / 1_000,
+                cause.as_deref().unwrap_or("its moves lack space or make no progress")
+            );
+        }
     }
 
     /// Logs what has changed since the previous round.
@@ -206,12 +249,23 @@ fn report_action(action: &Action, counters: &Counters) {
                 "the balancer cancels its move because {cause}"
             );
         }
+        Change::Rebuild(node) => info!(
+            target: target::CONTROLLER,
+            partition,
+            "the balancer has broker {node} copy its replica again because its disk has failed"
+        ),
         Change::Elect | Change::Unmark => {}
     }
 }
 
-/// Sets the balancer's gauges.
-pub(crate) fn publish(counters: &Counters, status: &Status) {
+/// Resets the balancer's gauges on a node that is not the active controller.
+pub(crate) fn clear_gauges(counters: &Counters) {
+    publish(counters, &Status::default(), 0, 0);
+}
+
+fn publish(counters: &Counters, status: &Status, paused_partitions: usize, paused_ms: u64) {
+    counters.balancer_paused_partitions.set(paused_partitions as u64);
+    counters.balancer_paused_seconds.set(paused_ms / 1_000);
     counters.balancer_moves_planned.set(status.planned as u64);
     counters.balancer_bytes_planned.set(status.planned_bytes);
     counters.balancer_moves_active.set(status.active as u64);

@@ -10,6 +10,7 @@ pub(crate) mod snapshot;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use millrace_checks::racks::Racks;
 use millrace_text::units;
 
 use crate::error::CliError;
@@ -83,10 +84,13 @@ pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
         report.cluster_id.clone_from(&cluster.id);
         report.brokers = cluster.brokers.len();
         report.partitions = cluster.partitions.len();
+        report.racks =
+            Racks::new(cluster.brokers.iter().map(|(id, broker)| (*id, broker.rack.as_deref())));
         nodes::brokers(&mut report, cluster, now_ms());
         nodes::quorum(&mut report, cluster);
         faults::nodes(&mut report, cluster, now_ms());
         data::partitions(&mut report, cluster);
+        nodes::racks(&mut report);
         data::moves(&mut report, cluster);
         data::transactions(&mut report, cluster, now_ms() - probe.transaction_age_ms);
         data::groups(&mut report, cluster);

@@ -16,7 +16,8 @@ use crate::transaction::producers::OpenTransaction;
 
 /// Reports each partition's worst problem with its leader or ISR, and any lack of redundancy.
 pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
-    let dependent = [Check::UnderMinIsr, Check::NoSpareReplica, Check::ThrottleLeft];
+    let dependent =
+        [Check::UnderMinIsr, Check::NoSpareReplica, Check::RackLoss, Check::ThrottleLeft];
     let settings = report.require("topic settings", &dependent, &cluster.settings);
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_deref();
     let has_racks = cluster.brokers.keys().filter_map(rack).collect::<BTreeSet<_>>().len() > 1;
@@ -48,6 +49,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
             min_isr: settings.and_then(|settings| min_isr(settings.get(topic)?)).unwrap_or(1),
         };
 
+        report.racks.add_partition(state, &isr.iter().copied());
         if let Some(check) = state.availability() {
             report.add(check, subject);
         }

@@ -1,4 +1,4 @@
-//! Checks the nodes: their addresses, the metadata quorum, disks and certificates.
+//! Checks the nodes: their addresses, the metadata quorum, racks, disks and certificates.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -151,10 +151,12 @@ pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
         return;
     };
     let voters = &quorum.current_voters;
-    for voter in voters
+    let (down, running): (Vec<_>, Vec<_>) = voters
         .iter()
-        .filter(|voter| silence_ms(quorum, voter).is_none_or(|ms| ms > VOTER_SILENCE_MS))
-    {
+        .partition(|voter| silence_ms(quorum, voter).is_none_or(|ms| ms > VOTER_SILENCE_MS));
+    let running: Vec<_> = running.iter().map(|voter| voter.replica_id).collect();
+    report.racks.add_voters(&running, voters.len());
+    for voter in down {
         report.add(
             Check::VoterDown,
             format_args!("node {}, one of {} voters", voter.replica_id, voters.len()),
@@ -169,5 +171,17 @@ pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
                 voters.iter().map(|voter| voter.replica_id).collect::<Vec<_>>()
             ),
         );
+    }
+}
+
+/// Reports brokers without a rack, and racks whose loss would stop anything. The quorum and the
+/// partitions must have been checked.
+pub(super) fn racks(report: &mut Report) {
+    let racks = report.racks.clone();
+    for id in racks.missing {
+        report.add(Check::MissingRack, format_args!("broker {id}"));
+    }
+    for loss in racks.losses.iter().filter(|loss| loss.stops_anything()) {
+        report.add(Check::RackLoss, loss);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use millrace_checks::racks::Racks;
 use millrace_checks::{Check, Severity};
 use serde_json::{Value, json};
 
@@ -27,6 +28,7 @@ pub(crate) struct Report {
     pub(super) cluster_id: Option<String>,
     pub(super) brokers: usize,
     pub(super) partitions: usize,
+    pub(super) racks: Racks,
 }
 
 impl Report {
@@ -94,6 +96,16 @@ impl Report {
         let unchecked = self.unchecked.iter().map(|Unchecked { checks, subjects, reason }| {
             json!({ "checks": checks, "subjects": subjects, "reason": reason })
         });
+        let racks = self.racks.losses.iter().map(|loss| {
+            json!({
+                "rack": loss.rack,
+                "brokers": loss.brokers,
+                "voters": loss.voters,
+                "stops_controller": loss.stops_controller,
+                "partitions_offline": loss.offline,
+                "partitions_under_min_isr": loss.under_min_isr,
+            })
+        });
 
         let is_strict = false;
         json!({
@@ -103,6 +115,7 @@ impl Report {
             "partitions": self.partitions,
             "findings": findings.collect::<Value>(),
             "unchecked": unchecked.collect::<Value>(),
+            "racks": racks.collect::<Value>(),
         })
     }
 
@@ -134,6 +147,10 @@ impl Report {
             lines.push(format!("NOT CHECKED {}: {reason}", subjects.join(", ")));
             lines.extend([format!("  {}", checks.join(", ")), String::new()]);
         }
+
+        // The other racks are among the findings.
+        let dispensable = self.racks.losses.iter().filter(|loss| !loss.stops_anything());
+        lines.extend(dispensable.map(ToString::to_string));
 
         let Self { brokers, partitions, .. } = self;
         let is_strict = false;

@@ -212,6 +212,14 @@ checks! {
     SingleRack "single-rack" Warning Cluster,
         "Partitions have all their replicas in one rack, although the cluster has several.",
         "Move a replica to another rack with `millrace partition move`.";
+    MissingRack "missing-rack" Warning Cluster,
+        "A broker has no rack although others do, so its replicas may fail together with others.",
+        "Set broker.rack and restart it. Then run `millrace cluster balance --execute`.";
+    RackLoss "rack-loss" Warning Cluster,
+        "The loss of one rack would stop the controller or some partitions.",
+        "Use three racks and three replicas, and run `millrace cluster balance --execute`. Each \
+         rack must have fewer than half of the voters. With --join they move by themselves, except \
+         for millrace.quorum.manual.nodes.";
     LeaderNotPreferred "leader-not-preferred" Warning Cluster,
         "Partitions are not led by their preferred replica, so the load may be uneven.",
         "Run `millrace partition elect --all`.";

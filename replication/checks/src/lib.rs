@@ -7,6 +7,7 @@
 
 mod catalog;
 pub mod forecast;
+pub mod racks;
 pub mod rules;
 
 pub use catalog::{Check, Scope, Severity};

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_checks::Check;
+use millrace_checks::racks::Racks;
 use millrace_checks::rules::{self, EXPIRY_DAYS, FREE_PERCENT, PartitionState};
 use millrace_net::messages::api_versions::NodeReport;
 use millrace_replication::BrokerId;
@@ -142,6 +143,8 @@ impl Finder<'_> {
         let has_several_nodes = self.has_several_nodes();
         let has_moves = snapshot.partitions().any(|(_, partition)| partition.is_reassigning());
 
+        let running = image.brokers().filter(|broker| !broker.fenced);
+        let mut by_rack = Racks::new(running.map(|broker| (broker.id.0, broker.rack.as_deref())));
         let mut failed: BTreeMap<Check, Affected> = BTreeMap::new();
         for (topic, _) in &snapshot.topics {
             let overrides = image.topic_config(&topic.name);
@@ -153,10 +156,12 @@ impl Finder<'_> {
                 let state = self.state(partition, min_isr);
                 let is_single_rack =
                     racks.len() > 1 && rules::is_single_rack(established(partition).map(rack));
+                let needs_rack = by_rack.add_partition(state, &partition.isr.iter().map(|id| id.0));
                 let checks = [
                     state.availability(),
                     state.redundancy(has_several_nodes),
                     is_single_rack.then_some(Check::SingleRack),
+                    needs_rack.then_some(Check::RackLoss),
                     is_blocked(snapshot, partition).then_some(Check::MoveBlocked),
                     is_throttle_left.then_some(Check::ThrottleLeft),
                 ];
@@ -169,6 +174,8 @@ impl Finder<'_> {
             }
         }
 
+        self.check_racks(by_rack, failed.remove(&Check::RackLoss).unwrap_or_default());
+
         let total: i64 = snapshot.topics.iter().map(|(_, figures)| figures.partitions).sum();
         for (check, partitions) in failed {
             let count = partitions.len();
@@ -180,6 +187,26 @@ impl Finder<'_> {
                 check.problem().to_owned()
             };
             self.add(check, None, message, partitions);
+        }
+    }
+
+    /// Adds the problems of the racks. The loss of one would stop each of `partitions`.
+    fn check_racks(&mut self, mut racks: Racks, partitions: Affected) {
+        let view = &self.snapshot.view;
+        let is_running = |id: &BrokerId| view.image.broker(*id).is_none_or(|broker| !broker.fenced);
+        let running = view.voters.iter().map(|voter| voter.id).filter(is_running);
+        racks.add_voters(&running.map(|id| id.0).collect::<Vec<_>>(), view.voters.len());
+
+        for id in racks.missing.into_iter().map(BrokerId) {
+            let message = format!("Node {id} has no rack, although others do.");
+            self.add(Check::MissingRack, Some(id), message, self.replicas_of(id));
+        }
+
+        let losses = racks.losses.iter().filter(|loss| loss.stops_anything());
+        let losses: Vec<_> = losses.map(ToString::to_string).collect();
+        if !losses.is_empty() {
+            let message = format!("The cluster depends on a rack: {}.", losses.join("; "));
+            self.add(Check::RackLoss, None, message, partitions);
         }
     }
 

@@ -53,6 +53,28 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
 }
 
 #[test]
+fn doctor_says_what_each_rack_would_stop_and_names_a_node_without_one() {
+    let first = CliBroker::start_with(&["--shards=1", "--set=broker.rack=a"]);
+    let join = ["--shards=1", "--join", &first.listen];
+    let second = CliBroker::start_with(&with_settings(&join, &["broker.rack=b"]));
+    second.wait_ready();
+    await_findings(&first, &["rack-loss"]);
+
+    let printed = first.ok(&["doctor"], b"");
+    assert!(printed.contains("rack a with brokers [1] would stop the controller"), "{printed}");
+    assert!(printed.contains("rack b with brokers [2] would stop nothing"), "{printed}");
+
+    first.query("topic create t -p 2 --replication-factor 1");
+    assert_eq!(first.query("doctor --wait 60")["racks"][1]["partitions_offline"], 1);
+    wait_until("the page has the same problem", || {
+        first.rows("partitions?problem=rack-loss")[1]["topic"] == "t"
+    });
+
+    let _third = CliBroker::start_with(&join);
+    await_findings(&first, &["missing-rack"]);
+}
+
+#[test]
 fn doctor_finds_a_wrong_advertised_address() {
     let other = CliBroker::start_with(&[
         "--shards=2",

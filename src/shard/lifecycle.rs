@@ -41,6 +41,7 @@ mod offsets;
 mod placing;
 mod postponed;
 mod prepare;
+mod reclaim;
 mod renewal;
 mod replay;
 mod scan;
@@ -144,6 +145,8 @@ pub(crate) struct Lifecycle {
     held: Vec<LifecycleMessage>,
     /// The work that startup could not do on a full disk (shard 0 only).
     postponed: postponed::Postponed,
+    /// The strays that are deleted once their partitions are healthy (shard 0 only).
+    replaced: Vec<reclaim::ReplacedReplica>,
     deadlines: Deadlines<Timer>,
 }
 
@@ -372,6 +375,7 @@ impl Supervisor<'_> {
         self.metadata().on_tallied();
         self.begin_checkpoints();
         self.lifecycle.truncations.try_again();
+        self.check_replaced();
         self.retry_postponed();
         if self.cx.id == ShardId(0) {
             self.cx.setup.shared.telemetry.expire(self.cx.now.mono);

@@ -6,7 +6,8 @@
 //! - Renaming a stray directory. It is left untouched until then. A new partition with the same
 //!   name waits, and its clients get a retriable error.
 //!
-//! Shard 0 retries the steps one at a time, at every checkpoint interval.
+//! Shard 0 retries the steps one at a time, at every checkpoint interval. When none is left, it
+//! deletes redundant strays in the same way (`reclaim.rs`).
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -32,6 +33,8 @@ pub(crate) enum Job {
     Stray { dir: usize, directory: String, name: String },
     /// Fsync the log directory after that rename.
     Sync { dir: usize, directory: String, name: String },
+    /// Delete a redundant stray.
+    Reclaim { path: PathBuf },
 }
 
 /// The queue of postponed steps.
@@ -56,6 +59,11 @@ impl Supervisor<'_> {
         if self.lifecycle.postponed.is_running || self.cx.is_stopping() {
             return;
         }
+        if self.lifecycle.postponed.jobs.is_empty()
+            && let Some(job) = self.next_reclaim()
+        {
+            self.lifecycle.postponed.jobs.push_back(job);
+        }
         let Some(job) = self.lifecycle.postponed.jobs.front() else { return };
 
         let token = token(SEQ);
@@ -67,6 +75,7 @@ impl Supervisor<'_> {
                 let parent = &self.cx.setup.log_dirs[*dir].path;
                 Op::Rename { token, from: parent.join(directory), to: parent.join(name) }
             }
+            Job::Reclaim { path } => Op::Remove { token, path: path.clone() },
             Job::Sync { dir, .. } => {
                 Op::SyncDir { token, path: self.cx.setup.log_dirs[*dir].path.clone() }
             }
@@ -110,6 +119,9 @@ impl Supervisor<'_> {
     fn end_postponed(&mut self) {
         match self.lifecycle.postponed.jobs.pop_front() {
             None => {}
+            Some(Job::Reclaim { path }) => {
+                info!(target: target::STORAGE, "{}: the stray is deleted, because its partition no longer needs it", path.display());
+            }
             Some(Job::Properties { path, .. }) => {
                 info!(
                     target: target::STORAGE,

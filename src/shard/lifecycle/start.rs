@@ -210,7 +210,7 @@ impl Supervisor<'_> {
     }
 
     /// Locates the partitions, and prepares the log directories for opening them.
-    fn on_inspected(&mut self, inspection: Inspection) {
+    fn on_inspected(&mut self, mut inspection: Inspection) {
         let start = &mut self.lifecycle.start;
         start.strays = inspection.strays;
         for (dir, id) in inspection.partitions {
@@ -218,11 +218,12 @@ impl Supervisor<'_> {
         }
 
         let image = start.image.clone().expect("the inspection follows the metadata");
+        self.resolve_returned_disks(&image, &mut inspection.topics);
         let properties = match self.place_partitions(&image) {
             Ok(properties) => properties,
             Err(reason) => return self.cx.fail(reason.to_string()),
         };
-        let strays = self.plan_stray_renames();
+        let strays = self.plan_stray_renames(&image, &inspection.topics);
 
         // The renames of a crashed process are made durable too, so that a power failure cannot
         // bring back a checkpoint that it had replaced.

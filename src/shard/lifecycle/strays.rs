@@ -2,8 +2,8 @@
 //!
 //! A directory is a stray if the metadata does not assign that partition to this node, or if its
 //! `partition.metadata` has the id of another topic with the same name. It is renamed to
-//! `<topic>-<partition>.<32 hex digits>-stray` and left for the operator. Directories that were
-//! being deleted (`…-delete`) are removed.
+//! `<topic>-<partition>.<32 hex digits>-stray` and left for the operator, unless its replica was
+//! only replaced (`reclaim.rs`). Directories that were being deleted (`…-delete`) are removed.
 //!
 //! Only directories that look like partitions are renamed. The topic id is read only if no Millrace
 //! checkpoint vouches for the directory. A directory without `partition.metadata` is accepted,
@@ -14,22 +14,30 @@
 //!
 //! Source: Kafka's `LogManager.isStrayKraftReplica`, KIP-858.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
 use millrace_io::task::Io;
 use millrace_io::{Details, DirEntry, IoError};
 use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
 use crate::setup::{METADATA_DIRECTORY, Setup};
 use crate::shard::context::PartitionId;
-use crate::shard::context::move_id::{DELETE, split_suffixed, suffixed_name};
+use crate::shard::context::move_id::{DELETE, MoveId, split_suffixed, suffixed_name};
 use crate::shard::lifecycle::Supervisor;
 use crate::shard::lifecycle::dirs::is_partition;
 use crate::shard::lifecycle::load::TEXT_BYTES_MAX;
 use crate::shard::lifecycle::prepare::Rename;
+use crate::shard::lifecycle::reclaim::ReplacedReplica;
+
+pub(super) const STRAY: &str = "stray";
+
+/// The topic ids of strays, by log directory and name.
+pub(super) type StrayTopics = BTreeMap<(usize, String), Uuid>;
 
 /// The directories whose names are not enough to accept them. Each number is a log directory.
 #[derive(Default)]
@@ -47,6 +55,7 @@ pub(super) struct Suspects {
 pub(super) struct Inspection {
     pub(super) partitions: Vec<(usize, PartitionId)>,
     pub(super) strays: Vec<(usize, String)>,
+    pub(super) topics: StrayTopics,
 }
 
 /// The classification of a directory by its name alone.
@@ -93,7 +102,7 @@ pub(super) fn partition_of(directory: &str) -> Option<(&str, i32)> {
 /// Returns the new name of a stray directory.
 fn stray_name(directory: &str, unique: u128) -> String {
     let (topic, index) = partition_of(directory).unwrap_or((directory, 0));
-    suffixed_name(topic, index, unique, "stray")
+    suffixed_name(topic, index, unique, STRAY)
 }
 
 /// Whether a directory could be listed and has the files of a partition.
@@ -111,7 +120,8 @@ pub(super) async fn inspect(io: &Io, setup: &Setup, suspects: Suspects) -> Inspe
     let mut listings = Vec::new();
     for (dir, directory) in suspects.unknown {
         let path = setup.dir(dir).path.join(&directory);
-        listings.push((dir, directory, io.list(path, Details::All)));
+        let read = io.read_whole(path.join(PARTITION_METADATA_FILE), TEXT_BYTES_MAX);
+        listings.push((dir, directory, io.list(path, Details::All), read));
     }
 
     let mut reads = Vec::new();
@@ -121,8 +131,10 @@ pub(super) async fn inspect(io: &Io, setup: &Setup, suspects: Suspects) -> Inspe
     }
 
     let mut inspection = Inspection::default();
-    for (dir, directory, listing) in listings {
+    for (dir, directory, listing, read) in listings {
+        let topic = read.await.ok().and_then(|content| read_partition_metadata(&content).ok());
         if holds_partition(listing.await) {
+            inspection.topics.extend(topic.map(|topic| ((dir, directory.clone()), topic)));
             inspection.strays.push((dir, directory));
         }
     }
@@ -160,7 +172,9 @@ impl Supervisor<'_> {
 
         for (dir, directory) in std::mem::take(&mut start.directories) {
             match classify(image, BrokerId(self.cx.setup.node_id), &directory) {
-                DirectoryKind::Other => {}
+                DirectoryKind::Other => {
+                    self.lifecycle.replaced.extend(ReplacedReplica::named(image, dir, &directory));
+                }
                 DirectoryKind::Leftover => {
                     suspects.leftovers.push(self.cx.setup.log_dirs[dir].path.join(directory));
                 }
@@ -176,15 +190,60 @@ impl Supervisor<'_> {
         suspects
     }
 
+    /// Makes a stray of each copy on a disk that returns after the replica was rebuilt on another.
+    pub(super) fn resolve_returned_disks(&mut self, image: &Image, topics: &mut StrayTopics) {
+        let node = BrokerId(self.cx.setup.node_id);
+        let Some(broker) = image.broker(node) else { return };
+        let ids: Vec<_> =
+            (0..self.cx.setup.log_dirs.len()).map(|dir| self.directory_id(dir)).collect();
+        let was_offline = |dir: &usize| ids[*dir].is_some_and(|id| !broker.is_online(id));
+
+        let start = &mut self.lifecycle.start;
+        for (id, dirs) in start.partition_dirs.iter_mut().filter(|(_, dirs)| dirs.len() > 1) {
+            let Some(topic) = image.topic_by_id(id.topic) else { continue };
+            let Some(partition) = topic.partition(id.index) else { continue };
+            // Without another replica nothing was rebuilt, and only the operator can choose a copy.
+            if partition.replicas.len() == 1 {
+                continue;
+            }
+
+            let assigned = Some(partition.directory(node));
+            let is_outdated = |dir: &usize| was_offline(dir) && ids[*dir] != assigned;
+            if dirs.iter().all(is_outdated) {
+                continue;
+            }
+            for dir in dirs.extract_if(.., |dir| is_outdated(dir)) {
+                let stray = (dir, format!("{}-{}", topic.name, id.index));
+                topics.insert(stray.clone(), topic.id);
+                start.strays.push(stray);
+            }
+        }
+    }
+
     /// Chooses the new names of the stray directories.
-    pub(super) fn plan_stray_renames(&mut self) -> Vec<Rename> {
+    pub(super) fn plan_stray_renames(
+        &mut self,
+        image: &Image,
+        topics: &StrayTopics,
+    ) -> Vec<Rename> {
         let start = &mut self.lifecycle.start;
         let mut renames = Vec::new();
 
         for (dir, from) in std::mem::take(&mut start.strays) {
             start.on_disk.names[dir].remove(&from);
             start.renamed_in.insert(dir);
-            let to = stray_name(&from, self.cx.random.uuid().0);
+
+            let current = partition_of(&from).and_then(|(name, index)| {
+                image.topic(name).filter(|topic| topic.partition(index).is_some())
+            });
+            let unique = match current {
+                Some(topic) if topics.get(&(dir, from.clone())) == Some(&topic.id) => {
+                    MoveId::new(topic.id, self.cx.random.u64()).0
+                }
+                Some(_) | None => self.cx.random.uuid().0,
+            };
+            let to = stray_name(&from, unique);
+            self.lifecycle.replaced.extend(ReplacedReplica::named(image, dir, &to));
             renames.push(Rename { dir, from, to });
         }
         renames

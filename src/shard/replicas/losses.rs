@@ -119,9 +119,10 @@ impl SuspectedLosses {
         } else if topic
             .partition(id.index)
             .is_some_and(|metadata| metadata.leader_recovery_state != 0)
+            && loss::is_tracked(&topic.name)
         {
-            // The election was unclean.
-            self.suspect(cx, deadlines, id);
+            // The election was unclean. Even without groups, the record protects other nodes' strays.
+            self.add_suspect(cx, deadlines, id);
         }
     }
 

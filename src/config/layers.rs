@@ -6,6 +6,7 @@ mod warnings;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use millrace_quorum::placement::MANUAL_NODES;
 use millrace_replication::config_key::{ConfigKey, Status, find_key};
 use millrace_replication::placement::DRAINED_NODES;
 use millrace_text::units::setting_number;
@@ -472,8 +473,10 @@ fn check_values(statics: &Statics) -> Result<(), ConfigError> {
         }
     }
 
-    if !statics.get(DRAINED_NODES).is_none_or(super::resources::is_id_list) {
-        return Err(statics.refuse(DRAINED_NODES, "comma-separated broker ids"));
+    for name in [DRAINED_NODES, MANUAL_NODES] {
+        if !statics.get(name).is_none_or(super::resources::is_id_list) {
+            return Err(statics.refuse(name, "comma-separated broker ids"));
+        }
     }
     check_supported(statics)
 }

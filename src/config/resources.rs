@@ -1,6 +1,7 @@
 //! Validation of dynamic settings beyond their types, such as the broker's bounds on group settings
 //! and the syntax of client metrics selectors. Sources: KIP-848, KIP-932, KIP-1071, KIP-714.
 
+use millrace_quorum::placement::MANUAL_NODES;
 use millrace_replication::config_key::{ConfigKey, Expected};
 use millrace_replication::controller::tier;
 use millrace_replication::image::Overrides;
@@ -104,6 +105,8 @@ pub(crate) enum SettingError {
     NotPerBroker { name: String },
     #[error("{DRAINED_NODES} must be comma-separated broker ids")]
     DrainedNodes,
+    #[error("{MANUAL_NODES} must be comma-separated broker ids")]
+    ManualNodes,
     #[error("{name}: {error}")]
     Jaas { name: String, error: JaasConfigError },
     #[error("{name} must be {expected}")]
@@ -296,11 +299,14 @@ pub(crate) fn check_cluster_value(
     value: &str,
 ) -> Result<(), SettingError> {
     // One broker's value would apply only while that broker is the controller.
-    if !broker.is_empty() && name.starts_with("millrace.balancer.") {
+    if !broker.is_empty() && (name.starts_with("millrace.balancer.") || name == MANUAL_NODES) {
         return Err(SettingError::NotPerBroker { name: name.to_owned() });
     }
     if name == DRAINED_NODES && !is_id_list(value) {
         return Err(SettingError::DrainedNodes);
+    }
+    if name == MANUAL_NODES && !is_id_list(value) {
+        return Err(SettingError::ManualNodes);
     }
     Ok(())
 }
@@ -567,6 +573,7 @@ mod tests {
 
         for (list, is_valid) in [("", true), ("0, 2", true), ("1,abc", false), ("-1", false)] {
             assert_eq!(check_cluster_value("", DRAINED_NODES, list).is_ok(), is_valid, "{list}");
+            assert_eq!(check_cluster_value("", MANUAL_NODES, list).is_ok(), is_valid, "{list}");
         }
     }
 

@@ -20,6 +20,7 @@ mod registration;
 mod reports;
 mod restart;
 mod view;
+mod voter_placement;
 mod witness;
 
 pub(crate) use controller::snapshot::BOOTSTRAP_FILE;
@@ -52,6 +53,7 @@ use crate::shard::metadata::observers::Observers;
 use crate::shard::metadata::probes::Probes;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::reports::CollectedReports;
+use crate::shard::metadata::voter_placement::VoterPlacement;
 use crate::shard::network::Network;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,6 +156,7 @@ pub(crate) struct Metadata {
     identity: Arc<Identity>,
     collected: CollectedReports,
     balancing: Balancing,
+    voter_placement: VoterPlacement,
     /// The API versions of the active controller, if that is another node.
     controller_apis: Option<Arc<[ApiVersion]>>,
     /// A controlled shutdown has been requested.
@@ -182,6 +185,7 @@ impl Metadata {
             identity: Arc::new(Identity::new(seed)),
             collected: CollectedReports::default(),
             balancing: Balancing::default(),
+            voter_placement: VoterPlacement::default(),
             controller_apis: None,
             is_leaving: false,
             deadlines: Deadlines::default(),

@@ -133,6 +133,7 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("millrace.group.metrics.interval.ms", "tests/broker/cli/groups.rs"),
     ("millrace.group.metrics.max", "tests/broker/cli/groups.rs"),
     ("millrace.merge.ms", "tests/sim/tests/sim/merging.rs"),
+    ("millrace.quorum.manual.nodes", "tests/sim/src/cluster/balance/zones.rs"),
     ("millrace.retention.disk.percent", "tests/sim/tests/sim/disk_space.rs"),
     ("millrace.retention.min.ms", "tests/sim/tests/sim/disk_space.rs"),
     ("millrace.topic.metrics.max", "tests/broker/monitoring.rs"),

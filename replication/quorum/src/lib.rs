@@ -31,6 +31,7 @@ mod follow;
 mod lead;
 mod message;
 pub mod metadata_log;
+pub mod placement;
 pub mod records;
 pub mod recover;
 mod role;
@@ -67,6 +68,9 @@ pub const METADATA_DIRECTORY: &str = "__cluster_metadata-0";
 /// A joining node becomes a voter only while there are fewer voters than this. More would slow the log
 /// down and add little safety.
 pub const VOTERS_MAX: usize = 5;
+
+/// The ticket of a request from the owner itself, which gets no [`Action::Reply`].
+pub const NO_TICKET: u64 = u64::MAX;
 
 /// How far an offline recovery raises the epoch: more than the old voters can reach by elections.
 pub const RECOVERY_EPOCHS: i32 = 1 << 24;
@@ -443,6 +447,10 @@ impl Quorum {
     }
 
     fn reply(&mut self, ticket: u64, fault: Option<Fault>, response: Response) {
+        if ticket == NO_TICKET {
+            return;
+        }
+
         let status = self.status(fault);
         self.emit(Action::Reply { ticket, status, response });
     }

@@ -439,7 +439,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.balancer.bytes.per.second" Long Some("52428800"), AtLeast(1), ClusterWide, Used,
         "Rate at which each broker copies the existing records of the replicas that the balancer gives it. Records that are written meanwhile do not count.";
     "millrace.balancer.down.timeout.ms" Long Some("1800000"), AtLeast(1000), ClusterWide, Used,
-        "How long a broker may be down before the balancer replaces its replicas, in milliseconds.";
+        "How long a broker or a disk may be down before the balancer replaces its replicas, and a voter in a cluster with racks before it is replaced, in milliseconds.";
     "millrace.balancer.interval.ms" Int Some("30000"), AtLeast(100), ClusterWide, Used,
         "Interval at which brokers report their load and the balancer starts moves, in milliseconds. It is at least 5 seconds, unless log.flush.start.offset.checkpoint.interval.ms is shorter. Balancing waits for ten intervals after a broker has started or stopped.";
     "millrace.balancer.mode" String Some("report"), OneOf(&["off", "report", "on"]), ClusterWide, Used,
@@ -480,6 +480,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Principals of other nodes whose identity differs from this node's, as User:NAME, separated by semicolons.";
     "millrace.producer.ids.max" Int Some("1000000"), Between(1, 4_000_000), ClusterWide, Used,
         "Maximum number of producer IDs that one partition tracks; each takes about 400 bytes. At the limit, new producers are rejected until others expire.";
+    "millrace.quorum.manual.nodes" List Some(""), Any, ClusterWide, Used,
+        "Ids of the nodes that the controller neither gives a vote nor takes one from when it places the voters by rack. A node is added when an operator changes its vote.";
     "millrace.retention.disk.percent" Int Some("0"), Between(0, 99), ClusterWide, Used,
         "Keeps the use of each disk below this percentage, by dropping local copies of tiered records and then deleting the oldest records of the heaviest topics. 0 disables retention by disk.";
     "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,

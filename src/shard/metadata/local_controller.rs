@@ -119,6 +119,7 @@ impl MetadataMut<'_> {
         let Some(controller) = &mut self.state.controller else { return };
         let wait_ms = controller.on_time(self.cx.now, &mut self.cx.ops);
         self.execute_actions();
+        self.place_voters();
         // One of the actions may have scheduled an earlier check.
         if self.state.local.watch_at.is_none() {
             let deadline = self.cx.now.mono.plus_ms(wait_ms);

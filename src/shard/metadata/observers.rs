@@ -140,6 +140,8 @@ impl MetadataMut<'_> {
 
     /// Handles a Raft request about the voter set or the leadership.
     fn on_vote_request(&mut self, ticket: Ticket, mut request: Request) {
+        self.record_manual_vote(&request);
+
         let is_controller = self.state.controller.is_some();
         // In a cluster formed with `--join`, the first accepted voter starts the quorum.
         if let Request::AddVoter { voter, ack } = &mut request
@@ -199,7 +201,7 @@ impl MetadataMut<'_> {
         let candidates = &mut self.state.observers.candidates;
         candidates.insert(id, now);
         candidates.retain(|id, at| at.plus_ms(CANDIDACY_MS) > now && voters.by_id(*id).is_none());
-        adds_voter(voters.all.len(), candidates.len())
+        adds_voter(voters.all.len(), candidates.len()) && self.racks_allow_vote(id)
     }
 
     /// Fails all pending fetches, so that the observers retry and the quorum serves them.

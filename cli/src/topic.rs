@@ -1,5 +1,7 @@
-//! `millrace topic` creates, lists, describes, alters, trims and deletes topics.
+//! `millrace topic` creates, lists, describes, analyzes, alters, trims and deletes topics.
 
+mod analyze;
+mod preset;
 mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +29,7 @@ use super::partition::reassign;
 use super::selector::indexes;
 use super::settings::KnownSettings;
 use super::{Common, key_value};
+use preset::{MERGE_MS, Preset};
 
 /// The broker must complete a request within this time.
 const TIMEOUT_MS: i32 = 30_000;
@@ -38,6 +41,7 @@ const RECOMMENDED_REPLICAS: usize = 3;
 const EXAMPLES: &str = "\
 Examples:
   millrace topic create logs --partitions 4 --config retention.ms=7d
+  millrace topic create app-logs --preset logs
   millrace topic create users --config cleanup.policy=compact --if-not-exists";
 
 #[derive(Debug, Subcommand)]
@@ -50,6 +54,8 @@ pub enum Topic {
     /// Show the partitions, leaders, offsets and settings of topics.
     #[command(after_help = examples!["topic describe logs users"])]
     Describe(Describe),
+    /// Sample a topic, and predict what compression, merging or fewer partitions would save.
+    Analyze(analyze::Analyze),
     /// Add partitions to a topic, or change its settings or its replication factor.
     #[command(after_help = examples![
         "topic alter logs --partitions 8 --set retention.bytes=10GB",
@@ -79,6 +85,9 @@ pub struct Create {
     /// Set a topic setting; may be repeated.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
+    /// Start from the settings for a kind of topic, and print them. --config overrides them.
+    #[arg(long, value_name = "NAME")]
+    preset: Option<Preset>,
     /// Succeed if the topic already exists.
     #[arg(long)]
     if_not_exists: bool,
@@ -150,6 +159,7 @@ impl Topic {
             Self::Create(create) => create.run(known),
             Self::List(list) => list.run(),
             Self::Describe(describe) => describe.run(),
+            Self::Analyze(analyze) => analyze.run(),
             Self::Alter(alter) => alter.run(known),
             Self::Trim(trim) => trim.run(),
             Self::Delete(delete) => delete.run(),
@@ -160,6 +170,9 @@ impl Topic {
 impl Create {
     /// Creates the topics. A failure is reported and does not stop the others.
     fn run(mut self, known: KnownSettings) -> Result<(), CliError> {
+        if let Some(preset) = self.preset {
+            preset.apply(&mut self.config);
+        }
         known.prepare(&mut self.config);
 
         let config = |(name, value): &(String, String)| CreatableTopicConfig {
@@ -221,12 +234,13 @@ impl Create {
                 format_args!("topic {name} cannot be created"),
                 result.error_code,
                 result.error_message.as_deref(),
-            )?;
+            )
+            .map_err(explain_unknown_merging)?;
         }
 
         let id = result.topic_id;
         let count = |count: i32| if count > 0 { json!(count) } else { Value::Null };
-        let value = json!({
+        let mut value = json!({
             "name": name,
             "created": !exists,
             "topic_id": if id.is_zero() { Value::Null } else { json!(id.to_string()) },
@@ -241,8 +255,25 @@ impl Create {
             }
             (false, _) => format!("topic {name} created"),
         };
-        Ok((value, text))
+        if self.preset.is_none() {
+            return Ok((value, text));
+        } else if exists {
+            return Ok((value, format!("{text}, so the preset was not applied")));
+        }
+
+        let configs: BTreeMap<_, _> = self.config.iter().cloned().collect();
+        let pairs: Vec<_> = configs.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        value["configs"] = json!(configs);
+        Ok((value, format!("{text}: {}", pairs.join(" "))))
     }
+}
+
+/// Adds a hint to the error of a broker that does not have the merge setting.
+fn explain_unknown_merging(error: CliError) -> CliError {
+    if !error.message().contains(&format!("Unknown topic config name: {MERGE_MS}")) {
+        return error;
+    }
+    error.hint("this cluster cannot merge batches; --config compression.type=zstd only compresses")
 }
 
 impl List {

@@ -1,0 +1,64 @@
+//! `millrace topic analyze` samples a topic and predicts what other settings would store.
+//!
+//! It sends only a consumer's requests and DescribeConfigs, so it also works with Apache Kafka.
+
+#![expect(clippy::cast_precision_loss, reason = "the figures are estimates")]
+
+mod changes;
+mod model;
+mod report;
+mod sample;
+
+use std::time::Duration;
+
+use clap::Args;
+use millrace_text::units::Unit;
+
+use super::preset::LOGS_MERGE_MS;
+use crate::Common;
+use crate::cluster::Cluster;
+use crate::error::CliError;
+use changes::Settings;
+use report::Report;
+use sample::Sample;
+
+#[derive(Debug, Args)]
+#[command(after_help = examples![
+    "topic analyze logs",
+    "topic analyze logs --duration 0    use the latest stored records",
+    "topic analyze logs --merge-ms 500 --json",
+])]
+pub struct Analyze {
+    /// The topic name.
+    name: String,
+    /// Sample the records that arrive in this time. Without any, the latest stored ones are used.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = Unit::SECONDS.within::<u64>(0..=3_600))]
+    duration: u64,
+    /// Predict merging with this value of millrace.merge.ms.
+    #[arg(long, value_name = "MS", default_value_t = LOGS_MERGE_MS)]
+    #[arg(value_parser = Unit::MILLISECONDS.within::<u32>(1..=10_000))]
+    merge_ms: u32,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Analyze {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let mut cluster = self.common.connect()?;
+        let topic = cluster.topic(&self.name, Cluster::NO_CREATE)?;
+        let settings = Settings::read(&mut cluster, &topic)?;
+
+        let sample = Sample::take(&mut cluster, &self.name, Duration::from_secs(self.duration))?;
+        if sample.partitions.is_empty() {
+            return Err(CliError::refused(format!(
+                "topic {} has no records to analyze",
+                self.name
+            ))
+            .hint("run this command while its producers are writing"));
+        }
+
+        let changes = changes::predict(&self.name, &sample, &settings, self.merge_ms)?;
+        Report { name: &self.name, sample, changes }.print(self.common.output())
+    }
+}

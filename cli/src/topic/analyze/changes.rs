@@ -1,0 +1,162 @@
+//! Chooses the changes that apply to a topic, and predicts the result of each.
+
+use millrace_engine::Codec;
+use millrace_engine::compression::Level;
+use millrace_net::ErrorCode;
+use millrace_net::messages::metadata::MetadataResponseTopic;
+
+use super::model::{Leader, can_merge};
+use super::sample::Sample;
+use crate::cluster::Cluster;
+use crate::config::{self, Resource};
+use crate::error::CliError;
+use crate::output;
+use crate::topic::preset::{COMPRESSION_TYPE, LOGS_MERGE_MS, MERGE_MS};
+use crate::topic::replication;
+
+const ZSTD_LEVEL: &str = "compression.zstd.level";
+/// Some consumers cannot read zstd, so lz4 is predicted too.
+const CODECS: [Codec; 2] = [Codec::Lz4, Codec::Zstd];
+/// Fewer partitions gain little once each receives this much in a merge window.
+const WINDOW_BYTES: f64 = 65_536.0;
+
+/// The topic's present settings.
+pub(super) struct Settings {
+    replicas: usize,
+    zstd_level: Level,
+    merge_ms: u32,
+    /// Whether the broker is known to lack merging.
+    lacks_merging: bool,
+}
+
+impl Settings {
+    pub(super) fn read(
+        cluster: &mut Cluster,
+        topic: &MetadataResponseTopic,
+    ) -> Result<Self, CliError> {
+        let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
+        let keys = [COMPRESSION_TYPE, ZSTD_LEVEL, MERGE_MS].map(str::to_owned).to_vec();
+        let entries = match config::describe(cluster, &resource, Some(keys)) {
+            Err(error) if error.code == Some(ErrorCode::TopicAuthorizationFailed) => {
+                output::warn(&format!("default settings are assumed: {}", error.message()));
+                Vec::new()
+            }
+            entries => entries?,
+        };
+
+        let value = |name: &str| entries.iter().find(|entry| entry.name == name)?.value.as_deref();
+        Ok(Self {
+            replicas: replication(topic),
+            zstd_level: value(ZSTD_LEVEL).and_then(|level| level.parse().ok()),
+            merge_ms: value(MERGE_MS).and_then(|ms| ms.parse().ok()).unwrap_or(0),
+            lacks_merging: !entries.is_empty() && value(MERGE_MS).is_none(),
+        })
+    }
+}
+
+/// A way to store the topic's records.
+#[derive(Clone, Copy)]
+pub(super) struct Layout {
+    pub codec: Codec,
+    /// The merge window, or `None` if batches stay as they are.
+    pub merge_ms: Option<u32>,
+    /// The partition count of a new topic, or `None` if the topic stays.
+    pub partitions: Option<usize>,
+}
+
+pub(super) struct Change {
+    pub layout: Layout,
+    /// The predicted size of all batches that the sample represents.
+    pub stored_bytes: f64,
+    pub command: String,
+    /// Whether the cluster has the settings that the command needs.
+    pub is_supported: bool,
+}
+
+/// Returns the changes with their predictions, the simplest first.
+pub(super) fn predict(
+    name: &str,
+    sample: &Sample,
+    settings: &Settings,
+    merge_ms: u32,
+) -> Result<Vec<Change>, CliError> {
+    let compressed = CODECS.map(|codec| Layout { codec, merge_ms: None, partitions: None });
+    let mut layouts = compressed.to_vec();
+
+    if sample.batches().any(|(batch, _)| can_merge(batch) && batch.arrival_ms.is_some()) {
+        // The sample of a merging topic already shows the effect of its own window.
+        if merge_ms > settings.merge_ms {
+            layouts.extend(compressed.map(|layout| Layout { merge_ms: Some(merge_ms), ..layout }));
+        }
+
+        let merge_ms = merge_ms.max(settings.merge_ms);
+        if let partitions @ Some(_) = fewer_partitions(sample, merge_ms) {
+            layouts.push(Layout { codec: Codec::Zstd, merge_ms: Some(merge_ms), partitions });
+        }
+    }
+
+    let change = |layout: Layout| {
+        Ok(Change {
+            layout,
+            stored_bytes: layout.stored_bytes(sample, settings)?,
+            command: layout.command(name, settings),
+            is_supported: layout.merge_ms.is_none() || !settings.lacks_merging,
+        })
+    };
+    layouts.into_iter().map(change).collect()
+}
+
+/// Returns the partition count that fills the merge window, if it is at most half of those in use.
+fn fewer_partitions(sample: &Sample, merge_ms: u32) -> Option<usize> {
+    let bytes_per_s = sample.total(|batch| batch.plain_bytes) / sample.seconds()?;
+    let window_bytes = bytes_per_s * f64::from(merge_ms) / 1e3;
+
+    let active = sample.offsets.values().filter(|count| **count > 0).count();
+    (1..=active / 2).find(|count| window_bytes / *count as f64 <= WINDOW_BYTES)
+}
+
+impl Layout {
+    fn stored_bytes(self, sample: &Sample, settings: &Settings) -> Result<f64, CliError> {
+        let mut bytes = 0.0;
+        for partition in &sample.partitions {
+            let mut leader = Leader {
+                codec: self.codec,
+                level: settings.zstd_level,
+                window_ms: self.merge_ms.unwrap_or(0).into(),
+            };
+            if let Some(count) = self.partitions {
+                // A partition with n times the traffic collects what this one does in n windows.
+                leader.window_ms /= sample.share(partition.index) * count as f64;
+                // The new topic has the default level.
+                leader.level = None;
+            }
+            bytes += leader.stored_bytes(&partition.batches)? as f64 * partition.weight;
+        }
+        Ok(bytes)
+    }
+
+    fn command(self, name: &str, settings: &Settings) -> String {
+        let Some(count) = self.partitions else {
+            let merge =
+                self.merge_ms.map(|ms| format!(" --set {MERGE_MS}={ms}")).unwrap_or_default();
+            let codec = self.codec.name();
+            return format!("millrace topic alter {name} --set {COMPRESSION_TYPE}={codec}{merge}");
+        };
+
+        let merge_ms = self.merge_ms.filter(|ms| *ms != LOGS_MERGE_MS);
+        format!(
+            "millrace topic create {name}-merged --partitions {count} --replication-factor {} --preset logs{}",
+            settings.replicas,
+            merge_ms.map(|ms| format!(" --config {MERGE_MS}={ms}")).unwrap_or_default()
+        )
+    }
+
+    /// Returns the name by which the output refers to the change.
+    pub(super) fn name(self) -> String {
+        match (self.partitions, self.merge_ms) {
+            (Some(_), _) => "fewer-partitions".to_owned(),
+            (None, Some(_)) => format!("merge-{}", self.codec.name()),
+            (None, None) => self.codec.name().to_owned(),
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The result of `millrace topic analyze`, as text and as JSON.
+
+use std::collections::BTreeMap;
+
+use millrace_engine::Codec;
+use serde_json::{Value, json};
+
+use super::changes::Change;
+use super::sample::{Batch, Sample};
+use crate::error::CliError;
+use crate::output::{self, Output, grouped, table};
+
+/// A change is recommended if it stores at most this fraction of the best simpler choice.
+const WORTHWHILE: f64 = 0.85;
+/// A sample with fewer records gets a note.
+const RECORDS_MIN: usize = 1_000;
+
+pub(super) struct Report<'a> {
+    pub name: &'a str,
+    pub sample: Sample,
+    pub changes: Vec<Change>,
+}
+
+impl Report<'_> {
+    pub(super) fn print(&self, output: Output) -> Result<(), CliError> {
+        if output.is_json() {
+            return output::json(&self.json());
+        }
+
+        self.summary().iter().try_for_each(output::line)?;
+
+        let records = self.sample.total(Batch::records);
+        let row = |change: &Change| {
+            vec![
+                json!(change.layout.name()),
+                json!(format!("{:.1}", change.stored_bytes / records)),
+                json!(format!("{:.0}%", self.saved_percent(change))),
+                json!(change.command),
+            ]
+        };
+        let rows: Vec<_> = self.changes.iter().map(row).collect();
+        output::line("")?;
+        output::line(&table(&["change", "bytes_per_record", "saves", "command"], &rows))?;
+        output::line("")?;
+
+        match self.recommended() {
+            Some(change) => output::line(&format!("Recommended: {}", change.command))?,
+            None => output::line("No setting of this topic saves much on this cluster.")?,
+        }
+        self.notes().iter().try_for_each(output::line)
+    }
+
+    fn summary(&self) -> [String; 5] {
+        let sample = &self.sample;
+        let records = sample.total(Batch::records);
+        let source = match sample.observed.map(|time| time.as_secs_f64()) {
+            Some(seconds) => format!("{:.0} records/s for {seconds:.0} s", records / seconds),
+            None => "the latest stored records".to_owned(),
+        };
+        let [p10, p50, p90] = self.batch_bytes().map(|bytes| grouped(bytes as u64));
+        let codecs: Vec<_> =
+            self.codecs().iter().map(|(name, percent)| format!("{name} {percent:.0}%")).collect();
+        let (busiest, skew) = self.busiest();
+
+        [
+            format!(
+                "topic {}: {source}; sampled {} records in {} batches",
+                self.name,
+                grouped(self.sampled_records() as u64),
+                grouped(sample.batches().count() as u64)
+            ),
+            format!(
+                "batches     median {p50} bytes (p10 {p10}, p90 {p90}), {:.1} records on average",
+                records / sample.total(|_| 1)
+            ),
+            format!(
+                "records     {:.1} bytes stored for each, {:.1} uncompressed without batch headers",
+                self.stored_bytes() / records,
+                sample.total(|batch| batch.plain_bytes) / records
+            ),
+            format!("codecs      {}", codecs.join(", ")),
+            format!(
+                "partitions  {} of {} in use; skew {skew:.1}: partition {busiest} has {:.0}% of the records",
+                sample.offsets.values().filter(|count| **count > 0).count(),
+                sample.offsets.len(),
+                sample.share(busiest) * 100.0
+            ),
+        ]
+    }
+
+    fn json(&self) -> Value {
+        let sample = &self.sample;
+        let records = sample.total(Batch::records);
+        let seconds = sample.observed.map(|time| time.as_secs_f64());
+        let [p10, p50, p90] = self.batch_bytes();
+        let partitions = sample
+            .offsets
+            .iter()
+            .map(|(index, count)| json!({ "partition": index, "records": count }));
+        let changes = self.changes.iter().map(|change| {
+            json!({
+                "change": change.layout.name(),
+                "codec": change.layout.codec.name(),
+                "merge_ms": change.layout.merge_ms,
+                "partitions": change.layout.partitions,
+                "stored_bytes_per_record": rounded(change.stored_bytes / records),
+                "saved_percent": rounded(self.saved_percent(change)),
+                "supported": change.is_supported,
+                "command": change.command,
+            })
+        });
+
+        json!({
+            "name": self.name,
+            "observed_seconds": seconds.map(rounded),
+            "records_per_second": seconds.map(|seconds| rounded(records / seconds)),
+            "sampled_batches": sample.batches().count(),
+            "sampled_records": self.sampled_records(),
+            "batch_bytes": { "p10": p10, "p50": p50, "p90": p90 },
+            "records_per_batch": rounded(records / sample.total(|_| 1)),
+            "stored_bytes_per_record": rounded(self.stored_bytes() / records),
+            "uncompressed_bytes_per_record": rounded(sample.total(|batch| batch.plain_bytes) / records),
+            "codec_percent": self.codecs(),
+            "idempotent_percent": self.idempotent_percent(),
+            "skew": rounded(self.busiest().1),
+            "partitions": partitions.collect::<Value>(),
+            "changes": changes.collect::<Value>(),
+            "recommended": self.recommended().map(|change| change.layout.name()),
+            "notes": self.notes(),
+        })
+    }
+
+    /// Returns the best change that needs neither another cluster nor another topic.
+    fn recommended(&self) -> Option<&Change> {
+        let mut best = None;
+        let mut best_bytes = self.stored_bytes();
+        for change in &self.changes {
+            let is_setting = change.is_supported && change.layout.partitions.is_none();
+            if is_setting && change.stored_bytes <= best_bytes * WORTHWHILE {
+                best = Some(change);
+                best_bytes = change.stored_bytes;
+            }
+        }
+        best
+    }
+
+    /// Returns the costs of the changes and the limits of the predictions.
+    fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if let Some(Change { layout, .. }) = self.recommended() {
+            if layout.codec == Codec::Zstd {
+                notes.push("Check first that all consumers can read zstd.".to_owned());
+            }
+            if let Some(ms) = layout.merge_ms {
+                notes.push(format!(
+                    "Merging adds up to {ms} ms, and gains little if a few producers wait for each response."
+                ));
+            }
+        }
+
+        if self.changes.iter().any(|change| !change.is_supported) {
+            notes.push(
+                "This cluster cannot merge batches. Those rows show what Millrace would store."
+                    .to_owned(),
+            );
+        }
+        if self.changes.iter().any(|change| change.layout.partitions.is_some()) {
+            notes.push(
+                "Fewer partitions need a new topic, and limit the size of a consumer group."
+                    .to_owned(),
+            );
+        }
+
+        let idempotent = self.idempotent_percent();
+        if idempotent >= 1.0 {
+            notes.push(format!(
+                "Idempotent producers wrote {idempotent:.0}% of the bytes. Their batches are never \
+                 merged; a higher linger.ms enlarges them."
+            ));
+        }
+        if self.sample.batches().any(|(batch, _)| batch.arrival_ms.is_none()) {
+            notes.push(
+                "Some records have no timestamp, so only live traffic shows what merging saves."
+                    .to_owned(),
+            );
+        }
+        if self.sample.observed.is_some() && self.sampled_records() < RECORDS_MIN {
+            notes.push("The sample is small. A longer --duration improves it.".to_owned());
+        }
+        notes
+    }
+
+    fn sampled_records(&self) -> usize {
+        self.sample.batches().map(|(batch, _)| batch.records()).sum()
+    }
+
+    fn stored_bytes(&self) -> f64 {
+        self.sample.total(|batch| batch.bytes.len())
+    }
+
+    fn saved_percent(&self, change: &Change) -> f64 {
+        // Adding zero turns the negative zero of a rounding error into zero.
+        rounded(100.0 * (1.0 - change.stored_bytes / self.stored_bytes())) + 0.0
+    }
+
+    /// Returns the percentage of the stored bytes that the selected batches have.
+    fn percent(&self, is_selected: impl Fn(&Batch) -> bool) -> f64 {
+        let bytes =
+            self.sample.total(|batch| if is_selected(batch) { batch.bytes.len() } else { 0 });
+        rounded(100.0 * bytes / self.stored_bytes())
+    }
+
+    fn idempotent_percent(&self) -> f64 {
+        self.percent(|batch| batch.header.producer_id.is_some())
+    }
+
+    fn codecs(&self) -> BTreeMap<&'static str, f64> {
+        (0..)
+            .map_while(Codec::from_id)
+            .map(|codec| (codec.name(), self.percent(|batch| batch.header.codec() == Ok(codec))))
+            .filter(|(_, percent)| *percent > 0.0)
+            .collect()
+    }
+
+    /// Returns the 10th, 50th and 90th percentile of the stored size of a batch.
+    fn batch_bytes(&self) -> [usize; 3] {
+        let mut batches: Vec<_> = self.sample.batches().collect();
+        batches.sort_by_key(|(batch, _)| batch.bytes.len());
+
+        [0.1, 0.5, 0.9].map(|quantile| {
+            let mut remaining = self.sample.total(|_| 1) * quantile;
+            let found = batches.iter().find(|(_, weight)| {
+                remaining -= weight;
+                remaining <= 0.0
+            });
+            found.map_or(0, |(batch, _)| batch.bytes.len())
+        })
+    }
+
+    /// Returns the partition with the most records, and their ratio to the mean of all partitions.
+    fn busiest(&self) -> (i32, f64) {
+        let offsets = &self.sample.offsets;
+        let (&index, _) =
+            offsets.iter().max_by_key(|(_, count)| **count).expect("the sample has a partition");
+        (index, self.sample.share(index) * offsets.len() as f64)
+    }
+}
+
+fn rounded(value: f64) -> f64 {
+    (value * 100.0).round() / 100.0
+}

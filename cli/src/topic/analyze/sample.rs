@@ -1,0 +1,369 @@
+//! Reads a bounded sample of a topic's batches, and estimates when each of them arrived.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
+use millrace_engine::{BatchEnd, BatchHeader, BatchIter, BatchView, OpenBatch};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_net::messages::metadata::MetadataResponseTopic;
+
+use crate::cluster::Cluster;
+use crate::error::{CliError, check};
+use crate::offsets::{EARLIEST, LATEST, available_offsets};
+use crate::output;
+use crate::progress::Progress;
+use crate::selector::indexes;
+
+/// At most this many partitions are read.
+const PARTITIONS_MAX: usize = 32;
+/// The partitions share this many uncompressed bytes. Each may exceed its share by one batch.
+const SAMPLE_BYTES: usize = 16 << 20;
+/// The partitions of an idle topic share this many of its latest offsets.
+const STORED_OFFSETS: usize = 64_000;
+const FETCH_BYTES: i32 = 512 << 10;
+/// Timestamps are not arrival times if they span this many times the duration of the arrivals.
+const SPAN_FACTOR_MAX: f64 = 1.25;
+
+/// A range of offsets for each partition index.
+type Ranges = BTreeMap<i32, Range<i64>>;
+
+pub(super) struct Batch {
+    pub header: BatchHeader,
+    /// The batch as it is stored.
+    pub bytes: Bytes,
+    /// The size of its uncompressed records.
+    pub plain_bytes: usize,
+    /// The estimated time of its arrival, from an arbitrary origin.
+    pub arrival_ms: Option<f64>,
+}
+
+impl Batch {
+    pub(super) fn new(view: &BatchView<'_>) -> Result<Self, CliError> {
+        if !view.has_valid_crc() {
+            return Err(damaged(&view.header, "CRC mismatch"));
+        }
+
+        let open = open(view)?;
+        Ok(Self {
+            header: open.header,
+            bytes: Bytes::copy_from_slice(view.bytes),
+            plain_bytes: open.body().len(),
+            arrival_ms: None,
+        })
+    }
+
+    pub(super) fn open(&self) -> Result<OpenBatch<'_>, CliError> {
+        open(&BatchView::stored(&self.bytes).map_err(|error| damaged(&self.header, error))?)
+    }
+
+    /// Returns the number of records that a consumer receives.
+    pub(super) fn records(&self) -> usize {
+        if self.header.is_control() { 0 } else { self.header.record_count.max(0) as usize }
+    }
+}
+
+fn open<'a>(view: &BatchView<'a>) -> Result<OpenBatch<'a>, CliError> {
+    OpenBatch::open(view, DECOMPRESSED_BYTES_MAX).map_err(|error| damaged(&view.header, error))
+}
+
+pub(super) fn damaged(header: &BatchHeader, reason: impl std::fmt::Display) -> CliError {
+    CliError::damaged(format!("the batch at offset {} is corrupt: {reason}", header.base_offset.0))
+}
+
+/// Consecutive batches of one partition.
+pub(super) struct PartitionSample {
+    pub index: i32,
+    pub batches: Vec<Batch>,
+    /// The number of the topic's batches that each of them represents.
+    pub weight: f64,
+}
+
+pub(super) struct Sample {
+    /// The length of the observation, or `None` if the sample is of records that were stored before.
+    pub observed: Option<Duration>,
+    /// The number of offsets that each available partition gained in that time, or else retains.
+    pub offsets: BTreeMap<i32, u64>,
+    /// The partitions that were read. Each has at least one record.
+    pub partitions: Vec<PartitionSample>,
+}
+
+impl Sample {
+    pub(super) fn take(
+        cluster: &mut Cluster,
+        name: &str,
+        duration: Duration,
+    ) -> Result<Self, CliError> {
+        let mut progress = Progress::new();
+        let (topic, ranges, observed) = observe(cluster, name, duration, &mut progress)?;
+        let offsets: BTreeMap<_, _> =
+            ranges.iter().map(|(index, range)| (*index, length(range))).collect();
+        let chosen = choose(&offsets);
+
+        let mut partitions = Vec::new();
+        for (&index, represented) in &chosen {
+            progress.show(&format!("reading partition {index}"));
+            let mut range = ranges[&index].clone();
+            if observed.is_none() {
+                range.start = range.start.max(range.end - (STORED_OFFSETS / chosen.len()) as i64);
+            }
+
+            let (mut batches, covered) =
+                read(cluster, &topic, index, range, SAMPLE_BYTES / chosen.len()).map_err(
+                    |error| error.hint(format!("while reading {name} partition {index}")),
+                )?;
+            if batches.iter().all(|batch| batch.records() == 0) {
+                continue;
+            }
+
+            let covered = length(&covered) as f64;
+            let fraction = covered / offsets[&index] as f64;
+            set_arrivals(&mut batches, observed.map(|time| time.as_secs_f64() * 1e3 * fraction));
+            partitions.push(PartitionSample { index, batches, weight: represented / covered });
+        }
+        Ok(Self { observed, offsets, partitions })
+    }
+
+    /// Returns each batch with its weight.
+    pub(super) fn batches(&self) -> impl Iterator<Item = (&Batch, f64)> {
+        self.partitions
+            .iter()
+            .flat_map(|partition| partition.batches.iter().map(|batch| (batch, partition.weight)))
+    }
+
+    /// Estimates the sum of a value over all batches that the sample represents.
+    pub(super) fn total(&self, value: impl Fn(&Batch) -> usize) -> f64 {
+        self.batches().map(|(batch, weight)| value(batch) as f64 * weight).sum()
+    }
+
+    /// Returns the fraction of the topic's offsets that a partition has.
+    pub(super) fn share(&self, index: i32) -> f64 {
+        self.offsets[&index] as f64 / sum(&self.offsets)
+    }
+
+    /// Returns the time in which the represented batches arrived, if it is known.
+    pub(super) fn seconds(&self) -> Option<f64> {
+        if let Some(observed) = self.observed {
+            return Some(observed.as_secs_f64());
+        }
+
+        let busiest =
+            self.partitions.iter().max_by_key(|partition| self.offsets[&partition.index])?;
+        let first = busiest.batches.first()?;
+        let last = busiest.batches.last()?;
+        let seconds = (last.arrival_ms? - first.arrival_ms?) / 1e3;
+        let covered = length(&(first.header.base_offset.0..last.header.base_offset.0)).max(1);
+        (seconds > 0.0).then(|| seconds * self.offsets[&busiest.index] as f64 / covered as f64)
+    }
+}
+
+fn length(range: &Range<i64>) -> u64 {
+    range.end.saturating_sub(range.start).max(0) as u64
+}
+
+fn sum(offsets: &BTreeMap<i32, u64>) -> f64 {
+    offsets.values().map(|count| *count as f64).sum()
+}
+
+/// Returns the offsets that arrive within `duration` and the exact time, or else the retained offsets.
+fn observe(
+    cluster: &mut Cluster,
+    name: &str,
+    duration: Duration,
+    progress: &mut Progress,
+) -> Result<(MetadataResponseTopic, Ranges, Option<Duration>), CliError> {
+    let topic = cluster.topic(name, Cluster::NO_CREATE)?;
+    let (before, _) = available_offsets(cluster, &topic, &indexes(&topic), LATEST)?;
+    let started = Instant::now();
+    while let Some(left) = duration.checked_sub(started.elapsed()) {
+        progress.show(&format!("observing topic {name} for {:.0} s", left.as_secs_f64()));
+        std::thread::sleep(left.min(Duration::from_secs(1)));
+    }
+
+    // The leaders may have changed meanwhile.
+    let topic = cluster.topic(name, Cluster::NO_CREATE)?;
+    let (ends, unavailable) = available_offsets(cluster, &topic, &indexes(&topic), LATEST)?;
+    let elapsed = started.elapsed();
+    match unavailable {
+        Some(error) if ends.is_empty() => return Err(error),
+        Some(error) => output::warn(&format!("unavailable partitions are omitted: {error}")),
+        None => {}
+    }
+
+    let (starts, _) = available_offsets(cluster, &topic, &indexes(&topic), EARLIEST)?;
+    let ranges_from = |firsts: &BTreeMap<i32, i64>| -> Ranges {
+        let first = |index: &i32| Some(*firsts.get(index)?.max(starts.get(index)?));
+        ends.iter().filter_map(|(index, end)| Some((*index, first(index)?..*end))).collect()
+    };
+    let arrived = ranges_from(&before);
+    if duration.is_zero() || arrived.values().all(Range::is_empty) {
+        return Ok((topic, ranges_from(&starts), None));
+    }
+    Ok((topic, arrived, Some(elapsed)))
+}
+
+/// Returns the partitions to read, each with the number of offsets that it represents.
+///
+/// If there are too many, it takes those at equal steps through all offsets, so that a partition
+/// with much of the traffic is never missed.
+fn choose(offsets: &BTreeMap<i32, u64>) -> BTreeMap<i32, f64> {
+    let active = offsets.iter().filter(|(_, count)| **count > 0);
+    let mut active: Vec<_> = active.map(|(index, count)| (*index, *count as f64)).collect();
+    if active.len() <= PARTITIONS_MAX {
+        return active.into_iter().collect();
+    }
+    active.sort_by(|a, b| a.1.total_cmp(&b.1));
+
+    let step = sum(offsets) / PARTITIONS_MAX as f64;
+    let mut until_next = step / 2.0;
+    let mut chosen: BTreeMap<i32, f64> = BTreeMap::new();
+    for (index, count) in active {
+        until_next -= count;
+        while until_next < 0.0 {
+            *chosen.entry(index).or_default() += step;
+            until_next += step;
+        }
+    }
+    chosen
+}
+
+/// Reads the first batches of a range, and returns them with the offsets that they cover.
+fn read(
+    cluster: &mut Cluster,
+    topic: &MetadataResponseTopic,
+    index: i32,
+    range: Range<i64>,
+    mut bytes_left: usize,
+) -> Result<(Vec<Batch>, Range<i64>), CliError> {
+    let mut batches = Vec::new();
+    let mut covered = range.start..range.start;
+    loop {
+        let offset = covered.end;
+        let records = fetch(cluster, topic, index, offset)?;
+        let mut views = BatchIter::new(&records);
+        for view in views.by_ref().filter(|view| view.header.next_offset().0 > offset) {
+            let batch = Batch::new(&view)?;
+            covered.start = covered.start.min(batch.header.base_offset.0);
+            covered.end = view.header.next_offset().0;
+            bytes_left = bytes_left.saturating_sub(batch.plain_bytes.max(batch.bytes.len()));
+            batches.push(batch);
+
+            if bytes_left == 0 || covered.end >= range.end {
+                return Ok((batches, covered));
+            }
+        }
+
+        if let Some(BatchEnd::Corrupt { error, .. }) = views.end() {
+            return Err(CliError::damaged(format!("offset {}: {error}", covered.end)));
+        }
+        // Compaction or a truncation has removed the rest of the range.
+        if covered.end == offset {
+            return Ok((batches, covered));
+        }
+    }
+}
+
+fn fetch(
+    cluster: &mut Cluster,
+    topic: &MetadataResponseTopic,
+    index: i32,
+    fetch_offset: i64,
+) -> Result<Bytes, CliError> {
+    let metadata = topic.partitions.iter().find(|partition| partition.partition_index == index);
+    let leader = metadata.map_or(-1, |partition| partition.leader_id);
+    let request = FetchRequest {
+        replica_id: -1,
+        max_wait_ms: 5_000,
+        min_bytes: 1,
+        max_bytes: FETCH_BYTES,
+        session_epoch: -1,
+        topics: vec![FetchTopic {
+            topic: topic.name.clone().unwrap_or_default(),
+            topic_id: topic.topic_id,
+            partitions: vec![FetchPartition {
+                partition: index,
+                fetch_offset,
+                partition_max_bytes: FETCH_BYTES,
+                ..FetchPartition::default()
+            }],
+        }],
+        ..FetchRequest::default()
+    };
+
+    loop {
+        let response = cluster.node(leader)?.call(&request)?;
+        check(format_args!("fetch from broker {leader}"), response.error_code, None)?;
+        let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+        let partition = partitions.next().unwrap_or_default();
+        check(format_args!("offset {fetch_offset}"), partition.error_code, None)?;
+
+        // A throttled response is empty even if records remain.
+        let records = partition.records.unwrap_or_default();
+        if !records.is_empty() || response.throttle_time_ms <= 0 {
+            return Ok(records);
+        }
+        std::thread::sleep(Duration::from_millis(response.throttle_time_ms as u64));
+    }
+}
+
+/// Estimates the arrival times. `observed_ms` is the time that the batches took at the observed rate.
+///
+/// Timestamps are preferred, because they show bursts. They are sorted, because the producers'
+/// clocks differ. If they contradict the observation, as those of a backlog do, the batches are
+/// spread evenly.
+fn set_arrivals(batches: &mut [Batch], observed_ms: Option<f64>) {
+    let mut timestamps: Vec<_> = batches.iter().map(|batch| batch.header.max_timestamp).collect();
+    timestamps.sort_unstable();
+    let (Some(&first), Some(&last)) = (timestamps.first(), timestamps.last()) else { return };
+
+    let is_plausible =
+        first > 0 && observed_ms.is_none_or(|ms| (last - first) as f64 <= ms * SPAN_FACTOR_MAX);
+    for (position, batch) in batches.iter_mut().enumerate() {
+        batch.arrival_ms = if is_plausible {
+            Some((timestamps[position] - first) as f64)
+        } else {
+            observed_ms.map(|ms| ms * position as f64 / timestamps.len() as f64)
+        };
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use millrace_engine::{BatchBuilder, BatchSpec};
+
+    use super::*;
+
+    /// Returns a batch of one record that arrived at its timestamp.
+    pub(in crate::topic::analyze) fn batch(timestamp: i64, value_bytes: usize) -> Batch {
+        let mut builder = BatchBuilder::new(BatchSpec::default());
+        builder.append(timestamp, None, Some(&vec![b'x'; value_bytes]), &[]);
+        let batch = Batch::new(&BatchView::first(&builder.build().unwrap()).unwrap()).unwrap();
+        Batch { arrival_ms: Some(timestamp as f64), ..batch }
+    }
+
+    #[test]
+    fn timestamps_give_the_arrivals_unless_the_observation_contradicts_them() {
+        let arrivals = |timestamps: [i64; 3], observed_ms| {
+            let mut batches = timestamps.map(|timestamp| batch(timestamp, 1));
+            set_arrivals(&mut batches, observed_ms);
+            batches.map(|batch| batch.arrival_ms)
+        };
+
+        assert_eq!(arrivals([12, 10, 90], Some(90.0)), [0.0, 2.0, 80.0].map(Some));
+        assert_eq!(arrivals([10, 5_000, 9_000], Some(90.0)), [0.0, 30.0, 60.0].map(Some));
+        assert_eq!(arrivals([i64::MIN, -1, i64::MAX], Some(90.0)), [0.0, 30.0, 60.0].map(Some));
+        assert_eq!(arrivals([-1; 3], None), [None; 3]);
+    }
+
+    #[test]
+    fn a_hot_partition_among_many_is_chosen_with_its_weight() {
+        let mut offsets: BTreeMap<_, _> = (0..=1_600).map(|index| (index, 1)).collect();
+        offsets.insert(777, 1_600);
+
+        let chosen = choose(&offsets);
+        assert_eq!(chosen.len(), 1 + PARTITIONS_MAX / 2);
+        assert_eq!(chosen.get(&777), Some(&1_600.0));
+    }
+}

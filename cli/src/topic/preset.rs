@@ -1,0 +1,30 @@
+//! The named sets of topic settings for `topic create --preset`.
+
+use clap::ValueEnum;
+
+pub(super) const COMPRESSION_TYPE: &str = "compression.type";
+pub(super) const MERGE_MS: &str = "millrace.merge.ms";
+/// The merge window of a log topic.
+pub(super) const LOGS_MERGE_MS: u32 = 100;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Preset {
+    /// Merge the small batches of log shippers, and compress them with zstd.
+    Logs,
+}
+
+impl Preset {
+    /// Adds the preset's settings, except those that `configs` already has.
+    pub(super) fn apply(self, configs: &mut Vec<(String, String)>) {
+        let settings = match self {
+            Self::Logs => {
+                [(COMPRESSION_TYPE, "zstd".to_owned()), (MERGE_MS, LOGS_MERGE_MS.to_string())]
+            }
+        };
+        for (name, value) in settings {
+            if configs.iter().all(|(given, _)| given != name) {
+                configs.push((name.to_owned(), value));
+            }
+        }
+    }
+}

@@ -70,6 +70,9 @@ use share::membership::Membership;
 use shared::{HEAD_START_NS, Shared, spawn_worker};
 use watch::Watch;
 
+/// The start of a temporary topic's name.
+pub(crate) const TOPIC_PREFIX: &str = "millrace-bench-";
+
 /// Runs `plan` against `target` and calls `on_second` after each second. Setting `stop` ends the
 /// run early with the results so far.
 pub fn run(
@@ -82,6 +85,9 @@ pub fn run(
     if let Some(feature) = target.lacks(plan) {
         bail!("{} does not support {feature}", without_login(&target.bootstrap));
     }
+
+    // A fleet has more connections than the usual soft limit allows.
+    sys::raise_open_files()?;
 
     let warmup_verdict = warmup::until_stable(plan, stop, |trial| {
         run_once(target, trial, stop, &mut |progress| {
@@ -328,7 +334,7 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
 
 /// Returns the plan's topic, or the name of the temporary topic for the run with this ID.
 fn topic_of(plan: &Plan, run: u32) -> String {
-    plan.topic.clone().unwrap_or_else(|| format!("millrace-bench-{run:08x}"))
+    plan.topic.clone().unwrap_or_else(|| format!("{TOPIC_PREFIX}{run:08x}"))
 }
 
 #[derive(Default)]

@@ -23,7 +23,7 @@ use millrace_bench::versus;
 use millrace_bench::{html, raw};
 use millrace_load::plan::content::Sizes;
 use millrace_load::plan::{Pace, Plan};
-use millrace_load::workloads::Load;
+use millrace_load::workloads::{FLEET, Load};
 use millrace_uring::sys;
 use mock::Fault;
 
@@ -54,6 +54,21 @@ fn run_on_mock(plan: &Plan, fault: Fault) -> RunResult {
 
 fn state(result: &RunResult, check: &str) -> State {
     result.verdicts.iter().find(|verdict| verdict.check == check).unwrap().state
+}
+
+#[test]
+fn shippers_send_the_batches_of_their_pattern() {
+    // Six lines go to one partition together, and twenty are spread over the mock's two.
+    for (workload, lines_per_batch) in FLEET.iter().zip([1, 6, 10]) {
+        let Plan { shippers, arrivals, content, sizes, batch_bytes, .. } = workload.load(1).plan;
+        let pattern = Plan { shippers, arrivals, content, sizes, batch_bytes, ..plan() };
+        let plan = Plan { producers: 20, records_max: Some(120), linger_ms: 60_000.0, ..pattern };
+
+        let result = run_on_mock(&plan, Fault::None);
+        assert_eq!(state(&result, "integrity"), State::Passed);
+        assert_eq!(result.totals.batches, 120 / lines_per_batch, "{}", workload.name);
+        assert_eq!(result.totals.fetched_bytes, result.totals.batch_bytes);
+    }
 }
 
 #[test]

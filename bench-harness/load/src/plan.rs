@@ -114,6 +114,18 @@ pub struct Plan {
     pub pins_producers: bool,
     /// The maximum time for a JVM's warm-up. 0 skips it.
     pub jvm_warmup_s: f64,
+    /// Makes the built-in producers act as log shippers with this partitioner. Every generated line
+    /// is then new, and each burst comes from one producer.
+    pub shippers: Option<Partitioner>,
+}
+
+/// How a log shipper chooses the partition of a record without a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Partitioner {
+    /// The partition changes after each batch.
+    Sticky,
+    /// Each record goes to a random partition.
+    Random,
 }
 
 /// The client library that generates the load.
@@ -216,6 +228,7 @@ impl Default for Plan {
             cpu_quota: None,
             pins_producers: false,
             jvm_warmup_s: 300.0,
+            shippers: None,
         }
     }
 }
@@ -236,6 +249,14 @@ impl Plan {
     /// Returns the group of each consumer and its number in that group.
     pub fn members(&self) -> impl Iterator<Item = (usize, usize)> {
         (0..self.groups).flat_map(|group| (0..self.consumers).map(move |index| (group, index)))
+    }
+
+    /// Returns the number of consecutive records that one producer of a thread creates.
+    pub fn records_per_flush(&self) -> u64 {
+        match (self.shippers, self.arrivals) {
+            (Some(_), Arrivals::Bursts(count)) => count.max(1).into(),
+            _ => 1,
+        }
     }
 
     /// Returns the rate of an open loop with one step.

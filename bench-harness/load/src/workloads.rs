@@ -1,7 +1,7 @@
 //! The named workloads.
 //!
-//! Except in [`FIXED`], rates scale with the number of CPUs, so that a laptop and a server are both
-//! busy without being overloaded.
+//! Except in [`FIXED`] and [`FLEET`], rates scale with the number of CPUs, so that a laptop and a
+//! server are both busy without being overloaded.
 //! The rate of a published benchmark is divided by the number of CPUs of its brokers.
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use crate::plan::content::{Content, Sizes};
 use crate::plan::fault::Fault;
 use crate::plan::keys::Keys;
 use crate::plan::schedule::Arrivals;
-use crate::plan::{AssignmentMode, Client, Pace, Plan};
+use crate::plan::{AssignmentMode, Client, Pace, Partitioner, Plan};
 
 /// A plan with its name and description.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub fn named(name: &str) -> Option<Workload> {
 
 /// Returns every named workload.
 pub fn listed() -> impl Iterator<Item = Workload> {
-    FIXED.into_iter().chain(ALL).chain(FAULTS)
+    FIXED.into_iter().chain(FLEET).chain(ALL).chain(FAULTS)
 }
 
 fn bytes(size: usize) -> Sizes {
@@ -352,6 +352,52 @@ pub const FIXED: [Workload; 7] = [
     },
 ];
 
+/// Returns the load of 3,000 log shippers, each of which connects to every leader.
+fn fleet(lines_per_s: f64, arrivals: Arrivals) -> Plan {
+    Plan {
+        shippers: Some(Partitioner::Sticky),
+        producers: 3000,
+        partitions: 3,
+        groups: 2,
+        assignment: AssignmentMode::Group,
+        pace: Pace::constant(lines_per_s),
+        arrivals,
+        content: Content::JsonAccess,
+        sizes: Sizes::Lines,
+        // librdkafka has practically no limit.
+        in_flight: 1000,
+        ..Plan::default()
+    }
+}
+
+/// The sending patterns of common log shippers with their defaults.
+pub const FLEET: [Workload; 3] = [
+    Workload {
+        name: "fleet-lines",
+        description: "Simulates rsyslog or Vector on 3,000 hosts: each sends one uncompressed JSON line \
+            per second, and two groups read at the tail.",
+        plan: |_| Plan { batch_bytes: 0, linger_ms: 0.0, ..fleet(3000.0, Arrivals::Poisson) },
+    },
+    Workload {
+        name: "fleet-flush",
+        description: "Simulates Fluent Bit on 3,000 hosts: each flushes six lines once a second.",
+        plan: |_| fleet(18_000.0, Arrivals::Bursts(6)),
+    },
+    Workload {
+        name: "fleet-gzip",
+        description: "Simulates Filebeat on 3,000 hosts: every 10 s, each spreads 20 lines over random \
+            partitions, with gzip.",
+        plan: |_| Plan {
+            shippers: Some(Partitioner::Random),
+            partitions: 12,
+            codec: "gzip".to_owned(),
+            acks: 1,
+            in_flight: 5,
+            ..fleet(6000.0, Arrivals::Bursts(20))
+        },
+    },
+];
+
 /// The workloads that inject a fault.
 pub const FAULTS: [Workload; 4] = [
     Workload {
@@ -412,7 +458,7 @@ mod tests {
             let small = workload.load(1).plan;
             let large = workload.load(16).plan;
             if let (Pace::Open(small), Pace::Open(large)) = (&small.pace, &large.pace) {
-                let should_scale = index >= FIXED.len();
+                let should_scale = index >= FIXED.len() + FLEET.len();
                 assert_eq!(large[0].rate > small[0].rate, should_scale, "{}", workload.name);
             }
         }

@@ -443,6 +443,7 @@ impl Worker {
     /// Verifies one partition's records from a response, and advances its position.
     fn on_records(&mut self, index: usize, data: &PartitionData, now: u64) -> Result<()> {
         let bytes = data.records.as_deref().unwrap_or_default();
+        self.recorder.bucket.counts.fetched_bytes += bytes.len() as u64;
         let connection = &mut self.connections[index];
         let group = self.consumers[connection.consumer].group;
         let is_last = connection.is_last;

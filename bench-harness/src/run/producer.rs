@@ -9,7 +9,7 @@ mod lane;
 mod transaction;
 mod transactional;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
@@ -17,12 +17,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use millrace_engine::{Codec, ProducerStamp};
-use millrace_load::plan::Pace;
-use millrace_load::plan::content::{Content, NextLine};
+use millrace_load::plan::content::{Content, NextLine, Sizes};
 use millrace_load::plan::keys::key_text;
 use millrace_load::plan::schedule::{Schedule, nanos};
 use millrace_load::plan::stamp::Stamp;
 use millrace_load::plan::trace::Entry;
+use millrace_load::plan::{Pace, Partitioner};
 use millrace_load::rng::Rng;
 use millrace_net::header::read_response;
 use millrace_net::messages::produce::{ProduceRequest, ProduceResponse};
@@ -35,7 +35,7 @@ use super::ledger::ProducerLedger;
 use super::link::{Dialer, Link};
 use super::recorder::{Bucket, Recorder};
 use super::shared::Shared;
-use lane::{Connection, Lane, Request, SentBatch, mark_ready};
+use lane::{Connection, Lane, Request, SentBatch};
 use transaction::Transaction;
 
 /// Kafka's default `max.request.size`.
@@ -81,6 +81,8 @@ pub(super) struct Worker {
     lanes: Vec<Option<Box<Lane>>>,
     /// The connections, indexed by broker and then by producer.
     connections: Vec<Connection>,
+    /// The connections that may have become able to send. A turn visits only these.
+    sendable: BTreeSet<usize>,
     map: Arc<Map>,
     lingering: VecDeque<Linger>,
     /// The key and value bytes of the records that were created and have no result yet.
@@ -102,6 +104,8 @@ pub(super) struct Worker {
     producer_ledger: ProducerLedger,
     dialer: Dialer,
     key: Vec<u8>,
+    /// The buffer for a newly generated line.
+    line: String,
     next_line: NextLine,
 }
 
@@ -168,6 +172,7 @@ impl Worker {
             next_producer: 0,
             lanes,
             connections,
+            sendable: BTreeSet::new(),
             map,
             lingering: VecDeque::new(),
             waiting_bytes: 0,
@@ -181,6 +186,7 @@ impl Worker {
             producer_ledger: ProducerLedger::default(),
             dialer: Dialer::new(),
             key: Vec::new(),
+            line: String::new(),
             next_line: NextLine::default(),
             shared,
         })
@@ -236,6 +242,7 @@ impl Worker {
                     continue;
                 }
                 let index = usize::try_from(event.data)?;
+                self.sendable.insert(index);
                 let outcome = self.serve(index, event.readable);
                 if let Err(error) = outcome {
                     self.on_disconnect(index, &error.to_string())?;
@@ -327,15 +334,28 @@ impl Worker {
     fn create_record(&mut self, due: u64, shape: Option<Entry>) -> Result<()> {
         let shared = Arc::clone(&self.shared);
         let producer = self.next_producer;
-        self.next_producer = (producer + 1) % self.producers.len();
+        if (self.created + 1).is_multiple_of(shared.plan.records_per_flush()) {
+            self.next_producer = (producer + 1) % self.producers.len();
+        }
 
-        let rng = &mut self.producers[producer].rng;
+        let Producer { rng, partition, .. } = &mut self.producers[producer];
+        if shared.plan.shippers == Some(Partitioner::Random) && !shared.plan.pins_producers {
+            *partition = usize::try_from(rng.below(shared.from.len() as u64))?;
+        }
+
+        let mut new_line = std::mem::take(&mut self.line);
+        new_line.clear();
+        if shared.plan.shippers.is_some() && shared.plan.sizes == Sizes::Lines {
+            shared.plan.content.write_line(&mut new_line, due / 1000, rng);
+        }
+
         let stamp_bytes = shared.plan.stamp_bytes();
         let line = &mut self.next_line;
         let digits = (shared.plan.content == Content::Numbers).then(|| self.created.to_string());
         let content = match (&digits, shape) {
             (Some(digits), _) => digits.as_bytes(),
             (None, Some(shape)) => shared.pool.slice(shape.bytes.saturating_sub(stamp_bytes), line),
+            (None, None) if !new_line.is_empty() => new_line.as_bytes(),
             (None, None) => shared.pool.draw(stamp_bytes, rng, line),
         };
 
@@ -382,6 +402,7 @@ impl Worker {
         lane.next_number += 1;
 
         self.key = key_bytes;
+        self.line = new_line;
         self.waiting_bytes += bytes;
         self.records_left -= 1;
         self.recorder.bucket.counts.created += 1;
@@ -408,8 +429,7 @@ impl Worker {
             }
 
             lane.full.extend(lane.open.take());
-            let connection = self.connection_of(index);
-            mark_ready(&mut self.lanes, &mut self.connections[connection], index);
+            self.mark_ready(index);
             if keyed.is_none() && !self.shared.plan.pins_producers {
                 // The producer moves on after a full batch, like Kafka's sticky partitioner (KIP-480).
                 self.producers[producer].partition = (partition + 1) % partitions;
@@ -433,20 +453,19 @@ impl Worker {
         while let Some(Linger { lane: index, batch, .. }) =
             self.lingering.pop_front_if(|linger| linger.deadline <= now)
         {
-            let connection = self.connection_of(index);
             // The deadline is stale if its batch has filled up or been sent meanwhile.
             if let Some(lane) = &mut self.lanes[index]
                 && lane.open.is_some()
                 && lane.opened == batch
             {
                 lane.is_due = true;
-                mark_ready(&mut self.lanes, &mut self.connections[connection], index);
+                self.mark_ready(index);
             }
         }
     }
 
     fn send_ready(&mut self) -> Result<()> {
-        for index in 0..self.connections.len() {
+        while let Some(index) = self.sendable.pop_first() {
             let outcome = self.send(index);
             if let Err(error) = outcome {
                 self.on_disconnect(index, &error.to_string())?;
@@ -559,7 +578,12 @@ impl Worker {
             transactional_id: state.transaction.as_ref().map(|transaction| transaction.id.as_str()),
         };
 
-        for piece in produce_pieces(version, correlation_id, params, batches) {
+        let mut pieces = produce_pieces(version, correlation_id, params, batches);
+        if self.shared.plan.shippers.is_some() {
+            // Each piece of a small request would otherwise be a TLS record and a packet.
+            pieces = vec![pieces.concat()];
+        }
+        for piece in pieces {
             link.queue(piece);
         }
         in_flight.push_back(Request { correlation_id, sent_ns: sys::mono().0, batches: sent });
@@ -640,11 +664,10 @@ impl Worker {
 
     /// Records that a batch is no longer in flight, which may let its lane's retries be sent.
     fn end_flight(&mut self, lane: usize) {
-        let connection = self.connection_of(lane);
         if let Some(state) = &mut self.lanes[lane] {
             state.in_flight -= 1;
             if state.in_flight == 0 && !state.retries.is_empty() {
-                mark_ready(&mut self.lanes, &mut self.connections[connection], lane);
+                self.mark_ready(lane);
             }
         }
     }

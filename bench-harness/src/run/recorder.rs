@@ -61,6 +61,9 @@ pub struct Counts {
     pub received: u64,
     /// The key and value bytes of the received records.
     pub received_bytes: u64,
+    /// The size of the fetched batches as they were stored. Share consumers do not count it.
+    #[serde(default)]
+    pub fetched_bytes: u64,
     /// The number of fetch responses that contained records.
     pub fetches: u64,
     /// The number of assignments that consumers received from a rebalance.
@@ -91,6 +94,7 @@ impl Counts {
         self.transactions += other.transactions;
         self.received += other.received;
         self.received_bytes += other.received_bytes;
+        self.fetched_bytes += other.fetched_bytes;
         self.fetches += other.fetches;
         self.assignments += other.assignments;
         self.rebalance_ns += other.rebalance_ns;

@@ -34,6 +34,19 @@ pub enum Content {
     Numbers,
 }
 
+impl Content {
+    /// Appends a new log line with this time of day. Other kinds of content append nothing.
+    pub fn write_line(&self, line: &mut String, time_us: u64, rng: &mut Rng) {
+        match self {
+            Self::Access => access_line(line, time_us, rng),
+            Self::Syslog => syslog_line(line, time_us, rng),
+            Self::Json => json_line(line, time_us, rng),
+            Self::JsonAccess => json_access_line(line, time_us, rng),
+            Self::Random | Self::File(_) | Self::Parts(..) | Self::Numbers => {}
+        }
+    }
+}
+
 impl FromStr for Content {
     type Err = String;
 
@@ -190,16 +203,11 @@ impl Pool {
             line.clear();
             let gap_us_max = 20_000;
             time_us += rng.below(gap_us_max);
-            match content {
-                Content::Access => access_line(&mut line, time_us, &mut rng),
-                Content::Syslog => syslog_line(&mut line, time_us, &mut rng),
-                Content::Json => json_line(&mut line, time_us, &mut rng),
-                Content::JsonAccess => json_access_line(&mut line, time_us, &mut rng),
-                Content::Random | Content::File(_) | Content::Parts(..) | Content::Numbers => {
-                    let mut block = [0; 256];
-                    rng.fill(&mut block);
-                    bytes.extend_from_slice(&block);
-                }
+            content.write_line(&mut line, time_us, &mut rng);
+            if line.is_empty() {
+                let mut block = [0; 256];
+                rng.fill(&mut block);
+                bytes.extend_from_slice(&block);
             }
             bytes.extend_from_slice(line.as_bytes());
             starts.push(bytes.len());

@@ -15,10 +15,23 @@ impl Worker {
         leader * self.producers.len() + producer
     }
 
+    /// Adds a lane to its connection's `ready` queue, unless it is already there.
+    pub(super) fn mark_ready(&mut self, index: usize) {
+        let connection = self.connection_of(index);
+        if let Some(lane) = &mut self.lanes[index]
+            && !lane.is_ready
+        {
+            lane.is_ready = true;
+            self.connections[connection].ready.push_back(index);
+        }
+        self.sendable.insert(connection);
+    }
+
     /// Adopts new connections, and moves each ready lane to the connection to its current leader.
     pub(super) fn follow_leaders(&mut self) -> Result<()> {
         while let Some((index, link)) = self.dialer.take(&self.poller)? {
             self.connections[index].link = Some(link);
+            self.sendable.insert(index);
         }
 
         let Some(map) = self.shared.leaders.newer_than(&self.map) else { return Ok(()) };
@@ -35,6 +48,7 @@ impl Worker {
         for lane in ready {
             let connection = self.connection_of(lane);
             self.connections[connection].ready.push_back(lane);
+            self.sendable.insert(connection);
         }
         Ok(())
     }

@@ -68,17 +68,3 @@ pub(super) struct Connection {
     pub(super) ready: VecDeque<usize>,
     pub(super) in_flight: VecDeque<Request>,
 }
-
-/// Adds a lane to its connection's `ready` queue, unless it is already there.
-pub(super) fn mark_ready(
-    lanes: &mut [Option<Box<Lane>>],
-    connection: &mut Connection,
-    index: usize,
-) {
-    if let Some(lane) = &mut lanes[index]
-        && !lane.is_ready
-    {
-        lane.is_ready = true;
-        connection.ready.push_back(index);
-    }
-}

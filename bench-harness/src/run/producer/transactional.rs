@@ -7,7 +7,7 @@ use millrace_load::plan::schedule::nanos;
 use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
-use super::lane::{SentBatch, mark_ready};
+use super::lane::SentBatch;
 use super::transaction::Transaction;
 use super::{COORDINATOR_TOKENS, Producer, Worker};
 
@@ -38,12 +38,11 @@ impl Worker {
     /// Queues a rejected batch again, in the order of its lane's records.
     pub(super) fn queue_retry(&mut self, batch: SentBatch) {
         let index = batch.lane;
-        let connection = self.connection_of(batch.lane);
         if let Some(lane) = &mut self.lanes[index] {
             let position =
                 lane.retries.partition_point(|retry| retry.first_number < batch.first_number);
             lane.retries.insert(position, batch);
-            mark_ready(&mut self.lanes, &mut self.connections[connection], index);
+            self.mark_ready(index);
         }
     }
 
@@ -73,13 +72,12 @@ impl Worker {
 
             // The open batches of a full transaction are sent without waiting for their linger.
             for index in producer * partitions..(producer + 1) * partitions {
-                let connection = self.connection_of(index);
                 if is_full
                     && let Some(lane) = &mut self.lanes[index]
                     && lane.open.is_some()
                 {
                     lane.is_due = true;
-                    mark_ready(&mut self.lanes, &mut self.connections[connection], index);
+                    self.mark_ready(index);
                 }
             }
 

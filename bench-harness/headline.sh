@@ -3,7 +3,7 @@
 #
 # usage: bench-harness/headline.sh [OPTION...]    with the options of `millrace-bench headline`
 # MILLRACE and MILLRACE_BENCH name prebuilt programs. The latter needs the feature `foreign` for Pulsar and RabbitMQ.
-# table.sh selects its own subcommand with BENCH_COMMAND.
+# table.sh and fleet.sh select their own subcommands with BENCH_COMMAND.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 target=${CARGO_TARGET_DIR:-$here/../target}

@@ -3,11 +3,14 @@
 //! A group covers all threads of its processes, including io_uring's workers, and the processes that
 //! they start. It does not cover the kernel's own threads, such as writeback and `ksoftirqd`.
 
+mod disk;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+pub(crate) use disk::DiskLimit;
 use millrace_load::meter::tree_of;
 use millrace_uring::cgroup::Hierarchy;
 use serde::{Deserialize, Serialize};

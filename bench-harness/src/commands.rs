@@ -5,6 +5,7 @@ pub(crate) mod budgets;
 mod choices;
 pub(crate) mod cluster;
 pub(crate) mod compare;
+pub(crate) mod fleet;
 pub(crate) mod headline;
 pub(crate) mod help;
 pub(crate) mod max;

@@ -5,6 +5,7 @@
 
 pub mod agent;
 mod cluster;
+pub(crate) mod links;
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs as _};

@@ -14,7 +14,7 @@
 //!   order, for the [`suites`]. [`versus`] measures workloads on any targets, and [`raw`] the
 //!   baselines' cost for such a workload.
 //! - [`table`] compares clusters, which [`hosts`] starts in a [`cgroup`] on any machine, and
-//!   [`headline`] does so under a CPU quota.
+//!   [`headline`] does so under a CPU quota. [`fleet`] compares what log shippers cost on them.
 //! - [`results`] reads and draws the JSON report of any command.
 //!
 //! This crate may read clocks, open files and sockets and start processes. It has no `unsafe` code.
@@ -28,6 +28,7 @@ pub mod cgroup;
 pub mod chart;
 pub mod compare;
 pub mod figures;
+pub mod fleet;
 pub mod headline;
 pub mod hosts;
 pub mod html;

@@ -78,6 +78,8 @@ enum Command {
     Compare(Box<CompareArgs>),
     /// Start clusters of several brokers, and tabulate CPU per GB, peak throughput, p99 and memory.
     Table(Box<commands::table::TableArgs>),
+    /// Compare what 3,000 log shippers cost on Millrace, with and without merging, and on Kafka.
+    Fleet(Box<commands::fleet::FleetArgs>),
     /// Compare the capacity of Millrace, Apache Kafka, Pulsar and RabbitMQ under a CPU quota.
     Headline(Box<HeadlineArgs>),
     /// Run one node for `table` or `headline`, which sends requests on standard input.
@@ -953,6 +955,7 @@ fn main() -> Result<()> {
         Command::Run(args) => commands::run::run_command(&args),
         Command::Max(args) => commands::max::max_command(&args),
         Command::Headline(args) => commands::headline::headline_command(&args),
+        Command::Fleet(args) => commands::fleet::fleet_command(&args),
         Command::Agent => commands::headline::agent_command(),
         Command::Record(args) => commands::record_command(&args),
         Command::Workloads(args) => commands::workloads_command(&args),

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use millrace_load::stats::Spread;
 use serde_json::{Value, from_value};
 
+use crate::fleet::Fleet;
 use crate::headline::Headline;
 use crate::html;
 use crate::plot::Plots;
@@ -31,6 +32,8 @@ pub enum Results {
     Table(Table),
     /// The report of `headline`.
     Headline(Headline),
+    /// The report of `fleet`.
+    Fleet(Fleet),
     /// The report of `budgets`.
     Budgets(Costs),
     /// The report of any other command.
@@ -54,6 +57,8 @@ impl Results {
             from_value(json).map(Self::Table)
         } else if has("/method/quotas/0") {
             from_value(json).map(Self::Headline)
+        } else if has("/method/window_ms") {
+            from_value(json).map(Self::Fleet)
         } else if has("/suites") {
             from_value(json).map(Self::Suites)
         } else {
@@ -87,6 +92,10 @@ impl Results {
             }
             Self::Table(table) => table.charts().iter().try_for_each(|chart| plots.bars(chart))?,
             Self::Headline(headline) => plots.svg("headline", &headline.svg())?,
+            Self::Fleet(fleet) => {
+                plots.svg("fleet", &fleet.svg())?;
+                fleet.charts().iter().try_for_each(|chart| plots.bars(chart))?;
+            }
             Self::Budgets(costs) => plots.table(&figures_table(&cost_figures(costs)))?,
             Self::Suites(report) => {
                 plots.suites(report)?;

@@ -44,6 +44,12 @@ pub(crate) struct Attempt {
     /// The acknowledged record bytes, on average and in each second.
     pub(crate) mb_per_s: f64,
     pub(crate) mb_by_second: Vec<f64>,
+    /// The acknowledged records per second.
+    #[serde(default)]
+    pub(crate) records_per_s: f64,
+    /// The size of the fetched batches, divided by their records.
+    #[serde(default)]
+    pub(crate) fetched_per_record: f64,
     pub(crate) publish_p99_us: f64,
     pub(crate) end_to_end_p50_us: f64,
     pub(crate) end_to_end_p99_us: f64,
@@ -119,7 +125,9 @@ impl Attempt {
         verdicts.extend(cluster_checks(&nodes, bytes, read / result.plan.groups as f64));
         // The acknowledged bytes are counted before compression, so they are no measure of the
         // files.
-        if result.plan.codec != "none" {
+        let has_topic_codec =
+            result.plan.topic_configs.iter().any(|(key, _)| key == "compression.type");
+        if result.plan.codec != "none" || has_topic_codec {
             verdicts.retain(|verdict| verdict.check != "replicas");
             verdicts.push(compressed_replicas_check(&nodes));
         }
@@ -131,6 +139,9 @@ impl Attempt {
             quota,
             mb_per_s: bytes / 1e6 / result.plan.duration_s,
             mb_by_second: written().map(|bytes| bytes / 1e6).collect(),
+            records_per_s: achieved,
+            fetched_per_record: result.totals.fetched_bytes as f64
+                / result.totals.received.max(1) as f64,
             publish_p99_us: result.publish.p99,
             end_to_end_p50_us: result.end_to_end.p50,
             end_to_end_p99_us: result.end_to_end.p99,
@@ -238,7 +249,9 @@ fn quota_check(nodes: &[Usage], quota: f64) -> Verdict {
 
 /// Compares the nodes with each other, because stock clients do not report compressed sizes.
 fn compressed_replicas_check(nodes: &[Usage]) -> Verdict {
-    let stored = || nodes.iter().map(|node| node.stored);
+    // Segment lengths exclude reserved blocks, but another broker may have no such files.
+    let has_segments = nodes.iter().any(|node| node.appended > 0);
+    let stored = || nodes.iter().map(|node| if has_segments { node.appended } else { node.stored });
     let share = stored().min().unwrap_or(0) as f64 / stored().max().unwrap_or(0).max(1) as f64;
     let explanation =
         format!("each node stored at least {:.1} % of what any other did", share * 100.0);

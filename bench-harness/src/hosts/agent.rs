@@ -18,7 +18,9 @@ use millrace_load::process::{ServerDir, ServerProcess, free_port};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cgroup::{Cgroup, CpuUsage};
+use super::links::Link;
+use crate::cgroup::{Cgroup, CpuUsage, DiskLimit};
+use crate::run::TOPIC_PREFIX;
 use crate::targets::node::{Endpoint, Node};
 
 /// The first request. The response is the node's [`Endpoint`] and a description of its machine.
@@ -39,6 +41,12 @@ pub(super) enum Request {
     /// Returns whether the node's script has created this file.
     Exists(String),
     Quota(Option<f64>),
+    /// Starts to count the traffic of the node's [`Link`], and sets its limit in bytes per second.
+    LinkLimit(Option<u32>),
+    /// Sets the limit on writes to the disk in bytes per second.
+    DiskLimit(Option<u32>),
+    /// Writes the node's segments to the disk, within that limit.
+    SyncSegments,
     /// Sets the nice value of the JIT compiler threads, if that is permitted.
     CompilerNice(i8),
     /// Returns the [`Usage`] since the previous such request.
@@ -56,6 +64,12 @@ pub(crate) struct Usage {
     pub(crate) compiler_s: f64,
     /// The growth of the node's files in bytes.
     pub(crate) stored: u64,
+    /// The growth of the segments of the benchmark's topics in bytes.
+    #[serde(default)]
+    pub(crate) appended: u64,
+    /// The traffic of the node's [`Link`] in bytes, if it is counted.
+    #[serde(default)]
+    pub(crate) link_bytes: u64,
     /// The CPU steal of the host, in percent.
     pub(crate) steal: f64,
 }
@@ -88,6 +102,8 @@ struct Agent {
     cgroup: Cgroup,
     dir: ServerDir,
     process: Option<ServerProcess>,
+    link: Option<Link>,
+    disk_limit: Option<DiskLimit>,
     counters: Counters,
 }
 
@@ -108,8 +124,16 @@ impl Agent {
         let cgroup = Cgroup::cpu()?;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let dir = ServerDir::create(dir)?;
-        let counters = Counters::read(&cgroup, dir.path())?;
-        Ok(Self { endpoint: Endpoint { ip: *ip, ports }, cgroup, dir, process: None, counters })
+        let counters = Counters::read(&cgroup, dir.path(), None)?;
+        Ok(Self {
+            endpoint: Endpoint { ip: *ip, ports },
+            cgroup,
+            dir,
+            process: None,
+            link: None,
+            disk_limit: None,
+            counters,
+        })
     }
 
     /// Executes a request. Every request fails once the broker has exited.
@@ -142,6 +166,28 @@ impl Agent {
                 self.cgroup.set_quota(cores)?;
                 Value::Null
             }
+            Request::LinkLimit(bytes_per_s) => {
+                let link = match self.link {
+                    Some(link) => link,
+                    None => *self.link.insert(Link::create(self.endpoint.ports[0])?),
+                };
+                link.set_limit(bytes_per_s)?;
+                Value::Null
+            }
+            Request::DiskLimit(bytes_per_s) => {
+                self.disk_limit = None;
+                if let Some(bytes_per_s) = bytes_per_s {
+                    self.disk_limit = Some(DiskLimit::apply(&self.cgroup, root, bytes_per_s)?);
+                }
+                Value::Null
+            }
+            Request::SyncSegments => {
+                // A segment of an earlier topic may have been deleted meanwhile.
+                for file in segments(root).filter_map(|path| fs::File::open(path).ok()) {
+                    file.sync_data()?;
+                }
+                Value::Null
+            }
             Request::CompilerNice(nice) => {
                 let threads =
                     self.cgroup.processes()?.into_iter().flat_map(meter::compiler_threads);
@@ -151,7 +197,7 @@ impl Agent {
                 Value::Null
             }
             Request::Usage => {
-                let now = Counters::read(&self.cgroup, root)?;
+                let now = Counters::read(&self.cgroup, root, self.link)?;
                 let earlier = std::mem::replace(&mut self.counters, now);
                 json!(self.counters.since(&earlier))
             }
@@ -168,6 +214,7 @@ impl Drop for Agent {
 
         // A throttled process is slow to exit. Other errors mean that a process has already exited.
         let _released = self.cgroup.set_quota(None);
+        self.disk_limit = None;
         drop(process);
 
         // The node's descendants can outlive it, so the group is emptied, for at most 10 s.
@@ -192,14 +239,20 @@ struct Counters {
     compilers: BTreeMap<u64, u64>,
     lengths: BTreeMap<u64, u64>,
     allocated: BTreeMap<u64, u64>,
+    /// The lengths by path, because a new topic can reuse the inodes of a deleted one.
+    segments: BTreeMap<PathBuf, u64>,
+    link_bytes: u64,
 }
 
 impl Counters {
-    fn read(cgroup: &Cgroup, root: &Path) -> Result<Self> {
+    fn read(cgroup: &Cgroup, root: &Path, link: Option<Link>) -> Result<Self> {
+        let with_length = |path: PathBuf| path.metadata().ok().map(|file| (path, file.len()));
         Ok(Self {
             read_at: Instant::now(),
             cpu: cgroup.usage()?,
             machine: Machine::read()?,
+            segments: segments(root).filter_map(with_length).collect(),
+            link_bytes: link.map_or(Ok(0), Link::bytes)?,
             lengths: file_sizes(root, Metadata::len),
             allocated: file_sizes(root, |file| file.blocks() * 512),
             compilers: cgroup.processes()?.into_iter().flat_map(meter::compiler_threads).collect(),
@@ -208,9 +261,10 @@ impl Counters {
 
     fn since(&self, earlier: &Self) -> Usage {
         // A new entry counts in full, and one that has shrunk or disappeared counts as zero.
-        let growth = |now: &BTreeMap<u64, u64>, then: &BTreeMap<u64, u64>| -> u64 {
+        fn growth<K: Ord>(now: &BTreeMap<K, u64>, then: &BTreeMap<K, u64>) -> u64 {
             now.iter().map(|(key, value)| value.saturating_sub(*then.get(key).unwrap_or(&0))).sum()
-        };
+        }
+
         Usage {
             seconds: (self.read_at - earlier.read_at).as_secs_f64(),
             cpu: self.cpu.since(earlier.cpu),
@@ -218,9 +272,24 @@ impl Counters {
             // The length misses writes into a sparse file, and compression reduces the allocation.
             stored: growth(&self.lengths, &earlier.lengths)
                 .max(growth(&self.allocated, &earlier.allocated)),
+            appended: growth(&self.segments, &earlier.segments),
+            link_bytes: self.link_bytes.saturating_sub(earlier.link_bytes),
             steal: self.machine.steal_percent_since(earlier.machine),
         }
     }
+}
+
+/// Returns the segments of the benchmark's topics, whose log directory is directly below `root`.
+fn segments(root: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = |directory: PathBuf| {
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    let is_measured = |partition: &PathBuf| {
+        let name = partition.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(TOPIC_PREFIX) && !name.ends_with("-delete")
+    };
+    let files = entries(root.to_owned()).flat_map(entries).filter(is_measured).flat_map(entries);
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "log"))
 }
 
 /// Returns the size of each file below `directory`, by inode.

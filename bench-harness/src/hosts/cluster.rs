@@ -3,6 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -56,6 +57,7 @@ impl Cluster {
             millrace: if deployment.hosts.is_empty() { deployment.millrace.clone() } else { None },
             set: deployment.set.clone(),
             launcher: deployment.launcher.clone(),
+            keystore: None,
             environment: FORWARDED.into_iter().filter_map(variable).collect(),
         };
         Ok(Self { agents, first, machines })
@@ -106,6 +108,29 @@ impl Cluster {
             Product::RabbitmqStream => format!("rabbitmq-stream://bench:{}@", self.first.secret),
         };
         Ok(Target { bootstrap: format!("{prefix}{ip}:{port}"), ..Target::default() })
+    }
+
+    /// Gives the clients of a cluster that has not started their own listeners. Returns a
+    /// bootstrap address without TLS, and one with it.
+    pub(crate) fn add_client_listeners(&mut self, keystore: PathBuf) -> [String; 2] {
+        self.first.keystore = Some(keystore);
+        let Endpoint { ip, ports: [_, plain, tls] } = self.first.peers[0];
+        [plain, tls].map(|port| format!("{ip}:{port}"))
+    }
+
+    /// Counts the traffic of each node's inter-broker listener, and limits it.
+    pub(crate) fn set_link_limit(&mut self, bytes_per_s: Option<u32>) -> Result<()> {
+        self.call_all::<()>(&Request::LinkLimit(bytes_per_s)).map(drop)
+    }
+
+    /// Limits each node's writes to its disk.
+    pub(crate) fn set_disk_limit(&mut self, bytes_per_s: Option<u32>) -> Result<()> {
+        self.call_all::<()>(&Request::DiskLimit(bytes_per_s)).map(drop)
+    }
+
+    /// Waits until the segments of all nodes are on their disks.
+    pub(crate) fn sync_segments(&mut self) -> Result<()> {
+        self.call_all::<()>(&Request::SyncSegments).map(drop)
     }
 
     /// Limits each node to this many cores.

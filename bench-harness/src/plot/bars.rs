@@ -1,6 +1,7 @@
 //! Draws medians as horizontal bars, each with a line for its range.
 
 use millrace_load::stats::Spread;
+use plotters::coord::Shift;
 use plotters::prelude::*;
 
 use crate::chart::{COLOURS, Drawn};
@@ -19,16 +20,42 @@ pub(crate) struct BarChart {
     pub(crate) bars: Vec<(String, Spread)>,
 }
 
+/// Formats a median, with its range if the samples differ.
+pub(crate) fn label(spread: Spread) -> String {
+    let text = spread.to_string();
+    match text.split_once(' ') {
+        Some((median, _)) if spread.min >= spread.max => median.to_owned(),
+        Some(_) | None => text,
+    }
+}
+
 impl BarChart {
     pub(crate) fn svg(&self) -> String {
+        Self::stacked_svg(std::slice::from_ref(self))
+    }
+
+    /// Draws charts below each other.
+    pub(crate) fn stacked_svg(charts: &[Self]) -> String {
         let mut svg = String::new();
-        self.draw(&mut svg).expect("drawing into a string does not fail");
+        let height: i32 = charts.iter().map(Self::height).sum();
+        let mut rest =
+            SVGBackend::with_string(&mut svg, (WIDTH, height.unsigned_abs())).into_drawing_area();
+        for chart in charts {
+            let (area, below) = rest.split_vertically(chart.height());
+            chart.draw(&area).expect("drawing into a string does not fail");
+            rest = below;
+        }
+
+        // Dropping the last area completes the document.
+        drop(rest);
         svg
     }
 
-    fn draw(&self, svg: &mut String) -> Drawn {
-        let height = 2 * MARGIN + ROW * i32::try_from(self.bars.len() + 1)?;
-        let root = SVGBackend::with_string(svg, (WIDTH, height.unsigned_abs())).into_drawing_area();
+    fn height(&self) -> i32 {
+        self.bars.iter().fold(2 * MARGIN + ROW, |height, _| height + ROW)
+    }
+
+    fn draw(&self, root: &DrawingArea<SVGBackend<'_>, Shift>) -> Drawn {
         let font = |size: i32| ("sans-serif", size).into_font().color(&BLACK);
         root.fill(&WHITE)?;
         root.draw_text(&self.title, &font(22), (MARGIN, MARGIN))?;
@@ -46,8 +73,8 @@ impl BarChart {
                 colour.filled(),
             ))?;
             root.draw(&PathElement::new([(x(spread.min), y), (x(spread.max), y)], BLACK))?;
-            root.draw_text(&spread.to_string(), &font(16), (x(spread.max) + 8, y - 5))?;
+            root.draw_text(&label(*spread), &font(16), (x(spread.max) + 8, y - 5))?;
         }
-        Ok(root.present()?)
+        Ok(())
     }
 }

@@ -75,6 +75,9 @@ pub(crate) struct Node {
     pub(crate) set: Vec<String>,
     /// A script that replaces Kafka's, to start another Kafka-protocol broker.
     pub(crate) launcher: Option<PathBuf>,
+    /// The PKCS12 file with which Millrace or Kafka gives clients their own listeners: one without
+    /// TLS on the second port, and one with TLS on the third.
+    pub(crate) keystore: Option<PathBuf>,
     /// Variables for the scripts.
     pub(crate) environment: Vec<(String, String)>,
 }
@@ -91,6 +94,23 @@ impl Node {
         }
         command.env("BENCH_FETCH_ONLY", "1");
         Ok(command)
+    }
+
+    /// Returns the settings that [`Self::keystore`] implies. `controller` ends the list of listeners.
+    fn client_listener_settings(&self, controller: &str) -> Vec<String> {
+        let Some(keystore) = &self.keystore else { return Vec::new() };
+        let Endpoint { ip, ports: [internal, plain, tls] } = self.peers[self.index];
+        let listeners =
+            format!("PLAINTEXT://{ip}:{internal},CLIENT://{ip}:{plain},SSL://{ip}:{tls}");
+        let protocols = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,CLIENT:PLAINTEXT,SSL:SSL";
+        vec![
+            format!("listeners={listeners}{controller}"),
+            format!("advertised.listeners={listeners}"),
+            format!("listener.security.protocol.map={protocols}"),
+            format!("ssl.keystore.location={}", keystore.display()),
+            "ssl.keystore.type=PKCS12".to_owned(),
+            "ssl.keystore.password=changeit".to_owned(),
+        ]
     }
 
     /// Returns a command that runs the node in the foreground, with its files in `dir`.
@@ -120,6 +140,8 @@ impl Node {
                 command = millrace_command(program, client.into(), loopback(next_port), dir);
                 command.args(millrace_membership(&addresses, id));
                 command.args(["--set=log.segment.delete.delay.ms=0", "--set", NO_REBALANCE_DELAY]);
+                let settings = self.client_listener_settings("");
+                command.args(settings.iter().map(|pair| format!("--set={pair}")));
                 command.args(self.set.iter().map(|pair| format!("--set={pair}")));
             }
             Product::Kafka => {
@@ -133,6 +155,9 @@ impl Node {
                     format!("advertised.listeners=PLAINTEXT://{client}"),
                     NO_REBALANCE_DELAY.to_owned(),
                 ]);
+                command.args(
+                    self.client_listener_settings(&format!(",CONTROLLER://{ip}:{next_port}")),
+                );
             }
             Product::Pulsar => {
                 command.args(["java", "mvn", "curl", "--"]);

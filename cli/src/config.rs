@@ -125,6 +125,10 @@ impl Resource {
         Self { kind: ResourceType::Broker, name: id.to_string() }
     }
 
+    pub(crate) fn topic_name(&self) -> Option<&str> {
+        (self.kind == ResourceType::Topic).then_some(self.name.as_str())
+    }
+
     /// Returns the broker that must receive the request, if the resource is a single broker.
     fn node(&self) -> Option<i32> {
         if matches!(self.kind, ResourceType::Broker | ResourceType::BrokerLogger) {
@@ -182,9 +186,7 @@ impl Config {
                 known.prepare(&mut set.pairs);
 
                 let mut cluster = set.common.connect()?;
-                // This warns if the change can delete records.
-                crate::irreversible::list_settings(&cluster, &resource, &set.pairs, &[]);
-                change(&mut cluster, &resource, &set.pairs, &[])?;
+                crate::irreversible::change_settings(&mut cluster, &resource, &set.pairs, &[])?;
 
                 let shown = known.redacted(&set.pairs);
                 let pairs: BTreeMap<_, _> = shown.iter().cloned().collect();
@@ -199,8 +201,7 @@ impl Config {
                 KnownSettings::of(tables, resource.kind).check_names(&delete.keys);
 
                 let mut cluster = delete.common.connect()?;
-                crate::irreversible::list_settings(&cluster, &resource, &[], &delete.keys);
-                change(&mut cluster, &resource, &[], &delete.keys)?;
+                crate::irreversible::change_settings(&mut cluster, &resource, &[], &delete.keys)?;
 
                 // A name may have been pasted together with its value.
                 let names: Vec<_> = delete.keys.iter().map(|name| redact::text(name)).collect();

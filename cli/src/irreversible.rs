@@ -2,6 +2,10 @@
 //!
 //! The look-ups use connections of their own, and never fail the command: a topic must be deletable
 //! while its leader is down, and a user may be allowed to delete what it may not describe.
+//! Only the deletion of a read-only tier can be refused (`tier.rs`).
+
+mod measure;
+mod tier;
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -13,7 +17,7 @@ use crate::cluster::{Cluster, check_topic};
 use crate::config::{self, Resource};
 use crate::error::CliError;
 use crate::offsets::{EARLIEST, LATEST, offsets};
-use crate::selector::{Selector, indexes};
+use crate::selector::{Partitions, Selector, indexes};
 use crate::{acl, group, output};
 
 /// How long a command waits for its look-ups. A stalled broker must not hold it up.
@@ -115,6 +119,50 @@ pub(crate) fn list_acls(cluster: &Cluster, user: &str, only_denying: bool) {
     });
 }
 
+/// Lists where the replicas of partitions without a leader end, for an unclean election.
+pub(crate) fn list_candidates(cluster: &Cluster, partitions: &Partitions) {
+    let mut leaderless = partitions.clone();
+    leaderless.retain(|_, partition| partition.leader_id < 0);
+    if leaderless.is_empty() {
+        return;
+    }
+
+    list(cluster, "the records that an unclean election loses", move |cluster| {
+        // This loads the addresses of the brokers.
+        cluster.metadata(Some(&[]))?;
+        let lines = leaderless.iter().map(|(key, partition)| {
+            let ends = partition.replica_nodes.iter().map(|id| {
+                match measure::replica_end(cluster, *id, key) {
+                    Some(end) => format!("broker {id} ends at offset {end}"),
+                    None => format!("broker {id} is unavailable and may have more"),
+                }
+            });
+            let ends = ends.collect::<Vec<_>>().join(", ");
+            format!(
+                "{}-{} loses the records that its new leader lacks: {ends}",
+                key.topic, key.index
+            )
+        });
+        Ok(lines.collect())
+    });
+}
+
+/// Changes settings, after it has listed the records that the change deletes.
+pub(crate) fn change_settings(
+    cluster: &mut Cluster,
+    resource: &Resource,
+    set: &[(String, String)],
+    unset: &[String],
+) -> Result<(), CliError> {
+    list_settings(cluster, resource, set, unset);
+    match resource.topic_name() {
+        Some(topic) if tier::is_disabled_by(set, unset) => {
+            tier::disable(cluster, topic, set, unset)
+        }
+        Some(_) | None => config::change(cluster, resource, set, unset),
+    }
+}
+
 /// Warns of the new and the reset settings that can make brokers delete records.
 pub(crate) fn list_settings(
     cluster: &Cluster,
@@ -137,7 +185,15 @@ pub(crate) fn list_settings(
         let lines = changes.iter().filter_map(|(name, value)| {
             let entry = entries.iter().find(|entry| entry.name == *name);
             let current = entry.and_then(|entry| entry.value.as_deref());
-            setting_warning(name, current, value.as_deref())
+            let warning = setting_warning(name, current, value.as_deref())?;
+
+            let excess = resource.topic_name().zip(value.as_deref());
+            let excess =
+                excess.and_then(|(topic, value)| measure::excess(cluster, topic, name, value));
+            Some(match excess {
+                Some(excess) => format!("{warning}; that is now {excess}"),
+                None => format!("{warning}; their number was not checked"),
+            })
         });
         Ok(lines.collect())
     });
@@ -163,9 +219,6 @@ fn setting_warning(name: &str, current: Option<&str>, new: Option<&str>) -> Opti
             "records that take a disk beyond that limit"
         }
         "cleanup.policy" if !is_unchanged => "records that this policy does not keep",
-        "remote.log.delete.on.disable" if new == Some("true") => {
-            "tiered records once tiering is disabled"
-        }
         _ => return None,
     };
 
@@ -173,7 +226,7 @@ fn setting_warning(name: &str, current: Option<&str>, new: Option<&str>) -> Opti
         Some(value) => format!("{name}={value}"),
         None => format!("the default {name}"),
     };
-    Some(format!("{change} deletes any {lost}; their number was not checked"))
+    Some(format!("{change} deletes any {lost}"))
 }
 
 #[cfg(test)]

@@ -15,6 +15,8 @@ use super::isolation::Isolation;
 pub(crate) const EARLIEST: i64 = -2;
 /// This timestamp requests the offset after the last record (Kafka's `LATEST_TIMESTAMP`).
 pub(crate) const LATEST: i64 = -1;
+/// This timestamp requests the first offset on the leader's disk (`EARLIEST_LOCAL_TIMESTAMP`).
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
 
 /// Returns, for each partition, the offset of the first record at or after `timestamp`, or -1 if
 /// there is none. The timestamp may also be [`EARLIEST`] or [`LATEST`].

@@ -17,7 +17,7 @@ use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
 use crate::selector::{Partitions, SELECTOR, Selector, group_by_topic, select};
-use crate::{Common, output};
+use crate::{Common, irreversible};
 
 /// One request names at most this many partitions, because a controller limits the records of one change.
 const ELECTIONS_MAX: usize = 1_000;
@@ -52,21 +52,16 @@ impl Elect {
             prefer(&mut cluster, &partitions, leader)?;
         }
 
+        if self.unclean {
+            irreversible::list_candidates(&cluster, &partitions);
+        }
         if self.unclean && !self.execute {
             partitions.retain(|_, partition| partition.leader_id < 0);
             output.list(partitions_json(&partitions), "all partitions have a leader")?;
             if partitions.is_empty() {
                 return Ok(());
             }
-            output::warn("an unclean election loses the records that the new leader lacks");
             return output.not_executed();
-        }
-        for (TopicPartition { topic, index }, state) in &partitions {
-            if self.unclean && state.leader_id < 0 {
-                output::warn(&format!(
-                    "{topic}-{index} loses the records that its new leader lacks; their number is unknown"
-                ));
-            }
         }
 
         let mut rows = Vec::new();

@@ -91,6 +91,10 @@ fn replicas_and_leaders_change_on_request() {
     third.start_again();
     await_field(&first, "leader", &json!(-1));
     assert_eq!(column(&first.query("partition elect t --unclean"), "leader"), json!([-1]));
+    wait_until("the candidates are listed", || {
+        let plan = first.run(&["partition", "elect", "t", "--unclean"], b"");
+        text(&plan.stderr).contains("2 is unavailable and may have more, broker 3 ends at offset")
+    });
     first.fails("topic alter t --replication-factor 1 --execute", 1, "has no leader");
 
     wait_until("node 3 is elected", || {

@@ -1,0 +1,87 @@
+//! Disables the tiering of a topic, which deletes the records that only the tier has.
+//!
+//! A read-only tier is being downloaded, so its deletion must lose nothing. The controller of a
+//! cluster checks every replica. This module checks the leaders, which covers a single node.
+
+use std::time::Duration;
+
+use millrace_net::ErrorCode;
+use millrace_replication::controller::tier::{COPY_DISABLE, ENABLE};
+
+use super::{list, measure};
+use crate::cluster::Cluster;
+use crate::config::{self, Resource};
+use crate::error::CliError;
+use crate::offsets::EARLIEST_LOCAL;
+use crate::output::grouped;
+
+/// A refusal is retried for two heartbeats, because a new controller has no reports yet.
+const RETRIES: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+fn turns_off(set: &[(String, String)], setting: &str) -> bool {
+    set.iter().any(|(name, value)| name == setting && value.trim().eq_ignore_ascii_case("false"))
+}
+
+pub(super) fn is_disabled_by(set: &[(String, String)], unset: &[String]) -> bool {
+    turns_off(set, ENABLE) || unset.iter().any(|name| name == ENABLE)
+}
+
+pub(super) fn disable(
+    cluster: &mut Cluster,
+    topic: &str,
+    set: &[(String, String)],
+    unset: &[String],
+) -> Result<(), CliError> {
+    let resource = Resource::topic(topic);
+    // A user may be allowed to change settings that it may not describe.
+    let entries = config::describe(cluster, &resource, None).unwrap_or_default();
+    let is_on = |name: &str| {
+        entries.iter().any(|entry| entry.name == name && entry.value.as_deref() == Some("true"))
+    };
+    if !is_on(ENABLE) || !is_on(COPY_DISABLE) || turns_off(set, COPY_DISABLE) {
+        list_tiered(cluster, topic);
+        return config::change(cluster, &resource, set, unset);
+    }
+
+    let mut attempt = || {
+        check_leaders(cluster, topic)?;
+        config::change(cluster, &resource, set, unset)
+    };
+    for _ in 0..RETRIES {
+        match attempt() {
+            Err(error)
+                if error.is_retriable() || error.code == Some(ErrorCode::PolicyViolation) =>
+            {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            result => return result,
+        }
+    }
+    attempt()
+}
+
+fn list_tiered(cluster: &Cluster, topic: &str) {
+    let topic = topic.to_owned();
+    list(cluster, "the tiered records to delete", move |cluster| {
+        let count = measure::offsets_before(cluster, &topic, EARLIEST_LOCAL)?;
+        Ok(vec![format!(
+            "deleting the tier of topic {topic} loses the {} offsets that its leaders have only there",
+            grouped(count)
+        )])
+    });
+}
+
+fn check_leaders(cluster: &mut Cluster, topic: &str) -> Result<(), CliError> {
+    let count = measure::offsets_before(cluster, topic, EARLIEST_LOCAL)?;
+    if count == 0 {
+        return Ok(());
+    }
+
+    let count = grouped(count);
+    Err(CliError::refused(format!(
+        "the leaders of topic {topic} have {count} offsets only in the tier"
+    ))
+    .hint("run `millrace tier download` for every log directory of every node")
+    .hint(format!("to delete these records instead, also set {COPY_DISABLE}=false")))
+}

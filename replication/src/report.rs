@@ -24,6 +24,8 @@ pub enum Condition {
     Incomplete = 4,
     /// The replica has corrupt or missing records, so no other can be rebuilt from it.
     Damaged = 5,
+    /// The partition's tier is read-only, and the replica has its whole log on disk.
+    Downloaded = 6,
 }
 
 impl Condition {
@@ -36,6 +38,7 @@ impl Condition {
             3 => Some(Self::Wiped),
             4 => Some(Self::Incomplete),
             5 => Some(Self::Damaged),
+            6 => Some(Self::Downloaded),
             _ => None,
         }
     }

@@ -120,6 +120,13 @@ impl Control {
         if self.is_writable() { self.identity.as_ref() } else { None }
     }
 
+    /// Shortens the backoff of a shard that has yet to reach the store.
+    pub(crate) fn verify_by(&mut self, deadline: Mono) {
+        if self.identity.is_none() && self.access == Access::Unchecked {
+            self.retry_at = self.retry_at.min(deadline);
+        }
+    }
+
     /// Starts the next task, if one is due.
     pub(crate) fn advance(&mut self, env: &mut Env, view: ClusterView<'_>) {
         self.follow_metadata(view.image);

@@ -31,6 +31,8 @@ use crate::{Error, ErrorKind, Event, LogChange, Result, manifest, read};
 
 /// How long a replica waits for the tier if it can also continue without it, in milliseconds.
 const OPTIONAL_WAIT_MS: u64 = 5_000;
+/// The longest pause after a failure while clients wait for the manifest, in milliseconds.
+const AWAITED_RETRY_MS: u64 = 500;
 /// The shortest time between two reads of the manifest, in milliseconds.
 const RELOAD_MS: u64 = 100;
 
@@ -113,6 +115,8 @@ pub(crate) struct Partition {
     pub upload_limit: Offset,
     /// The replica wants to skip what the tier has, and takes no records until this time.
     skips_until: Option<Mono>,
+    /// Whether it was reported that the leader waits for an unavailable store.
+    has_reported_wait: bool,
     /// The state for that, once it has been read.
     tier_end: Option<Box<TierEnd>>,
     task: Option<TaskId>,
@@ -126,10 +130,9 @@ impl Partition {
         // A leader that the store may be ahead of takes no records for up to this long.
         let wait_ms = match assignment.role {
             Role::Follower | Role::Leader => None,
-            Role::RefillingLeader => Some(u64::MAX),
-            // An empty leader would otherwise discard the whole tier.
-            Role::IncompleteLeader if log.log_end_offset() == Offset(0) => Some(u64::MAX),
-            Role::IncompleteLeader | Role::RestartedLeader => Some(OPTIONAL_WAIT_MS),
+            // Its first record would take an uploaded offset, and so discard the rest of the tier.
+            Role::IncompleteLeader | Role::RefillingLeader => Some(u64::MAX),
+            Role::RestartedLeader => Some(OPTIONAL_WAIT_MS),
         };
 
         Self {
@@ -145,6 +148,7 @@ impl Partition {
             // The commits of groups are held back until `Progress` releases them.
             upload_limit: Offset(if assignment.has_group_state { 0 } else { i64::MAX }),
             skips_until: wait_ms.map(|ms| env.now.mono.plus_ms(ms)),
+            has_reported_wait: false,
             tier_end: None,
             task: None,
             retry_at: Mono(0),
@@ -235,6 +239,38 @@ impl Partition {
         self.has_gap = covered.is_some_and(|end| end < log.local_start_offset());
     }
 
+    /// Reports that a leader cannot serve without the store, and keeps the retries frequent.
+    fn await_store(&mut self, env: &mut Env, control: &mut Control) {
+        let is_failing = self.failures > 0 || control.failures > 0;
+        if self.leader.is_none() || !self.is_skipping(env.now.mono) || !is_failing {
+            return;
+        }
+
+        self.retry_soon(env, control);
+        if !self.has_reported_wait {
+            self.has_reported_wait = true;
+            let message = "the leader may lack uploaded records, so it serves no requests until it \
+                           has read the store";
+            let key = self.assignment.prefix.partition;
+            env.events.push_back(Event::Problem(Some(key), message.to_owned()));
+        }
+    }
+
+    /// Shortens the backoffs while clients wait for a first manifest. Later steps keep theirs,
+    /// because they may repeat a whole download.
+    pub(crate) fn retry_soon(&mut self, env: &mut Env, control: &mut Control) {
+        if self.manifest.is_some() {
+            return;
+        }
+
+        let soon = env.now.mono.plus_ms(AWAITED_RETRY_MS);
+        control.verify_by(soon);
+        self.retry_at = self.retry_at.min(soon);
+        if env.now.mono < self.retry_at {
+            env.visit_at(self.retry_at, self.assignment.prefix.partition);
+        }
+    }
+
     /// Returns whether some records in the store are known to be unreadable.
     pub(crate) const fn is_unreadable(&self) -> bool {
         self.has_gap || self.audit.is_failing()
@@ -262,6 +298,7 @@ impl Partition {
         }
 
         self.compare_with_store(control, log);
+        self.await_store(env, control);
         let has_lookups = self.advance_lookups(env, control, log, ops);
 
         // Once a damaged segment has left the disk, its records are read from the tier.
@@ -375,10 +412,20 @@ impl Partition {
         let prefix = self.assignment.prefix;
         let cached = self.manifest.clone();
         let generation = control.identity.as_ref().map(|identity| identity.generation);
+        // An unmounted store also has no manifest, which must not end a leader's wait.
+        let is_awaited =
+            matches!(self.assignment.role, Role::IncompleteLeader | Role::RefillingLeader)
+                && self.is_skipping(env.now.mono);
+        let expected = control.identity.clone().filter(|_| is_awaited);
 
         self.spawn(env, |io| async move {
             let pages = cached.as_ref().map_or(&[][..], |manifest| &manifest.pages);
             let manifest = manifest::load(&io, prefix, pages).await?;
+            if manifest.version.is_none()
+                && let Some(identity) = expected
+            {
+                identity.confirm(&io).await?;
+            }
             if Some(manifest.generation) > generation {
                 let message = "another cluster was restored from this store and has taken it over";
                 return Err(Error { kind: ErrorKind::Replaced, message: message.to_owned() });

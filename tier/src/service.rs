@@ -310,6 +310,7 @@ impl Tier {
 
         // The manifest does not have the offset, so a newer one is needed.
         partition.is_outdated = true;
+        partition.retry_soon(&mut self.env, &mut self.control);
         self.env.visit_at(now.mono, key);
         if partition.is_unavailable(&self.control) { RETRY } else { ReadOutcome::Empty }
     }

@@ -119,6 +119,6 @@ fn elect(
             "Eligible topic partition leaders are not available.",
         ),
     })?;
-    records.push(Record::PartitionChange(record));
+    records.extend(super::tier::with_suspected_loss(state.image(), record));
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(super) fn plan_partitions(
     partitions: impl Iterator<Item = PartitionId>,
 ) -> impl Iterator<Item = Record> {
     let mut cached: Option<(millrace_wire::Uuid, TopicRules)> = None;
-    partitions.filter_map(move |key| {
+    let changes = partitions.filter_map(move |key| {
         let (topic, partition) = state.partition(key)?;
         let rules = match cached {
             Some((id, rules)) if id == topic.id => rules,
@@ -31,8 +31,9 @@ pub(super) fn plan_partitions(
 
         let mut plan = PartitionPlan::with_rules(state, rules, topic, partition, transition);
         plan.election = election.unwrap_or(plan.election);
-        plan.record().map(Record::PartitionChange)
-    })
+        plan.record()
+    });
+    changes.flat_map(|change| super::tier::with_suspected_loss(state.image(), change))
 }
 
 /// Returns the records for a broker that stops serving. It leaves every ISR that has other members,

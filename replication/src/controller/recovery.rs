@@ -18,6 +18,7 @@ use millrace_wire::PartitionId;
 use super::cluster_state::ClusterState;
 use super::leaderships::ELECTIONS_PER_BALANCE_MAX;
 use super::partition_plan::{BrokerTransition, PartitionPlan};
+use super::tier::with_suspected_loss;
 use crate::image::{Partition, Topic};
 use crate::record::{PartitionChangeRecord, Record};
 use crate::report::{Condition, LogSummary, ReplicaReport};
@@ -82,6 +83,23 @@ impl ClusterState {
         partition.leader == BrokerId::NONE
             && !partition.isr.is_empty()
             && self.reports.suspect.contains(&PartitionId::new(topic.id, partition.index))
+    }
+
+    /// Whether a broker's current process reports that its replica does not depend on the tier.
+    pub(super) fn has_downloaded(&self, key: PartitionId, id: BrokerId) -> bool {
+        let report = self.reports.by_partition.get(&key).and_then(|replicas| replicas.get(&id));
+        report.is_some_and(|(epoch, report)| {
+            report.condition == Condition::Downloaded
+                && self.image().broker(id).is_some_and(|broker| broker.epoch == *epoch)
+        })
+    }
+
+    /// Whether the last leader of a partition without one has offered its log for the election.
+    fn has_last_log(&self, key: PartitionId) -> bool {
+        self.partition(key).is_some_and(|(topic, partition)| {
+            let candidates = self.reported(topic, partition, Condition::Candidate);
+            candidates.iter().any(|(id, _)| last_leader(partition) == Some(*id))
+        })
     }
 
     /// The replicas that are in `condition` in the partition's current leader epoch.
@@ -160,15 +178,23 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     });
     let changes: Vec<PartitionChangeRecord> = changes.take(ELECTIONS_PER_BALANCE_MAX).collect();
 
-    for change in &changes {
+    let has_more = changes.len() == ELECTIONS_PER_BALANCE_MAX;
+    state.reports.next_check_ms = if has_more { now_ms } else { now_ms + CHECK_MS };
+
+    let mut records = Vec::new();
+    for change in changes {
         let key = PartitionId::new(change.topic_id, change.partition_id);
+        // A log that is no worse than the last leader's has everything that this leader uploaded.
+        if state.has_last_log(key) {
+            records.push(Record::PartitionChange(change));
+        } else {
+            records.extend(with_suspected_loss(state.image(), change));
+        }
+
         state.reports.by_partition.remove(&key);
         state.reports.waiting_since.remove(&key);
     }
-
-    let has_more = changes.len() == ELECTIONS_PER_BALANCE_MAX;
-    state.reports.next_check_ms = if has_more { now_ms } else { now_ms + CHECK_MS };
-    changes.into_iter().map(Record::PartitionChange).collect()
+    records
 }
 
 /// Whether no replica is known to have every committed record.

@@ -3,14 +3,16 @@
 //!
 //! The controller keeps its state in configuration records, so the log stays readable for Kafka.
 
-use millrace_wire::Uuid;
+use millrace_wire::{PartitionId, Uuid};
 
 use super::configs::invalid_config;
-use super::{Context, Refusal, RefusalKind};
+use super::partition_plan::RECOVERING;
+use super::{AlterResource, ClusterState, Context, Decision, Mode, Refusal, RefusalKind};
 use crate::config_key::{parse_bool, split_list};
 use crate::image::{FeatureRange, Image, Overrides};
+use crate::loss;
 use crate::random::Random;
-use crate::record::{ConfigRecord, Record};
+use crate::record::{ConfigRecord, PartitionChangeRecord, Record};
 use crate::types::{ConfigResource, ResourceType};
 
 /// The common prefix of the settings that the controller manages.
@@ -154,6 +156,95 @@ pub fn annotate(image: &Image, records: &mut Vec<Record>, random: &mut Random) {
         };
         records.extend(deletions.into_iter().map(mark));
     }
+}
+
+/// Returns the records for a partition's change. In a cluster with a store, an unclean election
+/// also marks a loss as suspected, so that the leader reads the store before it takes any record.
+pub(super) fn with_suspected_loss(
+    image: &Image,
+    change: PartitionChangeRecord,
+) -> impl Iterator<Item = Record> {
+    suspected_loss(image, &change).into_iter().chain([Record::PartitionChange(change)])
+}
+
+fn suspected_loss(image: &Image, change: &PartitionChangeRecord) -> Option<Record> {
+    store_id(image)?;
+    let topic = image.topic_by_id(change.topic_id)?;
+    let old = topic.partition(change.partition_id)?;
+
+    // The change omits the state if the previous leader was still recovering.
+    let is_recovering =
+        change.leader_recovery_state == RECOVERING || old.leader_recovery_state == RECOVERING;
+    let is_unclean = is_recovering && old.replicas.contains(&change.leader);
+    is_unclean.then(|| loss::suspect(image, &topic.name, old.index))
+}
+
+/// Alters configurations with `alter`, but refuses to delete a read-only tier until every replica
+/// has downloaded it. One that has not would make all others delete their copies once it leads.
+///
+/// A single broker reports nothing, and is not checked.
+pub fn alter_checking_downloads(
+    context: &Context<'_>,
+    state: Option<&ClusterState>,
+    requests: &[AlterResource],
+    mode: Mode,
+    alter: fn(&Context<'_>, &[AlterResource], Mode) -> Decision<()>,
+) -> Decision<()> {
+    let Some(state) = state.filter(|_| context.image.brokers().nth(1).is_some()) else {
+        return alter(context, requests, mode);
+    };
+
+    let mut decision = alter(context, requests, Mode::Apply);
+    for (request, response) in requests.iter().zip(&mut decision.responses) {
+        let topic = &request.resource.name;
+        if request.resource.kind == ResourceType::Topic
+            && deletes_read_only_tier(context.image, topic, &decision.records)
+            && let Err(refusal) = check_downloads(state, topic)
+        {
+            decision.records.retain(|record| setting_of(topic, record).is_none());
+            *response = Err(refusal);
+        }
+    }
+    decision.in_mode(mode)
+}
+
+/// Returns the record if it changes a setting of this topic.
+fn setting_of<'a>(topic: &str, record: &'a Record) -> Option<&'a ConfigRecord> {
+    let Record::Config(config) = record else { return None };
+    (config.resource_type == ResourceType::Topic.id() && config.resource_name == topic)
+        .then_some(config)
+}
+
+/// Whether `records` delete a topic's read-only tier without setting [`COPY_DISABLE`] to false.
+fn deletes_read_only_tier(image: &Image, topic: &str, records: &[Record]) -> bool {
+    let change = |name: &str| {
+        let mut settings = records.iter().filter_map(|record| setting_of(topic, record));
+        settings.find(|config| config.name == name)
+    };
+    let value = |config: &ConfigRecord| parse_bool(config.value.as_deref()?.trim());
+
+    tier_id(image, topic).is_some()
+        && image.topic_config(topic).is_some_and(|overrides| is_set(overrides, COPY_DISABLE))
+        && change(ENABLE).is_some_and(|config| value(config) != Some(true))
+        && change(COPY_DISABLE).and_then(value) != Some(false)
+}
+
+fn check_downloads(state: &ClusterState, name: &str) -> Result<(), Refusal> {
+    let Some(topic) = state.image().topic(name) else { return Ok(()) };
+    for partition in topic.partitions() {
+        let key = PartitionId::new(topic.id, partition.index);
+        if let Some(broker) = partition.replicas.iter().find(|id| !state.has_downloaded(key, **id))
+        {
+            let message = format!(
+                "Broker {broker} has not reported a complete local copy of {name}-{}. Run `millrace \
+                 tier download` there and start it. To delete the tiered records instead, also set \
+                 {COPY_DISABLE}=false.",
+                partition.index
+            );
+            return Err(Refusal::new(RefusalKind::PolicyViolation, message));
+        }
+    }
+    Ok(())
 }
 
 /// Rejects a broker that could neither serve nor follow the cluster's tiered topics.

@@ -32,6 +32,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, WallMs};
 use millrace_net::quota::{Buckets, Overdrawn, QuotaClient, QuotaEntity, Rules, UsageTotals};
 use millrace_replication::control::ControlRecord;
+use millrace_replication::controller::tier::alter_checking_downloads;
 use millrace_replication::controller::{
     self, Context, METADATA_VERSION, Refusal, TokenChange, TokenError,
 };
@@ -532,6 +533,7 @@ impl Controller {
             replication_factor_default: self.setup.topics.replication_factor_default,
         };
 
+        let state = self.brokers.as_ref().map(|brokers| &brokers.state);
         let (mut records, response) = match request {
             AdminRequest::CreateTopics(mut topics, mode) => {
                 for topic in &mut topics {
@@ -548,10 +550,12 @@ impl Controller {
                 items(controller::create_partitions(&context, &topics, mode, meter))
             }
             AdminRequest::IncrementalAlterConfigs(resources, mode) => {
-                items(controller::incremental_alter_configs(&context, &resources, mode))
+                let alter = controller::incremental_alter_configs;
+                items(alter_checking_downloads(&context, state, &resources, mode, alter))
             }
             AdminRequest::AlterConfigs(resources, mode) => {
-                items(controller::alter_configs(&context, &resources, mode))
+                let alter = controller::alter_configs;
+                items(alter_checking_downloads(&context, state, &resources, mode, alter))
             }
             AdminRequest::AlterClientQuotas(quotas, mode) => {
                 items(controller::alter_client_quotas(image, &quotas, mode))

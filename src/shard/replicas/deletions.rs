@@ -88,7 +88,9 @@ impl Partition {
         let Role::Leading(leading) = &self.replica.as_ref()?.role else { return None };
         // The backup of a compacted log may have the records, and a coordinator needs all of them.
         let may_have_backup = self.log.spec().config.cleanup_compact && cx.setup.tier.is_some();
-        if !self.is_open() || may_have_backup || is_internal_topic(&self.topic) {
+        // A file of the only replica may have been moved briefly, so startup decides there.
+        let is_alone = cx.partition_metadata(self.id)?.replicas.len() == 1;
+        if !self.is_open() || is_alone || may_have_backup || is_internal_topic(&self.topic) {
             return None;
         }
 

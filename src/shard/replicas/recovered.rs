@@ -2,7 +2,7 @@
 //! next recovery would have.
 
 use bytes::Bytes;
-use millrace_engine::{Log, Opening, RecoveryReport};
+use millrace_engine::{Log, Offset, Opening, OtherReplicas, RecoveryReport};
 use millrace_io::Mono;
 use tracing::info;
 
@@ -140,6 +140,13 @@ impl Replicas {
             }
             self.rebuilds.check_start(id, &partition.log, opening);
         }
+
+        // An empty directory takes the place of an only replica whose disk was replaced.
+        let is_substitute = cx.has_peers
+            && opening.other_replicas == OtherReplicas::None
+            && opening.checkpoint.is_none()
+            && report.log_end == Offset(0);
+        self.record_log_at_startup(id, is_substitute || report.log_end < opening.expected_end());
 
         if let Some(deferred) = &mut self.deferred
             && opening.has_diverged(report)

@@ -190,6 +190,7 @@ impl Reports {
         let mut reports = Vec::new();
         for partition in partitions.iter() {
             let Some(report) = self.report_of(cx, partition, rebuilds, has_new_disks) else {
+                reports.extend(download_report(partition));
                 continue;
             };
             // This comes first, because earlier controllers keep only a replica's last report.
@@ -295,6 +296,26 @@ impl Reports {
             },
         })
     }
+}
+
+/// Returns the report for a replica that no longer needs its read-only tier.
+fn download_report(partition: &Partition) -> Option<ReplicaReport> {
+    let log = &partition.log;
+    let config = &log.spec().config;
+    let is_downloaded = config.tier.is_some()
+        && config.is_copy_disabled
+        && partition.is_open()
+        && !partition.waits_for_tier
+        && log.local_start_offset() <= log.log_start_offset()
+        && log.quarantined_segments().next().is_none();
+
+    is_downloaded.then(|| ReplicaReport {
+        topic: partition.id.topic,
+        partition: partition.id.index,
+        leader_epoch: log.spec().leader_epoch.0,
+        condition: Condition::Downloaded,
+        log: LogSummary::default(),
+    })
 }
 
 /// Returns the log directories whose file system was found full or read-only.

@@ -42,6 +42,8 @@ pub(crate) struct Leader {
     /// The log end offset when this leadership began, or the offset from which the log is known to
     /// differ from the tier.
     first_offset: Offset,
+    /// The high watermark when this leadership began.
+    pub(super) inherited_watermark: Offset,
     /// Since when the records below an offset have been waiting for their upload.
     pub waiting: Option<(Mono, Offset)>,
     /// An estimate of the bytes that are waiting.
@@ -81,6 +83,7 @@ impl Leader {
             stage: Stage::Unread,
             writer: env.tasks.random(),
             first_offset: log.log_end_offset(),
+            inherited_watermark: log.high_watermark(),
             waiting: None,
             lag_bytes: 0,
             goal: None,

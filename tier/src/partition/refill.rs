@@ -14,7 +14,7 @@ use millrace_engine::{
 use millrace_io::Mono;
 
 use super::leader::LOG_WAIT_MS;
-use super::{Outcome, Partition};
+use super::{Outcome, Partition, Role};
 use crate::format::{Entry, Manifest};
 use crate::progress::Period;
 use crate::service::Env;
@@ -42,8 +42,26 @@ impl Partition {
         };
 
         self.refill.is_some()
+            || self.superseded_from(log).is_some()
             || self.is_replaceable_by_backup(log)
             || self.common_end(log) == Some(log_end) && (log_end < manifest.end || lacks_markers())
+    }
+
+    /// Returns the start of the log's uncommitted tail, if a later leader has uploaded other records
+    /// there. An unclean leader that has not served yet truncates it, as it would have as a follower.
+    fn superseded_from(&self, log: &Log) -> Option<Offset> {
+        if self.assignment.role != Role::IncompleteLeader || self.skips_until.is_none() {
+            return None;
+        }
+        let manifest = self.manifest.as_ref()?;
+        let common = self.common_end(log)?;
+        let log_end = log.log_end_offset();
+
+        let committed = self.leader.as_ref()?.inherited_watermark.max(log.local_start_offset());
+        let is_store_newer =
+            manifest.epochs.epoch_of(manifest.end.plus(-1)) > log.epoch_of(log_end.plus(-1));
+        let is_uncommitted = (committed..log_end.min(manifest.end)).contains(&common);
+        (is_uncommitted && is_store_newer && self.refill.is_none()).then_some(common)
     }
 
     /// Returns whether the only replica has a damaged segment, and its backup has the whole log.
@@ -89,6 +107,8 @@ impl Partition {
             self.spawn(env, |io| async move {
                 next_batches(&io, &settings, &current, log_end).await.map(append)
             });
+        } else if let Some(offset) = self.superseded_from(log) {
+            env.events.push_back(Event::Change(key, LogChange::TruncateTo(offset)));
         } else if self.is_replaceable_by_backup(log) {
             let change = LogChange::TruncateTo(log.local_start_offset());
             self.spawn(env, |io| async move {

@@ -12,6 +12,7 @@ use millrace_io::{Completion, Mono, ShardId};
 use millrace_net::ErrorCode;
 use millrace_net::fetch_response::ReplicaData;
 use millrace_replication::controller::tier::store_id;
+use millrace_replication::loss::Losses;
 use millrace_replication::{BrokerId, ImageDelta};
 use millrace_tier::format::Prefix;
 use millrace_tier::{
@@ -51,7 +52,7 @@ pub(crate) struct Tiering {
 enum Origin {
     /// Startup has found its directory.
     Found,
-    /// Startup has found no directory.
+    /// Startup has found no directory, or fewer records than the log had.
     Missing,
     /// It is being brought back from the store.
     Store,
@@ -139,7 +140,11 @@ impl Partition {
 
         let info = cx.topics.by_id(&cx.setup, &cx.image, self.id.topic)?;
         let metadata = info.topic.partition(self.id.index)?;
-        let is_unclean = metadata.leader_recovery_state != 0;
+        // The election after a crash of all replicas is unclean too. If it has compared this log
+        // with the last leader's, the controller suspects no loss.
+        let is_unclean = metadata.leader_recovery_state != 0
+            && (origin != Some(Origin::Found)
+                || Losses::of(&cx.image, &self.topic, self.id.index).is_suspected());
         // A leader's role says whether its log may lack records of the store. `origin` is set until
         // the log has been checked against the store.
         let role = if metadata.leader != BrokerId(cx.setup.node_id) {
@@ -177,7 +182,7 @@ impl Replicas {
         self.schedule_tiering(cx);
     }
 
-    /// Records that startup opens a partition, whose directory may be missing.
+    /// Records that startup opens a partition, whose directory or last records may be missing.
     pub(crate) fn record_log_at_startup(&mut self, id: PartitionId, is_missing: bool) {
         if let Some(tiering) = &mut self.tiering {
             tiering.unchecked.insert(id, if is_missing { Origin::Missing } else { Origin::Found });
@@ -254,13 +259,21 @@ impl Replicas {
             return;
         }
 
+        // The replica may have become independent of its read-only tier.
+        if partition.log.spec().config.is_copy_disabled {
+            self.reports.request_full_check();
+        }
+
         let metadata = cx.partition_metadata(id);
         let own_id = BrokerId(cx.setup.node_id);
         let is_leader = metadata.is_some_and(|metadata| metadata.leader == own_id);
         let is_in_sync = metadata
             .is_some_and(|metadata| metadata.isr.len() > 1 && metadata.isr.contains(&own_id));
         // A log that leads, or is in sync with another replica, no longer needs the store's check.
-        if is_leader || (is_in_sync && cx.phase >= Phase::Serving) {
+        // The origin of an intact log still decides what its unclean election allows.
+        let is_origin_needed = tiering.unchecked.get(&id) == Some(&Origin::Found)
+            && metadata.is_some_and(|metadata| metadata.leader_recovery_state != 0);
+        if (is_leader && !is_origin_needed) || (is_in_sync && cx.phase >= Phase::Serving) {
             tiering.unchecked.remove(&id);
         }
         if has_waited
@@ -410,7 +423,7 @@ impl Replicas {
                 log.restart_at(offset, &mut cx.ops);
             }
             LogChange::TruncateTo(offset) => {
-                info!(target: target::STORAGE, partition = name, "the log is brought back from its backup, and now ends at offset {offset}");
+                info!(target: target::STORAGE, partition = name, "the log is brought back from the store, and now ends at offset {offset}");
                 log.truncate_to(offset, &mut cx.ops);
             }
         }

@@ -1,10 +1,11 @@
 //! Tiered storage with a store that refuses requests, loses objects or is outdated, and its costs.
 
-use millrace_engine::Offset;
+use millrace_engine::{BatchBuilder, BatchSpec, Offset};
 use millrace_io::StoreErrorKind::{ConditionFailed, Rejected};
 use millrace_io::{Condition, StoreAction};
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_sim::cluster::tier::{COMPACTED, Checked, PerTopic, Run, TIERED};
 use millrace_sim::consumer::{EARLIEST_LOCAL, LATEST};
 use millrace_tier::format::{Entry, LOG, Manifest};
@@ -308,4 +309,109 @@ fn a_lost_segment_of_the_only_replica_comes_back_from_the_store() -> Checked {
 
     run.read_all()?;
     run.check_keyed()
+}
+
+/// Returns three nodes with replicas on machines 1 and 2, of which machine 2 leads.
+fn with_two_replicas() -> Checked<Run> {
+    let mut run = Run::new(0, 3, false);
+    run.begin(2)?;
+    upload_one_batch(&mut run)?;
+    Ok(run)
+}
+
+/// Lets machine 1 alone upload more records, and elects machine 2 while `break_store` is in effect.
+fn elect_stale_replica(run: &mut Run, break_store: fn(&Run)) -> Checked {
+    run.without(2, |run| {
+        (0..3).try_for_each(|_| upload_one_batch(run))?;
+        run.configure(&[("unclean.leader.election.enable", "true")])
+    })?;
+
+    run.without(1, |run| {
+        break_store(run);
+        run.wait("the stale replica leads", |run| run.leader(TIERED) == 2)?;
+        run.pass(8_000)?;
+        if run.is_failing() {
+            assert_eq!(error_at(run, 0)?, Some(ErrorCode::NotLeaderOrFollower));
+        }
+
+        run.store.lock().faults.unavailable = 0;
+        assert_eq!(run.list_offset(TIERED, LATEST)?, run.end());
+        upload_one_batch(run)
+    })?;
+    run.read_all()
+}
+
+#[test]
+fn an_unclean_leader_waits_until_the_store_returns() -> Checked {
+    elect_stale_replica(&mut with_two_replicas()?, set_store_down)
+}
+
+#[test]
+fn an_unclean_leader_drops_its_uncommitted_tail_instead_of_the_tier() -> Checked {
+    let mut run = with_two_replicas()?;
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    batch.append(NOW_MS, None, Some(b"unreplicated"), &[]);
+    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+    let topic_data =
+        vec![TopicProduceData { name: TIERED.to_owned(), partition_data, ..Default::default() }];
+    let request = ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 1_000, topic_data };
+
+    run.partition(2, 1, 3_000);
+    run.call(2, &request, 9)?;
+    assert!(run.logs().any(|log| log.log_end_offset().0 > run.end()));
+    elect_stale_replica(&mut run, |_| {})
+}
+
+#[test]
+fn intact_logs_serve_without_the_store_after_all_nodes_have_crashed() -> Checked {
+    let mut run = started(3)?;
+    upload_one_batch(&mut run)?;
+
+    set_store_down(&run);
+    run.kill_all()?;
+    // The compacted log is still empty.
+    run.produce_keyed(1)?;
+    run.produce_batch(0, NOW_MS)?;
+
+    run.settle()?;
+    run.read_all()
+}
+
+const READ_ONLY: [(&str, &str); 2] =
+    [("remote.log.copy.disable", "true"), ("local.retention.bytes", "-2")];
+const DELETE_TIER: [(&str, &str); 2] =
+    [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
+
+#[test]
+fn a_read_only_tier_that_a_replica_needs_is_deleted_only_on_demand() -> Checked {
+    let mut run = filled(3)?;
+    run.configure(&READ_ONLY)?;
+    run.pass(2_000)?;
+
+    let refusal = run.configure(&DELETE_TIER)?.unwrap_or_default();
+    assert!(refusal.contains("complete local copy of tiered-0"), "{refusal}");
+    run.read_all()?;
+
+    run.allow_damage();
+    let forced = [DELETE_TIER[0], DELETE_TIER[1], ("remote.log.copy.disable", "false")];
+    assert_eq!(run.configure(&forced)?, None);
+    Ok(())
+}
+
+#[test]
+fn a_read_only_tier_is_deleted_once_every_replica_has_reported_its_copy() -> Checked {
+    let mut run = started(3)?;
+    upload_one_batch(&mut run)?;
+
+    let refusal = run.without(1, |run| {
+        run.configure(&READ_ONLY)?;
+        run.pass(2_000)?;
+        run.configure(&DELETE_TIER)
+    })?;
+    assert!(refusal.is_some_and(|message| message.starts_with("Broker 2 ")));
+
+    run.pass(5_000)?;
+    run.allow_damage();
+    assert_eq!(run.configure(&DELETE_TIER)?, None);
+    run.fetch_records(TIERED, 0).map(drop)
 }

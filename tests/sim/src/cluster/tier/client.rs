@@ -159,7 +159,9 @@ impl Run {
             let result = response.responses.remove(0);
             match ErrorCode::from_code(result.error_code) {
                 Some(ErrorCode::None) => Some(None),
-                Some(ErrorCode::InvalidConfig) => Some(result.error_message),
+                Some(ErrorCode::InvalidConfig | ErrorCode::PolicyViolation) => {
+                    Some(result.error_message)
+                }
                 _ => None,
             }
         })

@@ -28,6 +28,13 @@ impl Run {
         self.pass(1_100)
     }
 
+    /// Kills all nodes, which return after a second.
+    pub fn kill_all(&mut self) -> Checked {
+        let until = self.cluster.now + SECOND;
+        self.cluster.nodes.iter_mut().for_each(|node| node.kill(until));
+        self.pass(1_100)
+    }
+
     /// Kills a node and removes its checkpoints, which a power failure can make unreadable.
     pub fn kill_and_lose_checkpoints(&mut self, node: usize) {
         self.without(node, |run| {
@@ -79,8 +86,8 @@ impl Run {
         self.catch_up()
     }
 
-    /// Elects the one of two replicas that lacks records. It must continue at the end of the tier
-    /// if it can reach the store. Otherwise its history replaces the tier's.
+    /// Elects the one of two replicas that lacks records. It must continue at the end of the tier,
+    /// however long the store is down.
     pub fn elect_uncleanly(&mut self, is_store_down: bool) -> Checked {
         self.heal();
         self.produce(2)?;
@@ -100,9 +107,8 @@ impl Run {
 
         self.cluster.nodes[2].kill(u64::MAX);
         self.cluster.nodes[1].resume();
-        let least = if is_store_down { PerTopic::default() } else { self.uploaded() };
+        let least = self.uploaded();
         self.store.lock().faults.unavailable = if is_store_down { 1_000 } else { 0 };
-        self.checks.may_truncate = true;
 
         const UNCLEAN: i8 = 1;
         let request = ElectLeadersRequest {
@@ -115,12 +121,11 @@ impl Run {
             Ok((run.leader(TIERED) == 1 && run.leader(COMPACTED) == 1).then_some(()))
         })?;
 
+        self.heals_at = self.cluster.now + 10 * SECOND;
         self.continue_from_leaders(least)?;
         self.produce(3)?;
         self.cluster.nodes[2].resume();
-        self.settle()?;
-        self.checks.may_truncate = false;
-        Ok(())
+        self.settle()
     }
 
     /// Runs `millrace tier restore`, and leaves the old cluster as it is.

@@ -22,8 +22,6 @@ use super::{CACHE_BYTES, COMPACTED, Checked, PerTopic, Run, TIERED};
 pub(super) struct StoreChecks {
     /// The latest manifests of the tiered and of the compacted topic.
     pub manifests: PerTopic<Option<Manifest>>,
-    /// Whether an unclean election is in progress, which may truncate the tier.
-    pub may_truncate: bool,
     /// Whether the store was damaged on purpose, which ends its invariants.
     pub is_damaged: bool,
     /// The files that commands have written.
@@ -67,7 +65,7 @@ impl Run {
         }
 
         let safe = self.tier_end().max(self.model.deletable);
-        if !self.checks.may_truncate && self.logs().any(|log| log.local_start_offset().0 > safe) {
+        if self.logs().any(|log| log.local_start_offset().0 > safe) {
             return Err(format!("a replica has deleted offset {safe}, which is not in the tier"));
         }
 
@@ -106,9 +104,7 @@ impl Run {
     fn check_manifest(&self, old: Option<&Manifest>, new: &Manifest) -> Checked {
         let order =
             |manifest: &Manifest| (manifest.generation, manifest.leader_epoch, manifest.sequence);
-        let shrinks = |old: &Manifest| {
-            (new.start < old.start || new.end < old.end) && !self.checks.may_truncate
-        };
+        let shrinks = |old: &Manifest| new.start < old.start || new.end < old.end;
         let goes_back = |old: &Manifest| {
             order(new) <= order(old) || new.sequence <= old.sequence || shrinks(old)
         };
@@ -129,7 +125,7 @@ impl Run {
             .image()
             .topic(TIERED)
             .is_some_and(|topic| topic.id == new.prefix.partition.topic);
-        let is_skipped = |entry: &Entry| entry.bytes == 0 && !self.checks.may_truncate;
+        let is_skipped = |entry: &Entry| entry.bytes == 0;
         if is_dense && new.entries().any(is_skipped) {
             return Err(format!("a gap is committed in {new:?}"));
         }

@@ -6,6 +6,11 @@ FINISH, DEFERRED = "engine/src/log/recovery/finish.rs", "src/shard/replicas/defe
 CRASH_LOOP = ("sim", "a_broker_that_is_killed_during_every_recovery")
 
 MUTANTS = [
+    Mutant("start-ignores-absent", "segments are given up while a replica is away", "replication/src/isr.rs",
+           "follower.end? <= follower.log_start", "follower.end.or((@).then_some(0))? <= follower.log_start",
+           test=("sim", "incomplete_replicas_are_repaired")),
+    Mutant("start-moves-at-reboot", "removed first segments count as retention", "engine/src/log/recovery/lost.rs",
+           "|| has_other_copies)", "|| !@ && has_other_copies)", test=("sim", "incomplete_replicas_are_repaired")),
     Mutant("deleted-source", "a compaction swaps segments that were deleted", "engine/src/compaction/run.rs",
            "if !log.segments().has(target.", "if !@ && !log.segments().has(target.",
            test=("log", "compaction_ends_if_its_segments_are_deleted")),

@@ -18,5 +18,6 @@ pub mod published;
 pub mod quota_use;
 pub mod report;
 pub mod slowest;
+mod small_batches;
 pub mod topics;
 pub(crate) mod traffic;

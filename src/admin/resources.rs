@@ -158,23 +158,43 @@ const METRICS: &[Metric] = &[
         name: "topic_bytes_in_total",
         label: "topic",
         help: "Bytes of batches that this node appended as the leader, including mirrored ones. Rejected and duplicate batches do not count.",
-        samples: |scrape| {
-            labeled(scrape.topics.iter().map(|(name, totals)| (name, totals.bytes_in)))
-        },
+        samples: |scrape| by_topic(scrape, |totals| totals.bytes_in),
+    },
+    Metric {
+        name: "topic_batches_in_total",
+        label: "topic",
+        help: "Batches that this node appended as the leader. A merged batch counts once.",
+        samples: |scrape| by_topic(scrape, |totals| totals.batches_in),
+    },
+    Metric {
+        name: "topic_batches_received_total",
+        label: "topic",
+        help: "Valid batches that producers sent to this node, including retries.",
+        samples: |scrape| by_topic(scrape, |totals| totals.received.batches),
+    },
+    Metric {
+        name: "topic_records_received_total",
+        label: "topic",
+        help: "Records in the received batches.",
+        samples: |scrape| by_topic(scrape, |totals| totals.received.records),
+    },
+    Metric {
+        name: "topic_bytes_received_total",
+        label: "topic",
+        help: "Bytes of the received batches, before the broker merges or compresses them.",
+        samples: |scrape| by_topic(scrape, |totals| totals.received.bytes),
     },
     Metric {
         name: "topic_bytes_out_total",
         label: "topic",
         help: "Bytes of batches that this node sent to consumers and share consumers. Replication does not count.",
-        samples: |scrape| {
-            labeled(scrape.topics.iter().map(|(name, totals)| (name, totals.bytes_out)))
-        },
+        samples: |scrape| by_topic(scrape, |totals| totals.bytes_out),
     },
     Metric {
         name: "topic_size_bytes",
         label: "topic",
         help: "Size of the local segments of the topic's replicas on this node.",
-        samples: |scrape| labeled(scrape.topics.iter().map(|(name, totals)| (name, totals.bytes))),
+        samples: |scrape| by_topic(scrape, |totals| totals.bytes),
     },
     Metric {
         name: "topics_left_out",
@@ -190,6 +210,10 @@ fn labeled(samples: impl IntoIterator<Item = (impl ToString, impl ToString)>) ->
 
 fn by_shard<T: ToString>(scrape: &Scrape<'_>, value: fn(&Counters) -> T) -> Samples {
     labeled(scrape.sources.numbered_counters().map(|(number, shard)| (number, value(shard))))
+}
+
+fn by_topic(scrape: &Scrape<'_>, value: fn(&TopicTotals) -> u64) -> Samples {
+    labeled(scrape.topics.iter().map(|(name, totals)| (name, value(totals))))
 }
 
 fn unlabeled(value: Option<impl ToString>) -> Samples {

@@ -1,4 +1,4 @@
-//! The checks that a node makes on itself: its faults, hot shards, open listeners and filling disks.
+//! The checks that a node makes on itself: faults, hot shards, small batches, open listeners and filling disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,8 @@ use millrace_wire::{PartitionId, Uuid};
 use crate::config::security::unauthenticated_listeners;
 use crate::config::topic_config;
 use crate::metrics::counters::{Counter, Counters};
-use crate::metrics::filling;
 use crate::metrics::traffic::{BUSIEST_MAX, sent_rates, traffic};
+use crate::metrics::{filling, small_batches};
 use crate::setup::Setup;
 
 type Gauge = fn(&Counters) -> &Counter;
@@ -121,6 +121,11 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
             ),
             partitions: busiest_partitions(shards, shard).into_iter().filter_map(named).collect(),
         });
+    }
+
+    for summary in small_batches::topics(&view.image, shards) {
+        let check = Check::SmallBatches.name().to_owned();
+        findings.push(FindingReport { check, summary, partitions: Vec::new() });
     }
     findings
 }

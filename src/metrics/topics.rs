@@ -2,12 +2,46 @@
 //! responses of its own connections, and readers combine the tallies.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::AddAssign;
 use std::sync::Arc;
 
+use millrace_checks::rules::BatchRates;
 use millrace_net::messages::api_versions::ReplicaReport;
 use millrace_wire::Uuid;
 
 use crate::metrics::counters::Counters;
+
+/// An amount of batches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    /// The number of batches.
+    pub batches: u64,
+    /// The number of their records.
+    pub records: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+impl AddAssign for Volume {
+    fn add_assign(&mut self, other: Self) {
+        self.batches += other.batches;
+        // A header can claim any number of records, so their sum can overflow.
+        self.records = self.records.wrapping_add(other.records);
+        self.bytes += other.bytes;
+    }
+}
+
+/// The sender of a sampled small batch.
+#[derive(Clone, Debug)]
+pub struct SenderSample {
+    /// The beginning of its client id.
+    pub client_id: Box<str>,
+    /// Its address.
+    pub host: IpAddr,
+    /// The number of batches that the sample represents.
+    pub batches: u64,
+}
 
 /// One shard's share of a topic.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +54,23 @@ pub struct TopicShare {
     pub replicas: Vec<ReplicaReport>,
     /// The bytes per second that the shard has sent, by partition index. Any shard may own these.
     pub sent: Vec<(i32, i64)>,
+    /// The batches appended as the leader since startup.
+    pub batches_in: u64,
+    /// What producers have sent since startup.
+    pub received: Volume,
+    /// The rates since the previous tally.
+    pub rates: BatchRates,
+    /// The senders that were sampled in that time.
+    pub senders: Vec<SenderSample>,
+}
+
+impl TopicShare {
+    /// Returns a share that has only the totals since startup.
+    pub(crate) fn carried_over(&self) -> Self {
+        let Self { bytes_in, bytes_out, batches_in, received, .. } = *self;
+        let replicas = Vec::with_capacity(self.replicas.len());
+        Self { bytes_in, bytes_out, replicas, batches_in, received, ..Self::default() }
+    }
 }
 
 /// The topics of one shard at one time.
@@ -51,6 +102,10 @@ pub struct TopicTotals {
     pub bytes_in: u64,
     /// The bytes sent to consumers since startup.
     pub bytes_out: u64,
+    /// The batches appended as the leader since startup.
+    pub batches_in: u64,
+    /// What producers have sent since startup.
+    pub received: Volume,
 }
 
 /// Returns the name and the totals of each topic that has a replica on this node.
@@ -64,6 +119,8 @@ pub fn totals(shards: &[&Counters]) -> Vec<(Arc<str>, TopicTotals)> {
             sum.partitions += share.replicas.len();
             sum.bytes_in += share.bytes_in;
             sum.bytes_out += share.bytes_out;
+            sum.batches_in += share.batches_in;
+            sum.received += share.received;
             for replica in &share.replicas {
                 sum.bytes += replica.size as u64;
                 // Disk size does not bound offsets, so their sum can overflow.

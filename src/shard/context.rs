@@ -13,6 +13,7 @@ pub(crate) mod move_id;
 mod outbox;
 mod owners;
 pub(crate) mod partition;
+mod received;
 mod recent_append;
 mod sent;
 pub(crate) mod shares;
@@ -36,6 +37,7 @@ pub(crate) use partition::{
     MergeRequest, OffsetSpec, OwnerRequest, OwnerResponse, PartitionRead, ReadDone, ReadRedirect,
     Verified, WaiterRef, Watch,
 };
+pub(crate) use received::ReceivedByTopic;
 pub(crate) use recent_append::RecentAppend;
 pub(crate) use startup_state::{
     Location, LogOffsets, MARKER_SHARD, StartupState, add_offsets, checkpoint_name,
@@ -138,6 +140,7 @@ pub(crate) struct Context {
     pub counters: Arc<Counters>,
     pub topics: Topics,
     pub sent: sent::SentBytes,
+    pub received: received::Received,
     pub phase: Phase,
     /// Empty until startup has read or created the id.
     pub cluster_id: Arc<str>,
@@ -189,6 +192,7 @@ impl Context {
             counters: Arc::default(),
             topics: Topics::default(),
             sent: sent::SentBytes::default(),
+            received: received::Received::default(),
             phase: Phase::Created,
             cluster_id: Arc::from(""),
             metadata_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),

@@ -2,6 +2,7 @@
 
 mod admin;
 mod administration;
+mod analysis;
 mod bootstrap;
 mod broker;
 mod console;

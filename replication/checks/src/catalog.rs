@@ -227,6 +227,10 @@ checks! {
         "Topics have a replication throttle but no move, which slows the recovery of their \
          replicas.",
         "Unless this is intended, run `millrace partition throttle --off`.";
+    SmallBatches "small-batches" Warning Node,
+        "Topics store many small batches, which compress poorly and cost disk space and traffic.",
+        "Run `millrace topic analyze TOPIC` to see what merging would save, or raise linger.ms in \
+         the named clients.";
     GroupRebalancing "group-rebalancing" Warning Cluster,
         "Groups are rebalancing.",
         "If this lasts, use `millrace group describe` to find a member that restarts or exceeds \

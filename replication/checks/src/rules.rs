@@ -9,6 +9,10 @@ pub const EXPIRY_DAYS: i64 = 30;
 /// A hot shard uses at least this much of a core, and this many times the mean of the others.
 const HOT_PERMILLE: u64 = 800;
 const HOT_FACTOR: u64 = 2;
+/// A smaller batch compresses poorly on its own.
+pub const SMALL_BATCH_BYTES: u64 = 4_096;
+/// A topic is reported if a node stores this many small batches of it per second.
+const SMALL_BATCHES_PER_S: u64 = 200;
 
 /// Checks the space of a disk. A negative size is unknown.
 pub fn disk(free_bytes: i64, total_bytes: i64) -> Option<Check> {
@@ -63,6 +67,28 @@ pub fn hot_shards(cpu_permille: &[u64]) -> impl Iterator<Item = HotShard> {
         let is_hot = permille >= HOT_PERMILLE.max(HOT_FACTOR * others_permille);
         is_hot.then_some(HotShard { shard, permille, others_permille })
     })
+}
+
+/// What a node receives and appends per second as a leader of one topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BatchRates {
+    /// The bytes that producers send.
+    pub received_bytes: u64,
+    /// The bytes that are appended.
+    pub stored_bytes: u64,
+    /// The batches that are appended.
+    pub stored_batches: u64,
+}
+
+impl BatchRates {
+    /// Whether the topic fails [`Check::SmallBatches`]. It passes if the node already halves its
+    /// size, or if it has no producers, like an internal or mirrored topic.
+    pub const fn is_costly(self) -> bool {
+        self.stored_batches >= SMALL_BATCHES_PER_S
+            && self.stored_bytes / self.stored_batches < SMALL_BATCH_BYTES
+            && self.received_bytes > 0
+            && self.stored_bytes > self.received_bytes / 2
+    }
 }
 
 /// What the checks need to know about a partition.
@@ -125,6 +151,21 @@ mod tests {
         assert_eq!(hot(&[950, 50, 900, 50]), [0, 2]);
         for loads in [&[][..], &[1000], &[799, 0], &[900, 500]] {
             assert!(hot(loads).is_empty(), "{loads:?}");
+        }
+    }
+
+    #[test]
+    fn a_topic_is_costly_only_with_many_small_batches_from_producers() {
+        let costly =
+            BatchRates { received_bytes: 60_000, stored_bytes: 60_000, stored_batches: 200 };
+        assert!(costly.is_costly());
+        for rates in [
+            BatchRates { stored_batches: 199, ..costly },
+            BatchRates { stored_bytes: 200 * SMALL_BATCH_BYTES, ..costly },
+            BatchRates { stored_bytes: 30_000, ..costly },
+            BatchRates { received_bytes: 0, ..costly },
+        ] {
+            assert!(!rates.is_costly(), "{rates:?}");
         }
     }
 

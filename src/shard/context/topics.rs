@@ -11,6 +11,7 @@ use millrace_wire::Uuid;
 
 use crate::config::topic_config;
 use crate::setup::Setup;
+use crate::shard::context::received::TopicCounts;
 
 /// A topic and its resolved configuration.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub(crate) struct TopicInfo {
     /// `unclean.leader.election.enable`.
     pub allows_unclean_election: bool,
     pub log_config: Arc<LogConfig>,
+    /// What producers have sent to this shard. Other shards must not add to it.
+    pub received: Arc<TopicCounts>,
 }
 
 /// The topics that have been looked up since they last changed.
@@ -94,6 +97,7 @@ impl Topics {
             min_isr: config.min_isr,
             allows_unclean_election: config.allows_unclean_election,
             log_config: Arc::new(config.log),
+            received: Arc::default(),
         });
 
         self.by_id.insert(topic.id, Arc::clone(&info));

@@ -63,6 +63,7 @@ impl Replicas {
                 return false;
             }
             *partition.bytes_in.get_mut() += batch.bytes.len() as u64;
+            *partition.batches_in.get_mut() += 1;
         }
 
         if let Some(replica) = &mut partition.replica {

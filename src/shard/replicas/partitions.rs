@@ -75,6 +75,8 @@ pub(crate) struct Partition {
     pub log: Log,
     /// The bytes appended as the leader since the last tally, which resets them.
     pub(super) bytes_in: Cell<u64>,
+    /// The number of batches in those bytes.
+    pub(super) batches_in: Cell<u64>,
     waiters: WaiterList,
     repeated_read: RepeatedRead,
     /// The reads that wait for the disk.
@@ -502,6 +504,7 @@ impl Partitions {
             log_dir,
             log,
             bytes_in: Cell::new(0),
+            batches_in: Cell::new(0),
             waiters: WaiterList::default(),
             repeated_read: RepeatedRead::default(),
             reads: Vec::new(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::ReplicaReport;
 
-use crate::metrics::topics::{TopicShare, TopicTally, find_replica};
-use crate::shard::context::{Context, PartitionId};
+use crate::metrics::topics::{TopicTally, find_replica};
+use crate::shard::context::{Context, PartitionId, ReceivedByTopic};
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
 
@@ -39,6 +39,7 @@ impl Tallied {
         tiering: Option<&Tiering>,
     ) {
         let sent = cx.sent.take();
+        let received = cx.received.take();
         let tier_bytes = cx.counters.tier_bytes.get();
         let is_refresh_due = self.at.0 / REFRESH_NS != cx.now.mono.0 / REFRESH_NS;
         let is_changed = partitions.is_changed()
@@ -46,8 +47,9 @@ impl Tallied {
             || self.tier_bytes != tier_bytes
             || self.partitions != partitions.len()
             || is_refresh_due;
-        let tally = if is_changed || self.tally.has_traffic || !sent.is_empty() {
-            Arc::new(self.next_tally(cx, partitions, tiering, &sent))
+        let has_clients = !sent.is_empty() || !received.is_empty();
+        let tally = if is_changed || self.tally.has_traffic || has_clients {
+            Arc::new(self.next_tally(cx, partitions, tiering, &sent, received))
         } else {
             Arc::clone(&self.tally)
         };
@@ -64,25 +66,23 @@ impl Tallied {
     }
 
     /// Measures the logs, with their rates since the last tally. `sent` has the bytes that
-    /// consumers were sent in that time.
+    /// consumers were sent in that time, and `received` what producers sent.
     fn next_tally(
         &self,
         cx: &Context,
         partitions: &Partitions,
         tiering: Option<&Tiering>,
         sent: &[(PartitionId, u64)],
+        received: ReceivedByTopic,
     ) -> TopicTally {
         let last = &self.tally;
         let ms = (cx.now.mono.since(self.at) / 1_000_000).max(1);
-        let rate =
-            |count: u64| i64::try_from(count.saturating_mul(1000).div_ceil(ms)).unwrap_or(i64::MAX);
+        let per_second = |count: u64| count.saturating_mul(1000).div_ceil(ms);
+        let rate = |count: u64| i64::try_from(per_second(count)).unwrap_or(i64::MAX);
 
         // A total lasts as long as its topic, so that it does not fall when a replica moves away.
         let kept = last.topics.iter().filter(|(id, _)| cx.image.topic_by_id(**id).is_some());
-        let kept = kept.map(|(id, &TopicShare { bytes_in, bytes_out, ref replicas, .. })| {
-            let replicas = Vec::with_capacity(replicas.len());
-            (*id, TopicShare { bytes_in, bytes_out, replicas, sent: Vec::new() })
-        });
+        let kept = kept.map(|(id, share)| (*id, share.carried_over()));
         let mut next = TopicTally { topics: kept.collect(), has_traffic: !sent.is_empty() };
 
         for partition in partitions.iter().filter(|partition| partition.is_ready()) {
@@ -100,6 +100,7 @@ impl Tallied {
                 tiering.and_then(|tiering| tiering.size(partition.id, log)).unwrap_or_default();
             let share = next.topics.entry(topic).or_default();
             share.bytes_in += bytes_in;
+            share.batches_in += partition.batches_in.take();
             share.replicas.push(ReplicaReport {
                 index,
                 size: log.size_bytes() as i64,
@@ -119,6 +120,22 @@ impl Tallied {
             let share = next.topics.entry(id.topic).or_default();
             share.bytes_out += bytes;
             share.sent.push((id.index, rate(*bytes)));
+        }
+
+        for (id, (volume, senders)) in received {
+            let share = next.topics.entry(id).or_default();
+            share.received += volume;
+            share.rates.received_bytes = per_second(volume.bytes);
+            share.senders = senders;
+            next.has_traffic = true;
+        }
+
+        // The rates of partitions are rounded up, so their sum would overstate a quiet topic.
+        for (id, share) in &mut next.topics {
+            let (batches, bytes) =
+                last.topics.get(id).map_or((0, 0), |last| (last.batches_in, last.bytes_in));
+            share.rates.stored_batches = per_second(share.batches_in.saturating_sub(batches));
+            share.rates.stored_bytes = per_second(share.bytes_in.saturating_sub(bytes));
         }
         next
     }

@@ -4,6 +4,7 @@
 //! partition's owning shard appends them. The response is sent when every partition has replied.
 //! Transactional batches are handled in `produce/transaction.rs`.
 
+mod counting;
 pub(crate) mod deferred;
 mod merging;
 pub(crate) mod transaction;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use millrace_authorizer::Operation;
 use millrace_engine::validate::{Effort, validate_within};
-use millrace_engine::{BatchHeader, Origin, ProduceError, ValidatedBatch};
+use millrace_engine::{Origin, ProduceError, ValidatedBatch};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_io::ticket::{ITEMS_MAX, Ticket};
@@ -288,7 +289,7 @@ impl Handler<'_> {
             let validated =
                 validate_within(&records, origin, &info.rules, self.cx.now.wall, effort);
             if !validated.as_ref().is_err_and(Effort::is_exceeded_by) {
-                return self.send_batch(info, index, validated, ticket, waiting);
+                return self.send_batch(info, index, records.len(), validated, ticket, waiting);
             }
         }
 
@@ -305,6 +306,7 @@ impl Handler<'_> {
         &mut self,
         info: &TopicInfo,
         index: i32,
+        received_bytes: usize,
         validated: Result<ValidatedBatch, ProduceError>,
         ticket: Ticket,
         waiting: &mut Waiting,
@@ -329,7 +331,7 @@ impl Handler<'_> {
             return Err(failure(ErrorCode::TransactionalIdAuthorizationFailed));
         }
 
-        self.count_accepted(header);
+        self.count_accepted(info, header, received_bytes, &waiting.to);
         waiting.outstanding += 1;
 
         if header.is_transactional()
@@ -343,12 +345,6 @@ impl Handler<'_> {
             self.request(id, ticket, OwnerRequest::Append { batch, acks });
         }
         Ok(())
-    }
-
-    #[inline]
-    fn count_accepted(&self, header: &BatchHeader) {
-        self.cx.counters.bytes_in.add(header.bytes_total() as u64);
-        self.cx.counters.records_in.add(u64::from(header.record_count.unsigned_abs()));
     }
 
     /// Stores one partition's result and responds if it was the last.

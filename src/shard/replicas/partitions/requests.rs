@@ -42,6 +42,7 @@ impl Partition {
         match outcome {
             Ok(AppendOutcome::Queued { last_offset, .. }) => {
                 *self.bytes_in.get_mut() += batch.bytes.len() as u64;
+                *self.batches_in.get_mut() += 1;
                 if let Some(replica) = replica {
                     replica.await_isr(ticket, last_offset.next().0);
                 }

@@ -253,10 +253,12 @@ impl Handler<'_> {
         let placeholder = Waiting::new(&self.deferred_request(key).to);
         let mut waiting = std::mem::replace(self.deferred_request(key), placeholder);
         for validated in results {
-            let Unvalidated { ticket, topic, index, .. } =
+            let Unvalidated { ticket, topic, index, records, .. } =
                 waiting.unvalidated.pop_front().expect("a batch was validated");
             let sent = match validated {
-                Some(validated) => self.send_batch(&topic, index, validated, ticket, &mut waiting),
+                Some(validated) => {
+                    self.send_batch(&topic, index, records.len(), validated, ticket, &mut waiting)
+                }
                 None => Err(failure(ErrorCode::UnknownServerError)),
             };
             if let Err(failure) = sent {

@@ -44,7 +44,7 @@ impl Handler<'_> {
         };
         let has_other_requests = self.network.record_merge(to.client, to.frame_bytes);
 
-        self.count_accepted(&batch.header);
+        self.count_accepted(info, &batch.header, records.len(), to);
         let request = MergeRequest {
             batch,
             acks: waiting.required_acks(),

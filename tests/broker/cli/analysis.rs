@@ -1,0 +1,191 @@
+//! What small batches cost: `topic analyze`, the preset for logs, the counts by topic and `doctor`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use millrace_engine::{ProducerId, ProducerStamp};
+use millrace_net::messages::produce::ProduceRequest;
+use serde_json::{Value, json};
+
+use super::broker::{CliBroker, column, text};
+use crate::support::{Connection, PRODUCE_VERSION, batch, produce_request, wait_until};
+
+/// Starts a broker that updates the figures of its topics often.
+fn start() -> CliBroker {
+    CliBroker::start_with(&[
+        "--shards=2",
+        "--set=log.flush.start.offset.checkpoint.interval.ms=200",
+    ])
+}
+
+fn line(number: u32) -> String {
+    let hash = number.wrapping_mul(0x9e37_79b9);
+    format!(
+        r#"{{"level":"info","pod":"web-{}","trace":"{hash:x}{:x}","status":200,"text":"served page {number}"}}"#,
+        hash % 40,
+        hash.wrapping_mul(hash)
+    )
+}
+
+fn single_line(number: u32) -> Bytes {
+    batch(ProducerStamp::default(), [line(number)])
+}
+
+fn await_acknowledgements(connection: &mut Connection, count: u32) {
+    for _ in 0..count {
+        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
+        assert!(
+            response.responses.iter().all(|topic| topic.partition_responses[0].error_code == 0)
+        );
+    }
+}
+
+fn segment_bytes(broker: &CliBroker, topic: &str, partitions: u32) -> f64 {
+    let sizes = (0..partitions).map(|index| {
+        let path = broker.data.path().join(format!("{topic}-{index}/{:020}.log", 0));
+        f64::from(u32::try_from(path.metadata().unwrap().len()).unwrap())
+    });
+    sizes.sum()
+}
+
+fn change<'a>(analysis: &'a Value, name: &str) -> &'a Value {
+    let mut changes = analysis["changes"].as_array().unwrap().iter();
+    changes.find(|change| change["change"] == name).expect(name)
+}
+
+#[test]
+fn the_logs_preset_prints_its_settings_and_config_overrides_them() {
+    let broker = CliBroker::start();
+    let printed = broker.ok(&["topic", "create", "a", "--preset=logs"], b"");
+    assert!(printed.contains("compression.type=zstd millrace.merge.ms=100"), "{printed}");
+
+    let created = broker.query("topic create b --preset logs --config compression.type=lz4");
+    assert_eq!(
+        created["configs"],
+        json!({ "compression.type": "lz4", "millrace.merge.ms": "100" })
+    );
+    assert_eq!(broker.query("topic describe b")[0]["configs"], created["configs"]);
+
+    let printed = broker.ok(&["topic", "create", "b", "--preset=logs", "--if-not-exists"], b"");
+    assert!(printed.contains("not applied"), "{printed}");
+}
+
+#[test]
+fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
+    const AGENTS: u32 = 31;
+    const LINES: u32 = AGENTS * 100;
+    let topics = [
+        ("plain", 4, "-c compression.type=producer"),
+        ("lz4", 4, "-c compression.type=lz4"),
+        ("zstd", 4, "-c compression.type=zstd"),
+        ("merge-lz4", 4, "--preset logs -c compression.type=lz4"),
+        ("merge-zstd", 4, "--preset logs"),
+        ("fewer-partitions", 1, "--preset logs"),
+    ];
+    let broker = start();
+    for (name, partitions, options) in topics {
+        broker.query(&format!("topic create {name} -p {partitions} {options}"));
+    }
+
+    // Each request writes its line to all topics, so they see the same arrivals at any speed.
+    let mut agents: Vec<_> = (0..AGENTS).map(|_| broker.connect()).collect();
+    for number in 0..LINES {
+        let records = single_line(number);
+        let [mut request, others @ ..] = topics.map(|(name, count, _)| {
+            produce_request(name, (number % count) as i32, records.clone())
+        });
+        request.topic_data.extend(others.into_iter().flat_map(|other| other.topic_data));
+        agents[(number % AGENTS) as usize].send(&request, PRODUCE_VERSION).unwrap();
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    for agent in &mut agents {
+        await_acknowledgements(agent, LINES / AGENTS);
+    }
+
+    let analysis = broker.query("topic analyze plain --duration 0");
+    assert_eq!(analysis["recommended"], "merge-zstd");
+    for (name, partitions, _) in &topics[1..] {
+        let change = change(&analysis, name);
+        let predicted = change["stored_bytes_per_record"].as_f64().unwrap();
+        let stored = segment_bytes(&broker, name, *partitions) / f64::from(LINES);
+        println!("{name}: predicted {predicted}, stored {stored:.2}");
+        assert!((predicted / stored - 1.0).abs() <= 0.2);
+
+        broker.query(change["command"].as_str().unwrap().trim_start_matches("millrace "));
+    }
+    assert_eq!(broker.query("topic analyze merge-zstd --duration 0")["recommended"], Value::Null);
+
+    // The received figures precede merging and compression, and the stored ones follow them.
+    let metric = |name, topic| format!("millrace_topic_{name}_total{{topic=\"{topic}\"}}");
+    for topic in ["plain", "zstd", "merge-zstd"] {
+        for (name, expected) in [
+            ("batches_received", f64::from(LINES)),
+            ("records_received", f64::from(LINES)),
+            ("bytes_received", segment_bytes(&broker, "plain", 4)),
+            ("bytes_in", segment_bytes(&broker, topic, 4)),
+        ] {
+            broker.await_metric(&metric(name, topic), Some(expected));
+        }
+        let analysis = broker.query(&format!("topic analyze {topic} --duration 0"));
+        broker.await_metric(&metric("batches_in", topic), analysis["sampled_batches"].as_f64());
+    }
+}
+
+#[test]
+fn analysis_shows_skew_and_offers_no_merging_of_idempotent_batches() {
+    let broker = CliBroker::start();
+    broker.fails("topic analyze t", 1, "does not exist");
+    broker.query("topic create t -p 4");
+    broker.fails("topic analyze t --duration 0", 1, "has no records");
+
+    let mut connection = broker.connect();
+    let producer =
+        ProducerStamp { id: ProducerId(connection.producer_id()), epoch: 0, base_sequence: 0 };
+    connection.append("t", 1, batch(producer, (0..60).map(line)));
+    connection.append("t", 2, batch(producer, (0..20).map(line)));
+
+    // Nothing arrives during the observation, so the stored records are used.
+    let analysis = broker.query("topic analyze t --duration 1");
+    assert_eq!(analysis["observed_seconds"], Value::Null);
+    assert_eq!(column(&analysis["partitions"], "records"), json!([0, 60, 20, 0]));
+    assert_eq!(analysis["skew"], json!(3.0));
+    assert_eq!(analysis["codec_percent"], json!({ "none": 100.0 }));
+    assert_eq!(column(&analysis["changes"], "change"), json!(["lz4", "zstd"]));
+
+    let printed = broker.ok(&["topic", "analyze", "t", "--duration=0"], b"");
+    assert!(printed.contains("Idempotent producers wrote 100%"), "{printed}");
+}
+
+#[test]
+fn doctor_names_a_topic_with_small_batches_and_its_client() {
+    static IS_STOPPED: AtomicBool = AtomicBool::new(false);
+    let broker = start();
+    broker.query("topic create lines");
+
+    let mut agent = Connection::open_as(broker.listen.parse().unwrap(), "shipper").unwrap();
+    let sender = std::thread::spawn(move || {
+        while !IS_STOPPED.load(Ordering::Relaxed) {
+            for number in 0..100 {
+                let request = produce_request("lines", 0, single_line(number));
+                agent.send(&request, PRODUCE_VERSION).unwrap();
+            }
+            await_acknowledgements(&mut agent, 100);
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
+
+    wait_until("doctor names the topic and the client", || {
+        let output = broker.run(&["doctor"], b"");
+        ["WARNING [small-batches]", "topic lines", r#""shipper" (at 127.0.0.1)"#]
+            .iter()
+            .all(|part| text(&output.stdout).contains(part))
+    });
+    wait_until("the analysis observes the traffic", || {
+        broker.query("topic analyze lines --duration 1")["records_per_second"].is_number()
+    });
+
+    IS_STOPPED.store(true, Ordering::Relaxed);
+    sender.join().unwrap();
+    wait_until("the warning ends", || !broker.findings("").contains(&"small-batches".to_owned()));
+}

@@ -49,7 +49,7 @@ fn free_bytes(volume: &Volume) -> u64 {
 }
 
 /// Creates a file that leaves this much space, as another program would.
-fn occupy(volume: &Volume, name: &str, remaining_bytes: u64) {
+pub(crate) fn occupy(volume: &Volume, name: &str, remaining_bytes: u64) {
     let mut file = std::fs::File::create(volume.path().join(name)).unwrap();
     let bytes = free_bytes(volume).saturating_sub(remaining_bytes.max(2 << 20)).max(1);
     sys::allocate(file.as_fd(), 0, bytes).unwrap();

@@ -40,6 +40,7 @@ mod logging;
 mod logging_output;
 mod logins;
 mod membership;
+mod merging;
 mod metadata_log;
 mod monitoring;
 mod moves;

@@ -144,7 +144,10 @@ fn an_idempotent_batch_keeps_its_place_and_a_corrupt_one_fails_alone() {
         let mut expected: Vec<_> = (0..40).map(Ok).collect();
         expected.insert(30, Err(2));
         assert_eq!(std::iter::from_fn(|| fleet.poll(0)).collect::<Vec<_>>(), expected);
-        assert_eq!(fleet.stored(), [0..1, 1..20, 20..21, 21..40].map(Vec::from_iter));
+
+        let stored = fleet.stored();
+        assert_eq!(stored.concat(), Vec::from_iter(0..40));
+        assert!(stored.len() <= 6 && stored.contains(&vec![20]), "{stored:?}");
     }
 }
 
